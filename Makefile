@@ -22,7 +22,7 @@ COMPOSE = cd docker && $$(docker compose version >/dev/null 2>&1 && echo docker 
 QUICK ?=
 SEED  ?= 1
 N     ?= 200
-SEEDS ?= 3000
+SEEDS ?= 10000
 T     ?= 60
 SCOPE ?=
 STATES ?=
@@ -151,7 +151,7 @@ members-mutants: ## Plant known bugs in changes of membership, and see the simul
 		$(CARGO) test --release -p engine --no-default-features --lib planted_changes -- --nocapture
 
 .PHONY: mutants
-mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=3000; TABLE=docs/mutants.md writes it)
+mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000; TABLE=docs/mutants.md writes it)
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
 		$(CARGO) build --release -p harness --no-default-features --bin tercet-sim
 	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS) $(if $(TABLE),--table $(TABLE))

@@ -159,6 +159,8 @@ mod mutants {
     use engine::mutant::{self, Mutant};
     use std::path::Path;
     use std::process::{Command, ExitCode};
+    use std::sync::{Mutex, mpsc};
+    use std::thread;
 
     /// Plants the bug of this name.
     pub fn plant(name: &str) -> bool {
@@ -174,40 +176,58 @@ mod mutants {
     const ELSEWHERE: &[Mutant] =
         &[Mutant::ChangeBeforeOwnCommit, Mutant::ChangesOverlap, Mutant::AnyIncarnationVotes];
 
-    /// Runs all of them, and says which were not caught.
+    /// Runs all of them, one on each core, and says which were not caught.
     pub fn all(from: u64, count: u64, table: Option<&Path>) -> ExitCode {
-        let mut missed = 0;
         println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
-        for (_, name, what) in Mutant::ALL.iter().filter(|(bug, ..)| !ELSEWHERE.contains(bug)) {
-            let program = std::env::current_exe().expect("this program has a path");
-            let (from, count) = (from.to_string(), count.to_string());
-            let run = Command::new(program)
-                .args(["--mutant", name, "--from", &from, "--count", &count])
-                .output()
-                .expect("this program starts again");
-            let seeds = String::from_utf8_lossy(&run.stdout);
-            let after = seeds.lines().filter(|line| line.starts_with("seed ")).count();
-            let how = match run.status.code() {
-                Some(0) => None,
-                Some(_) => seeds.lines().find_map(|line| line.trim().strip_prefix("FAILED, ")),
-                None => Some("an assertion of the engine"),
-            };
-            missed += u32::from(how.is_none());
-            let why = String::from_utf8_lossy(&run.stderr);
-            let assertion = why.lines().find(|line| !line.is_empty() && !line.contains("panicked"));
-            let by = match (how, run.status.code(), assertion) {
-                (Some(_), None, Some(said)) => format!("assertion: {said}"),
-                (Some(how), _, _) => how.to_string(),
-                (None, _, _) => "**not caught**".to_string(),
-            };
-            let row = format!("| `{name}` | {what} | {after} | {} |", quoted(&by));
-            println!("{row}");
-            if let Some(file) = table {
-                write_row(file, name, &row);
+        let bugs = Mutex::new(Mutant::ALL.iter().filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
+        let next = || bugs.lock().expect("nobody fails with it").next();
+        let (tell, told) = mpsc::channel();
+        let mut missed = 0;
+        thread::scope(|scope| {
+            let cores = thread::available_parallelism().map_or(1, usize::from);
+            for tell in vec![tell; cores] {
+                scope.spawn(move || {
+                    while let Some((_, name, what)) = next() {
+                        tell.send((name, hunt(name, what, from, count)))
+                            .expect("all rows are read");
+                    }
+                });
             }
-        }
+            for (name, (row, is_caught)) in told {
+                missed += u32::from(!is_caught);
+                println!("{row}");
+                if let Some(file) = table {
+                    write_row(file, name, &row);
+                }
+            }
+        });
         println!("{missed} not caught");
         ExitCode::from(u8::from(missed > 0))
+    }
+
+    /// Runs seeds with one bug planted. Gives its row, and whether it was caught.
+    fn hunt(name: &str, what: &str, from: u64, count: u64) -> (String, bool) {
+        let program = std::env::current_exe().expect("this program has a path");
+        let (from, count) = (from.to_string(), count.to_string());
+        let run = Command::new(program)
+            .args(["--mutant", name, "--from", &from, "--count", &count])
+            .output()
+            .expect("this program starts again");
+        let seeds = String::from_utf8_lossy(&run.stdout);
+        let after = seeds.lines().filter(|line| line.starts_with("seed ")).count();
+        let how = match run.status.code() {
+            Some(0) => None,
+            Some(_) => seeds.lines().find_map(|line| line.trim().strip_prefix("FAILED, ")),
+            None => Some("an assertion of the engine"),
+        };
+        let why = String::from_utf8_lossy(&run.stderr);
+        let assertion = why.lines().find(|line| !line.is_empty() && !line.contains("panicked"));
+        let by = match (how, run.status.code(), assertion) {
+            (Some(_), None, Some(said)) => format!("assertion: {said}"),
+            (Some(how), _, _) => how.to_string(),
+            (None, _, _) => "**not caught**".to_string(),
+        };
+        (format!("| `{name}` | {what} | {after} | {} |", quoted(&by)), how.is_some())
     }
 
     /// Letters of what a run said that a table keeps.
@@ -225,8 +245,9 @@ mod mutants {
     fn write_row(file: &Path, name: &str, row: &str) {
         let page = std::fs::read_to_string(file).expect("the page of the table is there");
         let old = format!("| `{name}` |");
-        let lines = page.lines().map(|line| if line.starts_with(&old) { row } else { line });
-        let page: String = lines.map(|line| format!("{line}\n")).collect();
+        // Other tables follow that name some of the same bugs.
+        let old = page.lines().find(|line| line.starts_with(&old)).expect("each bug has a row");
+        let page = page.replacen(old, row, 1);
         std::fs::write(file, page).expect("the page of the table can be written");
     }
 }
