@@ -1,12 +1,14 @@
 //! The cache: linearizable lines with versions.
 
 use crate::call::{Answer, Expect, Given, Guard, Op};
-use crate::clock::millis;
+use crate::clock::{Moment, millis};
+use crate::core::Freshness;
 use crate::error::Error;
 use crate::fill::{self, Filled};
 use crate::handle::Handle;
 use crate::lines::{List, Watch};
 use crate::lock::LockGuard;
+use crate::namespaces::Namespaces;
 use crate::pending::Pending;
 use crate::several::Several;
 use bytes::Bytes;
@@ -15,9 +17,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use wire::limits::LINE_TTL_MS_MAX;
-use wire::message::{CacheDelete, CacheGet, CacheIncrement, CachePut, CacheTouch};
-use wire::{Call, Code};
+use wire::limits::{LINE_TTL_MS_MAX, NAME_BYTES_MAX, READ_LINES_MAX};
+use wire::lines::{put_key, read_values};
+use wire::message::{
+    CacheAppend, CacheDelete, CacheGet, CacheIncrement, CachePut, CacheRead, CacheShow, CacheState,
+    CacheTouch,
+};
+use wire::{Call, Code, name};
 
 /// The cache. Made by [`Client::cache`](crate::Client::cache).
 #[derive(Clone)]
@@ -50,6 +56,68 @@ impl Cache {
             Some(_) => unreachable!("a get is answered with a value"),
             None => Ok(None),
         })
+    }
+
+    /// Reads up to 64 lines of one `{tag}` as they were at one moment, which is as fresh as asked for. Gives one for each key, in
+    /// their order; `None` where there is no such line.
+    ///
+    /// ```no_run
+    /// # use client::Freshness;
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let cache = client::Client::connect(["127.0.0.1:7400"])?.cache();
+    /// let both = cache.read(["cart/{7}", "total/{7}"], Freshness::Linearizable).wait()?;
+    /// let lately = cache.read(["rates"], Freshness::AtMost(std::time::Duration::from_secs(1))).wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Fails with the code `BatchApart` when the keys have no tag in common, and with `TooLarge` when the values take over a
+    /// megabyte together. Needs feature level 11.
+    pub fn read(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        freshness: Freshness,
+    ) -> Pending<Vec<Option<Line>>> {
+        let keys: Vec<_> = keys.into_iter().collect();
+        let key = keys.first().map_or(&[][..], AsRef::as_ref);
+        let are_valid = keys.iter().all(|key| name::is_valid(key.as_ref()));
+        if !are_valid || !(1..=READ_LINES_MAX).contains(&keys.len()) {
+            let what = format!(
+                "a read has 1 to {READ_LINES_MAX} keys, of 1 to {NAME_BYTES_MAX} bytes each"
+            );
+            return Pending::failed(invalid("read", key, what));
+        }
+        let mut more = Vec::new();
+        keys[1..].iter().for_each(|key| put_key(&mut more, key.as_ref()));
+        let (asked, shard) = (Moment::now(), name::shard(key, self.handle.shards()));
+        let at_least = self.handle.marks().at_least(asked, shard, freshness);
+        let op = Op::new(CacheRead { at_least, key, more: &more });
+        self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {
+            let Given::Rows { cursor: mark, rows } = outcome?.given else {
+                unreachable!("a read is answered with lines")
+            };
+            if at_least == 0 {
+                handle.marks().on_marked(asked, shard, mark);
+            }
+            let line = |(version, value)| {
+                (version > 0).then(|| Line { version, value: rows.slice_ref(value) })
+            };
+            Ok(read_values(&rows).expect("the core has read them").into_iter().map(line).collect())
+        })
+    }
+
+    /// Shows who has a line, and what a write of it waits for. Nobody has to give it up for that. Needs feature level 11.
+    pub fn show(&self, key: impl AsRef<[u8]>) -> Pending<CacheState> {
+        let op = Op::new(CacheShow { key: key.as_ref() });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
+            Given::Line(state) => Ok(*state),
+            _ => unreachable!("a look is answered with how things stand"),
+        })
+    }
+
+    /// The policies of namespaces.
+    pub fn namespaces(&self) -> Namespaces {
+        Namespaces::new(Arc::clone(&self.handle))
     }
 
     /// Reads a line that is dear to make. If it is not there, one caller of all is to make it, and the others wait for that, up to `wait`:
@@ -127,6 +195,18 @@ impl Cache {
         })
     }
 
+    /// Appends to a line's value, and gives its new version. A line that is not there is made; one that is there keeps its time to live.
+    ///
+    /// Fails with the code `TooLarge` when the value would be over a megabyte. Needs feature level 11.
+    pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Pending<u64> {
+        let (call, key, value) = (Call::NONE, key.as_ref(), value.as_ref());
+        let op = Op::new(CacheAppend { call, key, value });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
+            Given::Token(version) => Ok(version),
+            _ => unreachable!("an append is answered with a token"),
+        })
+    }
+
     /// The lines that there are.
     pub fn list(&self) -> List {
         List::new(Arc::clone(&self.handle))
@@ -195,7 +275,7 @@ pub struct Put {
 }
 
 impl Put {
-    /// The line is to live this long, up to 30 days; without it, until it is replaced or evicted.
+    /// The line is to live this long, up to 30 days; without it, as its namespace says, or until it is replaced or evicted.
     pub fn ttl(mut self, ttl: Duration) -> Put {
         self.ttl = Some(ttl);
         self

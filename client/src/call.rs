@@ -10,9 +10,9 @@ use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 use wire::message::{
-    self, CacheChanges, CacheCopy, CacheNews, CacheRows, CallCancel, LockAcquireFor, LockConvert,
-    LockGuarded, LockPast, LockRelease, LockRequest, LockResume, QueueNack, QueuePop, QueueRequest,
-    SessionClose, Told,
+    self, CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRead, CacheRows,
+    CacheState, CallCancel, LockAcquireFor, LockConvert, LockGuarded, LockPast, LockRelease,
+    LockRequest, LockResume, QueueNack, QueuePop, QueueRequest, SessionClose, Told,
 };
 use wire::request::Facts;
 use wire::{Call, Kind, Request, batch};
@@ -164,6 +164,11 @@ impl Ask for Errand {
         self.op.facts()
     }
 
+    fn is_for_any_replica(&self) -> bool {
+        self.kind() == CacheRead::KIND
+            && CacheRead::decode(&self.op.body).is_ok_and(|read| read.at_least > 0)
+    }
+
     fn is_owed(&self) -> bool {
         self.op.gives_back() && self.op.facts().is_call
     }
@@ -254,7 +259,7 @@ pub(crate) enum Given {
         reaches_ms: u64,
         rows: Bytes,
     },
-    /// Some lines, or changes of lines: where the next ones begin, and rows that can be read.
+    /// Lines, their changes or their namespaces: where the next ones begin or of which moment they are, and rows that can be read.
     Rows {
         cursor: u64,
         rows: Bytes,
@@ -272,6 +277,7 @@ pub(crate) enum Given {
         last: u64,
         keys: Bytes,
     },
+    Line(Box<CacheState>),
     /// The client knows where everything is.
     Ready,
 }
@@ -290,6 +296,7 @@ impl Given {
                 Given::Past { told, reaches_ms, rows: keep(rows) }
             }
             Reply::Lines(CacheRows { cursor, rows, .. })
+            | Reply::Values(CacheLines { mark: cursor, rows })
             | Reply::Changes(CacheChanges { cursor, rows }) => {
                 Given::Rows { cursor, rows: keep(rows) }
             }
@@ -299,6 +306,8 @@ impl Given {
             Reply::News(CacheNews { tenure, lease_ms, last, keys }) => {
                 Given::News { tenure, lease_ms, last, keys: keep(keys) }
             }
+            Reply::Policies(CachePolicies { rows }) => Given::Rows { cursor: 0, rows: keep(rows) },
+            Reply::Line(state) => Given::Line(Box::new(state)),
             Reply::Notice(notice) => Given::Notice(Awaited::of(&notice)),
             Reply::Locks(page) => {
                 Given::Locks { cursor: page.cursor, locks: Listed::all_of(&page) }

@@ -3,7 +3,7 @@
 use crate::call::{Answer, Errand, Op, To};
 use crate::clock::Moment;
 use crate::config::Config;
-use crate::core::{CallId, Phase, Resume, SessionId, Settings, Trouble};
+use crate::core::{CallId, Marks, Phase, Resume, SessionId, Settings, Trouble};
 use crate::error::Error;
 use crate::inner::{Inner, Left, Todo};
 use crate::limits::{DROP_LINGER, THREADS_END_MAX};
@@ -11,7 +11,7 @@ use crate::notice::{Held, News};
 use crate::pending::{Outcome, Pending, Slot};
 use crate::{Client, connection};
 use std::cell::Cell;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
@@ -162,6 +162,7 @@ impl Drop for Counted {
 /// What users hold, in one way or another. The last one to go ends the client.
 pub(crate) struct Handle {
     shared: Arc<Shared>,
+    marks: Mutex<Marks>,
 }
 
 impl Drop for Handle {
@@ -245,6 +246,11 @@ impl Handle {
         Pending::of_news(Arc::clone(&self.shared), slot, finish)
     }
 
+    /// What reads go by that may be a little old.
+    pub fn marks(&self) -> MutexGuard<'_, Marks> {
+        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// How many shards the cluster has.
     pub fn shards(&self) -> u32 {
         self.shared.with(|inner, _| {
@@ -286,6 +292,7 @@ impl Handle {
     }
 }
 
+/// Whether its name and its value are within their limits.
 fn check(op: &Op) -> Result<(), Error> {
     let invalid = |what: String| Err(Error::Invalid { subject: op.to_string(), what });
     let named = op.request().name();
@@ -331,7 +338,7 @@ pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> 
         ended: Condvar::new(),
     });
     let driver = Arc::clone(&shared);
-    let handle = Arc::new(Handle { shared });
+    let handle = Arc::new(Handle { shared, marks: Mutex::default() });
     Shared::spawn(&handle.shared, "tercet-drive", move || driver.drive())
         .map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))

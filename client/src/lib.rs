@@ -97,6 +97,8 @@ mod lock;
 #[cfg(feature = "edge")]
 pub mod locks;
 #[cfg(feature = "edge")]
+pub mod namespaces;
+#[cfg(feature = "edge")]
 mod near;
 #[cfg(feature = "edge")]
 mod notice;
@@ -127,6 +129,7 @@ mod watch;
 #[cfg(feature = "edge")]
 mod tests;
 
+pub use self::core::{Freshness, Lost};
 pub use wire::message::LockMode;
 pub use wire::topology::{Node, Placement};
 pub use wire::{Code, Detail};

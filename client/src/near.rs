@@ -1,5 +1,8 @@
 //! A near cache: copies of lines in this process, read without asking anybody.
 
+mod writes;
+
+use self::writes::{Backing, Writes};
 use crate::cache::{Line, found};
 use crate::call::{Answer, Given, Op};
 use crate::clock::Moment;
@@ -44,15 +47,33 @@ const LOOK: Duration = Duration::from_millis(100);
 /// ```
 #[derive(Clone)]
 pub struct NearCache {
+    _last: Arc<LastUser>,
     handle: Arc<Handle>,
     near: Arc<Near>,
+}
+
+/// Writes all back when the last clone is dropped.
+struct LastUser {
+    near: Arc<Near>,
+    /// The client lives that long.
+    _handle: Arc<Handle>,
+}
+
+impl Drop for LastUser {
+    fn drop(&mut self) {
+        // Who wants to know what was lost has flushed. The cluster tells whoever watches.
+        let _lost = self.near.flush();
+    }
 }
 
 struct Near {
     /// It keeps no client alive.
     shared: Arc<Shared>,
     shelf: Shelf,
-    /// Follows the copies.
+    writes: Writes,
+    /// How many the cluster has.
+    shards: u32,
+    /// Follows the copies, and writes back.
     keeper: Thread,
 }
 
@@ -70,22 +91,26 @@ impl NearCache {
         });
         let keeper = keeper.map_err(|error| Error::Machine { what: error.to_string() })?;
         let (shared, keeper) = (Arc::clone(handle.shared()), keeper.thread().clone());
-        let near = Arc::new(Near { shared, shelf, keeper });
+        let (writes, shards) = (Writes::new(bytes_max), handle.shards());
+        let near = Arc::new(Near { shared, shelf, writes, shards, keeper });
         tell.send(Arc::downgrade(&near)).expect("the thread waits for that");
-        Ok(NearCache { handle, near })
+        let _last = Arc::new(LastUser { near: Arc::clone(&near), _handle: Arc::clone(&handle) });
+        Ok(NearCache { _last, handle, near })
     }
 
-    /// Reads a line: from memory if there is a copy of it, else from the cluster. `None` when there is no such line.
+    /// The number that stands for it in `tercet cache why`.
+    pub fn agent(&self) -> u64 {
+        wire::lines::agent_number(self.near.shelf.with(|copies| copies.agent()))
+    }
+
+    /// Reads a line: from memory if there is a copy of it or it is owned here, else from the cluster. `None` when there is no such line.
     ///
     /// # Errors
     /// As of [`Cache::get`](crate::Cache::get), and [`Error::Machine`] in the child of a `fork`. Needs feature level 8.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Line>, Error> {
         match self.copy(&key) {
             Some(line) => Ok(Some(line)),
-            None if self.near.shelf.is_forked() => {
-                Err(Error::Machine { what: String::from("a client after fork: connect anew") })
-            }
-            None => self.fetch(key).wait(),
+            None => self.get_uncopied(key.as_ref()),
         }
     }
 
@@ -98,7 +123,7 @@ impl NearCache {
     /// Reads a line from the cluster, and keeps a copy if it may.
     pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Line>> {
         let (near, key) = (&self.near, key.as_ref());
-        let shard = wire::name::shard(key, self.handle.shards());
+        let shard = wire::name::shard(key, near.shards);
         let (fill, op, has_lease) = near.shelf.with(|copies| {
             let now = Moment::now();
             let (fill, ask) = copies.begin_fill(now, shard, key);
@@ -154,10 +179,14 @@ fn keep(near: &Weak<Near>) {
     let mut asked: BTreeMap<u32, Pending<Told>> = BTreeMap::new();
     // Until when, and how long that was.
     let mut rests: BTreeMap<u32, (Moment, Duration)> = BTreeMap::new();
+    // Nothing follows from their answers. To drop one is to give it up.
+    let mut announced: BTreeMap<u32, Pending<()>> = BTreeMap::new();
+    let mut backing = Backing::default();
     let waker = waker_of_this_thread();
     let mut context = Context::from_waker(&waker);
     while let Some(near) = near.upgrade() {
-        let (now, mut pause) = (Moment::now(), LOOK);
+        let (due, now) = (backing.go_on(&near, &mut context), Moment::now());
+        let mut pause = LOOK.min(due.since(now));
         let followed: Vec<u32> = near.shelf.with(|copies| copies.followed(now).collect());
         for shard in followed {
             if let Some((until, _)) = rests.get(&shard).filter(|(until, _)| now < *until) {
@@ -169,8 +198,11 @@ fn keep(near: &Weak<Near>) {
             asked.remove(&shard);
             pause = Duration::ZERO;
             match told {
-                Ok(Told::Lease) => drop(rests.remove(&shard)),
-                Err(Error::Closed { .. }) => return,
+                Ok(Told::Lease) => {
+                    rests.remove(&shard);
+                    announced.extend(near.announce(shard).map(|pending| (shard, pending)));
+                }
+                // Also when the client is closed: whoever flushes then is still to be told what is lost.
                 Ok(Told::Nothing) | Err(_) => {
                     let rest =
                         rests.get(&shard).map_or(PAUSE, |(_, rest)| PAUSE_MAX.min(*rest * 2));
@@ -193,6 +225,12 @@ enum Told {
 }
 
 impl Near {
+    /// Tells a shard's leader that the copies of those before it are dropped, if it is a new one.
+    fn announce(&self, shard: u32) -> Option<Pending<()>> {
+        let op = Op::new(self.shelf.with(|copies| copies.take_announcement(shard))?);
+        Some(self.shared.ask_shard(op, shard, Duration::ZERO, |_| Ok(())))
+    }
+
     fn follow(self: &Arc<Near>, shard: u32) -> Pending<Told> {
         let sent = Moment::now();
         let ask = self.shelf.with(|copies| copies.follow(sent, shard));
@@ -204,6 +242,7 @@ impl Near {
             };
             let news = CacheNews { tenure, lease_ms, last, keys: &keys };
             let said = near.upgrade().map(|near| {
+                near.writes.on_news(&news);
                 near.shelf.with(|copies| copies.on_news(Moment::now(), (shard, epoch, sent), &news))
             });
             // News that can't be read drop nothing: no lease follows from them either.

@@ -51,7 +51,8 @@ pub mod kind {
     pub const DEADLOCK: Kind = Kind(0x7f02);
     /// Another group has taken mail of this one: u32 group, u64 number of the last.
     pub const MAIL_TAKEN: Kind = Kind(0x8005);
-    /// Agents may keep copies of lines up to a moment of the group's clock: u64.
+    /// Agents may keep copies of lines up to a moment of the group's clock: u64. From level 11 on their ids follow, in order, 16
+    /// bytes each; none = anybody may.
     pub const COPIES: Kind = Kind(0x8006);
     /// Lines that are evicted, as the leader chose them: u64 the last entry that it had applied, then of each line u64 version,
     /// u16 length of its key, key.

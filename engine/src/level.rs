@@ -22,6 +22,7 @@
 //! | 8 | agents that keep copies of lines, snapshots of version 8 |
 //! | 9 | lines that are touched, counted up, listed and watched |
 //! | 10 | leaders choose the lines that are evicted; writes that are done together |
+//! | 11 | policies of namespaces, lines that agents own, reads from any replica, the roll of agents, snapshots of version 9 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -51,7 +52,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(10);
+    pub const NEWEST: Level = Level(11);
     /// Before it neither snapshots nor manifests say their level.
     pub(crate) const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -80,6 +81,8 @@ impl Level {
     pub(crate) const WATCHED: Level = Level(9);
     /// From it on leaders choose the lines that are evicted.
     pub(crate) const CHOSEN: Level = Level(10);
+    /// From it on namespaces have policies, agents own lines, and the log names who keeps copies.
+    pub(crate) const OWNED: Level = Level(11);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

@@ -62,6 +62,14 @@ pub const COPIES_AGENT_MAX: usize = 1 << 16;
 pub const COPIES_LEASE_MS: u32 = 500;
 /// For how long it is agreed in advance that there may be copies, in milliseconds.
 pub const COPIES_SAID_MS: u32 = 30_000;
+/// Agents that the log names. Where there are more, a new leader waits until all leases are over.
+pub const ROLL_AGENTS_MAX: usize = 2048;
+/// Lines of a shard that agents own. Others are written through.
+pub const OWNED_LINES_MAX: usize = 1 << 16;
+/// Lines that one agent is told at a time to give up. Whoever wants another one asks again.
+pub const OWNED_RECALLS_MAX: usize = 128;
+/// Namespaces that have a policy.
+pub const NAMESPACES_MAX: usize = 128;
 /// What an agent is told at a time, in bytes of keys.
 pub const COPIES_NEWS_BYTES_MAX: usize = 64 << 10;
 /// What a page of lines has, and what is told of changes at a time, in bytes: but for one line that is larger alone.

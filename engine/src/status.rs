@@ -154,6 +154,20 @@ pub struct CopiesStatus {
     pub waited: Duration,
     /// The longest that one did.
     pub waited_max: Duration,
+    /// Copies that were given out.
+    pub granted: u64,
+    /// Copies that were not, since their lines were written more often than asked for.
+    pub withheld: u64,
+    /// Times that an agent was to drop a copy.
+    pub invalidations: u64,
+    /// Those that it carried out.
+    pub acknowledged: u64,
+    /// Those that its lease did not outlast.
+    pub timed_out: u64,
+    /// Times that an owner was told to give a line up.
+    pub recalls: u64,
+    /// How long no line was written after this replica was elected, all together.
+    pub closed: Duration,
 }
 
 /// What a machine holds.
@@ -193,4 +207,10 @@ pub struct MachineStatus {
     pub line_hits: u64,
     /// Reads of one that was not.
     pub line_misses: u64,
+    /// Lines that agents own.
+    pub lines_owned: u64,
+    /// Times that an owner wrote a line back, since the start.
+    pub write_backs: u64,
+    /// Lines whose owners did not give them up in time, since the start.
+    pub lines_lost: u64,
 }

@@ -1,13 +1,13 @@
 //! What a node answers.
 
-use crate::choices::{LockMode, Told};
+use crate::choices::{LockMode, Sharing, Told};
 use crate::declare::messages;
 use crate::header::Kind;
 use crate::layout::{Field, WireError};
 #[cfg(doc)]
 use crate::message::{CacheFollow, Heartbeat, Hello, LockJournal};
 use crate::request::id;
-use crate::{lines, locks, past};
+use crate::{lines, locks, namespaces, past};
 use alloc::vec::Vec;
 
 messages! { ANSWERS:
@@ -219,6 +219,14 @@ messages! { ANSWERS:
         keys: bytes = b"\x06\0user/1",
     }
 
+    /// Lines as they were at one moment. The rows are read with [`crate::lines`].
+    0xcc CacheLines<'a> {
+        /// Stands for that moment: a replica that has come so far knows all that was written before it.
+        mark: u64 = 83,
+        /// One row for each key, in their order: u64 version, which is 0 where there is no line; u32 length of the value; value.
+        rows: bytes = b"\x4f\0\0\0\0\0\0\0\x03\0\0\0Ada",
+    }
+
     /// A group's snapshot is there, and is kept as long as it is read.
     0xe0 BackupReady {
         /// The index of the group's log that it stands for.
@@ -237,5 +245,34 @@ messages! { ANSWERS:
         offset: u64 = 262_144,
         /// As much from there as fits, at least a byte.
         bytes: bytes = b"abc",
+    }
+
+    /// The namespaces that have a policy in a shard. The rows are read with [`crate::namespaces`].
+    0xf1 CachePolicies<'a> {
+        /// One row after the other: u64 budget, u32 time to live, u32 jitter, u8 sharing, u8 eviction, u64 bytes taken of the
+        /// budget, u64 hits, u64 misses, u16 length of the name, name.
+        rows: bytes = &namespaces::example_row(),
+    }
+
+    /// How things stand with a line, as the leader of its shard knows.
+    0xf2 CacheState {
+        /// The line's version; 0 = the shard has no such line.
+        version: u64 = 79,
+        /// When its time to live is over, in milliseconds from now; 0 = it has none.
+        left_ms: u64 = 58_500,
+        /// When the lease of its owner is over, in milliseconds from now; 0 = nobody owns it.
+        owned_ms: u64 = 0,
+        /// Stands for its owner, or for one of those who have a copy; 0 = nobody.
+        agent: u64 = 0x0123_4567_89ab_cdef,
+        /// For how long a write has waited for its copies to be dropped, in milliseconds; 0 = none waits.
+        waited_ms: u64 = 2,
+        /// For how much longer writes wait at most for agents of the leader before, in milliseconds.
+        closed_ms: u64 = 0,
+        /// How many agents have a copy.
+        copies: u32 = 3,
+        /// 1 = no copy is given out, since it was written more often than asked for lately.
+        restless: u8 = 0,
+        /// What its namespace lets agents do.
+        sharing: Sharing = Sharing::WriteThrough,
     }
 }

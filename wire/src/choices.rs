@@ -60,3 +60,37 @@ choice! {
         2 Version level 1,
     }
 }
+
+choice! {
+    /// What agents may do with the lines of a namespace.
+    Sharing {
+        /// They keep copies. A write is durable before it is answered.
+        0 WriteThrough level 11,
+        /// Who writes a line may also own it: it writes the line in its own memory, and back later.
+        1 WriteBack level 11,
+        /// Nobody keeps a copy, so no write waits for an agent.
+        2 Uncopied level 11,
+    }
+}
+
+choice! {
+    /// Which lines go when a budget runs out.
+    Eviction {
+        /// New lines that nobody read, before old ones. A scan does not push out what is wanted.
+        0 S3Fifo level 11,
+        /// Those that nobody read for longest, about.
+        1 Lru level 11,
+    }
+}
+
+choice! {
+    /// What the owner of a line does with it.
+    Back {
+        /// It gives the line up, as the shard has it.
+        0 Unchanged level 11,
+        /// It writes the line, and gives it up.
+        1 Written level 11,
+        /// It writes the line, and owns it for another lease.
+        2 Kept level 11,
+    }
+}

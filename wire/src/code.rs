@@ -116,7 +116,11 @@ codes! {
     /// What changed since then is not remembered.
     44 ChangesForgotten "changes-forgotten" "the node does not remember what changed since then. Read what you need again, and watch from now on",
     /// The names of what is to be written together have no tag in common.
-    45 BatchApart "batch-apart" "what is to be written together has no {tag} in common, and nothing was written. Give all names the same one",
+    45 BatchApart "batch-apart" "what is to be written or read together has no {tag} in common, and nothing was done. Give all names the same one",
+    /// The line is not owned under this version.
+    46 NotOwner "not-owner" "the line is not owned under this version, and nothing was written: its lease ran out, or it was written back before. Read it again, or make it anew",
+    /// A namespace can't have this budget.
+    47 BudgetUnfit "budget-unfit" "a namespace can't have this budget, and nothing was changed. All budgets together leave an eighth of the cache to other lines, one that was given does not go back to zero, and lru needs one",
     /// The state is at its limit of memory.
     50 StateFull "state-full" "the shard's state is at its limit. Remove something, or raise the limit",
     /// The node has stopped acknowledging.

@@ -395,7 +395,7 @@ pub(crate) use message;
 macro_rules! choice {
     ($(#[doc = $doc:literal])* $name:ident { $($(#[doc = $vdoc:literal])* $number:literal $variant:ident level $level:literal,)* }) => {
         $(#[doc = $doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         #[repr(u8)]
         pub enum $name { $($(#[doc = $vdoc])* $variant = $number,)* }
 

@@ -43,6 +43,7 @@ pub mod message;
 pub mod messages;
 pub mod mutant;
 pub mod name;
+pub mod namespaces;
 pub mod past;
 pub mod peer;
 mod push;

@@ -41,6 +41,10 @@ pub const PUSHES_UNREAD_MAX: u32 = 256;
 pub const PUSH_READ_MS_MAX: u32 = 10_000;
 /// How long an agent's request to be told which copies to drop waits at most, in milliseconds.
 pub const COPIES_WAIT_MS_MAX: u32 = 200;
+/// For how long an agent owns a line after it wrote it to its shard, in milliseconds. That outlasts a change of leaders.
+pub const OWNED_LEASE_MS: u32 = 2_000;
+/// Lines that are read together.
+pub const READ_LINES_MAX: usize = 64;
 /// The longest text of an error, in bytes.
 pub const ERROR_TEXT_BYTES_MAX: usize = 512;
 /// The longest detail of a refusal, in bytes.

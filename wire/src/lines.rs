@@ -1,8 +1,11 @@
-//! The rows of [`CacheRows`](crate::message::CacheRows) and of [`CacheChanges`](crate::message::CacheChanges).
+//! The rows of [`CacheRows`](crate::message::CacheRows), [`CacheLines`](crate::message::CacheLines) and
+//! [`CacheChanges`](crate::message::CacheChanges).
 //!
 //! ```text
 //! row:     version u64 | left_ms u64 | value_bytes u32 | length u16 | key
 //! change:  number u64 | what u8 | length u16 | key | value_bytes u32 | value
+//! line:    version u64 | value_bytes u32 | value
+//! key:     length u16 | key
 //! ```
 //!
 //! `what` is a number of [`Became`]. A change has a value only if the line still has it.
@@ -25,14 +28,22 @@ pub enum Became {
     Expired = 4,
     /// It made room for others.
     Evicted = 5,
+    /// Its owner did not give it up in time, and may have had a newer value.
+    Lost = 6,
     /// Something that a later version knows.
     Other = 255,
 }
 
 impl Became {
     /// Every one that is known, in the order of their numbers, which begin with 1.
-    pub const ALL: [Became; 5] =
-        [Became::Written, Became::Passed, Became::Deleted, Became::Expired, Became::Evicted];
+    pub const ALL: [Became; 6] = [
+        Became::Written,
+        Became::Passed,
+        Became::Deleted,
+        Became::Expired,
+        Became::Evicted,
+        Became::Lost,
+    ];
 
     /// The one of a number.
     pub fn from_number(number: u8) -> Became {
@@ -97,9 +108,48 @@ impl Change<'_> {
     }
 }
 
-fn put_key(out: &mut Vec<u8>, key: &[u8]) {
+/// Appends a key to a row of keys.
+pub fn put_key(out: &mut Vec<u8>, key: &[u8]) {
     out.put_u16(u16::try_from(key.len()).expect("a name has its limit"));
     out.put(key);
+}
+
+/// Reads a row of keys.
+///
+/// # Errors
+/// [`WireError::Malformed`] when the bytes are no such row.
+pub fn read_keys(row: &[u8]) -> Result<Vec<&[u8]>, WireError> {
+    let (mut from, mut keys) = (Reader::new(row), Vec::new());
+    while !from.is_empty() {
+        let length = from.u16()?;
+        keys.push(from.take(length.into())?);
+    }
+    Ok(keys)
+}
+
+/// Appends a line that was read; version 0 = there is none.
+pub fn put_value(out: &mut Vec<u8>, version: u64, value: &[u8]) {
+    out.put_u64(version);
+    out.put_u32(u32::try_from(value.len()).expect("a value has its limit"));
+    out.put(value);
+}
+
+/// Reads the version and the value of each line that was read.
+///
+/// # Errors
+/// [`WireError::Malformed`] when the bytes are no such rows.
+pub fn read_values(rows: &[u8]) -> Result<Vec<(u64, &[u8])>, WireError> {
+    let (mut from, mut values) = (Reader::new(rows), Vec::new());
+    while !from.is_empty() {
+        let (version, length) = (from.u64()?, from.u32()?);
+        values.push((version, from.take(length as usize)?));
+    }
+    Ok(values)
+}
+
+/// The number that stands for an agent where people see it. Who knew its id could speak for it.
+pub fn agent_number(agent: [u8; 16]) -> u64 {
+    xxhash_rust::xxh64::xxh64(&agent, 0).max(1)
 }
 
 /// Reads the rows of lines.

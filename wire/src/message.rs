@@ -10,7 +10,7 @@
 //! ([`crate::peer`]).
 
 pub use crate::answer::*;
-pub use crate::choices::{Expect, Listed, LockMode, Told};
+pub use crate::choices::{Back, Eviction, Expect, Listed, LockMode, Sharing, Told};
 use crate::code::Code;
 use crate::declare::requests;
 use crate::header::Kind;
@@ -401,7 +401,7 @@ requests! { REQUESTS:
             call: call = call(12, 12),
             /// With `expect` 2: the version that the line must have.
             version: u64 = 79,
-            /// How long the line lives, in milliseconds; 0 = until it is replaced.
+            /// How long the line lives, in milliseconds; 0 = as its namespace says, or until it is replaced.
             ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
             /// 0 = whatever is there, 1 = nothing may be there, 2 = `version` must be there.
             expect: Expect = Expect::Version,
@@ -440,7 +440,7 @@ requests! { REQUESTS:
             call: call = call(26, 25),
             /// How much to add: a number from -2^63 on, in two's complement, as the sum is.
             by: u64 = 1,
-            /// How long a line lives that is made, in milliseconds; 0 = until it is replaced.
+            /// How long a line lives that is made, in milliseconds; 0 = as its namespace says, or until it is replaced.
             ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
             /// The line's key.
             key: name = b"visits/1",
@@ -467,6 +467,17 @@ requests! { REQUESTS:
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 30_000,
             /// Only lines whose keys begin so.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"user/",
+        }
+
+        /// Appends to a line's value. A line that is not there is made; one that is there keeps its time to live. Answered with
+        /// [`Done`], its token the new version.
+        0x47 CacheAppend<'a> "append": level 11 -> Done {
+            /// What makes it exactly-once.
+            call: call = call(29, 28),
+            /// The line's key.
+            key: name = b"user/1",
+            /// What is appended.
+            value: value = b" Lovelace",
         }
 
         /// Reads a line, linearizably, for an agent that is to keep a copy of it. Answered with [`CacheCopy`].
@@ -517,6 +528,90 @@ requests! { REQUESTS:
             name: name = b"cart/{7}",
             /// One to 64 writes, one behind the other: u16 kind, u32 length of its body, body.
             writes: bytes = b"",
+        }
+
+        /// Reads up to 64 lines of one `{tag}` as they were at one moment. Any replica answers that has come far enough; another
+        /// one says who leads. Answered with [`CacheLines`].
+        0x4c CacheRead<'a> "read": level 11, reads -> CacheLines {
+            /// A version or a mark of the shard: the moment is not before that. 0 = linearizably, from the leader.
+            at_least: u64 = 79,
+            /// The first line's key.
+            key: name = b"cart/{7}",
+            /// The keys of the others, each behind its length, a u16.
+            more: bytes = b"\x09\0total/{7}",
+        }
+
+        /// Writes a line as [`CachePut`] does. In a write-back namespace the agent owns it from then on, for two seconds: whoever
+        /// else wants it is told `busy`, and the agent finds its key among its news. A line that is not given up in time is lost.
+        /// Answered with [`Done`], its token the version under which the line is owned; 0 = it is written, and not owned.
+        0x4d CacheOwn<'a> "put and own": level 11 -> Done {
+            /// What makes it exactly-once.
+            call: call = call(30, 29),
+            /// The agent, as in [`CacheFollow`].
+            agent: session = id(0x60),
+            /// With `expect` 2: the version that the line must have.
+            version: u64 = 79,
+            /// 0 = whatever is there, 1 = nothing may be there, 2 = `version` must be there.
+            expect: Expect = Expect::Version,
+            /// The line's key.
+            key: name = b"visits/1",
+            /// The value.
+            value: value = b"1",
+        }
+
+        /// The owner of a line writes it back, or gives it up, or both. Answered with [`Done`], its token the version under which
+        /// the line is owned from now on; 0 = it is not.
+        0x4e CacheWriteBack<'a> "write back": level 11 -> Done {
+            /// What makes it exactly-once.
+            call: call = call(31, 30),
+            /// The version under which the line is owned.
+            version: u64 = 80,
+            /// 0 = give it up unchanged, 1 = write it and give it up, 2 = write it and keep it for two more seconds.
+            back: Back = Back::Kept,
+            /// The line's key.
+            key: name = b"visits/1",
+            /// The value; with `back` 0 it is not looked at.
+            value: value = b"4711",
+        }
+
+        /// An agent tells a new leader that it has dropped all copies that earlier leaders gave it. Once all agents did, lines are
+        /// written again. The header names the shard. Answered with [`Done`], its token 0.
+        0x4f CacheAnnounce "announce agent": level 11, reads -> Done {
+            /// The agent, as in [`CacheFollow`].
+            agent: session = id(0x60),
+            /// The new leader, as [`CacheNews`] named it.
+            tenure: u64 = 6,
+        }
+
+        /// Sets the policy of a namespace in one shard. The header names the shard: send it to each. Answered with [`Done`], its
+        /// token 0.
+        0x70 CacheConfigure<'a> "configure namespace": level 11 -> Done {
+            /// What makes it exactly-once.
+            call: call = call(32, 31),
+            /// What the lines that are written from now on may take of the shard's budget, in bytes; 0 = they share what is left.
+            bytes_max: u64 = 1 << 20,
+            /// How long a line lives that is written without a time to live, in milliseconds; 0 = until it is replaced.
+            ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
+            /// By how much longer at most, in milliseconds: lines that are written together do not end together.
+            jitter_ms: u32 in (0..=LEASE_MS_MAX) = 5_000,
+            /// 0 = write-through, 1 = write-back, 2 = no copies.
+            sharing: Sharing = Sharing::WriteBack,
+            /// Within its own budget: 0 = S3-FIFO, 1 = LRU.
+            eviction: Eviction = Eviction::Lru,
+            /// What stands before the first `/` of its keys.
+            namespace: bytes in (0..=NAME_BYTES_MAX) = b"visits",
+        }
+
+        /// Lists the namespaces that have a policy in a shard. The header names the shard. Answered with [`CachePolicies`].
+        0x71 CacheNamespaces "list namespaces": level 11, reads -> CachePolicies {
+            /// Must be zero.
+            reserved: u32 in (0..=0) = 0,
+        }
+
+        /// Shows who has a line, and what a write of it waits for. Nobody has to give it up for that. Answered with [`CacheState`].
+        0x72 CacheShow<'a> "show line": level 11, reads -> CacheState {
+            /// The line's key.
+            key: name = b"user/1",
         }
     }
 

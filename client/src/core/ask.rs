@@ -4,11 +4,11 @@ use super::SessionId;
 use alloc::vec::Vec;
 pub use wire::message::LockMode as Mode;
 use wire::message::{
-    CacheChanges, CacheCopy, CacheNews, CacheRows, Delivery, Done, LockNotice, LockPast, LockRows,
-    LockState, Value,
+    CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRows, CacheState, Delivery,
+    Done, LockNotice, LockPast, LockRows, LockState, Value,
 };
 use wire::request::Facts;
-use wire::{Call, Kind, lines, locks, past};
+use wire::{Call, Kind, lines, locks, namespaces, past};
 
 /// A request to a shard, kept until it is answered.
 ///
@@ -38,6 +38,12 @@ pub trait Ask: Clone {
     #[inline]
     fn kind(&self) -> Kind {
         self.facts().kind()
+    }
+
+    /// Whether any replica may answer it.
+    #[inline]
+    fn is_for_any_replica(&self) -> bool {
+        false
     }
 
     /// Whether it outlives its caller and its deadline.
@@ -97,6 +103,12 @@ pub enum Reply<'f> {
     Copy(CacheCopy<'f>),
     /// Which copies of lines are to be dropped.
     News(CacheNews<'f>),
+    /// Lines at one moment. Their rows can be read.
+    Values(CacheLines<'f>),
+    /// The policies of namespaces. Their rows can be read.
+    Policies(CachePolicies<'f>),
+    /// How things stand with a line.
+    Line(CacheState),
 }
 
 impl<'f> Reply<'f> {
@@ -139,6 +151,15 @@ impl<'f> Reply<'f> {
             }
             CacheCopy::KIND => CacheCopy::decode(body).ok().map(Reply::Copy),
             CacheNews::KIND => CacheNews::decode(body).ok().map(Reply::News),
+            CacheLines::KIND => {
+                let read = CacheLines::decode(body).ok()?;
+                lines::read_values(read.rows).is_ok().then_some(Reply::Values(read))
+            }
+            CachePolicies::KIND => {
+                let all = CachePolicies::decode(body).ok()?;
+                namespaces::read_rows(all.rows).is_ok().then_some(Reply::Policies(all))
+            }
+            CacheState::KIND => CacheState::decode(body).ok().map(Reply::Line),
             _ => None,
         }
     }

@@ -253,8 +253,12 @@ impl<A: Ask> Core<A> {
             exact = seat.exact(of, sequence);
             is_open = seat.opening.is_known();
         }
+        // After a replica that did not answer comes the leader.
+        let is_first = call.attempts == 0 && call.last.is_none();
+        let to_any = is_first && call.ask.is_for_any_replica();
         // The straight way, which nearly every call goes: nothing has to be made or waited for.
         if is_open
+            && !to_any
             && let Some(Some(to)) = self.ways.get(shard as usize).copied()
             && let Some(link) = self.links.get_mut(to.0)
             && link.takes_at_once(&call.ask)
@@ -269,7 +273,8 @@ impl<A: Ask> Core<A> {
             }
             return;
         }
-        match self.way(now, shard) {
+        let replica = to_any.then(|| self.way_to_replica(now, shard)).flatten();
+        match replica.map_or_else(|| self.way(now, shard), Ok) {
             Ok(link) => {
                 let to = self.links.get_mut(link.0).expect("it was just found");
                 to.line(Asks::of(&self.calls[id.0].ask)).push_back(id);

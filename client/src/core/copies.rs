@@ -9,6 +9,9 @@
 //! be used ([`LineCopy::read`]). How they find it is their driver's affair, who is told what came and went
 //! ([`Copies::drain_changes`]).
 //!
+//! Room is made by SIEVE (Zhang, Yang, Yue, Vigfusson, Rashmi, 2024): a hand goes from the oldest copy to the newest, and drops the first
+//! one that nobody read since it last came by.
+//!
 //! # Invariants
 //! - No copy is used after the lease on it, by the client's own clock.
 //! - No read that begins after a shard was told that a copy is dropped uses it, on any thread.
@@ -20,12 +23,12 @@ use super::time::{Moment, surely};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::{Drain, Vec};
-use core::sync::atomic::{AtomicU64, Ordering, fence};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use core::time::Duration;
 use wire::WireError;
-use wire::bytes::Reader;
 use wire::limits::COPIES_WAIT_MS_MAX;
-use wire::message::{CacheFill, CacheFollow, CacheNews};
+use wire::lines::read_keys;
+use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
 use wire::mutant::{self, Mutant};
 
 /// How long a request waits for news at most, and which part of what is left of the lease: that has to last until the next one
@@ -38,14 +41,18 @@ const COPY_OVERHEAD_BYTES: usize = 416;
 const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
 /// Copies that were given up, beside four times as many as there are, of which a shard is not told.
 const UNTOLD_MAX: usize = 1024;
+/// Copies that the hand passes for one that goes. Meanwhile no lease is renewed.
+const SPARED_MAX: usize = 1024;
 
 /// All copies of one agent. `V` is a value.
 pub struct Copies<V> {
     agent: SessionId,
     shards: BTreeMap<u32, Followed>,
     lines: BTreeMap<Arc<[u8]>, Arc<LineCopy<V>>>,
-    /// The keys of all copies by their numbers: who came first makes room.
+    /// The keys of all copies by their numbers.
     order: BTreeMap<u64, Arc<[u8]>>,
+    /// From which number on a copy is looked for that makes room.
+    hand: u64,
     fills: BTreeMap<FillId, Fill>,
     /// The lines that are on their way.
     coming: BTreeMap<Arc<[u8]>, Coming>,
@@ -66,6 +73,8 @@ struct Followed {
     epoch: u64,
     /// Which leader told the last news; 0 = none did.
     tenure: u64,
+    /// Which one was last told that there are no copies of those before it.
+    announced: u64,
     /// That of the epoch.
     lease: Arc<Lease>,
     /// The last of the epoch's news.
@@ -92,6 +101,8 @@ pub struct LineCopy<V> {
     lease: Arc<Lease>,
     /// When it may not be used any more, whatever the lease says; 0 = it was dropped.
     until: AtomicU64,
+    /// Somebody read it since the hand came by.
+    is_read: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -143,7 +154,7 @@ impl<V> LineCopy<V> {
         self.until.load(Ordering::Acquire) == 0
     }
 
-    /// The line's version and value, if it may be used now. Takes no lock, and writes to no memory.
+    /// The line's version and value, if it may be used now. Takes no lock, and writes to memory only the first time.
     ///
     /// Why that is right while others drop copies: a read is linearizable if the line had this value at one moment between the
     /// read's begin and its end. That moment is the second look below.
@@ -156,6 +167,9 @@ impl<V> LineCopy<V> {
     /// still before 3 sees at 3 how late it is.
     #[inline]
     pub fn read(&self, clock: impl FnOnce() -> Moment) -> Option<(u64, &V)> {
+        if !self.is_read.load(Ordering::Relaxed) {
+            self.is_read.store(true, Ordering::Relaxed);
+        }
         let lease = self.lease.0.load(Ordering::Acquire);
         let until = self.until.load(Ordering::Acquire);
         (clock().0 < lease.min(until)).then_some((self.version, &self.value))
@@ -169,9 +183,9 @@ impl<V: Clone> Clone for Copies<V> {
             Arc::new(Lease(AtomicU64::new(followed.lease.0.load(Ordering::Acquire))))
         };
         let shard = |(shard, it): (&u32, &Followed)| {
-            let &Followed { epoch, tenure, dropped, untold, used_at, .. } = it;
+            let &Followed { epoch, tenure, announced, dropped, untold, used_at, .. } = it;
             let (lease, copies) = (lease(it), it.copies.clone());
-            (*shard, Followed { epoch, tenure, lease, dropped, copies, untold, used_at })
+            (*shard, Followed { epoch, tenure, announced, lease, dropped, copies, untold, used_at })
         };
         let shards: BTreeMap<u32, Followed> = self.shards.iter().map(shard).collect();
         let line = |(key, it): (&Arc<[u8]>, &Arc<LineCopy<V>>)| {
@@ -179,14 +193,28 @@ impl<V: Clone> Clone for Copies<V> {
             let until = AtomicU64::new(it.until.load(Ordering::Acquire));
             let (shard, number) = (it.shard, it.number);
             let (lease, copied) = (Arc::clone(&shards[&shard].lease), Arc::clone(key));
-            let copy = LineCopy { key: copied, shard, number, version, value, lease, until };
+            let is_read = AtomicBool::new(it.is_read.load(Ordering::Relaxed));
+            let copy =
+                LineCopy { key: copied, shard, number, version, value, lease, until, is_read };
             (Arc::clone(key), Arc::new(copy))
         };
         let lines = self.lines.iter().map(line).collect();
         let (order, fills, coming) = (self.order.clone(), self.fills.clone(), self.coming.clone());
-        let Copies { agent, number, bytes, bytes_max, .. } = *self;
+        let Copies { agent, hand, number, bytes, bytes_max, .. } = *self;
         let changes = Vec::new();
-        Copies { agent, shards, lines, order, fills, coming, changes, number, bytes, bytes_max }
+        Copies {
+            agent,
+            shards,
+            lines,
+            order,
+            hand,
+            fills,
+            coming,
+            changes,
+            number,
+            bytes,
+            bytes_max,
+        }
     }
 }
 
@@ -195,8 +223,20 @@ impl<V: AsRef<[u8]>> Copies<V> {
     pub fn new(agent: SessionId, bytes_max: usize) -> Copies<V> {
         let (shards, lines, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (fills, coming, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        let (number, bytes) = (0, 0);
-        Copies { agent, shards, lines, order, fills, coming, changes, number, bytes, bytes_max }
+        let (hand, number, bytes) = (0, 0, 0);
+        Copies {
+            agent,
+            shards,
+            lines,
+            order,
+            hand,
+            fills,
+            coming,
+            changes,
+            number,
+            bytes,
+            bytes_max,
+        }
     }
 
     /// A line's version and value, if there is a copy that may be used now. Threads find it without this.
@@ -215,6 +255,25 @@ impl<V: AsRef<[u8]>> Copies<V> {
             !shard.copies.is_empty() || now.since(shard.used_at) < FOLLOWED_IDLE
         };
         self.shards.iter().filter(move |(_, shard)| is_used(shard)).map(|(shard, _)| *shard)
+    }
+
+    /// The agent.
+    pub fn agent(&self) -> SessionId {
+        self.agent
+    }
+
+    /// A shard is followed for a while although there is no copy of it: it may want a line back that the agent owns.
+    pub fn listen(&mut self, now: Moment, shard: u32) {
+        self.shard(shard).used_at = now;
+    }
+
+    /// What a shard's new leader is to be told, once: it may be waiting for that. If it never hears it, it waits for a lease.
+    pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
+        let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
+        // What was dropped is so for every thread before there is a request that says it.
+        fence(Ordering::SeqCst);
+        let is_new = core::mem::replace(announced, *tenure) != *tenure;
+        is_new.then_some(CacheAnnounce { agent: self.agent, tenure: *tenure })
     }
 
     /// Whether what comes of a shard now may be kept.
@@ -257,6 +316,9 @@ impl<V: AsRef<[u8]>> Copies<V> {
             return;
         }
         self.drop_copy(&key);
+        while self.bytes + cost > self.bytes_max {
+            self.drop_unread();
+        }
         self.number += 1;
         let number = self.number;
         self.order.insert(number, Arc::clone(&key));
@@ -264,13 +326,10 @@ impl<V: AsRef<[u8]>> Copies<V> {
         let followed = self.shard(shard);
         followed.copies.insert(number);
         let (lease, until) = (Arc::clone(&followed.lease), AtomicU64::new(until.0));
-        let line = Arc::clone(&key);
-        let copy = Arc::new(LineCopy { key, shard, number, version, value, lease, until });
+        let (line, is_read) = (Arc::clone(&key), AtomicBool::new(false));
+        let copy = Arc::new(LineCopy { key, shard, number, version, value, lease, until, is_read });
         self.changes.push(Arc::clone(&copy));
         self.lines.insert(line, copy);
-        while self.bytes > self.bytes_max {
-            self.drop_oldest();
-        }
     }
 
     /// Nothing came of a fill.
@@ -321,7 +380,7 @@ impl<V: AsRef<[u8]>> Copies<V> {
         (shard, epoch, sent): (u32, u64, Moment),
         news: &CacheNews<'_>,
     ) -> Result<(), WireError> {
-        let keys = keys_of(news.keys)?;
+        let keys = read_keys(news.keys)?;
         let followed = self.shard(shard);
         if followed.epoch != epoch || news.lease_ms == 0 {
             return Ok(());
@@ -362,6 +421,7 @@ impl<V: AsRef<[u8]>> Copies<V> {
         self.shards.entry(shard).or_insert_with(|| Followed {
             epoch: 1,
             tenure: 0,
+            announced: 0,
             lease: Arc::default(),
             dropped: 0,
             copies: BTreeSet::new(),
@@ -379,10 +439,20 @@ impl<V: AsRef<[u8]>> Copies<V> {
         self.changes.push(copy);
     }
 
-    fn drop_oldest(&mut self) {
-        let (_, key) = self.order.first_key_value().expect("what takes room has its turn");
-        let key = Arc::clone(key);
-        let shard = self.lines.get(&key).expect("what has its turn is there").shard;
+    fn drop_unread(&mut self) {
+        let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));
+        let mut lap = lap.map(|(_, key)| &self.lines[key]).peekable();
+        let first = *lap.peek().expect("what takes room has its turn");
+        let unread = lap.take(SPARED_MAX).find(|copy| {
+            self.hand = copy.number + 1;
+            !copy.is_read.swap(false, Ordering::Relaxed)
+        });
+        let copy = unread.unwrap_or(first);
+        let (key, shard) = (Arc::clone(&copy.key), copy.shard);
+        // At the newest one its lap ends: what comes now has its time to be read.
+        if self.order.range(self.hand..).next().is_none() {
+            self.hand = 0;
+        }
         self.shard(shard).untold += 1;
         self.drop_copy(&key);
     }
@@ -391,16 +461,6 @@ impl<V: AsRef<[u8]>> Copies<V> {
 /// What a copy takes, in bytes.
 fn cost_of(key: &[u8], value: &impl AsRef<[u8]>) -> usize {
     key.len() + value.as_ref().len() + COPY_OVERHEAD_BYTES
-}
-
-/// Reads the keys of some news.
-fn keys_of(rows: &[u8]) -> Result<Vec<&[u8]>, WireError> {
-    let (mut from, mut keys) = (Reader::new(rows), Vec::new());
-    while !from.is_empty() {
-        let length = from.u16()?;
-        keys.push(from.take(length.into())?);
-    }
-    Ok(keys)
 }
 
 /// How long something surely lasts that a shard says to last so long.
@@ -493,6 +553,17 @@ mod tests {
         let (id, _) = copies.begin_fill(at(10), 0, b"d");
         copies.on_filled(id, 9, u64::MAX, &[0; 2 * COPY_OVERHEAD_BYTES][..]);
         assert!(copies.get(at(11), b"a").is_none() && copies.get(at(11), b"d").is_some());
+    }
+
+    #[test]
+    fn a_copy_that_is_read_outlives_a_scan() {
+        let mut copies = two();
+        for key in 0..90_u8 {
+            assert!(copies.get(at(2), b"a").is_some(), "after {key} others");
+            let (id, _) = copies.begin_fill(at(2), 0, &[key]);
+            copies.on_filled(id, 9, u64::MAX, b"once");
+        }
+        assert_eq!(copies.get(at(2), b"b"), None);
     }
 
     #[test]

@@ -51,7 +51,10 @@ mod copies;
 mod end;
 mod links;
 mod map;
+mod marks;
+pub mod mesi;
 mod outcome;
+mod owned;
 mod pushes;
 mod replies;
 mod routes;
@@ -70,9 +73,11 @@ mod words;
 pub use ask::{Ask, Mode, Reply};
 pub use copies::{Copies, FillId, LineCopy};
 pub use map::Map;
+pub use marks::{Freshness, Marks};
 pub use outcome::{
     After, Doubt, End, Event, Failure, Finished, Loss, Obstacle, Outcome, Said, Standing, Trouble,
 };
+pub use owned::{Backed, Lost, Owned, WriteBack, Wrote};
 pub use pushes::{Feed, SubscriptionId};
 pub use slab::Key;
 pub use time::Moment;

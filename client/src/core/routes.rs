@@ -63,10 +63,23 @@ impl<A: Ask> Core<A> {
     fn route(&self, shard: u32) -> Result<LinkKey, Obstacle> {
         let map = self.map.as_ref().ok_or(Obstacle::NoMap)?;
         let leader = map.placement.get(&shard).map_or(0, |p| p.leader);
-        let node = map.nodes.get(&leader).ok_or(Obstacle::NoLeader { shard })?;
+        self.route_at(leader, shard).ok_or(Obstacle::NoLeader { shard })
+    }
+
+    /// The connection to some replica of a shard. One that is not made yet is made for the next time: its node may be dead.
+    pub(super) fn way_to_replica(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
+        let replicas = &self.map.as_ref()?.placement.get(&shard)?.replicas;
+        let drawn = self.chance.number().checked_rem(replicas.len() as u64)?;
+        let key = self.route_at(replicas[usize::try_from(drawn).ok()?], shard)?;
+        self.link_to(now, &key).ok().filter(|link| self.links[link.0].up)
+    }
+
+    /// Where a node keeps a shard.
+    fn route_at(&self, node: u32, shard: u32) -> Option<LinkKey> {
+        let node = self.map.as_ref()?.nodes.get(&node)?;
         let engine = engine_of_group(shard + 1, node.engines);
         let lane = shard / node.engines % self.settings.lanes;
-        Ok(LinkKey { address: Arc::from(node.address.as_str()), engine, lane })
+        Some(LinkKey { address: Arc::from(node.address.as_str()), engine, lane })
     }
 
     /// Somebody says who leads a shard; `node` 0: it is not known. From now on its calls go there.

@@ -62,8 +62,9 @@ impl Machine {
                     let key = Request::Cache(write).name().unwrap_or_default();
                     let is_new = !lines.contains(&key);
                     lines.push(key);
-                    line_bytes += self.cache.cost_of(&write);
-                    match is_new && line_bytes <= self.cache.bytes_max() {
+                    let cost = self.cache.cost_of(&write);
+                    line_bytes += cost;
+                    match is_new && (cost == 0 || line_bytes <= self.cache.budget_of(key)) {
                         true => self.cache.vet(&mut self.ledger, &write),
                         false if is_new => Err(Outcome::refused(Code::OverBudget)),
                         false => Err(Outcome::refused(Code::BadMessage)),

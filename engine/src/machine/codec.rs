@@ -6,6 +6,7 @@ use crate::ids::SessionId;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, Short, put_u32_at};
+use wire::namespaces::Policy;
 
 /// Size of what says how long a row is.
 pub(super) const LENGTH_BYTES: usize = 4;
@@ -99,6 +100,10 @@ impl<'a> RowReader<'a> {
 
     pub(super) fn session(&mut self) -> Result<SessionId, Corrupt> {
         Ok(SessionId(self.from.array()?))
+    }
+
+    pub(super) fn policy(&mut self) -> Result<Policy, Corrupt> {
+        Policy::read(&mut self.from).map_err(|_| Corrupt::Malformed)
     }
 
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], Corrupt> {

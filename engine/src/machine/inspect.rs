@@ -19,6 +19,8 @@ const SORTED: [PutSorted; SECTIONS.len()] = [
     |m, out| m.queues.put_sorted_messages(&m.ledger, out),
     |m, out| m.cache.put_sorted(out),
     |m, out| m.mails.put_sorted(out),
+    |m, out| m.cache.put_sorted_namespaces(out),
+    |m, out| m.cache.put_sorted_owners(out),
 ];
 
 impl Machine {

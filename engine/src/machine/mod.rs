@@ -104,8 +104,8 @@ use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::message::{
-    CacheFill, CacheGet, CacheList, CacheWatch, LockJournal, LockList, LockShow, LockValue,
-    LockWatch,
+    CacheFill, CacheGet, CacheList, CacheNamespaces, CacheRead, CacheState, CacheWatch,
+    LockJournal, LockList, LockShow, LockValue, LockWatch, Sharing,
 };
 use wire::{Code, Detail, Kind, Request};
 
@@ -192,6 +192,18 @@ impl<'a> ReadAsk<'a> {
             _ => &[],
         }
     }
+
+    /// The lines that it reads together; none of another read, or of one that is refused.
+    pub(crate) fn lines(self) -> Vec<&'a [u8]> {
+        let read = (self.kind == CacheRead::KIND).then(|| CacheRead::decode(self.body).ok());
+        read.flatten().and_then(|read| cache::keys_of(&read).ok()).unwrap_or_default()
+    }
+}
+
+/// Reads the payload of a [`kind::COPIES`] entry: up to when there may be copies, and whose.
+pub(crate) fn read_roll(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16]])> {
+    let (until, agents) = payload.split_first_chunk()?;
+    Some((Elapsed(u64::from_le_bytes(*until)), agents.as_chunks().0))
 }
 
 /// When a state is read.
@@ -212,6 +224,13 @@ pub enum View<'a> {
         version: u64,
         /// Its value.
         value: &'a [u8],
+    },
+    /// Several lines at one moment.
+    Lines {
+        /// The last number that was issued by then.
+        mark: u64,
+        /// The version and the value of each; 0 = it is not there.
+        lines: Box<[(u64, &'a [u8])]>,
     },
     /// What a message says that was made for it.
     Answer {
@@ -336,8 +355,8 @@ impl Machine {
                 Applied::Nothing
             }
             kind::COPIES if self.ledger.level() >= Level::COPIES => {
-                if let Some(until) = payload.first_chunk() {
-                    self.ledger.allow_copies(Elapsed(u64::from_le_bytes(*until)));
+                if let Some((until, agents)) = read_roll(payload) {
+                    self.ledger.allow_copies(until, agents);
                 }
                 Applied::Nothing
             }
@@ -395,7 +414,9 @@ impl Machine {
             LockShow::KIND | LockList::KIND | LockJournal::KIND => {
                 self.locks.look(&self.ledger, ask, at)
             }
-            CacheList::KIND | CacheWatch::KIND => self.cache.look(&self.ledger, ask, at),
+            CacheList::KIND | CacheWatch::KIND | CacheRead::KIND | CacheNamespaces::KIND => {
+                self.cache.look(&self.ledger, ask, at)
+            }
             LockWatch::KIND => self.locks.watch(&self.ledger, ask, at),
             LockValue::KIND => {
                 LockValue::decode(ask.body).map_or(NOTHING, |it| self.locks.value(it.name))
@@ -447,6 +468,36 @@ impl Machine {
         self.ledger.copies_until()
     }
 
+    /// Who they are, in order; none = anybody.
+    pub fn agents(&self) -> &[[u8; 16]] {
+        self.ledger.agents()
+    }
+
+    /// Whether any line is owned.
+    pub fn has_owners(&self) -> bool {
+        self.cache.owned() > 0
+    }
+
+    /// The agent that owns a line, if one does.
+    pub fn line_owner(&self, key: &[u8]) -> Option<SessionId> {
+        self.cache.owner_of(key)
+    }
+
+    /// What agents may do with a line, and since when that is so.
+    pub fn sharing(&self, key: &[u8]) -> (Sharing, Elapsed) {
+        self.cache.sharing(key)
+    }
+
+    /// How things stand with a line, but for its copies.
+    pub fn show_line(&self, key: &[u8], at: Elapsed) -> CacheState {
+        self.cache.show(key, at)
+    }
+
+    /// The last fence, version or id. Each change of a line has one.
+    pub fn mark(&self) -> u64 {
+        self.ledger.issued()
+    }
+
     /// Looks ahead at the first [`WARM_MAX`] of some lines. Says in `warm` where their keys are found.
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, warm: &mut Warm) {
         self.cache.warm(keys, warm);
@@ -495,6 +546,9 @@ impl Machine {
             evictions: self.cache.evictions(),
             line_hits: self.cache.reads().0,
             line_misses: self.cache.reads().1,
+            lines_owned: self.cache.owned() as u64,
+            write_backs: self.cache.write_backs(),
+            lines_lost: self.cache.lost(),
             ..self.locks.status()
         }
     }

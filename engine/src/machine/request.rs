@@ -57,7 +57,10 @@ impl Machine {
         match request {
             Request::Lock(LockRequest::LockGuarded(it)) => self.operate_guarded(asked, it, turn),
             Request::Cache(CacheRequest::CacheBatch(it)) => {
-                Verdict::Now(self.write_together(asked, it, turn))
+                match self.write_together(asked, it, turn) {
+                    Outcome::Refused { code: Code::Busy, .. } => Verdict::NotYet,
+                    outcome => Verdict::Now(outcome),
+                }
             }
             _ => self.serve(asked, request, turn),
         }

@@ -4,8 +4,9 @@
 //! head:     magic "TCSM" | version u32
 //! then rows, each: length u32 | content
 //! first:    level u32, from version 3 on | cluster u64 | cache budget u64 | clock u64 | last number u64
-//!             | copies until u64, from version 8 on
+//!             | copies until u64, from version 8 on | the ids of agents, from version 9 on
 //!             | sessions u32 | locks u32 | queues u32 | messages u32 | lines u32 | mail u32, from version 5 on
+//!             | namespaces u32 | owners u32, both from version 9 on
 //!             | ended session ids, 16 each, up to version 3
 //! tail:     CRC-32C u32 of all before it
 //! ```
@@ -63,8 +64,10 @@ pub(super) const VERSION_TRANSACTIONS: u32 = 6;
 pub(super) const VERSION_LOCKS: u32 = 7;
 /// Of snapshots that say up to when agents may keep copies of lines.
 pub(super) const VERSION_COPIES: u32 = 8;
+/// Of snapshots with policies of namespaces, and lines that agents own.
+pub(super) const VERSION_OWNED: u32 = 9;
 /// Of the newest level's snapshots.
-pub(super) const VERSION: u32 = VERSION_COPIES;
+pub(super) const VERSION: u32 = VERSION_OWNED;
 /// Size of the checksum at the end.
 pub const TAIL_BYTES: usize = 4;
 /// Slots that are passed over at the cost of one row.
@@ -131,7 +134,7 @@ pub(super) struct Section {
 }
 
 /// The tables, in the order of the bytes.
-pub(super) const SECTIONS: [Section; 6] = [
+pub(super) const SECTIONS: [Section; 8] = [
     Section {
         since: VERSION_OLDEST,
         rows: |m| m.ledger.session_rows(),
@@ -185,6 +188,25 @@ pub(super) const SECTIONS: [Section; 6] = [
         read: |m, from| m.mails.read(from),
         order: Some(|m| m.mails.check_read()),
         shed: |m, slice| m.mails.shed(slice),
+    },
+    Section {
+        since: VERSION_OWNED,
+        rows: |m| m.cache.namespace_rows(),
+        begin: |m| m.cache.begin_walk_namespaces(),
+        walk: |m, slice, out| m.cache.walk_namespaces(slice, out),
+        read: |m, from| m.cache.read_namespace(from),
+        order: None,
+        // They are few.
+        shed: |_, _| true,
+    },
+    Section {
+        since: VERSION_OWNED,
+        rows: |m| m.cache.owned(),
+        begin: |m| m.cache.begin_walk_owners(),
+        walk: |m, slice, out| m.cache.walk_owners(slice, out),
+        read: |m, from| m.cache.read_owner(&mut m.ledger, from),
+        order: None,
+        shed: |m, slice| m.cache.shed_owners(slice),
     },
 ];
 
@@ -281,7 +303,8 @@ pub(super) fn skipped(slots: usize) -> usize {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
-        level if level >= Level::COPIES => VERSION,
+        level if level >= Level::OWNED => VERSION_OWNED,
+        level if level >= Level::COPIES => VERSION_COPIES,
         level if level >= Level::LOCKS => VERSION_LOCKS,
         level if level >= Level::TRANSACTIONS => VERSION_TRANSACTIONS,
         level if level >= Level::OUTBOX => VERSION_MAIL,

@@ -73,6 +73,7 @@ impl Machine {
                 self.queues.message_due(&mut self.ledger, message, turn);
             }
             Timer::LineExpiry(line) => self.cache.line_due(&mut self.ledger, line),
+            Timer::OwnerLapse(owner) => self.cache.owner_due(&mut self.ledger, owner),
         }
         true
     }

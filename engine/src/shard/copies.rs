@@ -7,9 +7,12 @@
 //! - It is given copies by [`CacheFill`]. The leader's directory knows who has one of which line.
 //! - A write of such a line waits in the [stage](super::stage). Whoever has a copy is told to drop it. Once all said so, or their
 //!   leases are over, the write is proposed. Until it is applied the line is read, but no copy of it is given out.
-//! - The directory lives in the leader alone. Who leads next does not know it, and writes no line before all leases of before are
-//!   over. It waits only if there were any: up to when there may be, stands in the log ([`kind::COPIES`]) before the first
-//!   lease is given.
+//! - The directory lives in the leader alone. Who leads next does not know it, and writes no line before all copies of before are
+//!   void. Who may have some stands in the log before it is given a lease ([`roll`]).
+//! - A line that an agent owns is the state's affair. Here its owner is only told that somebody wants it.
+//! - No copy is given out of a line that is written more often than read ([`restless`]).
+//!
+//! This file is the directory. What a shard does with it is in [`serve`].
 //!
 //! # Invariants
 //!
@@ -23,30 +26,30 @@
 //! Gray, Cheriton: Leases, 1989. Yin, Alvisi, Dahlin, Lin: Volume leases for consistency in large-scale systems, 1999: one short
 //! lease for all that an agent has.
 
+mod roll;
+mod restless;
+mod serve;
+
+pub(super) use self::restless::Restless;
+pub(super) use self::serve::hides_copied_line;
+
+use self::roll::Roll;
 use super::calls::Caller;
-use super::desk::Hint;
-use super::reads::{Served, read};
 use super::stage::Awaited;
-use super::state::State;
-use super::{Proposal, Shard, Step};
-use crate::entry::kind;
 use crate::ids::{Index, SessionId};
 use crate::limits::{
     COPIES_AGENT_MAX, COPIES_AGENTS_MAX, COPIES_LEASE_MS, COPIES_MAX, COPIES_NEWS_BYTES_MAX,
-    COPIES_SAID_MS,
+    OWNED_RECALLS_MAX,
 };
-use crate::machine::{Probe, ReadAsk, View};
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
-use crate::status::{CopiesStatus, Stays};
-use crate::time::{Duration, Elapsed, Time, millis};
+use crate::status::CopiesStatus;
+use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wire::bytes::{Put, u64_at, u64_bytes};
-use wire::message::{CacheFill, CacheFollow, CacheNews, CacheRequest, LockGuarded, LockRequest};
-use wire::request::Family;
-use wire::{Code, Kind, Request, batch};
+use wire::lines::put_key;
+use wire::message::{CacheFill, CacheFollow};
 
 /// Places that remember which entry wrote lines last. Two lines that share one are taken for the same.
 const WRITTEN: usize = 1024;
@@ -84,9 +87,9 @@ pub(super) struct Directory {
     said: Index,
     /// No copy is given out before then: a write of several lines waits, and would never find all of them free.
     rests_until: Time,
-    /// What writes waited for here, since this replica was made.
-    waits: Stays,
-    waited_max: Duration,
+    roll: Roll,
+    /// What happened here, since this replica was made.
+    counts: CopiesStatus,
     /// Clients choose keys.
     secret: Secret,
 }
@@ -102,6 +105,10 @@ struct Agent {
     news: VecDeque<(u64, LineKey, Time)>,
     /// The last number.
     last: u64,
+    /// Lines that it owns and others want. They have no numbers: what it says of them frees nothing.
+    recalls: BTreeSet<LineKey>,
+    /// It gets no lease in this epoch any more.
+    is_cut_off: bool,
     /// Its request, while it waits.
     asks: Option<Asks>,
     look_at: Time,
@@ -141,8 +148,8 @@ impl Directory {
             unseen: Index::ZERO,
             closed_until: None,
             rests_until: Time::ZERO,
-            waits: Stays::NONE,
-            waited_max: Duration::ZERO,
+            roll: Roll::default(),
+            counts: CopiesStatus::default(),
             said: Index::ZERO,
             secret,
         }
@@ -159,13 +166,7 @@ impl Directory {
 
     /// What it is like, for people.
     pub fn status(&self) -> CopiesStatus {
-        CopiesStatus {
-            agents: self.agents.len() as u64,
-            copies: self.count as u64,
-            drops: self.waits.count,
-            waited: self.waits.lasted,
-            waited_max: self.waited_max,
-        }
+        CopiesStatus { agents: self.agents.len() as u64, copies: self.count as u64, ..self.counts }
     }
 
     /// Whether somebody has a copy of a line.
@@ -186,8 +187,7 @@ impl Directory {
     /// Another leader begins. There may be copies of before up to then.
     fn begin(&mut self, closed_until: Option<Time>) {
         assert!(self.orphans.is_empty(), "whoever asked was answered");
-        let (waits, waited_max) = (self.waits, self.waited_max);
-        *self = Directory { closed_until, waits, waited_max, ..Directory::new(self.secret) };
+        *self = Directory { closed_until, counts: self.counts, ..Directory::new(self.secret) };
     }
 
     fn place(&self, key: &[u8]) -> usize {
@@ -216,6 +216,7 @@ impl Directory {
         let line = self.lines.get_mut(&key).expect("it was just found");
         (line.awaited, line.since) = (self.ticket, Some(now));
         assert!(!line.holders.is_empty(), "a line stands here for its copies");
+        self.counts.invalidations += line.holders.len() as u64;
         for id in &line.holders {
             let agent = self.agents.get_mut(id).expect("who has a copy is known");
             agent.last += 1;
@@ -223,6 +224,24 @@ impl Directory {
             self.fresh.push_back(*id);
         }
         Some(Awaited::Copies(self.ticket))
+    }
+
+    /// Somebody wants a line that an agent owns. If the agent does not hear of it, it does when that one asks again.
+    fn recall(&mut self, owner: SessionId, key: &[u8]) {
+        let Some(agent) = self.agents.get_mut(&owner) else { return };
+        if agent.recalls.len() < OWNED_RECALLS_MAX && agent.recalls.insert(key.into()) {
+            self.counts.recalls += 1;
+            self.fresh.push_back(owner);
+        }
+        assert!(agent.recalls.len() <= OWNED_RECALLS_MAX, "they are bounded");
+    }
+
+    /// An entry was proposed after which some lines are to have no copies. Nobody knows which copies those are without looking at
+    /// all: so all end with their leases, and none is given out before it is applied.
+    fn cut_all_off(&mut self, index: Index) {
+        assert!(index > self.unseen, "it is the newest entry");
+        self.unseen = index;
+        self.agents.values_mut().for_each(|agent| agent.is_cut_off = true);
     }
 
     /// An agent does not have a copy any more.
@@ -243,6 +262,7 @@ impl Directory {
     pub fn next_free(&mut self, now: Time) -> Option<Awaited> {
         if self.closed_until.is_some_and(|until| until <= now) {
             self.closed_until = None;
+            self.counts.closed += self.roll.end_call(now);
             return Some(Awaited::Copies(0));
         }
         let line = self.lines.remove(&self.free.pop_front()?);
@@ -250,9 +270,9 @@ impl Directory {
         assert!(line.holders.is_empty(), "nobody has a copy of it");
         assert!(line.awaited > 0, "somebody waited for that");
         let waited = line.since.map_or(Duration::ZERO, |since| now.since(since));
-        self.waits.count += 1;
-        self.waits.lasted += waited;
-        self.waited_max = self.waited_max.max(waited);
+        self.counts.drops += 1;
+        self.counts.waited += waited;
+        self.counts.waited_max = self.counts.waited_max.max(waited);
         Some(Awaited::Copies(line.awaited))
     }
 
@@ -270,6 +290,8 @@ impl Directory {
     fn next_due(&mut self, now: Time) -> Option<SessionId> {
         let (_, id) = *self.looks.first().filter(|(at, _)| *at <= now)?;
         if self.agents[&id].until <= now {
+            self.counts.timed_out += self.agents[&id].news.len() as u64;
+            self.roll.note_change();
             self.forget(id);
             return None;
         }
@@ -292,6 +314,7 @@ impl Directory {
             Some(agent) if agent.epoch > *epoch => return false,
             Some(agent) if agent.epoch == *epoch => {
                 let carried_out = agent.news.partition_point(|(number, ..)| number <= dropped);
+                self.counts.acknowledged += carried_out as u64;
                 let gone: Vec<LineKey> =
                     agent.news.drain(..carried_out).map(|(_, key, _)| key).collect();
                 for key in &gone {
@@ -303,8 +326,12 @@ impl Directory {
                 }
                 gone.iter().for_each(|key| self.drop_copy(id, key));
             }
-            _ => {
+            before => {
                 // It has dropped all that it had before.
+                match before {
+                    Some(agent) => self.counts.acknowledged += agent.news.len() as u64,
+                    None => self.roll.note_change(),
+                }
                 self.forget(id);
                 if self.agents.len() >= COPIES_AGENTS_MAX {
                     return false;
@@ -319,6 +346,8 @@ impl Directory {
                     lines,
                     news,
                     last: 0,
+                    recalls: BTreeSet::new(),
+                    is_cut_off: false,
                     asks: None,
                     look_at: until,
                 };
@@ -344,6 +373,7 @@ impl Directory {
         if self.count >= COPIES_MAX || agent.lines.len() >= COPIES_AGENT_MAX {
             return false;
         }
+        self.counts.granted += 1;
         if is_remembered() {
             let key = self.lines.get_key_value(fill.key).map(|(key, _)| Arc::clone(key));
             let key = key.unwrap_or_else(|| Arc::from(fill.key));
@@ -358,13 +388,13 @@ impl Directory {
 }
 
 impl Agent {
-    /// Whether it has carried out in time what it was told.
+    /// Whether it has carried out in time what it was told, and may go on.
     fn carries_out(&self, now: Time) -> bool {
-        self.news.front().is_none_or(|(.., since)| now.since(*since) < LEASE)
+        !self.is_cut_off && self.news.front().is_none_or(|(.., since)| now.since(*since) < LEASE)
     }
 
     /// What it is told next: as many news as fit, and the number of the last of them.
-    fn told(&self) -> (u64, Vec<u8>) {
+    fn told(&mut self) -> (u64, Vec<u8>) {
         let mut keys = Vec::new();
         let before = self.news.front().map_or(self.last, |(number, ..)| number - 1);
         let mut last = before;
@@ -372,257 +402,12 @@ impl Agent {
             if keys.len() + key.len() > COPIES_NEWS_BYTES_MAX {
                 break;
             }
-            keys.put_u16(u16::try_from(key.len()).expect("a name has its limit"));
-            keys.put(key);
+            put_key(&mut keys, key);
             last = *number;
         }
         assert!(last >= before && last <= self.last, "news are told in their order");
+        core::mem::take(&mut self.recalls).iter().for_each(|key| put_key(&mut keys, key));
         (last, keys)
-    }
-}
-
-impl Shard {
-    /// Whether a request has to wait until copies are dropped. Then it does so, or was refused.
-    #[inline]
-    pub(super) fn awaits_copies(&mut self, step: &mut Step<'_>, request: &Proposal<'_>) -> bool {
-        !self.copies.is_idle() && self.await_copies(step, request)
-    }
-
-    /// The same for a request that has waited for copies: then nobody gets another one until it is done.
-    pub(super) fn awaits_more_copies(
-        &mut self,
-        step: &mut Step<'_>,
-        request: &Proposal<'_>,
-    ) -> bool {
-        assert!(self.raft.is_leader(), "only a leader has a stage");
-        let awaits = self.awaits_copies(step, request);
-        if awaits {
-            self.copies.rests_until = step.now + LEASE;
-        }
-        awaits
-    }
-
-    #[cold]
-    fn await_copies(&mut self, step: &mut Step<'_>, request: &Proposal<'_>) -> bool {
-        // Whoever has a copy of any of the lines is told at once. It waits for one of them, and then looks again.
-        let lines = lines_written(request.kind, request.body);
-        let awaited = lines.fold(None, |awaited, key| self.copies.hold(step.now, key).or(awaited));
-        let Some(awaited) = awaited.filter(|_| waits_for_copies()) else { return false };
-        if self.stage.put(awaited, request).is_err() {
-            step.desk().error(request.caller, Code::Busy, Hint::retry(5));
-        }
-        true
-    }
-
-    /// A client's request was proposed.
-    #[inline]
-    pub(super) fn note_written(&mut self, request: &Proposal<'_>, index: Index) {
-        if !self.copies.is_idle() {
-            let lines = lines_written(request.kind, request.body);
-            lines.for_each(|key| self.copies.note_written(key, index));
-        }
-    }
-
-    /// This replica leads from now on. What was said of copies may not be applied yet.
-    pub(super) fn begin_copies(&mut self, now: Time) {
-        assert!(self.copies.agents.is_empty(), "who led before took its agents along");
-        let unapplied = self.applied.0 + 1..=self.raft.last_index().0;
-        let said = unapplied.filter_map(|index| self.raft.log().entry(Index(index)));
-        let said = said.filter(|entry| entry.header.kind == kind::COPIES);
-        let until = said.map(|entry| Elapsed(u64_at(entry.payload, 0)));
-        let until = until.fold(self.state.copies_until(), Elapsed::max);
-        // The clocks of two leaders may differ a little.
-        let may_be = until > Elapsed::ZERO && self.raft.clock(now) < until + LEASE;
-        let closes = may_be && !forgets_copies_of_before();
-        self.copies.begin(closes.then(|| now + LEASE));
-    }
-
-    /// This replica leads no more: nobody is told anything here.
-    pub(super) fn send_copies_away(&mut self, step: &mut Step<'_>, hint: Hint) {
-        let mut desk = step.desk();
-        let asks = self.copies.agents.values_mut().filter_map(|agent| agent.asks.take());
-        let callers = asks.map(|asks| asks.caller).chain(self.copies.orphans.drain(..));
-        callers.for_each(|caller| desk.error(caller, Code::Unavailable, hint));
-        self.copies.begin(None);
-    }
-
-    /// An agent's request came. What it says counts at once; its answer waits for leadership to be confirmed.
-    pub(super) fn on_follow(&mut self, step: &mut Step<'_>, body: &[u8]) {
-        let said = CacheFollow::decode(body).expect("it was vetted when it came");
-        self.copies.on_said(step.now, &said, self.raft.last_index());
-        self.say_until(step);
-    }
-
-    /// Writes down up to when there may be copies, long before that is over.
-    fn say_until(&mut self, step: &mut Step<'_>) {
-        let (said, clock) = (millis(COPIES_SAID_MS), self.raft.clock(step.now));
-        let is_known = self.state.copies_until() >= clock + said / 2;
-        let is_asked = self.copies.said > self.applied || self.copies.agents.is_empty();
-        if is_known || is_asked || !is_said_first() {
-            return;
-        }
-        let until = u64_bytes((clock + said).0);
-        if let Some(index) = self.propose_own(step, kind::COPIES, &until) {
-            self.copies.said = index;
-        }
-    }
-
-    /// An agent waits for news, if it may be given a lease.
-    pub(super) fn serve_follow(
-        &mut self,
-        step: &mut Step<'_>,
-        (caller, deadline): (Caller, Time),
-        body: &[u8],
-    ) {
-        if step.now >= deadline {
-            // Leadership may not be confirmed.
-            return step.desk().error(caller, Code::DeadlineExceeded, Hint::NONE);
-        }
-        let said = CacheFollow::decode(body).expect("it was vetted when it came");
-        let id = SessionId(said.agent);
-        let is_backed = self.state.copies_until() >= self.raft.clock(step.now) + LEASE;
-        let now = step.now;
-        let agent = self.copies.agents.get_mut(&id);
-        let agent = agent.filter(|agent| agent.epoch == said.epoch && agent.carries_out(now));
-        let Some(agent) = agent.filter(|_| is_backed || !is_said_first()) else {
-            return self.answer_follow(step, caller, (0, 0, &[]));
-        };
-        let asks = Asks { caller, answer_at: step.now + millis(said.wait_ms) };
-        let before = agent.asks.replace(asks);
-        if !agent.news.is_empty() {
-            self.copies.fresh.push_back(id);
-        }
-        self.copies.look_again(id);
-        if let Some(before) = before {
-            self.answer_follow(step, before.caller, (0, 0, &[]));
-        }
-    }
-
-    fn answer_follow(
-        &self,
-        step: &mut Step<'_>,
-        caller: Caller,
-        (lease_ms, last, keys): (u32, u64, &[u8]),
-    ) {
-        let news = CacheNews { tenure: self.raft.term().0, lease_ms, last, keys };
-        step.desk().reply(caller, CacheNews::KIND, |b| news.encode(b));
-    }
-
-    /// Tells agents what there is to tell, and forgets those whose leases are over.
-    #[inline]
-    pub(super) fn keep_copies(&mut self, step: &mut Step<'_>) {
-        if self.copies.wake_at() <= step.now {
-            self.look_after_copies(step);
-        }
-    }
-
-    #[cold]
-    fn look_after_copies(&mut self, step: &mut Step<'_>) {
-        for caller in core::mem::take(&mut self.copies.orphans) {
-            self.answer_follow(step, caller, (0, 0, &[]));
-        }
-        while let Some(id) = self.copies.fresh.pop_front() {
-            self.tell_agent(step, id);
-        }
-        while let Some(id) = self.copies.next_due(step.now) {
-            self.tell_agent(step, id);
-        }
-    }
-
-    /// Answers an agent's request, if one waits.
-    fn tell_agent(&mut self, step: &mut Step<'_>, id: SessionId) {
-        let Some(agent) = self.copies.agents.get_mut(&id) else { return };
-        if let Some(Asks { caller, .. }) = agent.asks.take() {
-            let (last, keys) = agent.told();
-            self.answer_follow(step, caller, (COPIES_LEASE_MS, last, &keys));
-        }
-        self.copies.look_again(id);
-    }
-
-    /// Proposes the writes of lines of which nobody has a copy any more.
-    #[inline]
-    pub(super) fn write_freed_lines(&mut self, step: &mut Step<'_>) {
-        // Who leads no more sends them away.
-        while !self.copies.is_idle()
-            && self.raft.is_leader()
-            && let Some(awaited) = self.copies.next_free(step.now)
-        {
-            self.propose_staged(step, awaited);
-        }
-    }
-
-    /// Answers a read of somebody who is to keep a copy.
-    pub(super) fn serve_fill(
-        &mut self,
-        step: &mut Step<'_>,
-        probe: Option<Probe>,
-        caller: Caller,
-        deadline: Time,
-    ) -> Served {
-        let at = self.read_at(step.now);
-        let Some((_, ask)) = self.reads.first() else { return Served::Yes };
-        let fill = CacheFill::decode(ask.body).expect("it was vetted when it came");
-        let Some(ends) = self.state.line_ends(fill.key) else {
-            return read(&self.state, at, step, caller, (probe, ask), deadline);
-        };
-        if let View::Line { version, value } = self.state.read(probe, ask, at)
-            && step.now < deadline
-            && step.desk().takes(caller, value.len())
-        {
-            let keep_ms = match ends {
-                Elapsed::MAX => u64::MAX,
-                ends => ends.0.saturating_sub(at.clock.0) / 1_000_000,
-            };
-            let is_kept = keep_ms > 0 && self.copies.grant(step.now, &fill, self.applied);
-            let keep_ms = if is_kept { keep_ms } else { 0 };
-            step.desk().copy(caller, version, keep_ms, value);
-            return Served::Yes;
-        }
-        read(&self.state, at, step, caller, (probe, ask), deadline)
-    }
-}
-
-/// Whether a read would find nothing of a line of which somebody may have a copy. Whoever has one is told to drop it.
-pub(super) fn hides_copied_line(
-    now: Time,
-    copies: &mut Directory,
-    state: &State,
-    ask: ReadAsk<'_>,
-) -> bool {
-    let key = ask.line();
-    let may_be = copies.closed_until.is_some() || copies.lines.contains_key(key);
-    if key.is_empty() || !may_be || shows_evicted_lines() {
-        return false;
-    }
-    let is_gone = state.line_ends(key).is_none_or(|ends| ends <= state.clock());
-    is_gone && copies.hold(now, key).is_some()
-}
-
-/// The lines that a request writes: whatever changes something of the cache does, under a lock or not, alone or with others.
-fn lines_written(kind: Kind, body: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let of_lines = Request::facts_of(kind).filter(|facts| facts.is_call);
-    let of_lines =
-        of_lines.filter(|facts| facts.family == Family::Cache || kind == LockGuarded::KIND);
-    let request = of_lines.and_then(|_| Request::read(kind, body).ok());
-    let together = match request {
-        Some(Request::Cache(CacheRequest::CacheBatch(it))) => it.writes,
-        _ => &[],
-    };
-    let all = batch::read(together).map_while(Result::ok);
-    request.into_iter().filter(|_| together.is_empty()).chain(all).filter_map(line_written)
-}
-
-/// The line that one write is of, if it is of one.
-fn line_written(write: Request<'_>) -> Option<&[u8]> {
-    match write {
-        Request::Cache(_) if write.facts().is_call => write.name(),
-        Request::Lock(LockRequest::LockGuarded(it)) => {
-            let Request::Cache(inner) = Request::read(Kind(it.kind), it.request).ok()? else {
-                return None;
-            };
-            Request::Cache(inner).name()
-        }
-        _ => None,
     }
 }
 

@@ -11,7 +11,8 @@ use crate::level::Level;
 use crate::machine::DeliveryView;
 use alloc::vec::Vec;
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
-use wire::message::{Alive, CacheCopy, Delivery, DetailedError, Done, Error, Value};
+use wire::lines::put_value;
+use wire::message::{Alive, CacheCopy, CacheLines, Delivery, DetailedError, Done, Error, Value};
 use wire::{Code, Detail, Header, Kind};
 
 /// Where to go instead, and when.
@@ -118,6 +119,18 @@ impl<'a> Desk<'a> {
     pub fn copy(&mut self, to: Caller, version: u64, keep_ms: u64, value: &[u8]) {
         assert!(version > 0, "a line has a version");
         self.reply(to, CacheCopy::KIND, |b| CacheCopy { version, keep_ms, value }.encode(b));
+    }
+
+    /// Several lines. False: they are large, and enough is on its way.
+    pub fn lines(&mut self, to: Caller, mark: u64, lines: &[(u64, &[u8])]) -> bool {
+        assert!(lines.iter().all(|(version, _)| *version <= mark), "the mark is not before them");
+        if !self.takes(to, lines.iter().map(|(_, value)| value.len()).sum()) {
+            return false;
+        }
+        let mut rows = Vec::new();
+        lines.iter().for_each(|(version, value)| put_value(&mut rows, *version, value));
+        self.reply(to, CacheLines::KIND, |b| CacheLines { mark, rows: &rows }.encode(b));
+        true
     }
 
     /// A popped message.

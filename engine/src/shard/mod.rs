@@ -66,7 +66,7 @@ use backup::Backup;
 use balance::Balance;
 use calls::{CallId, Caller, Calls};
 use circles::Circles;
-use copies::Directory;
+use copies::{Directory, Restless};
 use desk::Hint;
 use liveness::Liveness;
 use mail::Carrier;
@@ -116,6 +116,7 @@ pub struct Shard {
     carrier: Carrier,
     circles: Circles,
     copies: Directory,
+    restless: Restless,
     /// What came from other groups that nobody keeps, until somebody looks.
     #[cfg(any(test, feature = "simulator"))]
     probes: Vec<(GroupId, alloc::boxed::Box<[u8]>)>,
@@ -179,6 +180,7 @@ impl Shard {
             carrier: Carrier::default(),
             circles: Circles::default(),
             copies: Directory::new(machine.secret),
+            restless: Restless::new(machine.secret),
             #[cfg(any(test, feature = "simulator"))]
             probes: Vec::new(),
             reads: HeldReads::default(),

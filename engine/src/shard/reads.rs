@@ -13,11 +13,15 @@ use crate::ids::Index;
 use crate::level::Level;
 use crate::limits::LINES_READS_TURN_MAX;
 use crate::machine::{Probe, ReadAsk, ReadAt, View, WARM_MAX};
+use crate::mutant::{self, Mutant};
 use crate::raft::Read;
 use crate::time::Time;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use wire::message::{CacheFill, CacheFollow, CacheList, CacheWatch};
+use wire::message::{
+    CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheNamespaces, CacheRead, CacheShow,
+    CacheWatch,
+};
 use wire::{Code, Kind};
 
 /// What a read waits for.
@@ -112,7 +116,7 @@ impl HeldReads {
 }
 
 impl Shard {
-    /// Reads the state, linearizably: at the turn's end at the earliest.
+    /// Reads the state, linearizably unless less is asked for: at the turn's end at the earliest.
     pub fn on_read(
         &mut self,
         step: &mut Step<'_>,
@@ -121,6 +125,12 @@ impl Shard {
         ask: ReadAsk<'_>,
         deadline: Time,
     ) {
+        if ask.kind == CacheRead::KIND
+            && self.is_at(level)
+            && self.read_as_applied(step, caller, ask)
+        {
+            return;
+        }
         let until = match self.raft.read(step.now, step.reads()) {
             Read::NotLeader => return self.refuse(step, caller),
             _ if !self.is_at(level) => return self.refuse_above(step, caller, level),
@@ -133,6 +143,20 @@ impl Shard {
             self.on_follow(step, ask.body);
         }
         self.reads.hold(caller, ask, until, deadline);
+    }
+
+    /// Answers a read that need not be linearizable, whoever leads. False: this replica has not come far enough, or can't show
+    /// one of the lines now. Then it is a read like any other.
+    #[inline(never)]
+    fn read_as_applied(&self, step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
+        let read = CacheRead::decode(ask.body).expect("it was vetted when it came");
+        if read.at_least == 0 || !has_come_to(read.at_least, self.state.lines().mark()) {
+            return false;
+        }
+        match self.state.read(None, ask, self.read_at(step.now)) {
+            View::Lines { mark, lines } => step.desk().lines(caller, mark, &lines),
+            _ => false,
+        }
     }
 
     /// Answers the reads that wait for nothing any more, oldest first.
@@ -186,9 +210,9 @@ impl Shard {
             return;
         }
         let served = match ask.kind {
-            CacheFollow::KIND => {
+            kind @ (CacheFollow::KIND | CacheAnnounce::KIND | CacheShow::KIND) => {
                 let body: Vec<u8> = ask.body.to_vec();
-                self.serve_follow(step, (caller, deadline), &body);
+                self.serve_by_directory(step, (caller, deadline), ReadAsk { kind, body: &body });
                 Served::Yes
             }
             CacheFill::KIND => self.serve_fill(step, probe, caller, deadline),
@@ -232,9 +256,14 @@ impl Shard {
     }
 }
 
+/// A replica shows nothing that is older than what was asked for.
+fn has_come_to(at_least: u64, mark: u64) -> bool {
+    mark >= at_least || mutant::on(Mutant::ReplicaReadsBehind)
+}
+
 /// Whether a read may have to look at many lines.
 fn reads_many(ask: ReadAsk<'_>) -> bool {
-    [CacheList::KIND, CacheWatch::KIND].contains(&ask.kind)
+    [CacheList::KIND, CacheWatch::KIND, CacheNamespaces::KIND].contains(&ask.kind)
 }
 
 /// What came of an answer.
@@ -273,6 +302,9 @@ pub(super) fn read(
             desk.copy(caller, version, 0, value);
         }
         View::Line { version, value } => desk.value(caller, version, value),
+        View::Lines { mark, lines } => {
+            return if desk.lines(caller, mark, &lines) { Served::Yes } else { Served::Later };
+        }
         View::Answer { body, .. } if !desk.takes(caller, body.len()) => return Served::Later,
         View::Answer { kind, body } => desk.reply(caller, kind, |b| b.extend_from_slice(&body)),
         View::Refused(code) => desk.error(caller, code, Hint::NONE),

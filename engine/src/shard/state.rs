@@ -288,6 +288,17 @@ impl State {
 
     // ---- Lines ----
 
+    /// The machine of a shard.
+    ///
+    /// # Panics
+    /// In the meta group: nothing that is asked of lines comes there.
+    pub(super) fn lines(&self) -> &Machine {
+        match self {
+            State::Meta(..) => unreachable!("the meta group has no lines"),
+            State::Data(machine) => machine,
+        }
+    }
+
     /// As [`Machine::is_crowded`].
     #[inline]
     pub(super) fn is_crowded(&self) -> bool {
@@ -308,28 +319,12 @@ impl State {
         }
     }
 
-    /// As [`Machine::line_ends`].
-    pub(super) fn line_ends(&self, key: &[u8]) -> Option<Elapsed> {
-        match self {
-            State::Meta(..) => None,
-            State::Data(machine) => machine.line_ends(key),
-        }
-    }
-
     /// As [`Machine::last_change`].
     #[inline]
     pub(super) fn last_change(&self) -> u64 {
         match self {
             State::Meta(..) => 0,
             State::Data(machine) => machine.last_change(),
-        }
-    }
-
-    /// As [`Machine::copies_until`].
-    pub(super) fn copies_until(&self) -> Elapsed {
-        match self {
-            State::Meta(..) => Elapsed::ZERO,
-            State::Data(machine) => machine.copies_until(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! What a simulated client asks for, as the client's core keeps it.
 
-use super::calls::{Did, Stamp, mark, payload, together};
+use super::calls::{Did, Stamp, mark, payload, read_beside, together};
 use client::core::{Ask, Reply, SessionId};
 use wire::request::Facts;
 use wire::{Call, Request};
@@ -45,6 +45,12 @@ impl Want {
                 payload(value, self.value_bytes_max)
             }
             Did::Release { fence, leaves: true, .. } => payload(fence, 0),
+            Did::Own { value, .. } | Did::WriteBack { value, .. } => payload(value, 0),
+            Did::Read { key, .. } => {
+                let mut more = Vec::new();
+                read_beside(key).for_each(|key| wire::lines::put_key(&mut more, &key));
+                more
+            }
             Did::Take { reason, .. } => payload(reason, 0),
             Did::Mark { lock, value, .. } => mark(lock, value),
             Did::Together { pair, value, second, expect } => together(pair, value, second, expect),
@@ -61,6 +67,10 @@ impl Ask for Want {
 
     fn name(&self) -> &[u8] {
         &self.name
+    }
+
+    fn is_for_any_replica(&self) -> bool {
+        matches!(self.did, Did::Read { at_least: 1.., .. })
     }
 
     fn wait_ms(&self) -> u32 {

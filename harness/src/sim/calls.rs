@@ -3,13 +3,15 @@
 use engine::time::Time;
 use wire::lines::read_changes;
 use wire::message::{
-    CacheBatch, CacheChanges, CacheCheck, CacheCopy, CacheDelete, CacheFill, CacheFollow, CacheGet,
-    CacheIncrement, CacheList, CacheNews, CachePut, CacheRows, CacheTouch, CacheWatch, CallCancel,
-    Delivery, DetailedError, Done, Error, Listed, LockAcquire, LockAcquireFor, LockAcquireIn,
-    LockConvert, LockGuarded, LockHandOver, LockJournal, LockList, LockMode, LockNotice, LockPast,
-    LockRelease, LockReleaseWith, LockResume, LockRows, LockShow, LockState, LockTake, LockValue,
-    LockWatch, QueueAck, QueueNack, QueuePop, QueuePush, SessionClose, SessionOpen, Told, Value,
+    Back, CacheAnnounce, CacheAppend, CacheBatch, CacheChanges, CacheCheck, CacheCopy, CacheDelete,
+    CacheFill, CacheFollow, CacheGet, CacheIncrement, CacheLines, CacheList, CacheNews, CacheOwn,
+    CachePut, CacheRead, CacheRows, CacheTouch, CacheWatch, CacheWriteBack, CallCancel, Delivery,
+    DetailedError, Done, Error, Listed, LockAcquire, LockAcquireFor, LockAcquireIn, LockConvert,
+    LockGuarded, LockHandOver, LockJournal, LockList, LockMode, LockNotice, LockPast, LockRelease,
+    LockReleaseWith, LockResume, LockRows, LockShow, LockState, LockTake, LockValue, LockWatch,
+    QueueAck, QueueNack, QueuePop, QueuePush, SessionClose, SessionOpen, Told, Value,
 };
+use wire::namespaces::Policy;
 use wire::past::Rows;
 use wire::{Call, Code, Detail, Kind, Request, batch};
 
@@ -17,6 +19,10 @@ use wire::{Call, Code, Detail, Kind, Request, batch};
 pub const KEYS: u8 = 5;
 pub const LOCKS: u8 = 4;
 pub const QUEUES: u8 = 2;
+/// The lines behind those: they live together, in a namespace whose policy clients set.
+pub const RULED: std::ops::Range<u8> = KEYS..KEYS + 3;
+/// That namespace.
+pub const NAMESPACE: &str = "r";
 /// Lines in which clients count.
 pub const COUNTS: u8 = 2;
 
@@ -106,6 +112,18 @@ pub enum Did {
     Fill { key: u8, agent: [u8; 16], epoch: u64 },
     /// Followed the copies that it keeps of a shard.
     Follow { shard: u32, agent: [u8; 16], epoch: u64, dropped: u64, wait_ms: u32 },
+    /// Told a new leader that it has no copies of before.
+    Announce { shard: u32, agent: [u8; 16], tenure: u64 },
+    /// Wrote a line to own it.
+    Own { key: u8, value: u64, agent: [u8; 16] },
+    /// Wrote back what it owns, or gave it up.
+    WriteBack { key: u8, value: u64, version: u64, back: Back },
+    /// Read a line, or all of [`RULED`], as they were at a moment that is neither before a mark nor before `since`.
+    Read { key: u8, at_least: u64, since: Time },
+    /// Set the policy of [`NAMESPACE`].
+    Configure { policy: Policy },
+    /// Appended a digit to a number.
+    Append { count: u8 },
     /// Deleted a line.
     Delete { key: u8, expect: Expect },
     /// Gave a line another time to live.
@@ -190,6 +208,10 @@ pub enum Saw {
     Notice {
         waiters: u32,
     },
+    /// Lines at one moment.
+    Lines {
+        mark: u64,
+    },
     /// It is to drop so many copies.
     News {
         keys: usize,
@@ -238,7 +260,10 @@ pub struct Stamp {
 }
 
 pub fn key_name(key: u8) -> Vec<u8> {
-    format!("cache/k{key}").into_bytes()
+    match RULED.contains(&key) {
+        true => format!("{NAMESPACE}/{{r}}/k{key}").into_bytes(),
+        false => format!("cache/k{key}").into_bytes(),
+    }
 }
 pub fn count_name(count: u8) -> Vec<u8> {
     format!("count/c{count}").into_bytes()
@@ -268,8 +293,12 @@ impl Did {
             | Did::Get { key }
             | Did::Fill { key, .. }
             | Did::Touch { key, .. }
+            | Did::Own { key, .. }
+            | Did::WriteBack { key, .. }
+            | Did::Read { key, .. }
             | Did::Delete { key, .. } => key_name(*key),
-            Did::Count { count, .. } => count_name(*count),
+            Did::Count { count, .. } | Did::Append { count } => count_name(*count),
+            Did::Configure { .. } => key_name(RULED.start),
             Did::Together { pair, .. } => half_name(*pair, false),
             Did::Half { pair, second } => half_name(*pair, *second),
             Did::Acquire { lock, .. }
@@ -290,6 +319,7 @@ impl Did {
             | Did::Nack { queue, .. } => queue_name(*queue),
             Did::List { .. }
             | Did::Follow { .. }
+            | Did::Announce { .. }
             | Did::Changes { .. }
             | Did::Cancel { .. }
             | Did::Reopen { .. }
@@ -303,6 +333,7 @@ impl Did {
             Did::List { shard, .. }
             | Did::Changes { shard, .. }
             | Did::Follow { shard, .. }
+            | Did::Announce { shard, .. }
             | Did::Cancel { shard, .. }
             | Did::Reopen { shard, .. }
             | Did::Close { shard } => *shard,
@@ -316,8 +347,10 @@ impl Did {
             self,
             Did::Get { .. }
                 | Did::Half { .. }
+                | Did::Read { .. }
                 | Did::Fill { .. }
                 | Did::Follow { .. }
+                | Did::Announce { .. }
                 | Did::Changes { .. }
                 | Did::Value { .. }
                 | Did::Marked { .. }
@@ -343,28 +376,6 @@ impl Did {
         let Stamp { session, sequence, answered_below, session_ttl_ms } = stamp;
         let call = Call { session, sequence, answered_below };
         match *self {
-            Did::Put { ttl_ms, expect, .. } => {
-                let (expect, version) = expect.wire();
-                CachePut { call, version, ttl_ms, expect, key: name, value: payload }.into()
-            }
-            Did::Get { .. } | Did::Half { .. } => CacheGet { key: name }.into(),
-            Did::Together { .. } => CacheBatch { call, name, writes: payload }.into(),
-            Did::Fill { agent, epoch, .. } => CacheFill { agent, epoch, key: name }.into(),
-            Did::Follow { agent, epoch, dropped, wait_ms, .. } => {
-                CacheFollow { agent, epoch, dropped, wait_ms }.into()
-            }
-            Did::Delete { expect, .. } => {
-                let (expect, version) = expect.wire();
-                CacheDelete { call, version, expect, key: name }.into()
-            }
-            Did::Touch { ttl_ms, .. } => CacheTouch { call, ttl_ms, key: name }.into(),
-            Did::Count { by, ttl_ms, .. } => {
-                let by = by.cast_unsigned();
-                CacheIncrement { call, by, ttl_ms, key: name }.into()
-            }
-            Did::Changes { cursor, wait_ms, watched, .. } => {
-                CacheWatch { cursor, wait_ms, prefix: WATCHED[watched] }.into()
-            }
             Did::Acquire { by, wait_ms, claim, .. } => acquire(call, by, wait_ms, claim, name),
             Did::Convert { fence, exclusive, wait_ms, .. } => {
                 LockConvert { call, fence, wait_ms, mode: mode(exclusive), name }.into()
@@ -404,8 +415,53 @@ impl Did {
             Did::Cancel { sequence: waits, .. } => CallCancel { call, waits }.into(),
             Did::Reopen { session, .. } => SessionOpen { session, ttl_ms: session_ttl_ms }.into(),
             Did::Close { .. } => SessionClose { session }.into(),
+            _ => self.request_of_lines(call, name, payload),
         }
     }
+
+    fn request_of_lines<'a>(&self, call: Call, name: &'a [u8], payload: &'a [u8]) -> Request<'a> {
+        match *self {
+            Did::Put { ttl_ms, expect, .. } => {
+                let (expect, version) = expect.wire();
+                CachePut { call, version, ttl_ms, expect, key: name, value: payload }.into()
+            }
+            Did::Get { .. } | Did::Half { .. } => CacheGet { key: name }.into(),
+            Did::Together { .. } => CacheBatch { call, name, writes: payload }.into(),
+            Did::Fill { agent, epoch, .. } => CacheFill { agent, epoch, key: name }.into(),
+            Did::Follow { agent, epoch, dropped, wait_ms, .. } => {
+                CacheFollow { agent, epoch, dropped, wait_ms }.into()
+            }
+            Did::Delete { expect, .. } => {
+                let (expect, version) = expect.wire();
+                CacheDelete { call, version, expect, key: name }.into()
+            }
+            Did::Touch { ttl_ms, .. } => CacheTouch { call, ttl_ms, key: name }.into(),
+            Did::Count { by, ttl_ms, .. } => {
+                let by = by.cast_unsigned();
+                CacheIncrement { call, by, ttl_ms, key: name }.into()
+            }
+            Did::Changes { cursor, wait_ms, watched, .. } => {
+                CacheWatch { cursor, wait_ms, prefix: WATCHED[watched] }.into()
+            }
+            Did::Announce { agent, tenure, .. } => CacheAnnounce { agent, tenure }.into(),
+            Did::Own { agent, .. } => {
+                let (expect, version) = Expect::Any.wire();
+                CacheOwn { call, agent, version, expect, key: name, value: payload }.into()
+            }
+            Did::WriteBack { version, back, .. } => {
+                CacheWriteBack { call, version, back, key: name, value: payload }.into()
+            }
+            Did::Read { at_least, .. } => CacheRead { at_least, key: name, more: payload }.into(),
+            Did::Configure { policy } => policy.request(call, NAMESPACE.as_bytes()).into(),
+            Did::Append { .. } => CacheAppend { call, key: name, value: b"1" }.into(),
+            _ => unreachable!("{self:?} is of something else"),
+        }
+    }
+}
+
+/// The other lines of a [`Did::Read`].
+pub fn read_beside(key: u8) -> impl Iterator<Item = Vec<u8>> {
+    RULED.filter(move |other| RULED.contains(&key) && *other != key).map(key_name)
 }
 
 /// A page of all lines or locks of a shard.
@@ -526,6 +582,7 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Saw, Option<Detail<'_>>),
             let LockNotice { waiters, .. } = LockNotice::decode(body).map_err(malformed)?;
             Saw::Notice { waiters }
         }
+        CacheLines::KIND => Saw::Lines { mark: CacheLines::decode(body).map_err(malformed)?.mark },
         CacheRows::KIND => Saw::Page { cursor: CacheRows::decode(body).map_err(malformed)?.cursor },
         CacheChanges::KIND => {
             let changes = CacheChanges::decode(body).map_err(malformed)?;

@@ -5,7 +5,7 @@ use super::calls::{Claim, Did, Expect, Saw, Second};
 use super::given_up::Left;
 use std::collections::BTreeMap;
 use wire::Code;
-use wire::message::{FACTS, Told};
+use wire::message::{Back, FACTS, Told};
 
 /// How often each was seen.
 #[derive(Clone, Default, Debug)]
@@ -32,6 +32,17 @@ const ALL: &[(&str, &[&str])] = &[
     ("watch lines", &["some", "none", "changes-forgotten"]),
     ("list lines", &["some", "the last"]),
     ("copy", &["used"]),
+    ("announce", &["done"]),
+    ("put and own", &["done"]),
+    ("put, and not own", &["done"]),
+    ("owned line", &["read", "written"]),
+    ("write back and keep", &["done", "not-owner"]),
+    ("write back", &["done", "not-owner"]),
+    ("give a line up", &["done", "not-owner"]),
+    ("read at one moment", &["line"]),
+    ("read from any replica", &["line"]),
+    ("configure", &["done", "budget-unfit"]),
+    ("append", &["done"]),
     ("delete", &["done", "key-unknown"]),
     ("delete a version", &["done", "version-mismatch", "key-unknown"]),
     ("try shared", &["done", "lock-held"]),
@@ -99,7 +110,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("call", &["session-unknown"]),
     ("ran out", &["a session", "a lock's lease", "a wait", "a delay", "a visibility", "a line"]),
     ("ran out", &["the room for a line", "a hold", "a circle over several shards"]),
-    ("ran out", &["the room that a leader keeps"]),
+    ("ran out", &["the room that a leader keeps", "a namespace's budget", "an owner's lease"]),
 ];
 
 impl Cells {
@@ -108,7 +119,7 @@ impl Cells {
         let outcome = match saw {
             Saw::Done { .. } => "done",
             Saw::Line { version: 0, .. } => "none",
-            Saw::Line { .. } => "line",
+            Saw::Line { .. } | Saw::Lines { .. } => "line",
             Saw::Message { .. } => "message",
             Saw::Lock { waiters: 1.., .. } => "awaited",
             Saw::Lock { holders: 1.., .. } => "held",
@@ -137,6 +148,11 @@ impl Cells {
     /// A client read a copy that it has.
     pub fn used_copy(&mut self) {
         self.add("copy", "used");
+    }
+
+    /// A client read or wrote a line that it owns.
+    pub fn used_owned(&mut self, how: &str) {
+        self.add("owned line", how);
     }
 
     /// A client wanted several locks at a time, and has them, or none.
@@ -248,6 +264,7 @@ fn asked(did: &Did, saw: Saw, left: Left) -> &'static str {
         Did::Reopen { .. } => "reopen",
         Did::Close { .. } => "close",
         Did::Cancel { .. } => "cancel",
+        Did::Own { .. } if matches!(saw, Saw::Done { token: 0, .. }) => "put, and not own",
         _ => asked_of_lines(did),
     }
 }
@@ -275,6 +292,15 @@ fn asked_of_lines(did: &Did) -> &'static str {
             Second::Deleted => "write a line and delete one",
             Second::Checked => "write a line and check one",
         },
+        Did::Announce { .. } => "announce",
+        Did::Own { .. } => "put and own",
+        Did::WriteBack { back: Back::Kept, .. } => "write back and keep",
+        Did::WriteBack { back, .. } => with(back == Back::Written, "write back", "give a line up"),
+        Did::Read { at_least, .. } => {
+            with(at_least > 0, "read from any replica", "read at one moment")
+        }
+        Did::Configure { .. } => "configure",
+        Did::Append { .. } => "append",
         Did::Half { .. } => "read a line of two",
         Did::Changes { .. } => "watch lines",
         _ => unreachable!("{did:?} is of something else"),

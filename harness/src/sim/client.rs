@@ -197,7 +197,7 @@ impl Client {
             transactions: [Transaction::default(); 2],
             transactions_begun: 0,
             gathers: None,
-            copies: Keeper::of(id, load.copies || load.evicts),
+            copies: Keeper::of(id, load.copies || load.evicts || load.owns),
             watching: Watching::of(id, load.watches),
             reading: None,
             ended_at: None,
@@ -381,6 +381,9 @@ impl Client {
             | Did::Journal { .. }
             | Did::Watch { .. }
             | Did::Fill { .. }
+            | Did::Read { .. }
+            | Did::Own { .. }
+            | Did::WriteBack { .. }
             | Did::Follow { .. }
             | Did::Changes { .. }
             | Did::List { .. }
@@ -425,6 +428,7 @@ impl Client {
         }
         self.gather_on(now, lent, &mut history.cells);
         self.follow_copies(now);
+        self.write_back(now);
         self.watch_lines(now);
         self.lines.send(now, &mut self.core, &mut self.open);
         Ok(())
@@ -470,6 +474,7 @@ impl Client {
         let at = self.open.iter().position(|open| open.call == finished.call);
         let open = self.open.remove(at.ok_or("a call was finished twice")?);
         self.end_fill(open.call);
+        self.on_ruled(now, &open, &finished.outcome);
         let saw = match finished.outcome {
             Outcome::Done { standing, .. } => {
                 if let Some(standing) = standing {

@@ -8,7 +8,7 @@ use super::lent::Lent;
 use super::lines::Asked;
 use super::seats::{Layout, SHARDS_MAX, SeatId};
 use super::together;
-use super::twin::Twin;
+use super::twin::{OwnedUse, Twin};
 use super::witness::Answered;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
@@ -39,6 +39,8 @@ pub struct Load {
     pub evicts: bool,
     /// Some watch lines, and all touch them, list them and count things.
     pub watches: bool,
+    /// They set a policy, own lines, and read from any replica.
+    pub owns: bool,
 }
 
 /// How long a client waits for an answer before it asks once more.
@@ -70,11 +72,15 @@ pub struct History {
     pub cells: Cells,
     /// Copies that were used since the twins were asked: of which shard.
     pub used: Vec<(u32, Record)>,
+    /// The same of lines that are owned.
+    pub owned: Vec<(u32, OwnedUse)>,
 }
 
 impl History {
     /// Whether each copy that was used showed the line as it was at that moment.
-    fn judge_used(&mut self, twins: &[Twin]) -> Result<(), String> {
+    fn judge_used(&mut self, twins: &mut [Twin]) -> Result<(), String> {
+        self.owned.drain(..).try_for_each(|(shard, used)| twins[shard as usize].owns(&used))?;
+        twins.iter_mut().try_for_each(Twin::lost_no_write)?;
         for (shard, record) in self.used.drain(..) {
             let shows = twins[shard as usize].shows(&record);
             shows.map_err(|why| format!("client {}, shard {shard}: {why}", record.client))?;
@@ -239,6 +245,7 @@ impl Clients {
             client.disconnect(now);
         }
         client.use_copies(now, &mut self.history);
+        client.use_owned(now, &mut self.values, &mut self.history);
         client.tick(now);
         // It gives up nothing of which it was just told what it came to.
         self.settle(now, id)?;

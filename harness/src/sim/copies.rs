@@ -3,16 +3,16 @@
 //! What such a client reads is written down as if a node had answered at that very moment. So a copy that is used when somebody
 //! may have seen a newer version is caught by whoever checks all reads. Clients read their copies also while they are cut off.
 
-use super::calls::{Did, KEYS, Record, Saw, key_name};
+use super::calls::{Did, RULED, Record, Saw, key_name};
 use super::client::{Client, moment};
 use super::clients::History;
 use super::lines::Asked;
-use client::core::{CallId, Copies, FillId, LineCopy};
+use client::core::{CallId, Copies, FillId, LineCopy, Marks, Owned};
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wire::Kind;
-use wire::message::{CacheCopy, CacheFollow, CacheNews};
+use wire::message::{CacheAnnounce, CacheCopy, CacheFollow, CacheNews};
 
 /// One client of so many keeps copies.
 const KEEPS_ONE_IN: u32 = 3;
@@ -27,7 +27,9 @@ const BYTES_MAX: usize = 1_850;
 
 /// The copies of one client.
 pub(super) struct Keeper {
-    copies: Copies<Vec<u8>>,
+    pub copies: Copies<Vec<u8>>,
+    pub owned: Owned<[u8; 8]>,
+    pub marks: Marks,
     /// The last copy of each line, dropped or not: a thread may have found it long ago.
     found: BTreeMap<Vec<u8>, Arc<LineCopy<Vec<u8>>>>,
     /// A fill that is about to be asked for.
@@ -47,6 +49,8 @@ impl Keeper {
         let (fills, late, rests) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
         (all || client % KEEPS_ONE_IN == 1).then_some(Keeper {
             copies,
+            owned: Owned::new(BYTES_MAX),
+            marks: Marks::default(),
             found,
             next,
             fills,
@@ -65,7 +69,7 @@ impl Client {
         }
         let changes = keeper.copies.drain_changes();
         keeper.found.extend(changes.map(|copy| (copy.key().to_vec(), copy)));
-        for key in 0..KEYS {
+        for key in 0..RULED.end {
             let copy = keeper.found.get(&key_name(key)[..]);
             let Some((version, value)) = copy.and_then(|copy| copy.read(|| moment(now))) else {
                 continue;
@@ -155,6 +159,9 @@ impl Client {
                 let sent = moment(asked.invoked);
                 let said = keeper.copies.on_news(moment(now), (shard, epoch, sent), &news);
                 said.map_err(|e| e.to_string())?;
+                for key in wire::lines::read_keys(news.keys).map_err(|e| e.to_string())? {
+                    keeper.owned.on_recalled(moment(now), key);
+                }
                 if news.lease_ms == 0 {
                     keeper.rests.insert(shard, now + PAUSE);
                 }
@@ -179,6 +186,9 @@ impl Client {
             }
             let CacheFollow { agent, epoch, dropped, wait_ms } =
                 keeper.copies.follow(moment(now), shard);
+            if let Some(CacheAnnounce { agent, tenure }) = keeper.copies.take_announcement(shard) {
+                self.submit(now, self.want(Did::Announce { shard, agent, tenure }));
+            }
             let did = Did::Follow { shard, agent, epoch, dropped, wait_ms };
             let want = self.want(did);
             self.submit(now, want);

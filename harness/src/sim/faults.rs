@@ -91,6 +91,8 @@ const TANGLED_ONE_IN: u64 = 3;
 const COPIED_ONE_IN: u64 = 6;
 /// Clients watch lines in one seed of so many.
 const WATCHED_ONE_IN: u64 = 5;
+/// Clients own lines in one seed of so many.
+const OWNED_ONE_IN: u64 = 11;
 /// Members change in one seed of so many.
 pub(super) const MEMBERS_CHANGE_ONE_IN: u64 = 3;
 
@@ -125,6 +127,7 @@ impl Temper {
                     copies: false,
                     evicts: false,
                     watches: false,
+                    owns: false,
                 },
                 ..drawn
             },
@@ -174,6 +177,7 @@ impl Temper {
                 copies: seed % COPIED_ONE_IN == 4,
                 evicts: false,
                 watches: seed % WATCHED_ONE_IN == 3,
+                owns: seed % OWNED_ONE_IN == 1,
             },
             unequal_timeouts: seed % UNEQUAL_ONE_IN == 3,
             clocks_off_millionths_max: [0, CLOCKS_OFF_BOUND / 50, CLOCKS_OFF_BOUND]

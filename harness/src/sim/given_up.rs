@@ -152,6 +152,7 @@ mod tests {
             copies: false,
             evicts: false,
             watches: false,
+            owns: false,
         };
         Client::new(0, 8, (3, Layout::of(0, Shape::Drawn)), load, Random::new(7))
     }

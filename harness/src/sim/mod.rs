@@ -40,6 +40,7 @@ mod misdirected;
 mod models;
 mod movers;
 mod nodes;
+mod owners;
 mod reader;
 mod seats;
 mod signs;

@@ -1,6 +1,6 @@
 //! What a cache line and a lock are, as sequential things, and the calls that clients made on each.
 
-use super::calls::{Claim, Did, Expect, Record, Saw};
+use super::calls::{Claim, Did, Expect, RULED, Record, Saw};
 use super::linear::{Call, Model, linearize};
 use super::wants::PERMITS_MAX;
 use std::collections::BTreeMap;
@@ -77,6 +77,8 @@ pub fn lines(records: &[Record], off_millionths: u32, room: Room) -> Result<(), 
         }
         lines.entry(*key).or_default().push(call(record, what));
     }
+    // They end by their policy and with their owners. The twin knows when, and judges each answer.
+    lines.retain(|key, _| !RULED.contains(key));
     each("line", lines, || Line { value: None, newest: 0 })
 }
 

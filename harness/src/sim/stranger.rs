@@ -11,8 +11,9 @@ use engine::time::Duration;
 use std::collections::BTreeMap;
 use wire::limits::{FRAME_BYTES_MAX, NAME_BYTES_MAX};
 use wire::message::{
-    BackupBegin, CacheBatch, CacheDelete, DetailedError, Error, FACTS, Hello, LockAcquireFor,
-    LockGuarded, LockHandOver, LockTake, LockWatch, PushesRead, TopologyPush, Watch, Welcome,
+    BackupBegin, CacheBatch, CacheConfigure, CacheDelete, CacheRead, DetailedError, Error, FACTS,
+    Hello, LockAcquireFor, LockGuarded, LockHandOver, LockTake, LockWatch, PushesRead,
+    TopologyPush, Watch, Welcome,
 };
 use wire::messages::Row;
 use wire::random::Random;
@@ -277,9 +278,14 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
         }
         Family::Cache => {
             let of_lines = matches!(code, KeyUnknown | VersionMismatch | OverBudget | NotANumber);
-            // What it draws is no row of writes.
-            let mixed = facts.kind() == CacheBatch::KIND && code == BadMessage;
-            mixed || led || of_calls || of_lines || code == ChangesForgotten
+            // What it draws is no row of writes or keys, and no namespace.
+            let loose = [CacheBatch::KIND, CacheRead::KIND, CacheConfigure::KIND];
+            let mixed = loose.contains(&facts.kind()) && code == BadMessage;
+            mixed
+                || led
+                || of_calls
+                || of_lines
+                || matches!(code, ChangesForgotten | NotOwner | BudgetUnfit)
         }
         Family::Admin => led || matches!(code, BadMessage | WrongShard | NodeUnknown | BackupGone),
     }

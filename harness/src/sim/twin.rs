@@ -14,25 +14,30 @@ mod changes;
 mod lines;
 mod locks;
 mod looks;
+mod moments;
+mod namespaces;
+mod owners;
 mod past;
+mod queues;
 mod sessions;
 mod together;
 mod notices;
 
 pub use self::locks::{Blocked, Closed, Taken};
+pub use self::owners::OwnedUse;
 
 use self::changes::Changed;
 use self::looks::LockWas;
+use self::owners::{Lease, Ownership};
 use self::past::Over;
-use super::calls::{Claim, Expect};
+use super::calls::Claim;
 use engine::entry::{Entry, kind};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::lines::Became;
-use wire::message::{
-    CacheRequest, LockAcquire, LockAcquireIn, LockRequest, QueueRequest, SessionRequest,
-};
+use wire::message::{LockAcquire, LockAcquireIn, LockRequest, QueueRequest, SessionRequest};
+use wire::namespaces::Policy;
 use wire::past::Ended;
 use wire::{Call, Code, Request};
 
@@ -207,6 +212,9 @@ pub struct Line {
     pub key: Vec<u8>,
     version: Token,
     value: u64,
+    bytes: Vec<u8>,
+    /// The namespace whose budget it takes; none = the common one.
+    pool: Option<Vec<u8>>,
     /// What it counts, if it is a number.
     count: Option<i64>,
     /// What it takes of the budget, in bytes.
@@ -223,6 +231,7 @@ enum Due {
     Wait(usize),
     Message(usize),
     Line(usize),
+    Lease(usize),
 }
 
 /// What a line was: its version and its value, if it was there.
@@ -265,6 +274,11 @@ pub struct Twin {
     pub messages: Vec<Message>,
     /// In the order in which they were written.
     pub lines: Vec<Line>,
+    policies: BTreeMap<Vec<u8>, Policy>,
+    /// Of the lines that are owned.
+    pub leases: Vec<Lease>,
+    /// Who owns which, or did until a moment ago.
+    ownerships: Vec<Ownership>,
     /// All that became of lines, in order.
     changes: Vec<Changed>,
     /// The lines that were evicted last: when, and what they were.
@@ -322,6 +336,9 @@ impl Twin {
             deadlocks: Vec::new(),
             messages: Vec::new(),
             lines: Vec::new(),
+            policies: BTreeMap::new(),
+            leases: Vec::new(),
+            ownerships: Vec::new(),
             changes: Vec::new(),
             evicted: BTreeMap::new(),
             gone: BTreeMap::new(),
@@ -436,21 +453,7 @@ impl Twin {
             Request::Queue(QueueRequest::QueueNack(m)) => {
                 self.nack(m.name, m.id, m.delivery, m.delay_ms)
             }
-            Request::Cache(CacheRequest::CachePut(m)) => {
-                self.put(m.key, m.value, m.ttl_ms, Expect::of(m.expect, m.version))
-            }
-            Request::Cache(CacheRequest::CacheDelete(m)) => {
-                self.delete(m.key, Expect::of(m.expect, m.version))
-            }
-            Request::Cache(CacheRequest::CacheTouch(m)) => self.touch(m.key, m.ttl_ms),
-            Request::Cache(CacheRequest::CacheIncrement(m)) => self.increment(&m),
-            Request::Cache(CacheRequest::CacheCheck(m)) => {
-                match self.meets(m.key, Expect::of(m.expect, m.version)) {
-                    Ok(at) => Answer::Done(at.map(|at| self.lines[at].version)),
-                    Err(refused) => refused,
-                }
-            }
-            Request::Cache(CacheRequest::CacheBatch(m)) => self.write_together(by, &m),
+            Request::Cache(request) => self.answer_of_lines(by, request),
             // No call, or one that the twin has to learn before the clients use it.
             other => unreachable!("the twin does not know how to {other}"),
         }
@@ -466,6 +469,8 @@ impl Twin {
         let messages = self.messages.iter().enumerate();
         let messages = messages.filter_map(|(at, m)| Some((m.place.span()?, Due::Message(at))));
         let lines = self.lines.iter().enumerate().map(|(at, l)| (l.span, Due::Line(at)));
+        let lines =
+            lines.chain(self.leases.iter().enumerate().map(|(at, l)| (l.span, Due::Lease(at))));
         sessions.chain(grants).chain(closed).chain(waits).chain(messages).chain(lines)
     }
 
@@ -509,6 +514,10 @@ impl Twin {
                 self.ends_by_itself(what, place.span().expect("what is due has a span"))?;
                 self.messages[at].place = Place::Ready;
                 self.advance_queue(&queue);
+            }
+            Due::Lease(at) => {
+                self.ends_by_itself("an owner's lease", self.leases[at].span)?;
+                self.lose(at);
             }
             Due::Line(at) => {
                 self.ends_by_itself("a line", self.lines[at].span)?;
@@ -591,7 +600,10 @@ impl Twin {
             return;
         }
         let answer = op(self);
-        self.answers.insert((session, sequence), answer);
+        // What is told to come again was not done.
+        if answer != Answer::Refused(Code::Busy, None) {
+            self.answers.insert((session, sequence), answer);
+        }
     }
 
     /// Ends the wait of a session's call, if it waits.
@@ -645,110 +657,6 @@ impl Twin {
         match left {
             Left::Lock(name) => self.advance_lock(&name),
             Left::Queue(name) => self.advance_queue(&name),
-        }
-    }
-}
-
-// ---- Queues ----
-
-impl Twin {
-    fn push(&mut self, queue: &[u8], priority: u8, value: u64) -> Answer {
-        let (id, place, queue) = (self.token(), Place::Ready, queue.to_vec());
-        self.made += 1;
-        let (number, delivery) = (self.made, 0);
-        let message = Message { queue, id, number, priority, value, delivery, place };
-        let queue = message.queue.clone();
-        self.messages.push(message);
-        self.advance_queue(&queue);
-        Answer::Done(Some(id))
-    }
-
-    fn pop(&mut self, call: (Id, u64), name: Vec<u8>, wait_ms: u32, visibility_ms: u32) -> Answer {
-        if let Some(answer) = self.deliver(&name, call.0, visibility_ms) {
-            return answer;
-        }
-        if wait_ms == 0 {
-            return Answer::Refused(Code::QueueEmpty, None);
-        }
-        self.wait(call, wait_ms, Ask::Pop { name, visibility_ms }, &[])
-    }
-
-    /// Delivers the first ready message: by priority, then by when it was pushed.
-    fn deliver(&mut self, queue: &[u8], session: Id, visibility_ms: u32) -> Option<Answer> {
-        let span = self.span(visibility_ms);
-        let ready = |message: &&mut Message| {
-            message.queue == queue && matches!(message.place, Place::Ready)
-        };
-        let ready = self.messages.iter_mut().filter(ready);
-        let message = ready.min_by_key(|message| (message.priority, message.id))?;
-        message.delivery += 1;
-        let span = Span { number: message.number, ..span };
-        message.place = Place::InFlight { session, span };
-        let Message { id, delivery, value, .. } = *message;
-        Some(Answer::Delivered { id, delivery, value })
-    }
-
-    /// The message of which this delivery is in flight.
-    fn delivered(&self, queue: &[u8], id: u64, delivery: u32) -> Result<usize, Code> {
-        let mut messages = self.messages.iter();
-        let found = messages.position(|message| self.is(message.id, id) && message.queue == queue);
-        let at = found.ok_or(Code::MessageUnknown)?;
-        let in_flight = matches!(self.messages[at].place, Place::InFlight { .. });
-        let is_this = in_flight && self.messages[at].delivery == delivery;
-        if is_this { Ok(at) } else { Err(Code::StaleDelivery) }
-    }
-
-    pub fn is_in_flight(&self, id: Token, delivery: u32) -> bool {
-        let message = self.messages.iter().find(|message| message.id == id);
-        message.is_some_and(|message| {
-            matches!(message.place, Place::InFlight { .. }) && message.delivery == delivery
-        })
-    }
-
-    fn ack(&mut self, queue: &[u8], id: u64, delivery: u32) -> Answer {
-        match self.delivered(queue, id, delivery) {
-            Err(code) => Answer::Refused(code, None),
-            Ok(at) => {
-                self.messages.remove(at);
-                Answer::Done(None)
-            }
-        }
-    }
-
-    fn nack(&mut self, queue: &[u8], id: u64, delivery: u32, delay_ms: u32) -> Answer {
-        match self.delivered(queue, id, delivery) {
-            Err(code) => return Answer::Refused(code, None),
-            Ok(at) if delay_ms > 0 => {
-                let number = self.messages[at].number;
-                let span = Span { number, ..self.span(delay_ms) };
-                self.messages[at].place = Place::Delayed(span);
-            }
-            Ok(at) => {
-                self.messages[at].place = Place::Ready;
-                self.advance_queue(queue);
-            }
-        }
-        Answer::Done(None)
-    }
-
-    fn advance_queue(&mut self, name: &[u8]) {
-        let waits = |wait: &Wait| matches!(&wait.ask, Ask::Pop { name: n, .. } if n == name);
-        while let Some(at) = self.waits.iter().position(waits) {
-            let is_ready =
-                |message: &Message| message.queue == name && matches!(message.place, Place::Ready);
-            if !self.messages.iter().any(is_ready) {
-                return;
-            }
-            if let Some(code) = self.is_over(&self.waits[at]) {
-                self.end_wait(at, code);
-                continue;
-            }
-            let Ask::Pop { visibility_ms, .. } = self.waits[at].ask else {
-                unreachable!("it waits for a message")
-            };
-            let session = self.waits[at].session;
-            let answer = self.deliver(name, session, visibility_ms).expect("a message is ready");
-            self.answer_wait(at, answer);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What a client wants next: every kind of request, with every option, right ones and wrong ones.
 
 use super::calls::{
-    COUNTS, Claim, Did, Expect, KEYS, LOCKS, PAIRS, QUEUES, Saw, Second, Transaction,
+    COUNTS, Claim, Did, Expect, KEYS, LOCKS, PAIRS, QUEUES, RULED, Saw, Second, Transaction,
 };
 use super::client::{Client, Held, Open, SESSION};
 use super::lent::Lent;
@@ -38,7 +38,7 @@ const CLOSES_ONE_IN: u32 = 250;
 #[derive(Default)]
 pub(super) struct Memory {
     /// The versions that a line was last seen to have, the newest last.
-    versions: [VecDeque<u64>; KEYS as usize],
+    pub(super) versions: [VecDeque<u64>; RULED.end as usize],
     /// The same of the second line of a pair.
     halves: [VecDeque<u64>; PAIRS as usize],
     fences: VecDeque<(u8, u64)>,
@@ -111,7 +111,9 @@ impl Client {
         }
         *values += 1;
         let (value, key) = (*values, self.chance.u8(..KEYS));
-        if let Some(wanted) = self.want_copy(now, key, value) {
+        if let Some(wanted) =
+            self.want_ruled(now, value).or_else(|| self.want_copy(now, key, value))
+        {
             return Some(wanted);
         }
         if self.load.watches
@@ -172,7 +174,7 @@ impl Client {
         if self.chance.u32(..3) > 0 { VISIBILITY_MS } else { self.chance.u32(80..600) }
     }
 
-    fn put(&mut self, key: u8, value: u64) -> Did {
+    pub(super) fn put(&mut self, key: u8, value: u64) -> Did {
         let (ttl_ms, expect) = (self.upto(60..1_200), self.expect(key, true));
         Did::Put { key, value, ttl_ms, expect }
     }
@@ -225,6 +227,7 @@ impl Client {
             5..7 => {
                 Some(Did::Half { pair: self.chance.u8(..PAIRS), second: self.chance.u32(..3) > 0 })
             }
+            7 if value.is_multiple_of(2) => Some(Did::Append { count: self.chance.u8(..COUNTS) }),
             _ => None,
         }
     }

@@ -41,7 +41,8 @@ impl Twin {
         let (session, sequence, saw) = (call.session, call.sequence, call.saw);
         let explained = match call.did {
             // Whoever watches lines judges that with all that it was told before.
-            Did::Follow { .. } | Did::Changes { .. } => return Ok(()),
+            Did::Follow { .. } | Did::Announce { .. } | Did::Changes { .. } => return Ok(()),
+            Did::Read { .. } => return self.explain_moment(call),
             Did::Get { .. }
             | Did::Half { .. }
             | Did::Fill { .. }
@@ -266,6 +267,7 @@ impl Twin {
             && self.grants.is_empty()
             && self.closed.is_empty()
             && self.waits.is_empty()
+            && self.leases.is_empty()
             && self.messages.iter().all(|message| is_strange(&message.queue))
             && self.messages.iter().all(|message| matches!(message.place, Place::Ready))
             && self.lines.iter().all(|line| line.span.lasts_ms == 0)
@@ -288,6 +290,7 @@ impl Twin {
         let places = self.messages.iter().filter_map(|message| message.place.span());
         let places = places.map(|span| ("a visibility or a delay", span));
         let lines = self.lines.iter().map(|line| ("a line", line.span));
+        let lines = lines.chain(self.leases.iter().map(|it| ("an owner's lease", it.span)));
         for (what, span) in grants.chain(waits).chain(places).chain(lines) {
             if span.lasts_ms > 0 {
                 let Span { latest, unable, lasts_ms, .. } = span;

@@ -1,10 +1,14 @@
-//! The lines' rows in a snapshot.
+//! The cache's rows in a snapshot.
 //!
 //! ```text
-//! line:  version u64 | deadline u64 | key | value
+//! line:       version u64 | deadline u64 | key | value
+//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name
+//! owner:      agent 16 | version u64 | number u64 | deadline u64 | key
 //! ```
 
-use super::{Cache, Line};
+use super::namespaces::Namespace;
+use super::owners::LineOwner;
+use super::{Cache, HitCounts, Line};
 use crate::machine::codec::{RowReader, kept, put_bytes, put_owed};
 use crate::machine::ledger::Ledger;
 use crate::machine::restore::{Corrupt, Part, shed_bytes};
@@ -51,7 +55,8 @@ impl Cache {
             self.begin_changes(ledger);
             return SliceProgress::Done;
         };
-        self.link_line(ledger, slot);
+        let line = &self.lines[slot];
+        self.link_line(ledger, slot, self.pool_of(line.key(), line.version));
         SliceProgress::More
     }
 
@@ -66,4 +71,103 @@ pub(super) fn put_line(out: &mut Vec<u8>, line: &Line) {
     out.put_u64(line.deadline.0);
     put_bytes(out, line.key());
     put_bytes(out, line.value());
+}
+
+// ---- Namespaces ----
+
+impl Cache {
+    pub(in crate::machine) fn namespace_rows(&self) -> usize {
+        self.namespaces.len()
+    }
+
+    pub(in crate::machine) fn begin_walk_namespaces(&mut self) {
+        self.namespaces.begin_walk();
+    }
+
+    pub(in crate::machine) fn walk_namespaces(
+        &mut self,
+        slice: &mut Slice,
+        out: &mut Vec<u8>,
+    ) -> SliceProgress {
+        walk(&mut self.namespaces, slice, out, |table, owed, out| {
+            put_owed(out, owed, |out| put_namespace(out, &table[owed.slot]));
+        })
+    }
+
+    /// Its row is about to change.
+    pub(super) fn keep_namespace(&mut self, slot: u32) {
+        if self.namespaces.owes(slot) {
+            let bytes = kept(|out| put_namespace(out, &self.namespaces[slot]));
+            self.namespaces.keep(slot, bytes);
+        }
+    }
+
+    pub(in crate::machine) fn read_namespace(
+        &mut self,
+        from: &mut RowReader<'_>,
+    ) -> Result<Part, Corrupt> {
+        let (policy, since) = (from.policy()?, from.time()?);
+        let (pool, pooled_above) = (from.u8()?.into(), from.u64()?);
+        let (name, reads) = (from.bytes()?.into(), HitCounts::default());
+        self.add_namespace(Namespace { name, policy, since, pool, pooled_above, reads });
+        Ok(Part::Last)
+    }
+}
+
+pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
+    namespace.policy.write(out);
+    out.put_u64(namespace.since.0);
+    out.put_u8(u8::try_from(namespace.pool).expect("namespaces are few"));
+    out.put_u64(namespace.pooled_above);
+    put_bytes(out, &namespace.name);
+}
+
+// ---- Owners ----
+
+impl Cache {
+    pub(in crate::machine) fn begin_walk_owners(&mut self) {
+        self.owners.begin_walk();
+    }
+
+    pub(in crate::machine) fn walk_owners(
+        &mut self,
+        slice: &mut Slice,
+        out: &mut Vec<u8>,
+    ) -> SliceProgress {
+        walk(&mut self.owners, slice, out, |table, owed, out| {
+            put_owed(out, owed, |out| put_owner(out, &table[owed.slot]));
+        })
+    }
+
+    /// Its row is about to change.
+    pub(super) fn keep_owner(&mut self, slot: u32) {
+        if self.owners.owes(slot) {
+            let bytes = kept(|out| put_owner(out, &self.owners[slot]));
+            self.owners.keep(slot, bytes);
+        }
+    }
+
+    pub(in crate::machine) fn read_owner(
+        &mut self,
+        ledger: &mut Ledger,
+        from: &mut RowReader<'_>,
+    ) -> Result<Part, Corrupt> {
+        let (agent, version, number) = (from.session()?, from.u64()?, from.u64()?);
+        let (deadline, key) = (from.time()?, from.bytes()?.into());
+        self.add_owner(ledger, LineOwner { key, agent, version, number, deadline });
+        Ok(Part::Last)
+    }
+
+    /// Frees some of them. True: none is left.
+    pub(in crate::machine) fn shed_owners(&mut self, slice: &mut Slice) -> bool {
+        self.owners.shed(slice, |_, _| true)
+    }
+}
+
+pub(super) fn put_owner(out: &mut Vec<u8>, owner: &LineOwner) {
+    out.put(&owner.agent.0);
+    out.put_u64(owner.version);
+    out.put_u64(owner.number);
+    out.put_u64(owner.deadline.0);
+    put_bytes(out, &owner.key);
 }

@@ -1,7 +1,7 @@
 //! What only the simulator and the tests look at: the cache's invariants, and its rows in one order.
 
 use super::Cache;
-use super::codec::put_line;
+use super::codec::{put_line, put_namespace, put_owner};
 use crate::machine::inspect::{put_sorted, row};
 use crate::machine::ledger::Census;
 use crate::machine::table::Row;
@@ -14,19 +14,40 @@ impl Cache {
     /// # Panics
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, census: &mut Census) {
-        let mut bytes = 0;
         for (slot, line) in self.lines.iter() {
-            bytes += line.cost();
             census.timers += usize::from(line.deadline != Elapsed::MAX);
             assert_eq!(self.lines.find(line.key()), Some(slot));
+            assert_eq!(usize::from(line.pool), self.pool_of(line.key(), line.version));
         }
-        assert_eq!(bytes, self.bytes, "lines' bytes are counted");
-        assert!(bytes <= self.bytes_max, "the budget is kept");
+        census.timers += self.owners.len();
         assert!(self.read.is_empty(), "a line that was read is in order");
-        assert_eq!(self.lines.len(), self.by_version.len());
-        let versions = self.by_version.iter(&self.lines);
-        assert!(versions.is_sorted_by_key(|slot| self.lines[slot].version));
-        self.verify_replacement();
+        assert_eq!(
+            self.lines.len(),
+            self.pools.iter().map(|pool| pool.by_version.len()).sum::<usize>()
+        );
+        for pool in &self.pools {
+            let lines = || pool.by_version.iter(&self.lines).map(|slot| &self.lines[slot]);
+            assert_eq!(
+                pool.bytes,
+                lines().map(|line| line.cost()).sum::<u64>(),
+                "bytes are counted"
+            );
+            // Only a budget of a namespace lowers another one.
+            assert!(pool.bytes <= pool.bytes_max || self.pools.len() > 1, "the budget is kept");
+            assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
+            assert!(lines().is_sorted_by_key(|line| line.version));
+            pool.verify_replacement(&self.lines);
+        }
+    }
+
+    /// Appends every namespace, sorted by its bytes.
+    pub(in crate::machine) fn put_sorted_namespaces(&self, out: &mut Vec<u8>) {
+        put_sorted(out, self.namespaces.iter().map(|(_, it)| row(|out| put_namespace(out, it))));
+    }
+
+    /// Appends every owner, sorted by its bytes.
+    pub(in crate::machine) fn put_sorted_owners(&self, out: &mut Vec<u8>) {
+        put_sorted(out, self.owners.iter().map(|(_, it)| row(|out| put_owner(out, it))));
     }
 
     /// Appends every line, sorted by its bytes.

@@ -4,10 +4,11 @@
 //! a fixed overhead count against the budget. When little is left of it the leader chooses who goes ([`replacement`]); a
 //! put that exceeds it evicts the lines that were written longest ago.
 //! What changes is noted for whoever watches lines ([`changes`]).
+//! A namespace may have a policy, and a part of the budget to itself ([`namespaces`]). An agent may own a line ([`owners`]).
 //!
 //! # Invariants
 //!
-//! - The lines' cost never exceeds the budget.
+//! - The lines' cost never exceeds their budget, unless that was just lowered. No write adds to such an excess.
 //! - The order of eviction is the order of versions.
 //! - A line whose time is over is never seen: a read says [`View::Due`] until an entry has moved the clock so far, a
 //!   write removes it first.
@@ -20,12 +21,18 @@ mod changes;
 mod codec;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
+mod namespaces;
+mod owners;
 pub(super) mod replacement;
 mod show;
 mod together;
 pub(super) mod warm;
 
+pub(super) use self::show::keys_of;
+
 use self::changes::Changes;
+use self::namespaces::Namespace;
+use self::owners::LineOwner;
 use self::replacement::Replacement;
 use crate::level::Level;
 use crate::machine::ledger::{Ledger, Timer};
@@ -40,6 +47,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::Cell;
+use wire::limits::VALUE_BYTES_MAX;
 use wire::lines::Became;
 use wire::message::{self, CacheIncrement, CacheRequest};
 use wire::{Code, Detail};
@@ -72,23 +80,54 @@ impl Precondition {
 /// One shard's cache lines.
 pub(super) struct Cache {
     lines: Table<Line>,
-    /// Lines in the order of their versions: that of eviction.
-    by_version: List,
-    /// What they take, overhead included, and what they may take.
-    bytes: u64,
+    /// The [`COMMON`] one, then those of namespaces in the order in which they were given their budgets.
+    pools: Vec<Pool>,
+    /// What all of them may take.
     bytes_max: u64,
+    namespaces: Table<Namespace>,
+    owners: Table<LineOwner>,
+    /// How many lines were written back since the start, and how many lost: no state.
+    write_backs: u64,
+    lost: u64,
     /// How many were evicted since the start: no state.
     evictions: u64,
     /// Lines that were read from a snapshot and are in no order yet, by version.
     read: BTreeMap<u64, u32>,
-    /// Reads that found their line, and others, since the start: no state.
-    reads: (Cell<u64>, Cell<u64>),
+    reads: HitCounts,
     /// What changed lately: no state.
     changes: Changes,
-    /// Who is to go next: no state.
-    replacement: Replacement,
     /// Several writes are being done together: nothing is evicted before the last.
     is_batch: bool,
+}
+
+/// Reads that found their line, and others, since the start: no state.
+#[derive(Default)]
+struct HitCounts {
+    hits: Cell<u64>,
+    misses: Cell<u64>,
+}
+
+/// The pool of lines whose namespaces have no budget.
+const COMMON: usize = 0;
+
+/// Lines that share a budget, and make room for each other.
+struct Pool {
+    /// In the order of their versions: that of eviction.
+    by_version: List,
+    /// What they take, overhead included, and what they may take.
+    bytes: u64,
+    bytes_max: u64,
+    /// How much room the entry that is being applied has to make at most; 0 between entries.
+    owed_bytes: u64,
+    /// Who is to go next: no state.
+    replacement: Replacement,
+}
+
+impl Pool {
+    fn new(bytes_max: u64) -> Pool {
+        let replacement = Replacement::default();
+        Pool { by_version: List::EMPTY, bytes: 0, bytes_max, owed_bytes: 0, replacement }
+    }
 }
 
 /// A cache line.
@@ -96,6 +135,8 @@ struct Line {
     /// Key and value, one allocation of exactly their size.
     bytes: Box<[u8]>,
     key_length: u16,
+    /// It follows from key and version.
+    pool: u8,
     /// How often it was read lately: no state.
     reads: Cell<u8>,
     version: u64,
@@ -112,7 +153,7 @@ impl Line {
         bytes.extend_from_slice(value);
         let bytes = bytes.into_boxed_slice();
         let reads = Cell::new(0);
-        Line { bytes, key_length, reads, version, deadline, links: Links::NONE }
+        Line { bytes, key_length, pool: 0, reads, version, deadline, links: Links::NONE }
     }
 
     fn value(&self) -> &[u8] {
@@ -164,14 +205,16 @@ impl Cache {
     pub(super) fn new(secret: Secret, bytes_max: u64) -> Cache {
         Cache {
             lines: Table::new(secret),
-            by_version: List::EMPTY,
-            bytes: 0,
+            pools: alloc::vec![Pool::new(bytes_max)],
             bytes_max,
+            namespaces: Table::new(secret),
+            owners: Table::new(secret),
+            write_backs: 0,
+            lost: 0,
             evictions: 0,
-            reads: (Cell::new(0), Cell::new(0)),
+            reads: HitCounts::default(),
             read: BTreeMap::new(),
             changes: Changes::default(),
-            replacement: Replacement::default(),
             is_batch: false,
         }
     }
@@ -183,7 +226,7 @@ impl Cache {
 
     /// What they take, in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.pools.iter().map(|pool| pool.bytes).sum()
     }
 
     /// How many were evicted since the start.
@@ -193,7 +236,7 @@ impl Cache {
 
     /// How many reads found their line, and how many did not, since the start.
     pub(super) fn reads(&self) -> (u64, u64) {
-        (self.reads.0.get(), self.reads.1.get())
+        (self.reads.hits.get(), self.reads.misses.get())
     }
 
     /// Where a key would be.
@@ -205,8 +248,11 @@ impl Cache {
     /// A line as it is at `at`, which is not before the clock.
     #[inline]
     pub(super) fn view(&self, ledger: &Ledger, probe: Probe, key: &[u8], at: Elapsed) -> View<'_> {
+        if self.is_hidden(key) {
+            return View::Refused(Code::Busy);
+        }
         let Some(slot) = self.lines.find_at(&probe, key) else {
-            self.reads.1.update(|misses| misses + 1);
+            self.count_read(key, |reads| &reads.misses);
             return View::Refused(Code::KeyUnknown);
         };
         let line = &self.lines[slot];
@@ -218,7 +264,7 @@ impl Cache {
             return View::Due;
         }
         line.note_read();
-        self.reads.0.update(|hits| hits + 1);
+        self.count_read(key, |reads| &reads.hits);
         View::Line { version: line.version, value: line.value() }
     }
 
@@ -229,6 +275,9 @@ impl Cache {
 
     /// Does what a call asks for.
     pub(super) fn request(&mut self, ledger: &mut Ledger, request: CacheRequest<'_>) -> Verdict {
+        if self.awaits_owner(&request) {
+            return Verdict::NotYet;
+        }
         Verdict::Now(match request {
             CacheRequest::CachePut(it) => {
                 let expect = Precondition::of(it.expect, it.version);
@@ -239,6 +288,10 @@ impl Cache {
             }
             CacheRequest::CacheTouch(it) => self.touch(ledger, it.key, it.ttl_ms),
             CacheRequest::CacheIncrement(it) => self.increment(ledger, &it),
+            CacheRequest::CacheAppend(it) => self.append(ledger, it.key, it.value),
+            CacheRequest::CacheOwn(it) => self.own(ledger, &it),
+            CacheRequest::CacheWriteBack(it) => self.write_back(ledger, &it),
+            CacheRequest::CacheConfigure(it) => self.configure(ledger, &it),
             CacheRequest::CacheCheck(it) => {
                 let found = self.live_line(ledger, &self.lines.probe(it.key), it.key);
                 let refused = self.refusal(ledger, found, together::checked(it.expect, it.version));
@@ -251,6 +304,10 @@ impl Cache {
             | CacheRequest::CacheWatch(_)
             | CacheRequest::CacheFill(_)
             | CacheRequest::CacheFollow(_)
+            | CacheRequest::CacheAnnounce(_)
+            | CacheRequest::CacheRead(_)
+            | CacheRequest::CacheNamespaces(_)
+            | CacheRequest::CacheShow(_)
             // It is served where the queues are known too.
             | CacheRequest::CacheBatch(_) => Outcome::refused(Code::UnknownKind),
         })
@@ -272,13 +329,13 @@ impl Cache {
         if let Some(refused) = self.refusal(ledger, found, expect) {
             return refused;
         }
-        let deadline = line_deadline(ttl_ms, ledger.clock());
+        let deadline = self.deadline_of(key, ttl_ms, ledger.clock());
         Outcome::Done { token: self.write(ledger, (probe, found), (key, value), deadline) }
     }
 
     /// Whether a line would have room if it were alone.
     fn may_have(&self, key: &[u8], value: &[u8]) -> bool {
-        (key.len() + value.len()) as u64 + LINE_OVERHEAD_BYTES <= self.bytes_max
+        (key.len() + value.len()) as u64 + LINE_OVERHEAD_BYTES <= self.budget_of(key)
     }
 
     /// Writes a line, which was found so or is not there, and evicts what has no room beside it. Gives its version.
@@ -291,7 +348,8 @@ impl Cache {
         deadline: Elapsed,
     ) -> u64 {
         let version = ledger.issue();
-        match found {
+        let pool = self.pool_of(key, version);
+        let slot = match found {
             Some(slot) => {
                 self.keep_line(slot);
                 self.unlink_line(ledger, slot);
@@ -300,30 +358,35 @@ impl Cache {
                 line.deadline = newest_deadline(deadline, line.deadline);
                 line.set_value(value);
                 line.note_read();
-                self.link_line(ledger, slot);
+                slot
             }
             None => {
                 let line = Line::new(key, value, version, deadline);
-                if self.replacement.is_on() && self.replacement.takes_back(&probe) {
+                let replacement = &mut self.pools[pool].replacement;
+                if replacement.is_on() && replacement.takes_back(&probe) {
                     line.note_read();
                 }
-                let slot = self.lines.insert_at(probe, line);
-                self.link_line(ledger, slot);
+                self.lines.insert_at(probe, line)
             }
-        }
+        };
+        self.pools[pool].owed_bytes += self.link_line(ledger, slot, pool);
         if ledger.level() >= Level::WATCHED {
             self.changes.note(version, Became::Written, key);
         }
-        self.make_room(ledger);
+        self.make_room(ledger, pool);
         version
     }
 
-    /// Evicts what was written longest ago, until the budget is kept.
+    /// Evicts what was written longest ago, until a pool's budget is kept or what was written is made up for.
     #[inline]
-    fn make_room(&mut self, ledger: &mut Ledger) {
-        while self.bytes > self.bytes_max && !self.is_batch {
-            let oldest = self.next_to_evict().expect("what is over the budget is a line");
-            assert!(self.lines.len() > 1, "the new line alone is in the budget");
+    fn make_room(&mut self, ledger: &mut Ledger, pool: usize) {
+        if self.is_batch {
+            return;
+        }
+        let mut owed = core::mem::take(&mut self.pools[pool].owed_bytes);
+        while self.pools[pool].bytes > self.pools[pool].bytes_max && owed > 0 {
+            let oldest = self.next_to_evict(pool).expect("what is over the budget is a line");
+            owed = owed.saturating_sub(self.lines[oldest].cost());
             self.evict(ledger, oldest);
         }
     }
@@ -342,9 +405,39 @@ impl Cache {
         if is_touched() {
             line.deadline = line_deadline(ttl_ms, ledger.clock());
         }
-        self.link_line(ledger, slot);
+        // Its namespace may have been given a budget since it was written.
+        let pool = self.pool_of(key, version);
+        self.pools[pool].owed_bytes += self.link_line(ledger, slot, pool);
         self.changes.note(version, Became::Written, key);
+        self.make_room(ledger, pool);
         Outcome::Done { token: version }
+    }
+
+    /// Writes a line with more at its end.
+    fn append(&mut self, ledger: &mut Ledger, key: &[u8], more: &[u8]) -> Outcome {
+        self.rewrite(ledger, key, |value| [appended_to(value), more].concat())
+    }
+
+    /// Writes a line with a value that follows from the one before. It keeps its time to live.
+    fn rewrite(
+        &mut self,
+        ledger: &mut Ledger,
+        key: &[u8],
+        next: impl FnOnce(&[u8]) -> Vec<u8>,
+    ) -> Outcome {
+        let probe = self.lines.probe(key);
+        let found = self.live_line(ledger, &probe, key);
+        let (value, deadline) = match found.map(|slot| &self.lines[slot]) {
+            Some(line) => (next(line.value()), line.deadline),
+            None => (next(&[]), self.deadline_of(key, 0, ledger.clock())),
+        };
+        if value.len() > VALUE_BYTES_MAX {
+            return Outcome::refused(Code::TooLarge);
+        }
+        if !self.may_have(key, &value) {
+            return Outcome::refused(Code::OverBudget);
+        }
+        Outcome::Done { token: self.write(ledger, (probe, found), (key, &value), deadline) }
     }
 
     /// Adds to the number that a line has.
@@ -361,7 +454,7 @@ impl Cache {
         }
         let deadline = match found {
             Some(slot) => counted_deadline(self.lines[slot].deadline),
-            None => line_deadline(ttl_ms, ledger.clock()),
+            None => self.deadline_of(key, ttl_ms, ledger.clock()),
         };
         self.write(ledger, (probe, found), (key, text.as_bytes()), deadline);
         Outcome::Done { token: sum.cast_unsigned() }
@@ -387,19 +480,20 @@ impl Cache {
     }
 
     /// The line that was written longest ago.
-    fn next_to_evict(&self) -> Option<u32> {
-        let oldest = self.by_version.first()?;
-        let spares = mutant::on(Mutant::EvictionSparesOldest) && self.lines.len() > 2;
+    fn next_to_evict(&self, pool: usize) -> Option<u32> {
+        let order = &self.pools[pool].by_version;
+        let oldest = order.first()?;
+        let spares = mutant::on(Mutant::EvictionSparesOldest) && order.len() > 2;
         if spares { self.lines[oldest].links.next() } else { Some(oldest) }
     }
 
     fn evict(&mut self, ledger: &mut Ledger, slot: u32) {
-        assert!(self.bytes > self.bytes_max, "there is room without that");
-        let cost = self.lines[slot].cost();
+        let (cost, pool) = (self.lines[slot].cost(), usize::from(self.lines[slot].pool));
+        assert!(self.pools[pool].bytes > self.pools[pool].bytes_max, "there is room without that");
         self.remove_line(ledger, slot, Became::Evicted);
         self.evictions += 1;
         if mutant::on(Mutant::EvictedStillCounts) && self.lines.len() > 1 {
-            self.bytes += cost;
+            self.pools[pool].bytes += cost;
         }
     }
 
@@ -465,26 +559,37 @@ impl Cache {
         line.version
     }
 
-    /// Counts a line, arms its timer and puts it last in the order of eviction.
-    fn link_line(&mut self, ledger: &mut Ledger, slot: u32) {
-        let line = &self.lines[slot];
-        self.bytes += line.cost();
+    /// Counts a line in a pool, arms its timer and puts it last in the order of eviction. Gives its cost.
+    #[inline]
+    fn link_line(&mut self, ledger: &mut Ledger, slot: u32, pool: usize) -> u64 {
+        let line = self.lines.row_mut(slot);
+        line.pool = u8::try_from(pool).expect("namespaces are few");
+        let (pool, cost) = (&mut self.pools[pool], line.cost());
+        pool.bytes += cost;
         ledger.arm(line.deadline, line.version, Timer::LineExpiry(slot));
-        if self.replacement.is_on() {
-            self.replacement.on_linked(slot, line.cost());
+        if pool.replacement.is_on() {
+            pool.replacement.on_linked(slot, cost);
         }
-        self.by_version.push(self.lines.rows_mut(), slot);
+        pool.by_version.push(self.lines.rows_mut(), slot);
+        cost
     }
 
     fn unlink_line(&mut self, ledger: &mut Ledger, slot: u32) {
         let line = &self.lines[slot];
-        self.bytes -= line.cost();
+        let pool = &mut self.pools[usize::from(line.pool)];
+        assert!(pool.bytes >= line.cost(), "it was counted there");
+        pool.bytes -= line.cost();
         ledger.disarm(line.deadline, line.version);
-        if self.replacement.is_on() {
-            self.replacement.on_unlinked(slot, line);
+        if pool.replacement.is_on() {
+            pool.replacement.on_unlinked(slot, line);
         }
-        self.by_version.unlink(self.lines.rows_mut(), slot);
+        pool.by_version.unlink(self.lines.rows_mut(), slot);
     }
+}
+
+/// What is appended stands behind what was there.
+fn appended_to(value: &[u8]) -> &[u8] {
+    if mutant::on(Mutant::AppendReplaces) { &[] } else { value }
 }
 
 /// Who is refused is told the version that is there.

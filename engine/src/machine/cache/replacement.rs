@@ -8,6 +8,8 @@
 //!   while it was young goes. A *hand* walks round the old ones, and takes those that were not read since it last came by.
 //! - A key whose line went young is remembered for a while. If it is written again, that counts as a read.
 //! - A lap of the hand ends at the line that was the last old one when the lap began. What became old meanwhile waits for its turn.
+//! - Under [`Eviction::Lru`] nobody goes young, and a line counts as read once at most. That is the clock algorithm.
+//! - Each pool has all of this for itself.
 //!
 //! None of this is state: no snapshot has it, and a leader who knows nothing of reads takes what is old.
 //!
@@ -20,13 +22,14 @@
 //!
 //! Yang, Zhang, Qiu, Yue, Rashmi: FIFO queues are all you need for cache eviction, 2023.
 
-use super::{Became, Cache, Line};
+use super::{Became, Cache, Line, Pool};
 use crate::limits::{LINES_EVICTED_BYTES_MAX, LINES_LOOKED_MAX};
 use crate::machine::ledger::Ledger;
-use crate::machine::table::{Probe, Row as _};
+use crate::machine::table::{Probe, Row as _, Table};
 use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, Short};
+use wire::message::Eviction;
 
 /// Room is made once less than this part of the budget is left: one in so many.
 const CROWDED: u64 = 32;
@@ -43,6 +46,8 @@ const GHOSTS_MAX: usize = 1 << 20;
 /// What the leader goes by. Nothing is noted before room first ran out.
 #[derive(Default)]
 pub(super) struct Replacement {
+    /// Nobody goes young.
+    is_lru: bool,
     /// Lines up to this version are old.
     grown: u64,
     /// The first young line.
@@ -65,7 +70,18 @@ impl Replacement {
     /// From now on it is noted what is young: nothing is yet.
     fn begin(&mut self, lines: usize, newest: u64) {
         let places = lines.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
-        *self = Replacement { grown: newest, ghosts: alloc::vec![0; places], ..Self::default() };
+        self.forget();
+        (self.grown, self.ghosts) = (newest, alloc::vec![0; places]);
+    }
+
+    /// Nothing is noted any more.
+    fn forget(&mut self) {
+        *self = Replacement { is_lru: self.is_lru, ..Replacement::default() };
+    }
+
+    /// Lines are chosen so from now on.
+    pub(super) fn go_by(&mut self, eviction: Eviction) {
+        self.is_lru = eviction == Eviction::Lru;
     }
 
     /// A line became the newest one.
@@ -113,40 +129,41 @@ impl Line {
     }
 }
 
-impl Cache {
+impl Pool {
     /// Whether little room is left.
     #[inline]
-    pub(in crate::machine) fn is_crowded(&self) -> bool {
+    fn is_crowded(&self) -> bool {
         self.bytes > self.bytes_max - self.bytes_max / CROWDED
     }
 
-    /// Begins anew: nothing is young.
-    pub(in crate::machine) fn forget_reads(&mut self) {
-        self.replacement = Replacement::default();
-    }
-
     /// Names lines that are to go, so that there is room again, or as many as may go at a time. Whoever has a copy of a line reads it where nobody sees that.
-    pub(in crate::machine) fn choose(
+    fn choose(
         &mut self,
+        lines: &Table<Line>,
+        looked_max: usize,
         is_copied: impl Fn(&[u8]) -> bool,
         victims: &mut Vec<u8>,
     ) {
         let wanted = self.bytes.saturating_sub(self.bytes_max - self.bytes_max / ROOMY);
         if !self.replacement.is_on() {
-            let newest = self.by_version.last().map_or(0, |slot| self.lines[slot].version);
-            self.replacement.begin(self.lines.len(), newest);
+            let newest = self.by_version.last().map_or(0, |slot| lines[slot].version);
+            self.replacement.begin(self.by_version.len(), newest);
         }
         let (mut freed, mut looked) = (0, 0);
         while freed < wanted
-            && looked < LINES_LOOKED_MAX
+            && looked < looked_max
             && victims.len() < LINES_EVICTED_BYTES_MAX
-            && let Some((slot, is_young)) = self.next_looked_at()
+            && let Some((slot, is_young)) = self.next_looked_at(lines)
         {
             looked += 1;
-            let line = &self.lines[slot];
+            let line = &lines[slot];
+            let is_lru = self.replacement.is_lru;
+            if is_young && is_lru {
+                continue;
+            }
             let reads = line.reads.get();
             // Whoever grows up begins anew.
-            line.reads.set(if is_young { 0 } else { reads.saturating_sub(1) });
+            line.reads.set(if is_young || is_lru { 0 } else { reads.saturating_sub(1) });
             if reads > 0 || is_copied(line.key()) {
                 continue;
             }
@@ -155,30 +172,74 @@ impl Cache {
             victims.put_u16(u16::try_from(line.key().len()).expect("a name has its limit"));
             victims.put(line.key());
             if is_young {
-                let (place, part) = self.replacement.ghost(&self.lines.probe(line.key()));
+                let (place, part) = self.replacement.ghost(&lines.probe(line.key()));
                 self.replacement.ghosts[place] = part;
             }
         }
     }
 
     /// The next line that may have to go, and whether it was young until now.
-    fn next_looked_at(&mut self) -> Option<(u32, bool)> {
+    fn next_looked_at(&mut self, lines: &Table<Line>) -> Option<(u32, bool)> {
         let it = &mut self.replacement;
-        let old = self.by_version.first().filter(|slot| self.lines[*slot].version <= it.grown);
-        if it.young_bytes > self.bytes_max / YOUNG || old.is_none() {
+        let old = self.by_version.first().filter(|slot| lines[*slot].version <= it.grown);
+        let young_bytes_max = if it.is_lru { 0 } else { self.bytes_max / YOUNG };
+        if it.young_bytes > young_bytes_max || old.is_none() {
             let slot = it.young?;
-            let line = &self.lines[slot];
+            let line = &lines[slot];
             assert!(line.version > it.grown, "it is young");
             (it.grown, it.young) = (line.version, line.links.next());
             it.young_bytes -= line.cost();
             return Some((slot, true));
         }
-        if it.hand.is_none_or(|slot| self.lines[slot].version > it.lap) {
+        if it.hand.is_none_or(|slot| lines[slot].version > it.lap) {
             (it.hand, it.lap) = (old, it.grown);
         }
         let slot = it.hand?;
-        it.hand = self.lines[slot].links.next();
+        it.hand = lines[slot].links.next();
         Some((slot, false))
+    }
+
+    /// Looks at what is noted.
+    ///
+    /// # Panics
+    /// When an invariant does not hold.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(super) fn verify_replacement(&self, lines: &Table<Line>) {
+        let it = &self.replacement;
+        if !it.is_on() {
+            return;
+        }
+        let mut young = self.by_version.iter(lines);
+        let young = young.find(|slot| lines[*slot].version > it.grown);
+        assert_eq!(young, it.young, "the first young line is known");
+        let rest = crate::machine::slab::List::iter_from(young, lines);
+        assert_eq!(rest.map(|slot| lines[slot].cost()).sum::<u64>(), it.young_bytes);
+        assert!(it.lap <= it.grown, "the hand walks among the old");
+    }
+}
+
+impl Cache {
+    /// Whether little room is left in some pool.
+    #[inline]
+    pub(in crate::machine) fn is_crowded(&self) -> bool {
+        self.pools.iter().any(Pool::is_crowded)
+    }
+
+    /// Begins anew: nothing is young.
+    pub(in crate::machine) fn forget_reads(&mut self) {
+        self.pools.iter_mut().for_each(|pool| pool.replacement.forget());
+    }
+
+    /// Names lines that are to go, of each pool in which little room is left.
+    pub(in crate::machine) fn choose(
+        &mut self,
+        is_copied: impl Fn(&[u8]) -> bool,
+        victims: &mut Vec<u8>,
+    ) {
+        let crowded = self.pools.iter().filter(|pool| pool.is_crowded()).count();
+        for pool in self.pools.iter_mut().filter(|pool| pool.is_crowded()) {
+            pool.choose(&self.lines, LINES_LOOKED_MAX / crowded, &is_copied, victims);
+        }
     }
 
     /// Evicts what the leader named, unless it was written since.
@@ -192,24 +253,6 @@ impl Cache {
                 self.evictions += 1;
             }
         }
-    }
-
-    /// Looks at what is noted.
-    ///
-    /// # Panics
-    /// When an invariant does not hold.
-    #[cfg(any(test, feature = "simulator"))]
-    pub(super) fn verify_replacement(&self) {
-        let it = &self.replacement;
-        if !it.is_on() {
-            return;
-        }
-        let mut young = self.by_version.iter(&self.lines);
-        let young = young.find(|slot| self.lines[*slot].version > it.grown);
-        assert_eq!(young, it.young, "the first young line is known");
-        let rest = crate::machine::slab::List::iter_from(young, &self.lines);
-        assert_eq!(rest.map(|slot| self.lines[slot].cost()).sum::<u64>(), it.young_bytes);
-        assert!(it.lap <= it.grown, "the hand walks among the old");
     }
 }
 

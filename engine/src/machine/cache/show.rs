@@ -1,4 +1,4 @@
-//! What reads show of many lines: which there are, and what changed.
+//! What reads show of many lines: which there are, what they were at one moment, and what changed.
 //!
 //! A page, and what is told of changes at a time, costs no more than its limits say, however many lines there are.
 
@@ -10,10 +10,14 @@ use crate::machine::page::{ListPage, PageLimits};
 use crate::machine::table::Row as _;
 use crate::machine::{ReadAsk, ReadAt, View};
 use crate::mutant::{self, Mutant};
+use crate::time::Elapsed;
 use alloc::vec::Vec;
-use wire::lines::{Change, Row};
-use wire::message::{CacheChanges, CacheList, CacheRequest, CacheRows, CacheWatch};
-use wire::{Code, Request};
+use wire::limits::{NAME_BYTES_MAX, READ_LINES_MAX, VALUE_BYTES_MAX};
+use wire::lines::{Change, Row, agent_number, read_keys};
+use wire::message::{
+    CacheChanges, CacheList, CacheRead, CacheRequest, CacheRows, CacheState, CacheWatch,
+};
+use wire::{Code, Request, name};
 
 impl Cache {
     /// What a read of many lines shows.
@@ -24,10 +28,12 @@ impl Cache {
         ledger: &Ledger,
         ask: ReadAsk<'_>,
         at: ReadAt,
-    ) -> View<'static> {
+    ) -> View<'_> {
         match Request::read(ask.kind, ask.body) {
             Ok(Request::Cache(CacheRequest::CacheList(it))) => self.list(&it, at),
             Ok(Request::Cache(CacheRequest::CacheWatch(it))) => self.watch(ledger, &it),
+            Ok(Request::Cache(CacheRequest::CacheRead(it))) => self.read_together(ledger, &it, at),
+            Ok(Request::Cache(CacheRequest::CacheNamespaces(_))) => self.list_namespaces(),
             _ => View::Refused(Code::UnknownKind),
         }
     }
@@ -35,6 +41,45 @@ impl Cache {
     /// The number of the last change; 0 = none is known.
     pub(in crate::machine) fn last_change(&self) -> u64 {
         self.changes.last()
+    }
+
+    /// How things stand with a line, but for its copies.
+    pub(in crate::machine) fn show(&self, key: &[u8], at: Elapsed) -> CacheState {
+        let line = self.lines.find(key).map(|slot| &self.lines[slot]);
+        let line = line.filter(|line| line.deadline > at);
+        let owner = self.owners.find(key).map(|slot| &self.owners[slot]);
+        CacheState {
+            version: line.map_or(0, |line| line.version),
+            left_ms: line.map_or(0, |line| left_ms(line.deadline, at)),
+            owned_ms: owner.map_or(0, |owner| left_ms(owner.deadline, at).max(1)),
+            agent: owner.map_or(0, |owner| agent_number(owner.agent.0)),
+            sharing: self.sharing(key).0,
+            waited_ms: 0,
+            closed_ms: 0,
+            copies: 0,
+            restless: 0,
+        }
+    }
+
+    /// Several lines. Whatever keeps one of them from being shown keeps all.
+    fn read_together(&self, ledger: &Ledger, read: &CacheRead<'_>, at: ReadAt) -> View<'_> {
+        let keys = match keys_of(read) {
+            Ok(keys) => keys,
+            Err(code) => return View::Refused(code),
+        };
+        assert!(keys.len() <= READ_LINES_MAX, "a read is bounded");
+        let mut lines = Vec::with_capacity(keys.len());
+        for key in keys {
+            lines.push(match self.view(ledger, self.probe(key), key, at.clock) {
+                View::Line { version, value } => (version, value),
+                View::Refused(Code::KeyUnknown) => (0, &[][..]),
+                other => return other,
+            });
+        }
+        if lines.iter().map(|(_, value)| value.len()).sum::<usize>() > VALUE_BYTES_MAX {
+            return View::Refused(Code::TooLarge);
+        }
+        View::Lines { mark: ledger.issued(), lines: lines.into() }
     }
 
     /// A page of what is there.
@@ -106,6 +151,20 @@ impl Cache {
         Change { number, became, key, value }.write(rows);
         true
     }
+}
+
+/// The keys of lines that are read together, or why they can't be.
+pub(in crate::machine) fn keys_of<'a>(read: &CacheRead<'a>) -> Result<Vec<&'a [u8]>, Code> {
+    if read.more.len() > READ_LINES_MAX * NAME_BYTES_MAX {
+        return Err(Code::BadMessage);
+    }
+    let mut keys = read_keys(read.more).map_err(|_| Code::BadMessage)?;
+    keys.insert(0, read.key);
+    if keys.len() > READ_LINES_MAX || !keys.iter().all(|key| name::is_valid(key)) {
+        return Err(Code::BadMessage);
+    }
+    let are_together = keys.iter().all(|key| name::tag(key) == name::tag(read.key));
+    if are_together { Ok(keys) } else { Err(Code::BatchApart) }
 }
 
 /// Each change is told once.

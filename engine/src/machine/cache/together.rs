@@ -8,11 +8,6 @@ use wire::Code;
 use wire::message::{CacheIncrement, CachePut, CacheRequest};
 
 impl Cache {
-    /// What lines may take.
-    pub(in crate::machine) fn bytes_max(&self) -> u64 {
-        self.bytes_max
-    }
-
     /// What the line takes that a write leaves, at most; 0 = it leaves none, or what was there.
     pub(in crate::machine) fn cost_of(&self, write: &CacheRequest<'_>) -> u64 {
         let bytes = match write {
@@ -34,6 +29,9 @@ impl Cache {
         ledger: &mut Ledger,
         write: &CacheRequest<'_>,
     ) -> Result<(), Outcome> {
+        if self.awaits_owner(write) {
+            return Err(Outcome::refused(Code::Busy));
+        }
         let (key, expect, is_needed) = match write {
             CacheRequest::CachePut(it) => (it.key, Precondition::of(it.expect, it.version), false),
             CacheRequest::CacheDelete(it) => {
@@ -69,7 +67,7 @@ impl Cache {
     pub(in crate::machine) fn end_batch(&mut self, ledger: &mut Ledger) {
         assert!(self.is_batch, "it was begun");
         self.is_batch = false;
-        self.make_room(ledger);
+        (0..self.pools.len()).for_each(|pool| self.make_room(ledger, pool));
     }
 }
 

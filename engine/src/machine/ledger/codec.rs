@@ -30,7 +30,8 @@ use crate::machine::Outcome;
 use crate::machine::codec::{RowReader, kept, put_bytes, put_count, put_owed};
 use crate::machine::restore::{Corrupt, Part, shed_map};
 use crate::machine::snapshot::{
-    Slice, SliceProgress, VERSION_COPIES, VERSION_ENDED, VERSION_OLDEST, VERSION_TRANSACTIONS, walk,
+    Slice, SliceProgress, VERSION_COPIES, VERSION_ENDED, VERSION_OLDEST, VERSION_OWNED,
+    VERSION_TRANSACTIONS, walk,
 };
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
@@ -54,6 +55,9 @@ impl Ledger {
         out.put_u64(self.issued);
         if self.level >= Level::COPIES {
             out.put_u64(self.copies_until.0);
+        }
+        if self.level >= Level::OWNED {
+            put_bytes(out, self.agents.as_flattened());
         }
     }
 
@@ -80,6 +84,9 @@ impl Ledger {
         self.issued = goes_on_above(from.u64()?);
         if from.version >= VERSION_COPIES {
             self.copies_until = from.time()?;
+        }
+        if from.version >= VERSION_OWNED {
+            self.agents = from.bytes()?.as_chunks().0.into();
         }
         Ok(())
     }

@@ -60,6 +60,8 @@ pub(super) struct Ledger {
     tracked_waits: BTreeMap<u64, u32>,
     /// Up to when agents may keep copies of lines, at the latest.
     copies_until: Elapsed,
+    /// Who they are, in order; none = anybody.
+    agents: Box<[[u8; 16]]>,
     /// What takes more than one entry, by number.
     unfinished: BTreeMap<u64, Unfinished>,
     /// What happened to locks lately: no state.
@@ -79,6 +81,7 @@ impl Ledger {
             lone_waits: LoneWaits::new(),
             tracked_waits: BTreeMap::new(),
             copies_until: Elapsed::ZERO,
+            agents: Box::default(),
             unfinished: BTreeMap::new(),
             past: Past::new(secret),
         }
@@ -128,8 +131,16 @@ impl Ledger {
         self.copies_until
     }
 
-    /// An entry says that agents may keep copies up to then.
-    pub(super) fn allow_copies(&mut self, until: Elapsed) {
+    /// Who they are, in order; none = anybody.
+    pub(super) fn agents(&self) -> &[[u8; 16]] {
+        &self.agents
+    }
+
+    /// An entry says that these agents may keep copies up to then.
+    pub(super) fn allow_copies(&mut self, until: Elapsed, agents: &[[u8; 16]]) {
+        if self.level >= Level::OWNED {
+            self.agents = agents.into();
+        }
         self.copies_until = self.copies_until.max(until);
     }
 

@@ -29,6 +29,8 @@ pub(in crate::machine) enum Timer {
     Delay(u32),
     /// A cache line ends.
     LineExpiry(u32),
+    /// The lease of a line's owner ends.
+    OwnerLapse(u32),
 }
 
 /// Every timer.

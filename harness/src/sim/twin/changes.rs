@@ -32,7 +32,7 @@ pub(super) struct Is {
 impl Is {
     fn is(&self, value: &[u8]) -> bool {
         match self.count {
-            Some(count) => value == count.to_string().as_bytes(),
+            Some(count) => String::from_utf8_lossy(value).parse() == Ok(count),
             None => number(value) == self.value,
         }
     }

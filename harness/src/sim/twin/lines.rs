@@ -2,15 +2,42 @@
 
 use super::changes::Is;
 use super::{
-    Answer, DETAILS, LINE_OVERHEAD_BYTES, Line, Span, Stood, Token, Twin, WATCHED, number,
+    Answer, DETAILS, Id, LINE_OVERHEAD_BYTES, Line, Span, Stood, Token, Twin, WATCHED, number,
 };
 use crate::sim::calls::Expect;
 use engine::machine::read_victims;
-use wire::Code;
 use wire::lines::Became;
-use wire::message::CacheIncrement;
+use wire::message::{CacheIncrement, CacheRequest};
+use wire::{Code, Request};
 
 impl Twin {
+    /// What a call of the cache does, and what it is answered.
+    pub(super) fn answer_of_lines(&mut self, by: (Id, u64), request: CacheRequest<'_>) -> Answer {
+        let key = Request::Cache(request).name();
+        match request {
+            CacheRequest::CacheWriteBack(m) => self.write_back(&m),
+            _ if key.is_some_and(|key| self.is_owned(key)) => Answer::Refused(Code::Busy, None),
+            CacheRequest::CachePut(m) => {
+                self.put(m.key, m.value, m.ttl_ms, Expect::of(m.expect, m.version))
+            }
+            CacheRequest::CacheDelete(m) => self.delete(m.key, Expect::of(m.expect, m.version)),
+            CacheRequest::CacheTouch(m) => self.touch(m.key, m.ttl_ms),
+            CacheRequest::CacheIncrement(m) => self.increment(&m),
+            CacheRequest::CacheCheck(m) => {
+                match self.meets(m.key, Expect::of(m.expect, m.version)) {
+                    Ok(at) => Answer::Done(at.map(|at| self.lines[at].version)),
+                    Err(refused) => refused,
+                }
+            }
+            CacheRequest::CacheBatch(m) => self.write_together(by, &m),
+            CacheRequest::CacheAppend(m) => self.append(m.key, m.value),
+            CacheRequest::CacheOwn(m) => self.own(&m),
+            CacheRequest::CacheConfigure(m) => self.configure(&m),
+            // No call, or one that the twin has to learn before the clients use it.
+            other => unreachable!("the twin does not know how to {}", Request::Cache(other)),
+        }
+    }
+
     /// Whether a line is as it is expected to be.
     pub(super) fn meets(&self, key: &[u8], expect: Expect) -> Result<Option<usize>, Answer> {
         let at = self.lines.iter().position(|line| line.key == key);
@@ -33,7 +60,7 @@ impl Twin {
 
     pub(super) fn put(&mut self, key: &[u8], bytes: &[u8], ttl_ms: u32, expect: Expect) -> Answer {
         let (value, cost) = (number(bytes), key.len() + bytes.len() + LINE_OVERHEAD_BYTES);
-        if cost > self.lines_bytes_max {
+        if cost > self.budget(self.pool_of(key).as_deref()) {
             return Answer::Refused(Code::OverBudget, None);
         }
         match self.meets(key, expect) {
@@ -41,7 +68,7 @@ impl Twin {
             Ok(Some(at)) => drop(self.lines.remove(at)),
             Ok(None) => {}
         }
-        let span = self.span(ttl_ms);
+        let span = self.span(self.lives_ms(key, ttl_ms));
         Answer::Done(Some(self.write(key, bytes, (value, cost), span)))
     }
 
@@ -56,7 +83,8 @@ impl Twin {
         let version = self.token();
         let count = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= 20);
         let count = count.and_then(|text| text.parse().ok());
-        self.lines.push(Line { key: key.to_vec(), version, value, count, cost, span });
+        let (bytes, pool) = (bytes.to_vec(), self.pool_of(key));
+        self.lines.push(Line { key: key.to_vec(), version, value, bytes, pool, count, cost, span });
         self.note_written(key);
         self.make_room();
         version
@@ -64,10 +92,20 @@ impl Twin {
 
     /// The lines that were written longest ago go until there is room for the others.
     pub(super) fn make_room(&mut self) {
-        let bytes = |twin: &Twin| twin.lines.iter().map(|line| line.cost).sum::<usize>();
-        while bytes(self) > self.lines_bytes_max && !self.is_batch {
-            self.ran_out.insert("the room for a line");
-            self.evict(0);
+        let is_over = |twin: &Twin, line: &Line| {
+            let beside = twin.lines.iter().filter(|other| other.pool == line.pool);
+            beside.map(|line| line.cost).sum::<usize>() > twin.budget(line.pool.as_deref())
+        };
+        while !self.is_batch
+            && let Some(at) = self.lines.iter().position(|line| is_over(self, line))
+        {
+            let is_common = self.lines[at].pool.is_none();
+            self.ran_out.insert(if is_common {
+                "the room for a line"
+            } else {
+                "a namespace's budget"
+            });
+            self.evict(at);
         }
     }
 
@@ -97,8 +135,9 @@ impl Twin {
         };
         let line = self.lines.remove(at);
         let (version, span) = (self.token(), self.span(ttl_ms));
-        self.lines.push(Line { version, span, ..line });
+        self.lines.push(Line { version, span, pool: self.pool_of(key), ..line });
         self.note_written(key);
+        self.make_room();
         Answer::Done(Some(version))
     }
 
@@ -108,19 +147,31 @@ impl Twin {
         let Some(sum) = before.and_then(|before| before.checked_add(m.by.cast_signed())) else {
             return Answer::Refused(Code::NotANumber, None);
         };
-        let text = sum.to_string().into_bytes();
-        let cost = m.key.len() + text.len() + LINE_OVERHEAD_BYTES;
-        if cost > self.lines_bytes_max {
+        match self.rewrite(m.key, sum.to_string().as_bytes(), m.ttl_ms) {
+            Answer::Done(_) => Answer::Sum(sum),
+            refused => refused,
+        }
+    }
+
+    fn append(&mut self, key: &[u8], more: &[u8]) -> Answer {
+        let before = self.lines.iter().find(|line| line.key == key);
+        self.rewrite(key, &[before.map_or(&[][..], |line| &line.bytes), more].concat(), 0)
+    }
+
+    /// Writes a line, which keeps its time to live if it is there.
+    fn rewrite(&mut self, key: &[u8], bytes: &[u8], ttl_ms: u32) -> Answer {
+        let at = self.lines.iter().position(|line| line.key == key);
+        let cost = key.len() + bytes.len() + LINE_OVERHEAD_BYTES;
+        if cost > self.budget(self.pool_of(key).as_deref()) {
             return Answer::Refused(Code::OverBudget, None);
         }
-        let fresh = self.span(m.ttl_ms);
+        let fresh = self.span(self.lives_ms(key, ttl_ms));
         let span = match at {
             // It is newer than what ends at the same moment, and ends when it would have.
             Some(at) => Span { number: fresh.number, ..self.lines.remove(at).span },
             None => fresh,
         };
-        self.write(m.key, &text, (number(&text), cost), span);
-        Answer::Sum(sum)
+        Answer::Done(Some(self.write(key, bytes, (number(bytes), cost), span)))
     }
 
     pub(super) fn delete(&mut self, key: &[u8], expect: Expect) -> Answer {

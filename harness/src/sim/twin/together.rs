@@ -40,7 +40,7 @@ impl Twin {
             Request::Cache(CacheRequest::CacheCheck(m)) => (m.key, m.expect, m.version, false),
             other => unreachable!("no client sends {other} with others"),
         };
-        if *bytes > self.lines_bytes_max {
+        if *bytes > self.budget(None) {
             return Some((Code::OverBudget, None));
         }
         match self.meets(key, Expect::of(expect, version)) {

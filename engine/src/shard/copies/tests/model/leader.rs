@@ -383,8 +383,8 @@ impl Leader {
             closed_until,
             said,
             rests_until: _,
-            waits: _,
-            waited_max: _,
+            roll: _,
+            counts: _,
             secret: _,
         } = &self.copies;
         let ahead = |index: Index| index.0.saturating_sub(self.applied.0);

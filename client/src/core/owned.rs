@@ -1,0 +1,278 @@
+//! The lines that an agent owns: it writes them in its own memory, and back to their shards later.
+//!
+//! # How it works
+//! Each line goes by the [table](super::mesi). Its first write goes through, and brings a lease. What is written after that goes back
+//! after [`RENEW`] at the latest, which renews the lease. A line that nobody wrote in that time is given up.
+//!
+//! # Invariants
+//! - A line is used only while its lease lasts by the agent's own clock, counted from before it was asked for.
+//! - It is not used once it is being given up.
+//! - One write-back of a line is on its way at a time.
+//! - Each line that may be lost is told ([`Owned::take_lost`]).
+
+use super::mesi::{Action, Event, State};
+use super::time::{Moment, surely};
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+use wire::Call;
+use wire::limits::OWNED_LEASE_MS;
+use wire::message::{Back, CacheWriteBack};
+use wire::mutant::{self, Mutant};
+
+/// How long after its last write to the shard a line is written back, or given up.
+const RENEW: Duration = Duration::from_millis(400);
+/// How long a line is written through after somebody else wanted it: that one is to get its turn.
+const REST: Duration = Duration::from_secs(1);
+const LEASE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
+/// Lines that are owned, and bytes of their values: all of it has to get to the shards well within a lease.
+const LINES_MAX: usize = 1024;
+const BYTES_MAX: usize = 8 << 20;
+
+/// All lines that one agent owns. `V` is a value.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Owned<V> {
+    lines: BTreeMap<Arc<[u8]>, OwnedLine<V>>,
+    bytes: usize,
+    bytes_max: usize,
+    sends: Vec<WriteBack<V>>,
+    lost: Lost,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct OwnedLine<V> {
+    state: State,
+    /// Under which it is owned.
+    version: u64,
+    value: V,
+    /// When the last request for it was made.
+    asked: Moment,
+    /// When its lease is over.
+    until: Moment,
+    /// It is to be given up as soon as no request is on its way.
+    is_wanted: bool,
+    /// It is not claimed again before then.
+    rests_until: Moment,
+}
+
+/// What became of a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wrote {
+    /// It is done, in memory.
+    Here,
+    /// It is to be sent as [`CacheOwn`](wire::message::CacheOwn), and [`Owned::on_answer`] told what came of it.
+    Claims,
+    /// It is to be sent as anybody's write.
+    Through,
+}
+
+/// What came of a claim or a write-back.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Backed {
+    /// It was done: the answer's token.
+    Done(u64),
+    /// It was refused, or can't be asked any more.
+    Refused,
+    /// Nobody knows.
+    Unanswered,
+}
+
+/// What is to be sent. [`Owned::on_answer`] is to be told what came of it, once.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct WriteBack<V> {
+    /// The line's key.
+    pub key: Arc<[u8]>,
+    /// Under which version it is owned.
+    pub version: u64,
+    /// What is done with it.
+    pub back: Back,
+    /// Its value.
+    pub value: V,
+}
+
+/// Lines that were not written back or given up in time, as far as their owner knows. The cluster removes such a line.
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
+pub struct Lost {
+    /// How many.
+    pub lines: u64,
+    /// The keys of the first 1,024.
+    pub keys: Vec<Arc<[u8]>>,
+}
+
+impl core::fmt::Display for Lost {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        let first = self.keys.first().map_or(&[][..], |key| key).escape_ascii();
+        write!(f, "{} owned line(s) may be lost, first \"{first}\": ", self.lines)?;
+        f.write_str(
+            "the cluster did not take them back in time. Read them, and make anew what is gone",
+        )
+    }
+}
+
+impl core::error::Error for Lost {}
+
+impl<V: AsRef<[u8]>> WriteBack<V> {
+    /// Its request.
+    pub fn request(&self) -> CacheWriteBack<'_> {
+        let WriteBack { ref key, version, back, ref value } = *self;
+        let value = if back == Back::Unchanged { &[] } else { value.as_ref() };
+        CacheWriteBack { call: Call::NONE, version, back, key, value }
+    }
+}
+
+impl<V: AsRef<[u8]> + Clone> Owned<V> {
+    /// No lines, whose values may take so many bytes.
+    pub fn new(bytes_max: usize) -> Owned<V> {
+        let (lines, sends, lost) = (BTreeMap::new(), Vec::new(), Lost::default());
+        Owned { lines, bytes: 0, bytes_max: bytes_max.min(BYTES_MAX), sends, lost }
+    }
+
+    /// What a line is to this agent.
+    pub fn state(&self, key: &[u8]) -> State {
+        self.lines.get(key).map_or(State::Unowned, |line| line.state)
+    }
+
+    /// A line's value, if it is owned now; and the last version that its shard is known to have.
+    pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
+        let line = self.lines.get(key).filter(|line| line.state.is_usable() && now < line.until)?;
+        Some((line.version, &line.value))
+    }
+
+    /// The agent's user writes a line.
+    pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> Wrote {
+        let before = self.lines.get(key).map_or(0, |line| line.value.as_ref().len());
+        let bytes = self.bytes - before + value.as_ref().len();
+        let has_room = bytes <= self.bytes_max;
+        if has_room && !self.lines.contains_key(key) && self.lines.len() < LINES_MAX {
+            self.lines.insert(key.into(), OwnedLine::new(now, value.clone()));
+        } else if !has_room || self.get(now, key).is_none() {
+            // The write waits in its shard until the line is given up.
+            self.want(key);
+            return Wrote::Through;
+        }
+        let line = self.lines.get_mut(key).expect("it is owned, or was just made");
+        if keeps_write(line.state) {
+            (line.value, self.bytes) = (value.clone(), bytes);
+        }
+        match self.step(now, key, Event::Write) {
+            Action::Claim => Wrote::Claims,
+            Action::Keep => Wrote::Here,
+            other => unreachable!("no write is followed by {other:?}"),
+        }
+    }
+
+    /// A shard's news named a line.
+    pub fn on_recalled(&mut self, now: Moment, key: &[u8]) {
+        // Of a line that is claimed it is the agent's own copy that has to go.
+        if let Some(line) = self.lines.get_mut(key).filter(|line| line.state.is_usable()) {
+            (line.is_wanted, line.rests_until) = (true, now + REST);
+        }
+    }
+
+    /// A line is to be given up.
+    pub fn want(&mut self, key: &[u8]) {
+        if let Some(line) = self.lines.get_mut(key) {
+            line.is_wanted = true;
+        }
+    }
+
+    /// All are.
+    pub fn want_all(&mut self) {
+        self.lines.values_mut().for_each(|line| line.is_wanted = true);
+    }
+
+    /// Whether all that was to be given up is.
+    pub fn is_flushed(&self) -> bool {
+        self.lines.values().all(|line| !line.is_wanted || line.state == State::Unowned)
+    }
+
+    /// The request for a line came to its end.
+    pub fn on_answer(&mut self, now: Moment, key: &[u8], answer: Backed) {
+        let line = self.lines.get_mut(key).expect("a line stays while it is asked for");
+        let event = match answer {
+            Backed::Done(0) => Event::Released,
+            Backed::Done(version) => {
+                (line.version, line.until) = (version, line.asked + lease());
+                Event::Owned
+            }
+            Backed::Unanswered if now < line.until + LEASE => Event::Unanswered,
+            Backed::Unanswered | Backed::Refused => Event::Refused,
+        };
+        // An answer that does not fit its request says nothing good.
+        let event = if line.state.on(event).is_some() { event } else { Event::Refused };
+        self.step(now, key, event);
+    }
+
+    /// What is to be sent now.
+    pub fn take_sends(&mut self, now: Moment) -> Vec<WriteBack<V>> {
+        let due = self.lines.iter().filter(|(_, line)| line.due_at() <= now);
+        let due: Vec<_> = due.map(|(key, line)| (Arc::clone(key), line.is_wanted)).collect();
+        for (key, is_wanted) in due {
+            self.step(now, &key, if is_wanted { Event::Wanted } else { Event::Due });
+        }
+        core::mem::take(&mut self.sends)
+    }
+
+    /// When [`Owned::take_sends`] has something to do.
+    pub fn wake_at(&self) -> Moment {
+        let due = self.lines.values().map(OwnedLine::due_at).min().unwrap_or(Moment::MAX);
+        if self.sends.is_empty() { due } else { Moment(0) }
+    }
+
+    /// What may have been lost since this was last asked.
+    pub fn take_lost(&mut self) -> Option<Lost> {
+        (self.lost.lines > 0).then(|| core::mem::take(&mut self.lost))
+    }
+
+    /// Does what the table says.
+    fn step(&mut self, now: Moment, key: &[u8], event: Event) -> Action {
+        let line = self.lines.get_mut(key).expect("the caller found it");
+        let (next, action) = line.state.on(event).unwrap_or((line.state, Action::Nothing));
+        line.state = next;
+        match action {
+            Action::Nothing | Action::Keep | Action::Claim => {}
+            Action::Send(back) => {
+                line.asked = now;
+                let (version, value) = (line.version, line.value.clone());
+                self.sends.push(WriteBack { key: key.into(), version, back, value });
+            }
+            Action::Mourn => {
+                self.lost.lines += 1;
+                self.lost.keys.extend((self.lost.keys.len() < LINES_MAX).then(|| key.into()));
+            }
+        }
+        if next == State::Unowned && line.rests_until <= now {
+            self.bytes -= line.value.as_ref().len();
+            self.lines.remove(key);
+        }
+        action
+    }
+}
+
+impl<V> OwnedLine<V> {
+    fn new(asked: Moment, value: V) -> OwnedLine<V> {
+        let (state, until, rests_until) = (State::Unowned, Moment(0), Moment(0));
+        OwnedLine { state, version: 0, value, asked, until, is_wanted: false, rests_until }
+    }
+
+    /// When something happens to it by itself.
+    fn due_at(&self) -> Moment {
+        match self.state {
+            State::Unowned => self.rests_until,
+            State::Exclusive | State::Modified if self.is_wanted => Moment(0),
+            State::Exclusive | State::Modified => self.asked + RENEW,
+            _ => Moment::MAX,
+        }
+    }
+}
+
+/// A lease ends here before it does in the shard.
+fn lease() -> Duration {
+    if mutant::on(Mutant::OwnedTooLong) { LEASE * 2 } else { surely(LEASE) }
+}
+
+/// The next read sees a write.
+fn keeps_write(state: State) -> bool {
+    state != State::Modified || !mutant::on(Mutant::OwnWriteUnseen)
+}

@@ -1,0 +1,263 @@
+//! Writes by way of a near cache: through to the cluster, or into a line that is owned here.
+
+use super::{Near, NearCache};
+use crate::cache::{Cache, Line};
+use crate::call::{Answer, Expect, Given, Op};
+use crate::clock::Moment;
+use crate::core::mesi::State;
+use crate::core::{Backed, Lost, Owned, Wrote};
+use crate::error::Error;
+use crate::pending::Pending;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use wire::limits::VALUE_BYTES_MAX;
+use wire::lines::read_keys;
+use wire::message::{CacheNews, CacheOwn, CachePut};
+use wire::{Call, Code, name};
+
+/// What the threads of a near cache share of the lines that they write.
+pub(super) struct Writes {
+    desk: Mutex<Desk>,
+    /// A turn ended, or a write-back was answered.
+    changed: Condvar,
+}
+
+struct Desk {
+    owned: Owned<Bytes>,
+    /// The lines at which a thread has its turn. Another one that asked the cluster meanwhile would take the line from its own agent.
+    turns: BTreeSet<Box<[u8]>>,
+    /// Threads that wait for one to end.
+    waiting: usize,
+}
+
+/// One thread's turn to write a line.
+struct Turn<'a> {
+    writes: &'a Writes,
+    key: &'a [u8],
+}
+
+impl NearCache {
+    /// Writes a line. The next read sees it, from any thread and any client.
+    ///
+    /// It is durable when this comes back, unless its namespace is [write-back](crate::namespaces::Sharing::WriteBack). There the first
+    /// write makes this near cache the line's owner, and the next ones stay in memory for up to 0.4 seconds. If this process dies, stands
+    /// still or is cut off for two seconds, the cluster removes the lines that it owns: nobody reads an old value.
+    ///
+    /// # Errors
+    /// As of [`Cache::put`], and [`Error::Machine`] in the child of a `fork`. Needs feature level 11.
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Result<(), Error> {
+        let _turn = self.writes()?.take_turn(key.as_ref());
+        self.write(key.as_ref(), &Bytes::from(value.into()), Expect::Anything)
+    }
+
+    /// Writes a line with what `next` makes of its value, and gives that. Nobody writes in between. `next` may be called more than
+    /// once, and must not use this near cache. Otherwise as [`NearCache::put`].
+    ///
+    /// ```no_run
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let near = client::Client::connect(["127.0.0.1:7400"])?.near_cache(1 << 20)?;
+    /// near.update("visits/home", |before| {
+    ///     let visits = before.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+    ///     (visits + 1).to_le_bytes().to_vec()
+    /// })?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As of [`NearCache::put`], and the code `VersionMismatch` when others were quicker until the deadline.
+    pub fn update(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut next: impl FnMut(Option<&[u8]>) -> Vec<u8>,
+    ) -> Result<Bytes, Error> {
+        let (key, writes) = (key.as_ref(), self.writes()?);
+        let (_turn, until) =
+            (writes.take_turn(key), Moment::now() + self.near.shared.config.deadline);
+        loop {
+            let here = writes.desk().line(key);
+            let before = match here.or_else(|| self.copy(key)) {
+                Some(line) => Some(line),
+                // A copy would only have to be dropped again.
+                None => Cache::new(Arc::clone(&self.handle)).get(key).wait()?,
+            };
+            let value = Bytes::from(next(before.as_ref().map(|line| &line.value[..])));
+            let expect = before.map_or(Expect::Absent, |line| Expect::Version(line.version));
+            match self.write(key, &value, expect) {
+                Err(Error::Refused { code: Code::VersionMismatch | Code::KeyUnknown, .. })
+                    if Moment::now() < until => {}
+                done => return done.map(|()| value),
+            }
+        }
+    }
+
+    /// Writes back and gives up all lines that are owned here, and waits for that. Dropping the last clone does the same, and tells
+    /// nobody. Do one of both before [`Client::close`](crate::Client::close).
+    ///
+    /// # Errors
+    /// The lines that may have been lost since the last flush.
+    pub fn flush(&self) -> Result<(), Lost> {
+        self.near.flush()
+    }
+
+    /// Reads a line of which there is no copy.
+    pub(super) fn get_uncopied(&self, key: &[u8]) -> Result<Option<Line>, Error> {
+        let is_claimed = |desk: &Desk| desk.owned.state(key) == State::Claimed;
+        let here = self.writes()?.wait_while(is_claimed).line(key);
+        here.map_or_else(|| self.fetch(key).wait(), |line| Ok(Some(line)))
+    }
+
+    fn writes(&self) -> Result<&Writes, Error> {
+        match self.near.shelf.is_forked() {
+            true => Err(Error::Machine { what: String::from("a client after fork: connect anew") }),
+            false => Ok(&self.near.writes),
+        }
+    }
+
+    /// Writes a line in its turn. One that is owned is as it is expected: it was owned since the turn began, or nobody had claimed it.
+    fn write(&self, key: &[u8], value: &Bytes, expect: Expect) -> Result<(), Error> {
+        let (near, call, (expect, version)) = (&self.near, Call::NONE, expect.wire());
+        let ask = |op| self.handle.call(op, Duration::ZERO, None, |_, it| token(it)).wait();
+        let wrote = match value.len() {
+            ..=VALUE_BYTES_MAX => near.writes.desk().owned.write(Moment::now(), key, value),
+            _ => Wrote::Through,
+        };
+        match wrote {
+            Wrote::Here => Ok(()),
+            Wrote::Through => {
+                near.keeper.unpark();
+                ask(Op::new(CachePut { call, version, ttl_ms: 0, expect, key, value })).map(drop)
+            }
+            Wrote::Claims => {
+                let agent = near.shelf.with(|copies| copies.agent());
+                let answer = ask(Op::new(CacheOwn { call, agent, version, expect, key, value }));
+                near.on_answer(key, &answer);
+                answer.map(drop)
+            }
+        }
+    }
+}
+
+impl Near {
+    pub(super) fn flush(&self) -> Result<(), Lost> {
+        // What is owned is the parent's.
+        if self.shelf.is_forked() {
+            return Ok(());
+        }
+        self.writes.desk().owned.want_all();
+        self.keeper.unpark();
+        self.writes
+            .wait_while(|desk| !desk.owned.is_flushed())
+            .owned
+            .take_lost()
+            .map_or(Ok(()), Err)
+    }
+
+    /// A claim or a write-back came to its end.
+    fn on_answer(&self, key: &[u8], answer: &Result<u64, Error>) {
+        let answer = match answer {
+            Ok(token) => Backed::Done(*token),
+            Err(Error::Refused { .. } | Error::Closed { .. }) => Backed::Refused,
+            Err(_) => Backed::Unanswered,
+        };
+        self.writes.change(|desk| desk.owned.on_answer(Moment::now(), key, answer));
+        if let Backed::Done(1..) = answer {
+            self.shelf.with(|copies| copies.listen(Moment::now(), name::shard(key, self.shards)));
+            self.keeper.unpark();
+        }
+    }
+}
+
+impl Writes {
+    pub fn new(bytes_max: usize) -> Writes {
+        let desk = Desk { owned: Owned::new(bytes_max), turns: BTreeSet::new(), waiting: 0 };
+        Writes { desk: Mutex::new(desk), changed: Condvar::new() }
+    }
+
+    /// Whatever a shard names of the lines that are owned here is to be given up.
+    pub fn on_news(&self, news: &CacheNews<'_>) {
+        for key in read_keys(news.keys).unwrap_or_default() {
+            self.desk().owned.on_recalled(Moment::now(), key);
+        }
+    }
+
+    fn desk(&self) -> MutexGuard<'_, Desk> {
+        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes something that others may wait for.
+    fn change(&self, change: impl FnOnce(&mut Desk)) {
+        let mut desk = self.desk();
+        change(&mut desk);
+        // To wake nobody would cost a system call too.
+        if desk.waiting > 0 {
+            self.changed.notify_all();
+        }
+    }
+
+    fn wait_while(&self, holds: impl Fn(&Desk) -> bool) -> MutexGuard<'_, Desk> {
+        let mut desk = self.desk();
+        desk.waiting += 1;
+        desk = self
+            .changed
+            .wait_while(desk, |desk| holds(desk))
+            .unwrap_or_else(PoisonError::into_inner);
+        desk.waiting -= 1;
+        desk
+    }
+
+    fn take_turn<'a>(&'a self, key: &'a [u8]) -> Turn<'a> {
+        self.wait_while(|desk| desk.turns.contains(key)).turns.insert(key.into());
+        Turn { writes: self, key }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.writes.change(|desk| _ = desk.turns.remove(self.key));
+    }
+}
+
+impl Desk {
+    /// A line that is owned.
+    fn line(&self, key: &[u8]) -> Option<Line> {
+        let (version, value) = self.owned.get(Moment::now(), key)?;
+        Some(Line { version, value: value.clone() })
+    }
+}
+
+/// The write-backs that are on their way, with the keys of their lines.
+#[derive(Default)]
+pub(super) struct Backing(Vec<(Arc<[u8]>, Pending<u64>)>);
+
+impl Backing {
+    /// Sends what is due, and takes what was answered. Says when there is more to send.
+    pub fn go_on(&mut self, near: &Near, context: &mut Context<'_>) -> Moment {
+        let sends = near.writes.desk().owned.take_sends(Moment::now());
+        for send in sends {
+            let (op, shard) = (Op::new(send.request()), name::shard(&send.key, near.shards));
+            self.0.push((send.key, near.shared.ask_shard(op, shard, Duration::ZERO, token)));
+        }
+        self.0.retain_mut(|(key, pending)| match Pin::new(pending).poll(context) {
+            Poll::Ready(answer) => {
+                near.on_answer(key, &answer);
+                false
+            }
+            Poll::Pending => true,
+        });
+        // What failed at once is not tried again at once.
+        near.writes.desk().owned.wake_at().max(Moment::now() + Duration::from_millis(1))
+    }
+}
+
+fn token(outcome: Result<Answer, Error>) -> Result<u64, Error> {
+    match outcome?.given {
+        Given::Token(token) => Ok(token),
+        _ => unreachable!("a write is answered with a token"),
+    }
+}

@@ -1,0 +1,180 @@
+//! Namespaces that have a policy: how long their lines live, what they may take, what agents may do with them.
+//!
+//! A budget is a [`Pool`] of its own, cut out of the common one. Lines get there as they are written: those of before stay where
+//! they are, so that no entry has to look for them. A pool is never taken away, since that would have to move its lines.
+//!
+//! # Invariants
+//!
+//! - The budgets of all pools add up to the shard's.
+//! - Where no namespace has a policy, no key is looked up here.
+
+use super::{COMMON, Cache, HitCounts, Pool, line_deadline};
+use crate::limits::NAMESPACES_MAX;
+use crate::machine::ledger::Ledger;
+use crate::machine::small::SmallBytes;
+use crate::machine::table::Row;
+use crate::machine::{Outcome, View};
+use crate::mutant::{self, Mutant};
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use core::cell::Cell;
+use wire::limits::VALUE_BYTES_MAX;
+use wire::message::{CacheConfigure, CachePolicies, Eviction, Sharing};
+use wire::namespaces::{self, Policy};
+use wire::{Code, name};
+
+/// The part of a shard's budget that stays common: one in so many.
+const COMMON_PART: u64 = 8;
+
+/// A namespace that has a policy.
+pub(super) struct Namespace {
+    pub name: SmallBytes,
+    pub policy: Policy,
+    /// When that was set.
+    pub since: Elapsed,
+    /// Where its lines are whose versions are above `pooled_above`.
+    pub pool: usize,
+    pub pooled_above: u64,
+    pub reads: HitCounts,
+}
+
+impl Row for Namespace {
+    type Key = [u8];
+    fn key(&self) -> &[u8] {
+        &self.name
+    }
+}
+
+impl Cache {
+    /// What agents may do with a line, and since when that is so.
+    pub(in crate::machine) fn sharing(&self, key: &[u8]) -> (Sharing, Elapsed) {
+        let unsaid = (Policy::DEFAULT.sharing, Elapsed::ZERO);
+        self.namespace_of(key).map_or(unsaid, |it| (it.policy.sharing, it.since))
+    }
+
+    /// What a line that is written now may take with all that it has to make room among, in bytes.
+    #[inline]
+    pub(in crate::machine) fn budget_of(&self, key: &[u8]) -> u64 {
+        self.pools[self.pool_of(key, u64::MAX)].bytes_max
+    }
+
+    /// The pool of a line that has this version.
+    #[inline]
+    pub(super) fn pool_of(&self, key: &[u8], version: u64) -> usize {
+        let namespace = self.namespace_of(key).filter(|it| version > it.pooled_above);
+        namespace.filter(|_| keeps_budgets()).map_or(COMMON, |it| it.pool)
+    }
+
+    /// When a line ends that is written now with this time to live.
+    #[inline]
+    pub(super) fn deadline_of(&self, key: &[u8], ttl_ms: u32, now: Elapsed) -> Elapsed {
+        let namespace = self.namespace_of(key).filter(|_| lives_by_policy(ttl_ms));
+        line_deadline(namespace.map_or(ttl_ms, |it| it.policy.lives_ms(key, now.0)), now)
+    }
+
+    /// Counts a read, for the shard and for the line's namespace.
+    #[inline]
+    pub(super) fn count_read(&self, key: &[u8], which: impl Fn(&HitCounts) -> &Cell<u64>) {
+        which(&self.reads).update(|reads| reads + 1);
+        if let Some(namespace) = self.namespace_of(key) {
+            which(&namespace.reads).update(|reads| reads + 1);
+        }
+    }
+
+    #[inline]
+    fn namespace_of(&self, key: &[u8]) -> Option<&Namespace> {
+        if self.namespaces.len() == 0 { None } else { self.find_namespace(key) }
+    }
+
+    #[inline(never)]
+    fn find_namespace(&self, key: &[u8]) -> Option<&Namespace> {
+        Some(&self.namespaces[self.namespaces.find(name::namespace(key))?])
+    }
+
+    /// Sets the policy of a namespace.
+    #[cold]
+    pub(super) fn configure(&mut self, ledger: &mut Ledger, asked: &CacheConfigure<'_>) -> Outcome {
+        let (policy, found) = (Policy::of(asked), self.namespaces.find(asked.namespace));
+        if let Err(code) = self.vet_policy(asked.namespace, policy, found) {
+            return Outcome::refused(code);
+        }
+        let before = found.map(|slot| {
+            self.keep_namespace(slot);
+            self.namespaces.remove(slot)
+        });
+        let (pool, pooled_above) = match &before {
+            Some(before) if before.pool != COMMON => (before.pool, before.pooled_above),
+            _ if policy.bytes_max > 0 => (self.pools.len(), ledger.issued()),
+            _ => (COMMON, 0),
+        };
+        assert_eq!(pool == COMMON, policy.bytes_max == 0, "a budget is a pool");
+        if policy != Policy::DEFAULT {
+            let (name, since) = (asked.namespace.into(), ledger.clock());
+            let reads = before.map(|before| before.reads).unwrap_or_default();
+            self.add_namespace(Namespace { name, policy, since, pool, pooled_above, reads });
+        }
+        // As much as one write may have to. The leader names the lines that are still too many.
+        for pool in [COMMON, pool] {
+            self.pools[pool].owed_bytes = VALUE_BYTES_MAX as u64;
+            self.make_room(ledger, pool);
+        }
+        assert!(self.namespaces.len() <= NAMESPACES_MAX, "they are bounded");
+        Outcome::Done { token: 0 }
+    }
+
+    fn vet_policy(&self, name: &[u8], policy: Policy, found: Option<u32>) -> Result<(), Code> {
+        if name.contains(&b'/') {
+            return Err(Code::BadMessage);
+        }
+        if found.is_none() && self.namespaces.len() >= NAMESPACES_MAX {
+            return Err(Code::StateFull);
+        }
+        let before = found.map_or(0, |slot| self.namespaces[slot].policy.bytes_max);
+        let spare =
+            (self.pools[COMMON].bytes_max + before).saturating_sub(self.bytes_max / COMMON_PART);
+        let fits = match policy.bytes_max {
+            0 => before == 0 && policy.eviction == Eviction::S3Fifo,
+            bytes_max => bytes_max <= spare,
+        };
+        if fits { Ok(()) } else { Err(Code::BudgetUnfit) }
+    }
+
+    /// Takes a namespace in, and gives its pool what its policy says.
+    pub(super) fn add_namespace(&mut self, namespace: Namespace) {
+        let Namespace { policy, pool, .. } = namespace;
+        self.namespaces.insert(namespace);
+        if pool == COMMON {
+            return;
+        }
+        // A snapshot has them in any order.
+        self.pools.resize_with(self.pools.len().max(pool + 1), || Pool::new(0));
+        self.pools[pool].bytes_max = policy.bytes_max;
+        self.pools[pool].replacement.go_by(policy.eviction);
+        let given = self.pools[COMMON + 1..].iter().map(|pool| pool.bytes_max);
+        self.pools[COMMON].bytes_max = given.fold(self.bytes_max, u64::saturating_sub);
+    }
+
+    /// All of them.
+    pub(super) fn list_namespaces(&self) -> View<'static> {
+        let (mut rows, mut body) = (Vec::new(), Vec::new());
+        for (_, Namespace { name, policy, pool, reads, .. }) in self.namespaces.iter() {
+            let bytes = if *pool == COMMON { 0 } else { self.pools[*pool].bytes };
+            let (hits, misses) = (reads.hits.get(), reads.misses.get());
+            namespaces::Row { name, policy: *policy, bytes, hits, misses }.write(&mut rows);
+        }
+        CachePolicies { rows: &rows }.encode(&mut body);
+        View::Answer { kind: CachePolicies::KIND, body }
+    }
+}
+
+/// A line without a time to live of its own has its namespace's.
+fn lives_by_policy(ttl_ms: u32) -> bool {
+    ttl_ms == 0 && !mutant::on(Mutant::DefaultTimeIgnored)
+}
+
+/// The lines of a namespace with a budget make room for each other.
+fn keeps_budgets() -> bool {
+    !mutant::on(Mutant::BudgetIgnored)
+}
+
+const _: () = assert!(NAMESPACES_MAX <= u8::MAX as usize);

@@ -1,0 +1,130 @@
+//! Clients that set the policy of a namespace, own its lines as `client::core::Owned` says, and read from any replica.
+//!
+//! They read and write what they own also while they are cut off. The twin judges each such use (`twin/owners.rs`).
+
+use super::calls::{Did, Expect, KEYS, RULED, key_name};
+use super::client::{Client, Open, moment};
+use super::clients::History;
+use super::twin::OwnedUse;
+use client::core::{Backed, Freshness, Outcome, Reply, WriteBack, Wrote};
+use engine::time::{Duration, Time};
+use wire::message::{Eviction, Sharing};
+use wire::namespaces::Policy;
+
+/// For so long at a time clients get in each other's way, and then for as long each leaves the others' lines alone, in nanoseconds.
+const SEASON_NANOS: u64 = 3_000_000_000;
+
+impl Client {
+    /// What it wants of the namespace, if something.
+    pub(super) fn want_ruled(&mut self, now: Time, value: u64) -> Option<Did> {
+        if !self.load.owns {
+            return None;
+        }
+        let key = self.chance.u8(RULED);
+        let is_calm = (now.0 / SEASON_NANOS) % 2 == 1;
+        Some(match self.chance.u32(..20) {
+            0 => Did::Configure { policy: self.policy() },
+            1..6 if is_calm && u32::from(key - RULED.start) != self.id => return None,
+            1..6 => self.claim_line(now, key, value)?,
+            6..10 => {
+                let key = self.chance.u8(..KEYS);
+                self.read_lately(now, key)?
+            }
+            _ if is_calm => return None,
+            10..12 => self.read_lately(now, key)?,
+            12..15 => self.read_line(now, key),
+            15 => self.put(key, value),
+            16 => Did::Delete { key, expect: Expect::Any },
+            _ => return None,
+        })
+    }
+
+    fn policy(&mut self) -> Policy {
+        let sharing = *Sharing::ALL.get(self.chance.usize(..8)).unwrap_or(&Sharing::WriteBack);
+        // Room for two short lines, or for many.
+        let bytes_max = [0, 0, 230, 50_000][self.chance.usize(..4)];
+        // Others would lose lines when it is not their turn.
+        let bytes_max = if self.load.evicts { 0 } else { bytes_max };
+        let eviction = if self.chance.u32(..4) == 0 { Eviction::Lru } else { Eviction::S3Fifo };
+        let (ttl_ms, jitter_ms) = (self.upto(100..1_200), self.upto(1..300));
+        Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
+    }
+
+    /// Writes a line that it does not own.
+    fn claim_line(&mut self, now: Time, key: u8, value: u64) -> Option<Did> {
+        let (keeper, name) = (self.copies.as_mut()?, key_name(key));
+        if keeper.owned.get(moment(now), &name).is_some() {
+            return None;
+        }
+        keeper.copies.listen(moment(now), wire::name::shard(&name, self.layout.shards));
+        Some(match keeper.owned.write(moment(now), &name, &value.to_le_bytes()) {
+            Wrote::Claims => Did::Own { key, value, agent: keeper.copies.agent() },
+            Wrote::Through => Did::put(key, value),
+            Wrote::Here => unreachable!("it is not owned"),
+        })
+    }
+
+    /// Reads a line that may be a little old.
+    fn read_lately(&mut self, now: Time, key: u8) -> Option<Did> {
+        let age_nanos = self.chance.u64(..600) * 1_000_000;
+        let (freshness, since) = match self.memory.versions[usize::from(key)].back() {
+            Some(version) if self.chance.bool() => (Freshness::AtLeast(*version), Time(0)),
+            _ => (
+                Freshness::AtMost(Duration::from_nanos(age_nanos)),
+                Time(now.0.saturating_sub(age_nanos)),
+            ),
+        };
+        let shard = Did::Get { key }.shard(self.layout.shards);
+        let at_least = self.copies.as_ref()?.marks.at_least(moment(now), shard, freshness);
+        Some(Did::Read { key, at_least, since: if at_least == 0 { now } else { since } })
+    }
+
+    /// Reads the lines that it owns, and writes some of them.
+    pub(super) fn use_owned(&mut self, at: Time, values: &mut u64, history: &mut History) {
+        let Some(keeper) = self.copies.as_mut().filter(|_| self.load.owns) else { return };
+        for key in RULED.map(key_name) {
+            let Some((_, read)) = keeper.owned.get(moment(at), &key) else { continue };
+            let read = u64::from_le_bytes(*read);
+            *values += 1;
+            let wrote = (self.chance.u32(..5) == 0).then_some(*values);
+            if let Some(value) = wrote {
+                assert_eq!(keeper.owned.write(moment(at), &key, &value.to_le_bytes()), Wrote::Here);
+            }
+            history.cells.used_owned(if wrote.is_some() { "written" } else { "read" });
+            let (shard, agent) =
+                (wire::name::shard(&key, self.layout.shards), keeper.copies.agent());
+            history.owned.push((shard, OwnedUse { agent, key, at, read, wrote }));
+        }
+    }
+
+    /// Writes back what is due.
+    pub(super) fn write_back(&mut self, now: Time) {
+        let Some(keeper) = &mut self.copies else { return };
+        for WriteBack { key: name, version, back, value } in keeper.owned.take_sends(moment(now)) {
+            let key =
+                RULED.into_iter().find(|key| key_name(*key) == *name).expect("it owns no others");
+            let value = u64::from_le_bytes(value);
+            self.submit(now, self.want(Did::WriteBack { key, value, version, back }));
+        }
+    }
+
+    /// A call came to its end.
+    pub(super) fn on_ruled(&mut self, now: Time, open: &Open, outcome: &Outcome<'_>) {
+        let Some(keeper) = &mut self.copies else { return };
+        match (&open.did, outcome) {
+            (Did::Own { key, .. } | Did::WriteBack { key, .. }, _) => {
+                let answer = match outcome {
+                    Outcome::Done { reply: Reply::Done { token, .. }, .. } => Backed::Done(*token),
+                    Outcome::Failed(_) => Backed::Unanswered,
+                    _ => Backed::Refused,
+                };
+                keeper.owned.on_answer(moment(now), &key_name(*key), answer);
+            }
+            (Did::Read { at_least: 0, .. }, Outcome::Done { reply: Reply::Values(read), .. }) => {
+                let shard = open.did.shard(self.layout.shards);
+                keeper.marks.on_marked(moment(open.invoked), shard, read.mark);
+            }
+            _ => {}
+        }
+    }
+}
