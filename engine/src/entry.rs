@@ -113,6 +113,7 @@ pub enum EntryError {
 }
 
 /// Appends an entry's bytes to `out`.
+#[inline]
 pub fn write(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     let length = u32::try_from(payload.len()).expect("limits keep a payload under 4 GiB");

@@ -92,12 +92,15 @@ macro_rules! requests {
             $(#[doc = $gdoc])*
             #[derive(Clone, Copy, PartialEq, Eq, Debug)]
             #[allow(missing_docs, reason = "each variant is its message")]
+            #[repr(u8)]
             pub enum $group $(<$glt>)? { $($name($name $(<$lt>)?),)* }
         )*
 
         /// A request, vetted: what is right or wrong by itself was looked at.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each variant is its family")]
+        // The family has a byte of its own. Folded into a kind's spare values, it is worked out anew by each `match`.
+        #[repr(u8)]
         pub enum Request<'a> { $($family($group $(<$glt>)?),)* }
 
         $($(impl<'a> From<$name $(<$lt>)?> for Request<'a> {
@@ -310,7 +313,7 @@ macro_rules! message {
             }
 
             /// Whether each field is within its range.
-            #[inline]
+            #[inline(always)]
             #[allow(clippy::absurd_extreme_comparisons, unused_comparisons, dead_code, reason = "a range may begin at 0")]
             pub(crate) fn vet(&self) -> Result<(), $crate::Code> {
                 $($crate::declare::vet!($word [$($range)?] self.$field);)*
@@ -331,6 +334,7 @@ macro_rules! message {
             ///
             /// # Errors
             /// [`WireError::Malformed`] when the bytes are no such message.
+            #[inline]
             pub fn decode(body: &$lt [u8]) -> Result<Self, WireError> {
                 $crate::declare::message!(@fields body, $($field: $word,)*);
                 Ok($name { $($field,)* })
@@ -344,6 +348,7 @@ macro_rules! message {
             ///
             /// # Errors
             /// [`WireError::Malformed`] when the bytes are no such message.
+            #[inline]
             pub fn decode(body: &[u8]) -> Result<Self, WireError> {
                 $crate::declare::message!(@fields body, $($field: $word,)*);
                 Ok($name { $($field,)* })

@@ -36,6 +36,8 @@ pub struct Frame<'a> {
 /// assert_eq!(Heartbeat::decode(frame.body).unwrap().session, [1; 16]);
 /// assert_eq!(frame.used, stream.len());
 /// ```
+// Within its caller a header is read where it is needed, and not copied there.
+#[inline(always)]
 pub fn split(bytes: &[u8], frame_bytes_max: usize) -> Result<Option<Frame<'_>>, WireError> {
     let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {
         return Ok(None);
@@ -55,6 +57,7 @@ pub fn split(bytes: &[u8], frame_bytes_max: usize) -> Result<Option<Frame<'_>>, 
 }
 
 /// Starts a frame at the end of `out` and says where: give that to [`finish`].
+#[inline]
 pub fn begin(out: &mut Vec<u8>, header: &Header) -> usize {
     let start = out.len();
     out.extend_from_slice(&header.to_bytes());
@@ -62,6 +65,7 @@ pub fn begin(out: &mut Vec<u8>, header: &Header) -> usize {
 }
 
 /// Ends the frame that [`begin`] started at `start`: fills in its length and its checksum.
+#[inline]
 pub fn finish(out: &mut [u8], start: usize) {
     let frame = &mut out[start..];
     let length = frame.len() - HEADER_BYTES;

@@ -59,6 +59,7 @@ impl Header {
     }
 
     /// The header's bytes, with length and checksum still zero: [`crate::finish`] fills them in.
+    #[inline]
     pub fn to_bytes(&self) -> [u8; HEADER_BYTES] {
         let mut b = [0u8; HEADER_BYTES];
         put_u32_at(&mut b, 0, MAGIC);
@@ -76,6 +77,7 @@ impl Header {
     ///
     /// # Errors
     /// [`WireError`] when magic, version or flags are not what this version writes.
+    #[inline]
     pub fn parse(b: &[u8; HEADER_BYTES]) -> Result<(Header, usize), WireError> {
         if u32_at(b, 0) != MAGIC {
             return Err(WireError::Magic);

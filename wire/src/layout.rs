@@ -74,6 +74,7 @@ macro_rules! integer {
             fn write_fixed(&self, _: usize, _: usize, place: &mut [u8]) {
                 place.copy_from_slice(&self.to_le_bytes());
             }
+            #[inline]
             fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError> {
                 let bytes = body.get(pos..pos + Self::FIXED).ok_or(WireError::Malformed)?;
                 Ok(<$ty>::from_le_bytes(bytes.try_into().expect("the slice has the field's size")))
@@ -95,6 +96,7 @@ impl<'a> Field<'a> for [u8; 16] {
     fn write_fixed(&self, _: usize, _: usize, place: &mut [u8]) {
         place.copy_from_slice(self);
     }
+    #[inline]
     fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError> {
         let bytes = body.get(pos..pos + 16).ok_or(WireError::Malformed)?;
         Ok(bytes.try_into().expect("the slice has 16 bytes"))
@@ -118,6 +120,7 @@ impl<'a> Field<'a> for &'a [u8] {
         place[..4].copy_from_slice(&offset.to_le_bytes());
         place[4..].copy_from_slice(&length.to_le_bytes());
     }
+    #[inline]
     fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError> {
         let offset = u32::read(body, pos)?.cast_signed();
         let length = u32::read(body, pos + 4)?;

@@ -5,7 +5,7 @@ use crate::limits::NAME_BYTES_MAX;
 /// The part of a name that decides its shard: what stands between the first `{` and the next `}`
 /// when that is not empty, else the whole name. So `a/{order-7}` and `b/{order-7}` live together.
 pub fn tag(name: &[u8]) -> &[u8] {
-    let Some(open) = name.iter().position(|b| *b == b'{') else {
+    let Some(open) = first_brace(name) else {
         return name;
     };
     let rest = &name[open + 1..];
@@ -41,4 +41,32 @@ pub fn shard(name: &[u8], shards: u32) -> u32 {
 /// Whether `name` may name anything: 1 to [`NAME_BYTES_MAX`] bytes.
 pub fn is_valid(name: &[u8]) -> bool {
     !name.is_empty() && name.len() <= NAME_BYTES_MAX
+}
+
+/// Where the first `{` stands. Most names have none, which is seen eight bytes at a time.
+fn first_brace(name: &[u8]) -> Option<usize> {
+    // Without an early end the eight comparisons become one.
+    let is_plain = |word: &[u8; 8]| word.iter().fold(true, |plain, b| plain & (*b != b'{'));
+    // The last eight bytes cover what whole words leave over.
+    if name.last_chunk().is_some_and(is_plain) && name.as_chunks().0.iter().all(is_plain) {
+        return None;
+    }
+    name.iter().position(|b| *b == b'{')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_brace_is_found_wherever_it_stands() {
+        for length in 0..40 {
+            assert_eq!(first_brace(&[b'a'; 40][..length]), None);
+            for at in 0..length {
+                let mut name = [b'a'; 40];
+                name[at] = b'{';
+                assert_eq!(first_brace(&name[..length]), Some(at));
+            }
+        }
+    }
 }

@@ -147,7 +147,7 @@ impl Call {
     /// # Errors
     /// [`Code::BadMessage`] when it names no session or no number, or says that it was answered itself;
     /// [`Code::Busy`] when it is further ahead of what was answered than a group remembers.
-    #[inline]
+    #[inline(always)]
     pub fn vet(&self) -> Result<(), Code> {
         vet_session(self.session)?;
         if self.sequence == 0 || self.answered_below > self.sequence {
@@ -190,6 +190,7 @@ impl<'a> Field<'a> for Call {
         put_u64_at(place, 16, self.sequence);
         put_u64_at(place, 24, self.answered_below);
     }
+    #[inline]
     fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError> {
         Ok(Call {
             session: <[u8; 16]>::read(body, pos)?,

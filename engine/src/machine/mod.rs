@@ -355,9 +355,9 @@ impl Machine {
             kind::MAIL_WRITE if self.ledger.level() >= Level::OUTBOX => {
                 Applied::Done(self.write_mail(payload))
             }
-            _ => match Request::view(kind, payload) {
-                Err(code) => Applied::Done(Outcome::refused(code)),
-                Ok(request) => self.request(&request, turn),
+            _ => match &Request::view(kind, payload) {
+                Err(code) => Applied::Done(Outcome::refused(*code)),
+                Ok(request) => self.request(request, turn),
             },
         }
     }

@@ -87,10 +87,10 @@ impl Machine {
         request: &Request<'_>,
         turn: &mut Turn<'_>,
     ) -> Verdict {
-        match *request {
+        match request {
             Request::Lock(request) => self.locks.request(&mut self.ledger, asked, request, turn),
             Request::Queue(request) => self.queues.request(&mut self.ledger, asked, request, turn),
-            Request::Cache(request) => self.cache.request(&mut self.ledger, request),
+            Request::Cache(request) => self.cache.request(&mut self.ledger, *request),
             Request::Session(SessionRequest::CallCancel(it)) => {
                 Verdict::Now(self.cancel(asked.session, it.waits, turn))
             }

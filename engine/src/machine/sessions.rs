@@ -68,6 +68,7 @@ impl Machine {
     }
 
     /// The slot of a session that lives. One whose end is due but has not fired ends here.
+    #[inline(always)]
     fn live_session(&mut self, id: SessionId, turn: &mut Turn<'_>) -> Option<u32> {
         let slot = self.ledger.find_caller(id)?;
         if self.ledger.session_deadline(slot) <= turn.now {
@@ -127,9 +128,18 @@ impl Machine {
 
     /// Forgets the calls that were answered. One that still waits is cancelled.
     fn forget_answered(&mut self, slot: u32, turn: &mut Turn<'_>) {
-        let mut left = Vec::new();
-        while let Some(waiter) = self.ledger.take_answered(slot) {
+        if let Some(first) = self.ledger.take_answered(slot) {
+            self.cancel_answered(slot, first, turn);
+        }
+    }
+
+    /// Goes on with that from the first call that still waits.
+    #[cold]
+    fn cancel_answered(&mut self, slot: u32, first: u32, turn: &mut Turn<'_>) {
+        let (mut next, mut left) = (Some(first), Vec::new());
+        while let Some(waiter) = next {
             left.push(self.end_wait(waiter, Outcome::refused(Code::SequenceStale), turn));
+            next = self.ledger.take_answered(slot);
         }
         self.advance(&left, turn);
     }

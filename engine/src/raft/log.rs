@@ -151,7 +151,7 @@ impl Log {
     }
 
     /// The entry at `index`, if it is in memory.
-    #[inline]
+    #[inline(always)]
     pub fn entry(&self, index: Index) -> Option<Entry<'_>> {
         let place = self.place(index)?;
         let bytes = &self.chunk(place.chunk).bytes[place.offset as usize..];
@@ -253,7 +253,7 @@ impl Log {
     }
 
     /// Appends an entry.
-    #[inline]
+    #[inline(always)]
     pub(super) fn append(&mut self, header: &EntryHeader, payload: &[u8]) {
         assert_eq!(header.index, self.last.index.next(), "the log has no gap");
         assert!(header.term >= self.last.term, "terms never fall");
@@ -377,9 +377,13 @@ impl Log {
 
     #[inline]
     fn make_room(&mut self, length: usize) {
-        if self.chunks.back().is_some_and(|c| c.limit - c.bytes.len() >= length) {
-            return;
+        if self.chunks.back().is_none_or(|c| c.limit - c.bytes.len() < length) {
+            self.add_chunk(length);
         }
+    }
+
+    #[cold]
+    fn add_chunk(&mut self, length: usize) {
         let limit = self.chunk_bytes.max(length);
         let spare = if limit == self.chunk_bytes { self.spare.pop() } else { None };
         let bytes = spare.unwrap_or_else(|| Vec::with_capacity(limit));
@@ -408,6 +412,7 @@ impl Log {
         usize::try_from(index.0 - self.base.index.0 - 1).expect("a log fits in memory")
     }
 
+    #[inline]
     fn place(&self, index: Index) -> Option<Location> {
         if index <= self.base.index || index > self.last.index {
             return None;
@@ -423,6 +428,7 @@ impl Log {
         self.place(index.next()).map_or(self.last_end, |p| p.begin)
     }
 
+    #[inline]
     fn chunk(&self, number: u32) -> &Chunk {
         &self.chunks[number.wrapping_sub(self.chunk_first) as usize]
     }

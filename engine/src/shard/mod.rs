@@ -252,7 +252,7 @@ impl Shard {
     }
 
     /// Proposes a request of this leader's caller. False: there is no room for it, and nobody was answered.
-    #[inline]
+    #[inline(always)]
     fn propose(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
         assert!(self.raft.is_leader(), "only a leader proposes");
         if !step.has_room(proposal.body.len()) {
@@ -478,19 +478,17 @@ impl Shard {
             if !self.watches.is_empty() {
                 self.watches.on_entry(kind, entry.payload, &applied);
             }
-            let caller = self.calls.take(index);
-            match (applied, caller) {
-                (Applied::Done(outcome), Some((caller, _))) => {
-                    self.answer(step, caller, outcome);
-                }
-                (Applied::Waiting, Some((caller, call))) => {
-                    // The request whose place it takes is answered no more.
-                    if let Some(replaced) = self.calls.wait(call, caller) {
-                        step.shared.conns.settle(replaced);
+            if let Some((caller, call)) = self.calls.take(index) {
+                match applied {
+                    Applied::Done(outcome) => self.answer(step, caller, outcome),
+                    Applied::Waiting => {
+                        // The request whose place it takes is answered no more.
+                        if let Some(replaced) = self.calls.wait(call, caller) {
+                            step.shared.conns.settle(replaced);
+                        }
                     }
+                    Applied::Nothing => panic!("a call's entry has an outcome"),
                 }
-                (Applied::Nothing, Some(_)) => panic!("a call's entry has an outcome"),
-                (_, None) => {}
             }
             if !step.shared.wakes.is_empty() {
                 self.answer_woken(step);
@@ -549,11 +547,16 @@ impl Shard {
     }
 
     /// A replica that leads no more sends its callers away.
+    #[inline]
     fn note_leader(&mut self, step: &mut Step<'_>) {
         let leads = self.raft.is_leader().then_some(self.raft.term());
-        if leads == self.leads {
-            return;
+        if leads != self.leads {
+            self.change_lead(step, leads);
         }
+    }
+
+    #[cold]
+    fn change_lead(&mut self, step: &mut Step<'_>, leads: Option<Term>) {
         let lost = self.leads.is_some();
         self.leads = leads;
         if lost {

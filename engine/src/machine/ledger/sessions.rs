@@ -516,7 +516,7 @@ impl Ledger {
     }
 
     /// What is known of a session's call.
-    #[inline]
+    #[inline(always)]
     pub(in crate::machine) fn recall(&self, slot: u32, sequence: u64) -> Recalled {
         let session = &self.sessions.table[slot];
         let Some(window) = session.window_of(sequence) else { return Recalled::New };

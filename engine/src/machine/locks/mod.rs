@@ -193,13 +193,13 @@ impl Locks {
         &mut self,
         ledger: &mut Ledger,
         asked: SessionCall,
-        request: LockRequest<'_>,
+        request: &LockRequest<'_>,
         turn: &mut Turn<'_>,
     ) -> Verdict {
         match request {
-            LockRequest::LockAcquire(it) => self.acquire(ledger, asked, &by_session(it), turn),
-            LockRequest::LockAcquireIn(it) => self.acquire(ledger, asked, &for_nothing(it), turn),
-            LockRequest::LockAcquireFor(it) => self.acquire(ledger, asked, &it, turn),
+            LockRequest::LockAcquire(it) => self.acquire(ledger, asked, &by_session(*it), turn),
+            LockRequest::LockAcquireIn(it) => self.acquire(ledger, asked, &for_nothing(*it), turn),
+            LockRequest::LockAcquireFor(it) => self.acquire(ledger, asked, it, turn),
             LockRequest::LockRelease(it) => {
                 Verdict::Now(self.release(ledger, asked.session, (it.name, it.fence), None, turn))
             }
@@ -207,10 +207,10 @@ impl Locks {
                 let (grant, value) = ((it.name, it.fence), Some(it.value));
                 Verdict::Now(self.release(ledger, asked.session, grant, value, turn))
             }
-            LockRequest::LockConvert(it) => self.convert(ledger, asked, &it, turn),
-            LockRequest::LockTake(it) => self.take(ledger, asked, &it, turn),
-            LockRequest::LockHandOver(it) => Verdict::Now(self.hand_over(ledger, asked, &it, turn)),
-            LockRequest::LockResume(it) => Verdict::Now(self.resume(ledger, asked, &it, turn)),
+            LockRequest::LockConvert(it) => self.convert(ledger, asked, it, turn),
+            LockRequest::LockTake(it) => self.take(ledger, asked, it, turn),
+            LockRequest::LockHandOver(it) => Verdict::Now(self.hand_over(ledger, asked, it, turn)),
+            LockRequest::LockResume(it) => Verdict::Now(self.resume(ledger, asked, it, turn)),
             // What a lock guards is no lock's affair, and a read is never proposed.
             LockRequest::LockGuarded(_)
             | LockRequest::LockValue(_)
@@ -340,9 +340,8 @@ impl Locks {
         (name, fence): (&[u8], u64),
         turn: &mut Turn<'_>,
     ) -> Result<u32, Code> {
-        let lock = self.locks.find(name).ok_or(Code::NotHolder)?;
-        let other = || self.any_grant(lock, session);
-        let slot = match self.numbered_grant(ledger, lock, session, fence) {
+        let other = || self.any_grant(self.locks.find(name)?, session);
+        let slot = match self.numbered_grant(ledger, name, session, fence) {
             Some(slot) => slot,
             None => match other().filter(|slot| self.grants[*slot].deadline > turn.now) {
                 Some(slot) if is_any_fence_right() => slot,
@@ -624,16 +623,16 @@ impl Locks {
     }
 
     /// The grant that a session has on a lock under a fence, whichever transaction's it is.
-    fn numbered_grant(&self, ledger: &Ledger, lock: u32, session: u32, fence: u64) -> Option<u32> {
-        let grants = &self.locks[lock].grants;
-        if grants.len() > FEW_GRANTS {
-            let Some(Owned::Grant(slot)) = ledger.owned(session, fence) else { return None };
-            return (self.grants[slot].lock == lock).then_some(slot);
-        }
-        grants.iter(&self.grants).find(|slot| {
-            let grant = &self.grants[*slot];
-            grant.fence() == fence && grant.session() == session
-        })
+    /// The session knows it by its fence, so the name is compared and need not be hashed.
+    fn numbered_grant(
+        &self,
+        ledger: &Ledger,
+        name: &[u8],
+        session: u32,
+        fence: u64,
+    ) -> Option<u32> {
+        let Some(Owned::Grant(slot)) = ledger.owned(session, fence) else { return None };
+        (*self.locks[self.grants[slot].lock].name == *name).then_some(slot)
     }
 
     /// A grant that a session has on a lock, if it has one.

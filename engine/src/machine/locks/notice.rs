@@ -31,7 +31,7 @@ impl Locks {
         let lock = self.locks.find(name);
         let held = lock.and_then(|lock| {
             let any = || self.locks[lock].grants.first().filter(|_| takes_any_holder());
-            self.numbered_grant(ledger, lock, session, fence).or_else(any)
+            self.numbered_grant(ledger, name, session, fence).or_else(any)
         });
         let (Some(lock), Some(grant)) = (lock, held) else {
             return match ledger.refused_under(session, fence, Code::NotHolder) {

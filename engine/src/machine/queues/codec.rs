@@ -84,7 +84,9 @@ impl Queues {
         &mut self,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        self.read.push(self.queues.insert(Queue::new(from.bytes()?)));
+        let name = from.bytes()?;
+        let probe = self.queues.probe(name);
+        self.read.push(self.queues.insert_at(probe, Queue::new(name, probe)));
         Ok(Part::Last)
     }
 

@@ -39,7 +39,7 @@ use crate::machine::ledger::{Ask, Ledger, Owned, Resource, Timer, Wait, Waitlist
 use crate::machine::request::SessionCall;
 use crate::machine::sessions::Verdict;
 use crate::machine::small::SmallBytes;
-use crate::machine::table::{Row, Table};
+use crate::machine::table::{Probe, Row, Table};
 use crate::machine::{DeliveryView, Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
@@ -84,7 +84,9 @@ pub(super) struct Pushed {
 
 /// A queue with messages or waiters.
 struct Queue {
-    name: Box<[u8]>,
+    name: SmallBytes,
+    /// Of its name.
+    probe: Probe,
     /// Ready messages' slots, by priority and id.
     ready: BTreeMap<(u8, u64), u32>,
     /// Messages, in whatever state.
@@ -126,9 +128,9 @@ impl Row for QueueMessage {
 }
 
 impl Queue {
-    fn new(name: &[u8]) -> Queue {
+    fn new(name: &[u8], probe: Probe) -> Queue {
         let (ready, waitlist) = (BTreeMap::new(), Waitlist::EMPTY);
-        Queue { name: name.into(), ready, messages: 0, waitlist }
+        Queue { name: name.into(), probe, ready, messages: 0, waitlist }
     }
 }
 
@@ -170,11 +172,11 @@ impl Queues {
         &mut self,
         ledger: &mut Ledger,
         asked: SessionCall,
-        request: QueueRequest<'_>,
+        request: &QueueRequest<'_>,
         turn: &mut Turn<'_>,
     ) -> Verdict {
         Verdict::Now(match request {
-            QueueRequest::QueuePop(it) => return self.pop(ledger, asked, &it),
+            QueueRequest::QueuePop(it) => return self.pop(ledger, asked, it),
             QueueRequest::QueuePush(it) => {
                 self.push(ledger, it.name, it.priority, it.payload, turn)
             }
@@ -517,13 +519,14 @@ impl Queues {
 
     /// The queue of a name, made if need be. Whoever makes one puts something in.
     fn queue(&mut self, name: &[u8]) -> Result<u32, Code> {
-        if let Some(queue) = self.queues.find(name) {
+        let probe = self.queues.probe(name);
+        if let Some(queue) = self.queues.find_at(&probe, name) {
             return Ok(queue);
         }
         if self.queues.len() >= QUEUES_MAX {
             return Err(Code::StateFull);
         }
-        Ok(self.queues.insert(Queue::new(name)))
+        Ok(self.queues.insert_at(probe, Queue::new(name, probe)))
     }
 
     /// Forgets a queue with nothing left in it.
@@ -531,8 +534,9 @@ impl Queues {
         let row = &self.queues[queue];
         if row.messages == 0 && row.waitlist.is_empty() {
             assert!(row.ready.is_empty(), "a ready message is one of the messages");
+            let probe = row.probe;
             self.keep_queue(queue);
-            self.queues.remove(queue);
+            self.queues.remove_at(probe, queue);
         }
     }
 }
