@@ -44,6 +44,12 @@ help: ## List every recipe
 .PHONY: bench
 bench: release ## Measure everything with three local nodes (QUICK=1: under 40 s; KEEP=1: keep the report)
 	$(BENCH) suite $(if $(QUICK),--quick) --out "$(REPORTS)"
+	$(if $(QUICK),,$(MAKE) cache-traces)
+
+.PHONY: cache-traces
+cache-traces: release ## Hit rates under six traces, beside LRU and the optimum, with a picture; fails a tenth below LRU
+	mkdir -p "$(REPORTS)"
+	$(BENCH) traces --picture "$(REPORTS)/cache-traces.svg" | tee "$(REPORTS)/cache-traces.txt"
 
 .PHONY: pair
 pair: release ## Compare the server with that of an older version, loaded in turns: ratios (OLDER=commit)

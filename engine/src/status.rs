@@ -213,4 +213,17 @@ pub struct MachineStatus {
     pub write_backs: u64,
     /// Lines whose owners did not give them up in time, since the start.
     pub lines_lost: u64,
+    /// What the other policy of eviction would have served.
+    pub shadow: ShadowStatus,
+}
+
+/// Reads since room ran out under this leader, estimated from a sample of the keys.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ShadowStatus {
+    /// All of them.
+    pub reads: u64,
+    /// Those that found their line.
+    pub hits: u64,
+    /// Those that would have under the other policy.
+    pub other_hits: u64,
 }

@@ -560,8 +560,8 @@ requests! { REQUESTS:
         }
 
         /// The owner of a line writes it back, or gives it up, or both. Answered with [`Done`], its token the version under which
-        /// the line is owned from now on; 0 = it is not.
-        0x4e CacheWriteBack<'a> "write back": level 11 -> Done {
+        /// the line is owned from now on; 0 = it is not. It may be numbered apart: other calls of its session may wait for it.
+        0x4e CacheWriteBack<'a> "write back": level 11, apart -> Done {
             /// What makes it exactly-once.
             call: call = call(31, 30),
             /// The version under which the line is owned.

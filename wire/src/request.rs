@@ -72,7 +72,7 @@ pub struct Facts {
     pub reads: bool,
     /// Whether its answer gives something that must be given back.
     pub grants: bool,
-    /// Whether it may wait for long: its frame takes nothing of the connection's credit, and a call may be numbered apart
+    /// Whether it may wait for long, or others for it: its frame takes nothing of the connection's credit, and a call may be numbered apart
     /// from others. See [`Call::APART`].
     pub apart: bool,
     /// Whether it gives something back. It finds room where nothing else does.

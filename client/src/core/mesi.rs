@@ -70,7 +70,7 @@ pub const TRANSITIONS: &[(State, Event, State, Action)] = {
         (Claimed,          Owned,      Exclusive,        Nothing),
         (Claimed,          Released,   Unowned,          Nothing),
         (Claimed,          Refused,    Unowned,          Nothing),
-        (Claimed,          Unanswered, Unowned,          Nothing),
+        (Claimed,          Unanswered, Unowned,          Mourn),
         (Exclusive,        Write,      Modified,         Keep),
         (Exclusive,        Due,        Leaving,          Send(Back::Unchanged)),
         (Exclusive,        Wanted,     Leaving,          Send(Back::Unchanged)),
@@ -115,4 +115,31 @@ fn remembered(next: State) -> State {
     let forgets =
         next == State::RenewingModified && mutant::on(Mutant::WriteBesideRenewalForgotten);
     if forgets { State::Renewing } else { next }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::format;
+    use alloc::string::String;
+
+    #[test]
+    fn the_table_of_transitions_stands_in_the_document() {
+        let row = |(from, event, to, action): &(State, Event, State, Action)| {
+            let does = match action {
+                Action::Nothing => String::new(),
+                Action::Keep => "keeps the value".into(),
+                Action::Claim => "sends `CacheOwn`".into(),
+                Action::Send(back) => format!("sends `CacheWriteBack`: {back:?}"),
+                Action::Mourn => "tells of the loss".into(),
+            };
+            let is_entry = matches!(action, Action::Claim | Action::Send(_));
+            format!(
+                "| {from:?} | {event:?} | {to:?} | {does} | {} |\n",
+                if is_entry { "yes" } else { "" }
+            )
+        };
+        let table: String = TRANSITIONS.iter().map(row).collect();
+        assert!(include_str!("../../../docs/cache.md").contains(&format!("{table}\n")), "{table}");
+    }
 }

@@ -196,7 +196,9 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
                 (line.version, line.until) = (version, line.asked + lease());
                 Event::Owned
             }
-            Backed::Unanswered if now < line.until + LEASE => Event::Unanswered,
+            Backed::Unanswered if line.state == State::Claimed || now < line.until + LEASE => {
+                Event::Unanswered
+            }
             Backed::Unanswered | Backed::Refused => Event::Refused,
         };
         // An answer that does not fit its request says nothing good.
@@ -275,4 +277,69 @@ fn lease() -> Duration {
 /// The next read sees a write.
 fn keeps_write(state: State) -> bool {
     state != State::Modified || !mutant::on(Mutant::OwnWriteUnseen)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Moment {
+        Moment(ms * 1_000_000)
+    }
+
+    /// The line "k" is Modified, claimed at 0 ms.
+    fn modified() -> Owned<&'static str> {
+        let mut owned = Owned::new(10);
+        assert_eq!(owned.write(at(0), b"k", &"one"), Wrote::Claims);
+        owned.on_answer(at(300), b"k", Backed::Done(7));
+        assert_eq!(owned.write(at(300), b"k", &"two"), Wrote::Here);
+        owned
+    }
+
+    fn sent(owned: &mut Owned<&'static str>, ms: u64) -> Option<(Back, &'static str)> {
+        owned.take_sends(at(ms)).pop().map(|send| (send.back, send.value))
+    }
+
+    #[test]
+    fn an_owner_that_is_cut_off_stops_by_its_own_clock_and_tells_of_the_loss() {
+        let mut owned = modified();
+        assert_eq!(
+            (sent(&mut owned, 399), sent(&mut owned, 400)),
+            (None, Some((Back::Kept, "two")))
+        );
+        assert_eq!(
+            (owned.get(at(1_899), b"k"), owned.get(at(1_900), b"k")),
+            (Some((7, &"two")), None)
+        );
+        assert_eq!(owned.write(at(1_900), b"k", &"late"), Wrote::Through);
+        owned.on_answer(at(5_000), b"k", Backed::Unanswered);
+        assert_eq!(owned.take_lost().map(|lost| lost.lines), Some(1));
+        assert_eq!((owned.lines.len(), owned.bytes), (0, 0));
+    }
+
+    #[test]
+    fn a_claim_that_may_have_been_done_is_told_as_a_loss() {
+        let mut owned = Owned::new(10);
+        owned.write(at(0), b"k", &"one");
+        owned.on_answer(at(9_000), b"k", Backed::Unanswered);
+        assert_eq!(owned.take_lost().map(|lost| lost.lines), Some(1));
+    }
+
+    #[test]
+    fn a_line_that_somebody_else_wanted_is_given_up_at_once_and_not_claimed_for_a_while() {
+        let mut owned = modified();
+        owned.on_recalled(at(310), b"k");
+        assert_eq!(sent(&mut owned, 310), Some((Back::Written, "two")));
+        owned.on_answer(at(311), b"k", Backed::Done(0));
+        assert_eq!(owned.write(at(312), b"k", &"3"), Wrote::Through);
+        assert_eq!((owned.wake_at(), sent(&mut owned, 1_310)), (at(1_310), None));
+        assert_eq!(owned.write(at(1_310), b"k", &"4"), Wrote::Claims);
+    }
+
+    #[test]
+    fn what_has_no_room_is_written_through_behind_what_was_written_before() {
+        let mut owned = modified();
+        assert_eq!(owned.write(at(301), b"k", &"far too long"), Wrote::Through);
+        assert_eq!(sent(&mut owned, 301), Some((Back::Written, "two")));
+    }
 }

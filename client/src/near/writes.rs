@@ -9,16 +9,19 @@ use crate::core::{Backed, Lost, Owned, Wrote};
 use crate::error::Error;
 use crate::pending::Pending;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use wire::limits::VALUE_BYTES_MAX;
+use wire::limits::{OWNED_LEASE_MS, VALUE_BYTES_MAX};
 use wire::lines::read_keys;
 use wire::message::{CacheNews, CacheOwn, CachePut};
 use wire::{Call, Code, name};
+
+/// How much longer than other calls a claim or a write-back is tried: to give one up early would lose a line.
+const PATIENCE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 
 /// What the threads of a near cache share of the lines that they write.
 pub(super) struct Writes {
@@ -29,8 +32,10 @@ pub(super) struct Writes {
 
 struct Desk {
     owned: Owned<Bytes>,
-    /// The lines at which a thread has its turn. Another one that asked the cluster meanwhile would take the line from its own agent.
-    turns: BTreeSet<Box<[u8]>>,
+    /// The threads that write each line, by ticket. The first has its turn: another one that asked the cluster meanwhile would take the
+    /// line from its own agent.
+    turns: BTreeMap<Box<[u8]>, VecDeque<u64>>,
+    ticket: u64,
     /// Threads that wait for one to end.
     waiting: usize,
 }
@@ -39,6 +44,7 @@ struct Desk {
 struct Turn<'a> {
     writes: &'a Writes,
     key: &'a [u8],
+    ticket: u64,
 }
 
 impl NearCache {
@@ -51,7 +57,7 @@ impl NearCache {
     /// # Errors
     /// As of [`Cache::put`], and [`Error::Machine`] in the child of a `fork`. Needs feature level 11.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Result<(), Error> {
-        let _turn = self.writes()?.take_turn(key.as_ref());
+        let _turn = self.take_turn(key.as_ref())?;
         self.write(key.as_ref(), &Bytes::from(value.into()), Expect::Anything)
     }
 
@@ -78,7 +84,7 @@ impl NearCache {
     ) -> Result<Bytes, Error> {
         let (key, writes) = (key.as_ref(), self.writes()?);
         let (_turn, until) =
-            (writes.take_turn(key), Moment::now() + self.near.shared.config.deadline);
+            (self.take_turn(key)?, Moment::now() + self.near.shared.config.deadline);
         loop {
             let here = writes.desk().line(key);
             let before = match here.or_else(|| self.copy(key)) {
@@ -107,9 +113,30 @@ impl NearCache {
 
     /// Reads a line of which there is no copy.
     pub(super) fn get_uncopied(&self, key: &[u8]) -> Result<Option<Line>, Error> {
-        let is_claimed = |desk: &Desk| desk.owned.state(key) == State::Claimed;
-        let here = self.writes()?.wait_while(is_claimed).line(key);
+        let writes = self.writes()?;
+        // The claim that is on its way is waited for, and no later one.
+        let writer = writes.desk().writer(key);
+        let is_claimed =
+            |desk: &Desk| desk.owned.state(key) == State::Claimed && desk.writer(key) == writer;
+        let here = writes.wait_while(Duration::MAX, is_claimed).line(key);
         here.map_or_else(|| self.fetch(key).wait(), |line| Ok(Some(line)))
+    }
+
+    /// Waits until those are done who came to write a line before.
+    fn take_turn<'a>(&'a self, key: &'a [u8]) -> Result<Turn<'a>, Error> {
+        let (writes, waited) = (self.writes()?, self.near.shared.config.deadline);
+        let ticket = writes.desk().line_up(key);
+        let (turn, waits) =
+            (Turn { writes, key, ticket }, |desk: &Desk| desk.writer(key) != Some(ticket));
+        if waits(&writes.wait_while(waited, waits)) {
+            let subject = format!("put \"{}\"", key.escape_ascii());
+            return Err(Error::Deadline {
+                subject,
+                waited,
+                last: "other threads write the line".into(),
+            });
+        }
+        Ok(turn)
     }
 
     fn writes(&self) -> Result<&Writes, Error> {
@@ -122,7 +149,7 @@ impl NearCache {
     /// Writes a line in its turn. One that is owned is as it is expected: it was owned since the turn began, or nobody had claimed it.
     fn write(&self, key: &[u8], value: &Bytes, expect: Expect) -> Result<(), Error> {
         let (near, call, (expect, version)) = (&self.near, Call::NONE, expect.wire());
-        let ask = |op| self.handle.call(op, Duration::ZERO, None, |_, it| token(it)).wait();
+        let ask = |op| self.handle.call(op, PATIENCE, None, |_, it| token(it)).wait();
         let wrote = match value.len() {
             ..=VALUE_BYTES_MAX => near.writes.desk().owned.write(Moment::now(), key, value),
             _ => Wrote::Through,
@@ -136,7 +163,14 @@ impl NearCache {
             Wrote::Claims => {
                 let agent = near.shelf.with(|copies| copies.agent());
                 let answer = ask(Op::new(CacheOwn { call, agent, version, expect, key, value }));
-                near.on_answer(key, &answer);
+                near.on_answer(
+                    key,
+                    match answer {
+                        Ok(token) => Backed::Done(token),
+                        Err(Error::OutcomeUnknown { .. }) => Backed::Unanswered,
+                        Err(_) => Backed::Refused,
+                    },
+                );
                 answer.map(drop)
             }
         }
@@ -152,19 +186,14 @@ impl Near {
         self.writes.desk().owned.want_all();
         self.keeper.unpark();
         self.writes
-            .wait_while(|desk| !desk.owned.is_flushed())
+            .wait_while(Duration::MAX, |desk| !desk.owned.is_flushed())
             .owned
             .take_lost()
             .map_or(Ok(()), Err)
     }
 
     /// A claim or a write-back came to its end.
-    fn on_answer(&self, key: &[u8], answer: &Result<u64, Error>) {
-        let answer = match answer {
-            Ok(token) => Backed::Done(*token),
-            Err(Error::Refused { .. } | Error::Closed { .. }) => Backed::Refused,
-            Err(_) => Backed::Unanswered,
-        };
+    fn on_answer(&self, key: &[u8], answer: Backed) {
         self.writes.change(|desk| desk.owned.on_answer(Moment::now(), key, answer));
         if let Backed::Done(1..) = answer {
             self.shelf.with(|copies| copies.listen(Moment::now(), name::shard(key, self.shards)));
@@ -175,7 +204,8 @@ impl Near {
 
 impl Writes {
     pub fn new(bytes_max: usize) -> Writes {
-        let desk = Desk { owned: Owned::new(bytes_max), turns: BTreeSet::new(), waiting: 0 };
+        let desk =
+            Desk { owned: Owned::new(bytes_max), turns: BTreeMap::new(), ticket: 0, waiting: 0 };
         Writes { desk: Mutex::new(desk), changed: Condvar::new() }
     }
 
@@ -200,30 +230,43 @@ impl Writes {
         }
     }
 
-    fn wait_while(&self, holds: impl Fn(&Desk) -> bool) -> MutexGuard<'_, Desk> {
+    fn wait_while(&self, limit: Duration, holds: impl Fn(&Desk) -> bool) -> MutexGuard<'_, Desk> {
         let mut desk = self.desk();
-        desk.waiting += 1;
-        desk = self
-            .changed
-            .wait_while(desk, |desk| holds(desk))
-            .unwrap_or_else(PoisonError::into_inner);
-        desk.waiting -= 1;
+        if holds(&desk) {
+            desk.waiting += 1;
+            let waited = self.changed.wait_timeout_while(desk, limit, |desk| holds(desk));
+            (desk, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            desk.waiting -= 1;
+        }
         desk
-    }
-
-    fn take_turn<'a>(&'a self, key: &'a [u8]) -> Turn<'a> {
-        self.wait_while(|desk| desk.turns.contains(key)).turns.insert(key.into());
-        Turn { writes: self, key }
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.writes.change(|desk| _ = desk.turns.remove(self.key));
+        self.writes.change(|desk| {
+            let line = desk.turns.get_mut(self.key).expect("it stands there");
+            line.retain(|ticket| *ticket != self.ticket);
+            if line.is_empty() {
+                desk.turns.remove(self.key);
+            }
+        });
     }
 }
 
 impl Desk {
+    /// One more thread wants to write a line. Gives its ticket.
+    fn line_up(&mut self, key: &[u8]) -> u64 {
+        self.ticket += 1;
+        self.turns.entry(key.into()).or_default().push_back(self.ticket);
+        self.ticket
+    }
+
+    /// Whose turn it is.
+    fn writer(&self, key: &[u8]) -> Option<u64> {
+        self.turns.get(key)?.front().copied()
+    }
+
     /// A line that is owned.
     fn line(&self, key: &[u8]) -> Option<Line> {
         let (version, value) = self.owned.get(Moment::now(), key)?;
@@ -241,11 +284,18 @@ impl Backing {
         let sends = near.writes.desk().owned.take_sends(Moment::now());
         for send in sends {
             let (op, shard) = (Op::new(send.request()), name::shard(&send.key, near.shards));
-            self.0.push((send.key, near.shared.ask_shard(op, shard, Duration::ZERO, token)));
+            self.0.push((send.key, near.shared.ask_shard(op, shard, PATIENCE, token)));
         }
         self.0.retain_mut(|(key, pending)| match Pin::new(pending).poll(context) {
             Poll::Ready(answer) => {
-                near.on_answer(key, &answer);
+                near.on_answer(
+                    key,
+                    match answer {
+                        Ok(token) => Backed::Done(token),
+                        Err(Error::Refused { .. } | Error::Closed { .. }) => Backed::Refused,
+                        Err(_) => Backed::Unanswered,
+                    },
+                );
                 false
             }
             Poll::Pending => true,

@@ -54,7 +54,7 @@ impl Machine {
         turn: &mut Turn<'_>,
     ) -> Result<(), Outcome> {
         let (mut lines, mut messages) = (Vec::new(), Vec::new());
-        let (mut line_bytes, mut pushed) = (0, Pushed::default());
+        let (mut line_bytes, mut pushed) = (Vec::new(), Pushed::default());
         for (place, write) in batch::read(of.writes).enumerate() {
             let refused = match self.write_of(asked, of, write) {
                 Ok(_) if place >= BATCH_WRITES_MAX => Err(Outcome::refused(Code::BadMessage)),
@@ -62,9 +62,7 @@ impl Machine {
                     let key = Request::Cache(write).name().unwrap_or_default();
                     let is_new = !lines.contains(&key);
                     lines.push(key);
-                    let cost = self.cache.cost_of(&write);
-                    line_bytes += cost;
-                    match is_new && (cost == 0 || line_bytes <= self.cache.budget_of(key)) {
+                    match is_new && self.cache.has_room(&write, &mut line_bytes) {
                         true => self.cache.vet(&mut self.ledger, &write),
                         false if is_new => Err(Outcome::refused(Code::OverBudget)),
                         false => Err(Outcome::refused(Code::BadMessage)),

@@ -549,6 +549,7 @@ impl Machine {
             lines_owned: self.cache.owned() as u64,
             write_backs: self.cache.write_backs(),
             lines_lost: self.cache.lost(),
+            shadow: self.cache.shadows(),
             ..self.locks.status()
         }
     }

@@ -2,7 +2,7 @@
 
 use super::Failure;
 use crate::report::picture;
-use crate::traces::machine::tercet;
+use crate::traces::machine::{tercet, tercet_lru};
 use crate::traces::{Drawn, distinct, policies, read};
 use clap::Args;
 use std::path::PathBuf;
@@ -16,9 +16,10 @@ const REQUESTS: usize = 1_000_000;
 type Policy = fn(&[u32], usize) -> usize;
 
 /// Who is measured, the engine first.
-const POLICIES: [(&str, Policy); 5] = [
+const POLICIES: [(&str, Policy); 6] = [
     ("tercet", tercet),
     ("lru", policies::lru),
+    ("our lru", tercet_lru),
     ("s3-fifo", policies::s3_fifo),
     ("fifo", policies::fifo),
     ("optimum", policies::belady),

@@ -557,7 +557,10 @@ impl Client {
             self.note_unknown(&open.did);
         }
         match (&open.did, saw) {
-            (Did::Put { key, .. }, Saw::Done { .. }) => self.wrote = Some(*key),
+            (Did::Put { key, .. }, Saw::Done { .. }) => {
+                self.wrote = Some(*key);
+                self.read_back(now, *key);
+            }
             (Did::Convert { exclusive, .. }, Saw::Done { token, .. }) => {
                 self.on_converted(now, &open.did, *exclusive, token, history);
             }

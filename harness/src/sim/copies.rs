@@ -30,6 +30,8 @@ pub(super) struct Keeper {
     pub copies: Copies<Vec<u8>>,
     pub owned: Owned<[u8; 8]>,
     pub marks: Marks,
+    /// It believes that the namespace is write-back.
+    pub may_own: bool,
     /// The last copy of each line, dropped or not: a thread may have found it long ago.
     found: BTreeMap<Vec<u8>, Arc<LineCopy<Vec<u8>>>>,
     /// A fill that is about to be asked for.
@@ -51,6 +53,7 @@ impl Keeper {
             copies,
             owned: Owned::new(BYTES_MAX),
             marks: Marks::default(),
+            may_own: false,
             found,
             next,
             fills,

@@ -11,8 +11,8 @@ use engine::time::{Duration, Time};
 use wire::message::{Eviction, Sharing};
 use wire::namespaces::Policy;
 
-/// For so long at a time clients get in each other's way, and then for as long each leaves the others' lines alone, in nanoseconds.
-const SEASON_NANOS: u64 = 3_000_000_000;
+/// For so long at a time clients get in each other's way, and then for twice as long each leaves the others' lines alone, in nanoseconds.
+const SEASON_NANOS: u64 = 1_500_000_000;
 
 impl Client {
     /// What it wants of the namespace, if something.
@@ -20,17 +20,21 @@ impl Client {
         if !self.load.owns {
             return None;
         }
-        let key = self.chance.u8(RULED);
-        let is_calm = (now.0 / SEASON_NANOS) % 2 == 1;
+        if !std::mem::replace(&mut self.copies.as_mut()?.may_own, true) {
+            let policy = Policy { sharing: Sharing::WriteBack, ..self.policy() };
+            return Some(Did::Configure { policy });
+        }
+        let is_calm = !(now.0 / SEASON_NANOS).is_multiple_of(3);
+        let key =
+            if is_calm { RULED.into_iter().nth(self.id as usize)? } else { self.chance.u8(RULED) };
         Some(match self.chance.u32(..20) {
             0 => Did::Configure { policy: self.policy() },
-            1..6 if is_calm && u32::from(key - RULED.start) != self.id => return None,
             1..6 => self.claim_line(now, key, value)?,
             6..10 => {
                 let key = self.chance.u8(..KEYS);
                 self.read_lately(now, key)?
             }
-            _ if is_calm => return None,
+            _ if is_calm => self.claim_line(now, key, value)?,
             10..12 => self.read_lately(now, key)?,
             12..15 => self.read_line(now, key),
             15 => self.put(key, value),
@@ -66,7 +70,7 @@ impl Client {
 
     /// Reads a line that may be a little old.
     fn read_lately(&mut self, now: Time, key: u8) -> Option<Did> {
-        let age_nanos = self.chance.u64(..600) * 1_000_000;
+        let age_nanos = u64::from(self.upto(1..1_500)) * 1_000_000;
         let (freshness, since) = match self.memory.versions[usize::from(key)].back() {
             Some(version) if self.chance.bool() => (Freshness::AtLeast(*version), Time(0)),
             _ => (
@@ -79,6 +83,15 @@ impl Client {
         Some(Did::Read { key, at_least, since: if at_least == 0 { now } else { since } })
     }
 
+    /// Reads what it wrote just now: followers may not know of that yet.
+    pub(super) fn read_back(&mut self, now: Time, key: u8) {
+        if self.load.owns
+            && let Some(read) = self.read_lately(now, key)
+        {
+            self.submit(now, self.want(read));
+        }
+    }
+
     /// Reads the lines that it owns, and writes some of them.
     pub(super) fn use_owned(&mut self, at: Time, values: &mut u64, history: &mut History) {
         let Some(keeper) = self.copies.as_mut().filter(|_| self.load.owns) else { return };
@@ -86,7 +99,7 @@ impl Client {
             let Some((_, read)) = keeper.owned.get(moment(at), &key) else { continue };
             let read = u64::from_le_bytes(*read);
             *values += 1;
-            let wrote = (self.chance.u32(..5) == 0).then_some(*values);
+            let wrote = (self.chance.u32(..3) == 0).then_some(*values);
             if let Some(value) = wrote {
                 assert_eq!(keeper.owned.write(moment(at), &key, &value.to_le_bytes()), Wrote::Here);
             }
@@ -118,6 +131,7 @@ impl Client {
                     Outcome::Failed(_) => Backed::Unanswered,
                     _ => Backed::Refused,
                 };
+                keeper.may_own &= answer != Backed::Done(0) || !matches!(open.did, Did::Own { .. });
                 keeper.owned.on_answer(moment(now), &key_name(*key), answer);
             }
             (Did::Read { at_least: 0, .. }, Outcome::Done { reply: Reply::Values(read), .. }) => {

@@ -275,6 +275,8 @@ pub struct Twin {
     /// In the order in which they were written.
     pub lines: Vec<Line>,
     policies: BTreeMap<Vec<u8>, Policy>,
+    /// The agents that the log named, from when on; none = anybody.
+    pub rolls: Vec<(Time, Vec<Id>)>,
     /// Of the lines that are owned.
     pub leases: Vec<Lease>,
     /// Who owns which, or did until a moment ago.
@@ -337,6 +339,7 @@ impl Twin {
             messages: Vec::new(),
             lines: Vec::new(),
             policies: BTreeMap::new(),
+            rolls: Vec::new(),
             leases: Vec::new(),
             ownerships: Vec::new(),
             changes: Vec::new(),
@@ -387,6 +390,9 @@ impl Twin {
         }
         if entry.header.kind == kind::DEADLOCK {
             return self.end_deadlock(entry.payload);
+        }
+        if entry.header.kind == kind::COPIES {
+            self.rolls.push((self.now, entry.payload[8..].as_chunks().0.to_vec()));
         }
         if entry.header.kind == kind::EVICT {
             self.evict_chosen(entry.payload);

@@ -227,7 +227,7 @@ impl Client {
             5..7 => {
                 Some(Did::Half { pair: self.chance.u8(..PAIRS), second: self.chance.u32(..3) > 0 })
             }
-            7 if value.is_multiple_of(2) => Some(Did::Append { count: self.chance.u8(..COUNTS) }),
+            7 => Some(Did::Append { count: self.chance.u8(..COUNTS) }),
             _ => None,
         }
     }

@@ -12,7 +12,7 @@ use super::twin::{Answer, Ask, Id, Place, Span, Stood, Token, Twin};
 use engine::status::MachineStatus;
 use engine::time::{Duration, Time};
 use std::collections::BTreeSet;
-use wire::message::LockMode;
+use wire::message::{CacheNews, LockMode};
 use wire::{Code, Detail};
 
 /// How late something may end: what an entry takes to be committed where nothing is wrong for long.
@@ -41,7 +41,8 @@ impl Twin {
         let (session, sequence, saw) = (call.session, call.sequence, call.saw);
         let explained = match call.did {
             // Whoever watches lines judges that with all that it was told before.
-            Did::Follow { .. } | Did::Announce { .. } | Did::Changes { .. } => return Ok(()),
+            Did::Announce { .. } | Did::Changes { .. } => return Ok(()),
+            Did::Follow { agent, .. } => return self.explain_lease(agent, call),
             Did::Read { .. } => return self.explain_moment(call),
             Did::Get { .. }
             | Did::Half { .. }
@@ -132,6 +133,16 @@ impl Twin {
                 Ok(length == *told && !members.is_empty())
             }
             _ => Ok(false),
+        }
+    }
+
+    /// Whoever leads next knows of an agent that has a lease.
+    fn explain_lease(&self, agent: &Id, call: &Answered<'_>) -> Result<(), String> {
+        let news = CacheNews::decode(call.body).map_err(|e| e.to_string())?;
+        let rolls = during(&self.rolls, Vec::new(), (call.invoked, call.replied));
+        match news.lease_ms == 0 || rolls.iter().any(|it| it.is_empty() || it.contains(agent)) {
+            true => Ok(()),
+            false => Err("an agent has a lease, and the log does not name it".into()),
         }
     }
 

@@ -4,8 +4,10 @@ use engine::entry::kind;
 use engine::level::Level;
 use engine::machine::{LINE_OVERHEAD_BYTES, Machine, MachineConfig, View};
 use engine::secret::Secret;
+use engine::status::ShadowStatus;
 use engine::time::Elapsed;
-use wire::message::{CachePut, Expect, SessionOpen};
+use wire::message::{CacheConfigure, CachePut, Eviction, Expect, SessionOpen};
+use wire::namespaces::Policy;
 use wire::request::Call;
 
 /// Requests between two looks of the leader at the room that is left.
@@ -15,22 +17,36 @@ const VALUE: [u8; 100] = [7; 100];
 
 /// How many of the requests are served, with room for so many lines.
 pub fn tercet(trace: &[u32], room: usize) -> usize {
-    let line = 4 + VALUE.len() as u64 + LINE_OVERHEAD_BYTES;
+    serve(trace, room, Eviction::S3Fifo).0
+}
+
+/// The same in a namespace whose policy is LRU.
+pub fn tercet_lru(trace: &[u32], room: usize) -> usize {
+    serve(trace, room, Eviction::Lru).0
+}
+
+/// How many are served under a policy, and what the machine says of the other one.
+pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, ShadowStatus) {
+    let bytes_max = room as u64 * (6 + VALUE.len() as u64 + LINE_OVERHEAD_BYTES);
     let secret = Secret::new([7; 16]);
-    let config = MachineConfig { cluster: 1, cache_bytes_max: room as u64 * line, secret };
+    let config = MachineConfig { cluster: 1, cache_bytes_max: 2 * bytes_max, secret };
     let (mut machine, now, mut wakes) = (Machine::new(config), Elapsed::ZERO, Vec::new());
     let mut body = Vec::new();
     machine.apply(now, kind::LEVEL, &Level::NEWEST.encode(), &mut wakes);
     SessionOpen { session: SESSION, ttl_ms: 60_000 }.encode(&mut body);
     machine.apply(now, SessionOpen::KIND, &body, &mut wakes);
-    let (mut hits, mut sequence) = (0, 0);
+    let (mut hits, mut sequence) = (0, 1);
+    let call = |sequence| Call { session: SESSION, sequence, answered_below: sequence };
+    body.clear();
+    Policy { bytes_max, eviction, ..Policy::DEFAULT }.request(call(1), b"t").encode(&mut body);
+    machine.apply(now, CacheConfigure::KIND, &body, &mut wakes);
     for (at, key) in trace.iter().enumerate() {
-        let key = &key.to_le_bytes()[..];
+        let key = &[&b"t/"[..], &key.to_le_bytes()].concat()[..];
         if matches!(machine.get(key, now), View::Line { .. }) {
             hits += 1;
         } else {
             sequence += 1;
-            let call = Call { session: SESSION, sequence, answered_below: sequence };
+            let call = call(sequence);
             let (expect, value) = (Expect::Any, &VALUE[..]);
             body.clear();
             CachePut { call, version: 0, ttl_ms: 0, expect, key, value }.encode(&mut body);
@@ -44,5 +60,5 @@ pub fn tercet(trace: &[u32], room: usize) -> usize {
         }
     }
     assert!(wakes.is_empty(), "nobody waits");
-    hits
+    (hits, machine.status().shadow)
 }

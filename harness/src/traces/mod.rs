@@ -94,8 +94,9 @@ pub fn distinct(trace: &[u32]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::machine::tercet;
+    use super::machine::{serve, tercet};
     use super::*;
+    use wire::message::Eviction;
 
     #[test]
     fn lines_that_are_read_outlive_those_that_were_asked_for_once() {
@@ -104,6 +105,18 @@ mod tests {
             let (ours, others) = (tercet(&trace, 1_000), policies::lru(&trace, 1_000));
             let is = ours as f64 / others as f64;
             assert!(is > more, "{}: {is} times the hits of LRU", drawn.name());
+        }
+    }
+
+    #[test]
+    fn a_shadow_says_what_the_other_policy_would_gain_or_lose() {
+        let trace = Drawn::Flat.keys(150_000);
+        let [fifo, lru] = [Eviction::S3Fifo, Eviction::Lru].map(|it| serve(&trace, 3_000, it));
+        let gain = (fifo.0 as f64 - lru.0 as f64) / trace.len() as f64;
+        assert!(gain > 0.05, "the policies differ by {gain}");
+        for (shadow, is) in [(fifo.1, -gain), (lru.1, gain)] {
+            let said = (shadow.other_hits as f64 - shadow.hits as f64) / shadow.reads as f64;
+            assert!((said - is).abs() < 0.025, "it says {said}, and it is {is}");
         }
     }
 

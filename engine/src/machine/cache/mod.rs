@@ -24,6 +24,7 @@ mod inspect;
 mod namespaces;
 mod owners;
 pub(super) mod replacement;
+mod shadow;
 mod show;
 mod together;
 pub(super) mod warm;
@@ -160,16 +161,23 @@ impl Line {
         &self.bytes[usize::from(self.key_length)..]
     }
 
-    /// Replaces the value; in place if it has the same size.
-    fn set_value(&mut self, value: &[u8]) {
-        let from = usize::from(self.key_length);
+    /// Replaces the value but for its first `kept` bytes; in place if there is room.
+    #[inline]
+    fn set_value(&mut self, kept: usize, value: &[u8]) {
+        let from = usize::from(self.key_length) + kept;
         if self.bytes.len() - from == value.len() {
-            self.bytes[from..].copy_from_slice(value);
-        } else {
-            let reads = self.reads.get();
-            *self = Line::new(&self.bytes[..from], value, self.version, self.deadline);
-            self.reads.set(reads);
+            return self.bytes[from..].copy_from_slice(value);
         }
+        if kept == 0 {
+            self.bytes = [self.key(), value].concat().into();
+            return;
+        }
+        // The allocator mostly has room behind it: a byte that is appended costs no megabyte.
+        let mut bytes = core::mem::take(&mut self.bytes).into_vec();
+        assert_eq!(bytes.len(), from, "all of the value is kept, or nothing");
+        bytes.reserve_exact(value.len());
+        bytes.extend_from_slice(value);
+        self.bytes = bytes.into_boxed_slice();
     }
 
     /// Looks at what a read and a write look at. What it gives means nothing.
@@ -253,6 +261,8 @@ impl Cache {
         }
         let Some(slot) = self.lines.find_at(&probe, key) else {
             self.count_read(key, |reads| &reads.misses);
+            let pool = &self.pools[self.pool_of(key, u64::MAX)];
+            pool.replacement.in_shadow(|shadow| shadow.on_read(&probe, None));
             return View::Refused(Code::KeyUnknown);
         };
         let line = &self.lines[slot];
@@ -265,6 +275,8 @@ impl Cache {
         }
         line.note_read();
         self.count_read(key, |reads| &reads.hits);
+        let pool = &self.pools[usize::from(line.pool)];
+        pool.replacement.in_shadow(|shadow| shadow.on_read(&probe, Some(line.cost())));
         View::Line { version: line.version, value: line.value() }
     }
 
@@ -321,7 +333,7 @@ impl Cache {
         ttl_ms: u32,
         expect: Precondition,
     ) -> Outcome {
-        if !self.may_have(key, value) {
+        if !self.may_have(key, value.len()) {
             return Outcome::refused(Code::OverBudget);
         }
         let probe = self.lines.probe(key);
@@ -330,21 +342,22 @@ impl Cache {
             return refused;
         }
         let deadline = self.deadline_of(key, ttl_ms, ledger.clock());
-        Outcome::Done { token: self.write(ledger, (probe, found), (key, value), deadline) }
+        Outcome::Done { token: self.write(ledger, (probe, found), (key, 0, value), deadline) }
     }
 
     /// Whether a line would have room if it were alone.
-    fn may_have(&self, key: &[u8], value: &[u8]) -> bool {
-        (key.len() + value.len()) as u64 + LINE_OVERHEAD_BYTES <= self.budget_of(key)
+    fn may_have(&self, key: &[u8], value_bytes: usize) -> bool {
+        (key.len() + value_bytes) as u64 + LINE_OVERHEAD_BYTES <= self.budget_of(key)
     }
 
-    /// Writes a line, which was found so or is not there, and evicts what has no room beside it. Gives its version.
+    /// Writes a line, which was found so or is not there, and evicts what has no room beside it. The value goes behind
+    /// the `kept` bytes that the line has. Gives its version.
     #[inline]
     fn write(
         &mut self,
         ledger: &mut Ledger,
         (probe, found): (Probe, Option<u32>),
-        (key, value): (&[u8], &[u8]),
+        (key, kept, value): (&[u8], usize, &[u8]),
         deadline: Elapsed,
     ) -> u64 {
         let version = ledger.issue();
@@ -356,7 +369,7 @@ impl Cache {
                 let line = self.lines.row_mut(slot);
                 line.version = version;
                 line.deadline = newest_deadline(deadline, line.deadline);
-                line.set_value(value);
+                line.set_value(kept, value);
                 line.note_read();
                 slot
             }
@@ -369,7 +382,9 @@ impl Cache {
                 self.lines.insert_at(probe, line)
             }
         };
-        self.pools[pool].owed_bytes += self.link_line(ledger, slot, pool);
+        let cost = self.link_line(ledger, slot, pool);
+        self.pools[pool].owed_bytes += cost;
+        self.pools[pool].replacement.in_shadow(|shadow| shadow.on_written(&probe, cost));
         if ledger.level() >= Level::WATCHED {
             self.changes.note(version, Became::Written, key);
         }
@@ -397,47 +412,34 @@ impl Cache {
         let Some(slot) = self.live_line(ledger, &probe, key) else {
             return Outcome::refused(Code::KeyUnknown);
         };
-        let version = ledger.issue();
-        self.keep_line(slot);
-        self.unlink_line(ledger, slot);
-        let line = self.lines.row_mut(slot);
-        line.version = version;
-        if is_touched() {
-            line.deadline = line_deadline(ttl_ms, ledger.clock());
-        }
+        let line = &self.lines[slot];
+        let kept = line.value().len();
         // Its namespace may have been given a budget since it was written.
-        let pool = self.pool_of(key, version);
-        self.pools[pool].owed_bytes += self.link_line(ledger, slot, pool);
-        self.changes.note(version, Became::Written, key);
-        self.make_room(ledger, pool);
-        Outcome::Done { token: version }
+        if !self.may_have(key, kept) {
+            return Outcome::refused(Code::OverBudget);
+        }
+        let deadline =
+            if is_touched() { line_deadline(ttl_ms, ledger.clock()) } else { line.deadline };
+        Outcome::Done { token: self.write(ledger, (probe, Some(slot)), (key, kept, &[]), deadline) }
     }
 
     /// Writes a line with more at its end.
     fn append(&mut self, ledger: &mut Ledger, key: &[u8], more: &[u8]) -> Outcome {
-        self.rewrite(ledger, key, |value| [appended_to(value), more].concat())
-    }
-
-    /// Writes a line with a value that follows from the one before. It keeps its time to live.
-    fn rewrite(
-        &mut self,
-        ledger: &mut Ledger,
-        key: &[u8],
-        next: impl FnOnce(&[u8]) -> Vec<u8>,
-    ) -> Outcome {
         let probe = self.lines.probe(key);
-        let found = self.live_line(ledger, &probe, key);
-        let (value, deadline) = match found.map(|slot| &self.lines[slot]) {
-            Some(line) => (next(line.value()), line.deadline),
-            None => (next(&[]), self.deadline_of(key, 0, ledger.clock())),
+        let Some(slot) = self.live_line(ledger, &probe, key) else {
+            return self.put(ledger, key, more, 0, Precondition::Any);
         };
-        if value.len() > VALUE_BYTES_MAX {
+        let (kept, deadline) =
+            (appended_to(self.lines[slot].value()).len(), self.lines[slot].deadline);
+        if kept + more.len() > VALUE_BYTES_MAX {
             return Outcome::refused(Code::TooLarge);
         }
-        if !self.may_have(key, &value) {
+        if !self.may_have(key, kept + more.len()) {
             return Outcome::refused(Code::OverBudget);
         }
-        Outcome::Done { token: self.write(ledger, (probe, found), (key, &value), deadline) }
+        Outcome::Done {
+            token: self.write(ledger, (probe, Some(slot)), (key, kept, more), deadline),
+        }
     }
 
     /// Adds to the number that a line has.
@@ -449,14 +451,14 @@ impl Cache {
             return Outcome::refused(Code::NotANumber);
         };
         let text = alloc::format!("{sum}");
-        if !self.may_have(key, text.as_bytes()) {
+        if !self.may_have(key, text.len()) {
             return Outcome::refused(Code::OverBudget);
         }
         let deadline = match found {
             Some(slot) => counted_deadline(self.lines[slot].deadline),
             None => self.deadline_of(key, ttl_ms, ledger.clock()),
         };
-        self.write(ledger, (probe, found), (key, text.as_bytes()), deadline);
+        self.write(ledger, (probe, found), (key, 0, text.as_bytes()), deadline);
         Outcome::Done { token: sum.cast_unsigned() }
     }
 
@@ -553,6 +555,10 @@ impl Cache {
         self.keep_line(slot);
         self.unlink_line(ledger, slot);
         let line = self.lines.remove(slot);
+        if became != Became::Evicted {
+            let pool = &self.pools[usize::from(line.pool)];
+            pool.replacement.in_shadow(|shadow| shadow.on_ended(&self.lines.probe(line.key())));
+        }
         if ledger.level() >= Level::WATCHED && is_told(became) {
             self.changes.note(ledger.issue(), became, line.key());
         }

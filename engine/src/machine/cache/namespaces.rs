@@ -54,7 +54,7 @@ impl Cache {
 
     /// What a line that is written now may take with all that it has to make room among, in bytes.
     #[inline]
-    pub(in crate::machine) fn budget_of(&self, key: &[u8]) -> u64 {
+    pub(super) fn budget_of(&self, key: &[u8]) -> u64 {
         self.pools[self.pool_of(key, u64::MAX)].bytes_max
     }
 

@@ -22,12 +22,16 @@
 //!
 //! Yang, Zhang, Qiu, Yue, Rashmi: FIFO queues are all you need for cache eviction, 2023.
 
+use super::shadow::Shadow;
 use super::{Became, Cache, Line, Pool};
 use crate::limits::{LINES_EVICTED_BYTES_MAX, LINES_LOOKED_MAX};
 use crate::machine::ledger::Ledger;
 use crate::machine::table::{Probe, Row as _, Table};
 use crate::mutant::{self, Mutant};
+use crate::status::ShadowStatus;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::cell::RefCell;
 use wire::bytes::{Put, Reader, Short};
 use wire::message::Eviction;
 
@@ -36,9 +40,9 @@ const CROWDED: u64 = 32;
 /// Until this part is left.
 const ROOMY: u64 = 16;
 /// The young lines' part.
-const YOUNG: u64 = 10;
+pub(super) const YOUNG: u64 = 10;
 /// More reads of a line count as so many.
-const READS_MAX: u8 = 3;
+pub(super) const READS_MAX: u8 = 3;
 /// Places that remember keys of lines that went young, at least and at most: powers of two.
 const GHOSTS_MIN: usize = 1 << 10;
 const GHOSTS_MAX: usize = 1 << 20;
@@ -59,6 +63,8 @@ pub(super) struct Replacement {
     lap: u64,
     /// By place: a part of the hash of a key whose line went young; 0 = none. Empty: nothing is noted yet.
     ghosts: Vec<u32>,
+    /// Reads feed it, and they change no state.
+    shadow: Option<Box<RefCell<Shadow>>>,
 }
 
 impl Replacement {
@@ -68,10 +74,21 @@ impl Replacement {
     }
 
     /// From now on it is noted what is young: nothing is yet.
-    fn begin(&mut self, lines: usize, newest: u64) {
+    fn begin(&mut self, lines: usize, newest: u64, bytes_max: u64) {
         let places = lines.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
         (self.grown, self.ghosts) = (newest, alloc::vec![0; places]);
+        let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
+        let shadow = Shadow::new(other, lines, bytes_max - bytes_max / ROOMY);
+        self.shadow = Some(Box::new(RefCell::new(shadow)));
+    }
+
+    /// Tells the shadow something, once there is one.
+    #[inline]
+    pub(super) fn in_shadow(&self, tell: impl FnOnce(&mut Shadow)) {
+        if let Some(shadow) = &self.shadow {
+            tell(&mut shadow.borrow_mut());
+        }
     }
 
     /// Nothing is noted any more.
@@ -82,6 +99,7 @@ impl Replacement {
     /// Lines are chosen so from now on.
     pub(super) fn go_by(&mut self, eviction: Eviction) {
         self.is_lru = eviction == Eviction::Lru;
+        self.forget();
     }
 
     /// A line became the newest one.
@@ -147,7 +165,7 @@ impl Pool {
         let wanted = self.bytes.saturating_sub(self.bytes_max - self.bytes_max / ROOMY);
         if !self.replacement.is_on() {
             let newest = self.by_version.last().map_or(0, |slot| lines[slot].version);
-            self.replacement.begin(self.by_version.len(), newest);
+            self.replacement.begin(self.by_version.len(), newest, self.bytes_max);
         }
         let (mut freed, mut looked) = (0, 0);
         while freed < wanted
@@ -223,6 +241,15 @@ impl Cache {
     #[inline]
     pub(in crate::machine) fn is_crowded(&self) -> bool {
         self.pools.iter().any(Pool::is_crowded)
+    }
+
+    /// What the other policy would have served, over all pools.
+    pub(in crate::machine) fn shadows(&self) -> ShadowStatus {
+        let mut all = ShadowStatus::default();
+        for pool in &self.pools {
+            pool.replacement.in_shadow(|shadow| shadow.add_to(&mut all));
+        }
+        all
     }
 
     /// Begins anew: nothing is young.

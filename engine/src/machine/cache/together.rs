@@ -4,20 +4,30 @@ use super::{Cache, LINE_OVERHEAD_BYTES, NUMBER_BYTES_MAX, Precondition};
 use crate::machine::Outcome;
 use crate::machine::ledger::Ledger;
 use crate::mutant::{self, Mutant};
+use alloc::vec::Vec;
 use wire::Code;
-use wire::message::{CacheIncrement, CachePut, CacheRequest};
+use wire::message::{CacheIncrement, CachePut, CacheRequest, CacheTouch};
 
 impl Cache {
-    /// What the line takes that a write leaves, at most; 0 = it leaves none, or what was there.
-    pub(in crate::machine) fn cost_of(&self, write: &CacheRequest<'_>) -> u64 {
-        let bytes = match write {
-            CacheRequest::CachePut(CachePut { key, value, .. }) => key.len() + value.len(),
-            CacheRequest::CacheIncrement(CacheIncrement { key, .. }) => {
-                key.len() + NUMBER_BYTES_MAX
+    /// Whether the line that a write leaves has room beside those of the writes before it. `taken`: what those take of each pool.
+    pub(in crate::machine) fn has_room(
+        &self,
+        write: &CacheRequest<'_>,
+        taken: &mut Vec<u64>,
+    ) -> bool {
+        let (key, value_bytes) = match *write {
+            CacheRequest::CachePut(CachePut { key, value, .. }) => (key, value.len()),
+            CacheRequest::CacheIncrement(CacheIncrement { key, .. }) => (key, NUMBER_BYTES_MAX),
+            // Without budgets of namespaces a line that is there has its room.
+            CacheRequest::CacheTouch(CacheTouch { key, .. }) if self.pools.len() > 1 => {
+                (key, self.lines.find(key).map_or(0, |slot| self.lines[slot].value().len()))
             }
-            _ => return 0,
+            _ => return true,
         };
-        bytes as u64 + LINE_OVERHEAD_BYTES
+        let pool = self.pool_of(key, u64::MAX);
+        taken.resize(self.pools.len(), 0);
+        taken[pool] += (key.len() + value_bytes) as u64 + LINE_OVERHEAD_BYTES;
+        taken[pool] <= self.pools[pool].bytes_max
     }
 
     /// Whether a write would be done now.

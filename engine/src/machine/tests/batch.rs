@@ -15,13 +15,13 @@ use wire::{Call, Code, Detail, Request, batch};
 
 const CALL: Call = Call::NONE;
 
-fn kit() -> Kit {
+pub fn kit() -> Kit {
     let mut kit = Kit::open_to(1);
     kit.raise(Level::NEWEST);
     kit
 }
 
-fn together<'a>(
+pub fn together<'a>(
     kit: &mut Kit,
     name: &str,
     writes: impl IntoIterator<Item = Request<'a>>,
@@ -36,7 +36,7 @@ fn together<'a>(
     kit.call(1, |call| body(CacheBatch::KIND, |b| CacheBatch { call, name, writes }.encode(b)))
 }
 
-fn put(key: &'static str, value: &'static [u8]) -> Request<'static> {
+pub fn put(key: &'static str, value: &'static [u8]) -> Request<'static> {
     let (expect, key) = (Expect::Any, key.as_bytes());
     CachePut { call: CALL, version: 0, ttl_ms: 0, expect, key, value }.into()
 }

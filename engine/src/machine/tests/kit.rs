@@ -221,6 +221,15 @@ impl Kit {
         self.apply(kind, &body)
     }
 
+    /// The next call of session 1.
+    pub fn ask<'a>(&mut self, request: impl Into<wire::Request<'a>>) -> Applied {
+        let mut request = request.into();
+        self.call(1, |call| {
+            request.set_call(call);
+            body(request.facts().kind(), |b| request.encode(b))
+        })
+    }
+
     pub fn push(&mut self, n: u8, name: &str, priority: u8, payload: &[u8]) -> Applied {
         let sequence = self.next(n);
         let (session, answered_below, name) = (id(n).0, self.answered_below, name.as_bytes());

@@ -133,6 +133,9 @@ impl Twin {
         let Some(at) = self.lines.iter().position(|line| line.key == key) else {
             return Answer::Refused(Code::KeyUnknown, None);
         };
+        if self.lines[at].cost > self.budget(self.pool_of(key).as_deref()) {
+            return Answer::Refused(Code::OverBudget, None);
+        }
         let line = self.lines.remove(at);
         let (version, span) = (self.token(), self.span(ttl_ms));
         self.lines.push(Line { version, span, pool: self.pool_of(key), ..line });
