@@ -4,7 +4,7 @@ use crate::call::{Answer, Expect, Given, Guard, Op};
 use crate::clock::{Moment, millis};
 use crate::core::Freshness;
 use crate::error::Error;
-use crate::fill::{self, Filled};
+use crate::fill::{self, Filled, Meanwhile};
 use crate::handle::Handle;
 use crate::lines::{List, Watch};
 use crate::lock::LockGuard;
@@ -129,8 +129,9 @@ impl Cache {
     /// # let make = || "a long text";
     /// let (hour, wait) = (Duration::from_secs(3600), Duration::from_secs(30));
     /// let report = match client.cache().get_or_fill("report/today", wait).wait()? {
-    ///     client::Filled::Line(line) => line,
-    ///     client::Filled::Missing(filler) => filler.put(make(), hour).wait()?,
+    ///     client::Filled::Line(line) | client::Filled::Stale(line) => Some(line),
+    ///     client::Filled::Absent => None,
+    ///     client::Filled::Missing(filler) => Some(filler.put(make(), hour).wait()?),
     /// };
     /// # Ok(())
     /// # }
@@ -139,7 +140,15 @@ impl Cache {
     /// Who is to make it and fails, or drops the filler, leaves it to the next one. Fails with the code `LockTimeout` when nobody made
     /// it in time, and with `LockHeld` when `wait` is zero.
     pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Several<Filled> {
-        fill::get_or_fill(self.clone(), Arc::clone(&self.handle), key.as_ref().to_vec(), wait)
+        let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
+        fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::Waits)
+    }
+
+    /// As [`Cache::get_or_fill`]. But while another one makes the line, it gives at once what an earlier filler
+    /// [kept](crate::Filler::keep_stale), if there is that.
+    pub fn get_stale_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Several<Filled> {
+        let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
+        fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::TakesStale)
     }
 
     /// Gives a line another time to live from now on, up to 30 days; none: until it is replaced or evicted. Gives its new

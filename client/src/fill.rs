@@ -7,15 +7,20 @@
 //! 3. If it was not made after all, the one who waited next is to make it, and the others wait again.
 //!
 //! The line is written under the lock: who took too long, and lost it, writes nothing.
+//!
+//! A filler may leave a *note*: a line of the namespace `fill`, with the same tag, written under the same lock. It is read only when the
+//! line is not there. An empty note says that there is nothing to make. Any other has the version, a u64, and the value that was made.
 
-use crate::cache::{Cache, Line, invalid};
+use crate::cache::{Cache, Line, invalid, lives};
 use crate::clock::Moment;
+use crate::error::Error;
 use crate::handle::Handle;
 use crate::lock::{Lock, LockGuard};
 use crate::several::Several;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
+use wire::bytes::{Reader, u64_bytes};
 use wire::limits::{NAME_BYTES_MAX, WAIT_MS_MAX};
 use wire::{Code, name};
 
@@ -26,6 +31,10 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 pub enum Filled {
     /// The line is there.
     Line(Line),
+    /// It is not, and another one makes it. This is what a filler made before. Only [`Cache::get_stale_or_fill`] gives it.
+    Stale(Line),
+    /// It is not, and a filler found lately that there is nothing to make: [`Filler::put_absent`].
+    Absent,
     /// There is none, and the caller is to make it. The others wait.
     Missing(Filler),
 }
@@ -35,22 +44,52 @@ pub enum Filled {
 pub struct Filler {
     cache: Cache,
     key: Vec<u8>,
+    note: Vec<u8>,
+    stale_ttl: Option<Duration>,
     guard: LockGuard,
 }
 
+/// What a caller does while another one makes its line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Meanwhile {
+    Waits,
+    TakesStale,
+}
+
 impl Filler {
+    /// What is put is kept a second time, for [`Cache::get_stale_or_fill`]: so long from then on, as far as there is room. Make that
+    /// longer than the line lives. It also outlasts a delete of the line.
+    pub fn keep_stale(mut self, ttl: Duration) -> Filler {
+        self.stale_ttl = Some(ttl);
+        self
+    }
+
+    /// There is nothing to make. For so long, whoever finds no line is given [`Filled::Absent`]. Fails as [`Filler::put`] does.
+    pub fn put_absent(self, ttl: Duration) -> Several<()> {
+        Several::new(async move {
+            let Filler { cache, note, guard, .. } = self;
+            cache.put(note, []).ttl(ttl).under(&guard).await.map(drop)
+        })
+    }
+
     /// Writes the line, for all who wait for it. It lives as long as `ttl` says, or until it is replaced or evicted.
     ///
     /// Fails with the code `GuardStale` when this client's session ended meanwhile: then somebody else makes the line.
     pub fn put(self, value: impl Into<Vec<u8>>, ttl: impl Into<Option<Duration>>) -> Several<Line> {
         let (value, ttl) = (value.into(), ttl.into());
         Several::new(async move {
-            let Filler { cache, key, guard } = self;
+            let Filler { cache, key, note, stale_ttl, guard } = self;
+            lives(stale_ttl).map_err(|what| invalid("fill", &key, what))?;
             let mut put = cache.put(key, value.clone()).under(&guard);
             if let Some(ttl) = ttl {
                 put = put.ttl(ttl);
             }
             let version = put.await?;
+            if let Some(ttl) = stale_ttl {
+                let stale = [&u64_bytes(version)[..], &value].concat();
+                // The line is made. Without its note callers wait, as they do when that was evicted.
+                let _unkept = cache.put(note, stale).ttl(ttl).under(&guard).await;
+            }
             // The others go on. Whether they do makes no difference to the line.
             drop(guard);
             Ok(Line { version, value: Bytes::from(value) })
@@ -64,35 +103,52 @@ pub(crate) fn get_or_fill(
     handle: Arc<Handle>,
     key: Vec<u8>,
     wait: Duration,
+    meanwhile: Meanwhile,
 ) -> Several<Filled> {
     Several::new(async move {
         let until = Moment::now() + wait;
         let left = || until.since(Moment::now()).min(LOCK_WAIT_MAX);
-        let Some(name) = lock_of(&key) else {
+        let Some((name, note)) = lock_of(&key).zip(note_of(&key)) else {
             let what = "a line that others wait for has a key of at most 505 bytes, and no } without a { before it";
             return Err(invalid("fill", &key, what.into()));
         };
         let lock = Lock::new(handle, name, None);
         loop {
-            if let Some(line) = cache.get(&key).await? {
-                return Ok(Filled::Line(line));
-            }
-            let first = lock.clone().behind_at_most(0).wait(left()).acquire().await;
-            match first {
+            let stale = match look(&cache, &key, &note).await? {
+                Some(known @ (Filled::Line(_) | Filled::Absent)) => return Ok(known),
+                stale => stale.filter(|_| meanwhile == Meanwhile::TakesStale),
+            };
+            let wait = if stale.is_some() { Duration::ZERO } else { left() };
+            let error = match lock.clone().behind_at_most(0).wait(wait).acquire().await {
                 // Somebody may have made it just before the lock was granted.
                 Ok(guard) => {
-                    return Ok(match cache.get(&key).await? {
-                        Some(line) => Filled::Line(line),
-                        None => Filled::Missing(Filler { cache, key, guard }),
+                    return Ok(match look(&cache, &key, &note).await? {
+                        Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
+                        _ => Filled::Missing(Filler { cache, key, note, stale_ttl: None, guard }),
                     });
                 }
-                Err(error) if error.code() == Some(Code::WaitersFull) => {
+                Err(error) => error,
+            };
+            match (error.code(), stale) {
+                (Some(Code::LockHeld | Code::WaitersFull), Some(stale)) => return Ok(stale),
+                (Some(Code::WaitersFull), None) => {
                     drop(lock.clone().shared().wait(left()).acquire().await?);
                 }
-                Err(error) => return Err(error),
+                _ => return Err(error),
             }
         }
     })
+}
+
+/// A line, or else what its note says.
+async fn look(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, Error> {
+    if let Some(line) = cache.get(key).await? {
+        return Ok(Some(Filled::Line(line)));
+    }
+    Ok(cache.get(note).await?.map(|note| match Reader::new(&note.value).u64() {
+        Ok(version) => Filled::Stale(Line { version, value: note.value.slice(size_of::<u64>()..) }),
+        Err(_) => Filled::Absent,
+    }))
 }
 
 /// The lock of whoever makes a line: it lives where the line does.
@@ -103,6 +159,13 @@ fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
         false => [b"fill/{", key, b"}"].concat(),
     };
     (name::tag(&lock) == name::tag(key) && lock.len() <= NAME_BYTES_MAX).then_some(lock)
+}
+
+/// The key of a line's note. The lines `a` and `{a}` share a lock, and must not share that.
+fn note_of(key: &[u8]) -> Option<Vec<u8>> {
+    let has_tag = name::tag(key).len() < key.len();
+    let note = if has_tag { [b"fill//", key].concat() } else { lock_of(key)? };
+    name::is_valid(&note).then_some(note)
 }
 
 #[cfg(test)]
@@ -116,5 +179,6 @@ mod tests {
             assert_eq!(name::tag(&lock), name::tag(key.as_bytes()), "{key}");
         }
         assert_eq!(lock_of(b"a}b"), None);
+        assert_ne!(note_of(b"a"), note_of(b"{a}"));
     }
 }

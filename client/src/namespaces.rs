@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Call;
+use wire::limits::{LEASE_MS_MAX, LINE_TTL_MS_MAX};
 use wire::message::CacheNamespaces;
 pub use wire::message::{Eviction, Sharing};
 pub use wire::namespaces::Policy;
@@ -59,6 +60,10 @@ impl Namespaces {
         Several::new(async move {
             if name.contains(&b'/') {
                 let what = "a namespace is what stands before a key's first /: leave that out";
+                return Err(invalid("configure namespace", &name, what.into()));
+            }
+            if policy.ttl_ms > LINE_TTL_MS_MAX || policy.jitter_ms > LEASE_MS_MAX {
+                let what = "a line lives 30 days at most, and its jitter is 12 hours at most";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
             for shard in 0..handle.shards() {

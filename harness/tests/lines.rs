@@ -18,6 +18,7 @@ fn lines_are_counted_listed_and_watched_on_real_nodes() {
     a_list_has_what_is_there(&client);
     what_is_written_together_is_done_or_not(&client);
     a_line_that_many_want_is_made_once(&client);
+    a_filler_leaves_a_stale_value_or_says_that_there_is_none(&client);
     client.close();
     cluster.stop().expect("the nodes stop");
 }
@@ -121,6 +122,7 @@ fn a_line_that_many_want_is_made_once(client: &Client) {
             {
                 Filled::Line(line) => return line,
                 Filled::Missing(filler) => filler,
+                Filled::Stale(_) | Filled::Absent => panic!("no filler left a note"),
             };
             let number = made.fetch_add(1, Ordering::SeqCst);
             // The first one fails, and leaves it to another.
@@ -135,4 +137,20 @@ fn a_line_that_many_want_is_made_once(client: &Client) {
     });
     assert!(lines.iter().all(|line| *line == lines[0] && line.value == "1"), "{lines:?}");
     assert_eq!(made.load(Ordering::SeqCst), 2);
+}
+
+fn a_filler_leaves_a_stale_value_or_says_that_there_is_none(client: &Client) {
+    let (cache, long) = (client.cache(), Duration::from_secs(60));
+    let want = || cache.get_stale_or_fill("menu", long).wait().expect("it answers");
+    let Filled::Missing(first) = want() else { panic!("nobody made it") };
+    let made = first.keep_stale(long).put("soup", long).wait().expect("it is written");
+    cache.delete("menu").wait().expect("it was there");
+    let Filled::Missing(second) = want() else { panic!("nobody else makes it") };
+    assert!(matches!(want(), Filled::Stale(line) if line == made));
+    let strict = cache.get_or_fill("menu", Duration::ZERO).wait();
+    assert_eq!(strict.err().and_then(|error| error.code()), Some(Code::LockHeld));
+    second.put_absent(long).wait().expect("it is written");
+    assert!(matches!(want(), Filled::Absent));
+    cache.put("menu", "pie").wait().expect("it is written");
+    assert!(matches!(want(), Filled::Line(line) if line.value == "pie"));
 }

@@ -1,7 +1,9 @@
 //! The tests of real nodes, and the simulator's: one program, since each one would link the whole engine.
 
 mod backup;
+mod cache_tool;
 mod clients;
+mod coherence;
 mod common;
 mod damage;
 mod full_disk;

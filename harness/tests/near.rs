@@ -33,7 +33,7 @@ fn near_caches_read_from_memory_what_the_cluster_would_answer() {
 }
 
 /// Reads a line until there is a copy of it.
-fn keep(near: &NearCache, key: &str) {
+pub fn keep(near: &NearCache, key: &str) {
     let begun = Instant::now();
     while near.copy(key).is_none() {
         near.get(key).expect("the cluster answers").expect("it was written");

@@ -135,7 +135,7 @@ const CORE_COUNTERS: [CoreCount; 16] = [
 
 type GroupNumber = (&'static str, &'static str, fn(&GroupStatus) -> u64);
 
-const GROUP_GAUGES: [GroupNumber; 22] = [
+const GROUP_GAUGES: [GroupNumber; 23] = [
     ("raft_leader", "1 where this node leads the group", |g| u64::from(g.role == "leader")),
     ("raft_serves", "1 where this node leads the group and a majority follows it", |g| {
         u64::from(g.serves())
@@ -172,12 +172,13 @@ const GROUP_GAUGES: [GroupNumber; 22] = [
         g.copies.agents
     }),
     ("cache_copies", "Copies that they have", |g| g.copies.copies),
+    ("cache_lines_owned", "Lines that near caches own", |g| g.machine.lines_owned),
 ];
 
 type GroupCount = (&'static str, &'static str, fn(&GroupStatus) -> f64);
 
 /// What every replica counts, whoever leads.
-const GROUP_COUNTERS: [GroupCount; 8] = [
+const GROUP_COUNTERS: [GroupCount; 17] = [
     ("lock_holds", "Grants of locks that are over, by replica", |g| {
         g.machine.lock_holds.count as f64
     }),
@@ -193,6 +194,31 @@ const GROUP_COUNTERS: [GroupCount; 8] = [
     }),
     ("cache_copies_waited_seconds", "How long writes waited for that", |g| {
         g.copies.waited.as_secs_f64()
+    }),
+    ("cache_copies_granted", "Copies that were given out", |g| g.copies.granted as f64),
+    ("cache_copies_withheld", "Copies that were not, since their lines were restless", |g| {
+        g.copies.withheld as f64
+    }),
+    ("cache_invalidations", "Times that a near cache was to drop a copy", |g| {
+        g.copies.invalidations as f64
+    }),
+    ("cache_invalidations_acknowledged", "Those that it carried out", |g| {
+        g.copies.acknowledged as f64
+    }),
+    ("cache_invalidations_timed_out", "Those that its lease did not outlast", |g| {
+        g.copies.timed_out as f64
+    }),
+    ("cache_recalls", "Times that an owner was told to give a line up", |g| {
+        g.copies.recalls as f64
+    }),
+    ("cache_closed_seconds", "How long a new leader waited for the near caches of before", |g| {
+        g.copies.closed.as_secs_f64()
+    }),
+    ("cache_write_backs", "Times that an owner wrote a line back, by replica", |g| {
+        g.machine.write_backs as f64
+    }),
+    ("cache_lines_lost", "Lines that their owners did not give up in time, by replica", |g| {
+        g.machine.lines_lost as f64
     }),
 ];
 

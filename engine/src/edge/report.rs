@@ -254,6 +254,9 @@ struct MachineRow {
     evictions: u64,
     line_hits: u64,
     line_misses: u64,
+    lines_owned: u64,
+    write_backs: u64,
+    lines_lost: u64,
 }
 
 /// Copies of lines that near caches have.
@@ -264,6 +267,13 @@ struct CopiesRow {
     drops: u64,
     waited_ms: u64,
     waited_ms_max: u64,
+    granted: u64,
+    withheld: u64,
+    invalidations: u64,
+    acknowledged: u64,
+    timed_out: u64,
+    recalls: u64,
+    closed_ms: u64,
 }
 
 #[derive(Serialize, Debug)]
@@ -417,6 +427,13 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
             drops: g.copies.drops,
             waited_ms: millis(g.copies.waited),
             waited_ms_max: millis(g.copies.waited_max),
+            granted: g.copies.granted,
+            withheld: g.copies.withheld,
+            invalidations: g.copies.invalidations,
+            acknowledged: g.copies.acknowledged,
+            timed_out: g.copies.timed_out,
+            recalls: g.copies.recalls,
+            closed_ms: millis(g.copies.closed),
         },
         machine: machine_row(&g.machine),
     }
@@ -443,6 +460,9 @@ fn machine_row(m: &MachineStatus) -> MachineRow {
         evictions: m.evictions,
         line_hits: m.line_hits,
         line_misses: m.line_misses,
+        lines_owned: m.lines_owned,
+        write_backs: m.write_backs,
+        lines_lost: m.lines_lost,
     }
 }
 

@@ -1,5 +1,9 @@
 //! What can be said on the command line.
 
+mod cache;
+
+pub use cache::{Cache, EVICTIONS, Namespace, PolicyChange, Rounds, SHARINGS};
+
 use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use client::{Client, Config};
 use std::ffi::OsString;
@@ -18,6 +22,7 @@ Exit status:
   7    what came of it could not be printed (a closed pipe, a full disk): what was to be changed is changed; a lock
        or a message that was taken went back
   8    `status`, `cluster status`: all groups serve, but replicas are missing or are not heard
+  9    `cache check`: something stale was read
   124  `lock run`: the lock was lost or about to be, and the command was stopped
   126  `lock run`: the command can't be run (127: not found)
 `lock run` otherwise ends with the status of its command, 128 + N if signal N ended it.
@@ -379,92 +384,6 @@ pub enum Queue {
         /// How long until it is ready again
         #[arg(long, default_value = "0", value_parser = duration)]
         delay: Duration,
-    },
-}
-
-#[derive(Subcommand, Debug)]
-pub enum Cache {
-    /// Print a line's value, byte for byte
-    #[command(after_help = "Examples:\n  tercet cache get config/colour\n  \
-        tercet cache get config/colour --json | jq .version")]
-    Get {
-        /// The line's key
-        key: OsString,
-    },
-    /// Write a line, and print its version
-    #[command(after_help = "Examples:\n  tercet cache put config/colour blue --ttl 1h\n  \
-        tercet cache put config/colour green --if-version 17\n  \
-        tercet cache put logo - < logo.png")]
-    Put {
-        /// The line's key
-        key: OsString,
-        /// The value; `-` reads it from the standard input, byte for byte
-        value: OsString,
-        /// How long it lives, at most 30 days; without it, until it is replaced or evicted
-        #[arg(long, value_parser = duration)]
-        ttl: Option<Duration>,
-        /// Only if the line has this version
-        #[arg(long, value_name = "VERSION", conflicts_with = "if_absent")]
-        if_version: Option<u64>,
-        /// Only if there is no such line
-        #[arg(long)]
-        if_absent: bool,
-    },
-    /// Delete a line, and print the version that it had
-    #[command(after_help = "Example:\n  tercet cache del config/colour --if-version 17")]
-    Del {
-        /// The line's key
-        key: OsString,
-        /// Only if the line has this version
-        #[arg(long, value_name = "VERSION")]
-        if_version: Option<u64>,
-    },
-    /// Give a line another time to live, and print its new version
-    #[command(after_help = "Example:\n  tercet cache touch session/4711 --ttl 30m")]
-    Touch {
-        /// The line's key
-        key: OsString,
-        /// How long it lives from now on, at most 30 days; without it, until it is replaced or evicted
-        #[arg(long, value_parser = duration)]
-        ttl: Option<Duration>,
-    },
-    /// Add to the number that a line has, and print the sum
-    ///
-    /// A line that is not there counts as 0, and is made. One that is there keeps its time to live.
-    #[command(after_help = "Examples:\n  tercet cache incr visits\n  \
-        tercet cache incr logins/ada --ttl 1h\n  \
-        tercet cache incr stock/42 --by=-3")]
-    Incr {
-        /// The line's key
-        key: OsString,
-        /// How much to add
-        #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
-        by: i64,
-        /// How long a line lives that is made, at most 30 days; without it, until it is replaced or evicted
-        #[arg(long, value_parser = duration)]
-        ttl: Option<Duration>,
-    },
-    /// Show what each shard's cache holds and serves, and what near caches have of it
-    #[command(after_help = "Examples:\n  tercet cache stats\n  \
-        tercet cache stats --json | jq '.shards[] | select(.misses > .hits)'")]
-    Stats,
-    /// List lines, in no order: version, bytes of the value, time left and key
-    #[command(after_help = "Examples:\n  tercet cache ls config/\n  \
-        tercet cache ls --json | jq -r .key")]
-    Ls {
-        /// Only lines whose keys begin so
-        #[arg(default_value = "")]
-        prefix: OsString,
-    },
-    /// Go on and tell what changes, a line for each change, until interrupted
-    ///
-    /// Nothing is left out. If more changed than the nodes remember, that is an error: the exit status is 1.
-    #[command(after_help = "Examples:\n  tercet cache watch config/\n  \
-        tercet cache watch --json | jq -c '[.became, .key, .value]'")]
-    Watch {
-        /// Only lines whose keys begin so
-        #[arg(default_value = "")]
-        prefix: OsString,
     },
 }
 

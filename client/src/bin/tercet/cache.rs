@@ -1,18 +1,26 @@
 //! `tercet cache`.
 
+mod check;
+mod namespace;
+mod stats;
+mod why;
+
 use crate::Done;
 use crate::args::{Cache, Common};
 use crate::output::{Failure, Output, add_bytes, argument, exit, name};
-use crate::status::{look, statuses};
 use client::lines::{Became, Change, Listed};
-use serde_json::{Map, Value, json};
-use std::ffi::OsStr;
+use client::{Freshness, Line};
+use serde_json::{Map, json};
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
     match command {
-        Cache::Get { key } => get(common, &key, output),
+        Cache::Get { keys, at_least, max_age } => {
+            let freshness = at_least.map(Freshness::AtLeast).or(max_age.map(Freshness::AtMost));
+            get(common, &keys, freshness.unwrap_or_default(), output)
+        }
         Cache::Put { key, value, ttl, if_version, if_absent } => {
             let value = argument(&value)?;
             let client = common.connect()?;
@@ -28,9 +36,13 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
             }
             let version = put.wait()?;
             client.close();
-            let document = json!({ "key": name(key.as_bytes()), "version": version });
-            output.result(&document, &version.to_string())?;
-            Ok(ExitCode::SUCCESS)
+            written(&key, version, output)
+        }
+        Cache::Append { key, value } => {
+            let (value, client) = (argument(&value)?, common.connect()?);
+            let version = client.cache().append(key.as_bytes(), value).wait()?;
+            client.close();
+            written(&key, version, output)
         }
         Cache::Del { key, if_version } => {
             let client = common.connect()?;
@@ -51,9 +63,7 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
             let version = client.cache().touch(key.as_bytes(), ttl).wait()?;
             client.close();
             let version = version.ok_or_else(|| absent(&key))?;
-            let document = json!({ "key": name(key.as_bytes()), "version": version });
-            output.result(&document, &version.to_string())?;
-            Ok(ExitCode::SUCCESS)
+            written(&key, version, output)
         }
         Cache::Incr { key, by, ttl } => {
             let client = common.connect()?;
@@ -63,72 +73,21 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
             output.result(&document, &sum.to_string())?;
             Ok(ExitCode::SUCCESS)
         }
-        Cache::Stats => stats(common, output),
+        Cache::Stats => stats::stats(common, output),
         Cache::Ls { prefix } => list(common, &prefix, output),
         Cache::Watch { prefix } => watch(common, &prefix, output),
+        Cache::Why { key } => why::why(common, &key, output),
+        Cache::Namespace(command) => namespace::namespace(common, command, output),
+        Cache::Top(rounds) => stats::top(common, &rounds, output),
+        Cache::Check { rounds, agents } => check::check(common, &rounds, agents, output),
     }
 }
 
-/// What a shard's leader says of its cache: the names in documents, and how wide a column is.
-const STATS: [(&str, usize); 10] = [
-    ("lines", 10),
-    ("bytes", 12),
-    ("hits", 12),
-    ("misses", 12),
-    ("evictions", 10),
-    ("agents", 7),
-    ("copies", 9),
-    ("drops", 9),
-    ("waited_ms", 10),
-    ("waited_ms_max", 14),
-];
-
-/// Shows the cache of each shard, as its leader tells it.
-fn stats(common: &Common, output: &Output) -> Done {
-    let topology = client::admin::topology(&common.servers)?;
-    let statuses = statuses(&look(&topology.nodes));
-    let groups = statuses.iter().flatten().filter_map(|status| status["groups"].as_array());
-    let led = groups.flatten().filter(|group| group["role"] == "leader" && group["group"] != 0);
-    let mut shards: Vec<(u64, [u64; STATS.len()])> = led.map(stats_of).collect();
-    shards.sort_unstable();
-    let rows = shards.iter().map(|(shard, numbers)| {
-        let mut row = Map::new();
-        row.insert("shard".into(), json!(shard));
-        row.extend(STATS.iter().zip(numbers).map(|((name, _), is)| ((*name).into(), json!(is))));
-        row
-    });
-    let document = json!({ "shards": rows.collect::<Vec<_>>() });
-    let mut text = String::from("shard  hit%");
-    text.extend(STATS.map(|(name, width)| format!(" {name:>width$}")));
-    for (shard, numbers) in &shards {
-        let (hits, reads) = (numbers[2] as f64, (numbers[2] + numbers[3]) as f64);
-        let rate = if reads > 0.0 { format!("{:.1}", 100.0 * hits / reads) } else { "-".into() };
-        text += &format!("\n{shard:>5} {rate:>5}");
-        text.extend(STATS.iter().zip(numbers).map(|((_, width), is)| format!(" {is:>width$}")));
-    }
-    output.result(&document, &text)?;
-    if shards.len() < topology.placement.len() {
-        let what = format!(
-            "{} shards have no leader who answers",
-            topology.placement.len() - shards.len()
-        );
-        return Err(Failure::Other(exit::UNAVAILABLE, what));
-    }
+/// Prints the version that a write gave a line.
+fn written(key: &OsStr, version: u64, output: &Output) -> Done {
+    let document = json!({ "key": name(key.as_bytes()), "version": version });
+    output.result(&document, &version.to_string())?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// A group's shard, and its row of [`STATS`].
-fn stats_of(group: &Value) -> (u64, [u64; STATS.len()]) {
-    let number = |value: &Value| value.as_u64().unwrap_or_default();
-    let (machine, copies) = (&group["machine"], &group["copies"]);
-    let of_machine = ["lines", "line_bytes", "line_hits", "line_misses", "evictions"];
-    let mut numbers = [0; STATS.len()];
-    let values = of_machine.map(|name| &machine[name]).into_iter();
-    let names = STATS[of_machine.len()..].iter().map(|(name, _)| &copies[*name]);
-    for (at, value) in numbers.iter_mut().zip(values.chain(names)) {
-        *at = number(value);
-    }
-    (number(&group["group"]).saturating_sub(1), numbers)
 }
 
 /// Lists lines as their pages come.
@@ -177,16 +136,28 @@ fn watch(common: &Common, prefix: &OsStr, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn get(common: &Common, key: &OsStr, output: &Output) -> Done {
+fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output) -> Done {
     let client = common.connect()?;
-    let line = client.cache().get(key.as_bytes()).wait()?;
-    let line = line.ok_or_else(|| absent(key))?;
-    let mut document = Map::new();
-    document.insert(String::from("key"), name(key.as_bytes()));
-    document.insert(String::from("version"), json!(line.version));
-    add_bytes(&mut document, "value", &line.value);
-    output.bytes(&document.into(), &line.value, "")?;
-    Ok(ExitCode::SUCCESS)
+    let lines = match (keys, freshness) {
+        // A cluster of any feature level answers that.
+        ([key], Freshness::Linearizable) => vec![client.cache().get(key.as_bytes()).wait()?],
+        _ => client.cache().read(keys.iter().map(|key| key.as_bytes()), freshness).wait()?,
+    };
+    for (key, line) in keys.iter().zip(&lines) {
+        let Some(Line { version, value }) = line else { continue };
+        let mut document = Map::new();
+        document.insert(String::from("key"), name(key.as_bytes()));
+        document.insert(String::from("version"), json!(version));
+        add_bytes(&mut document, "value", value);
+        if keys.len() == 1 {
+            output.bytes(&document.into(), value, "")?;
+        } else {
+            let text = format!("{version:>10} {}  {}", key.display(), value.escape_ascii());
+            output.result(&document.into(), &text)?;
+        }
+    }
+    let missing = lines.iter().position(Option::is_none);
+    missing.map_or(Ok(ExitCode::SUCCESS), |place| Err(absent(&keys[place])))
 }
 
 fn absent(key: &OsStr) -> Failure {

@@ -29,6 +29,8 @@ pub mod exit {
     pub const UNPRINTED: u8 = 7;
     /// The cluster serves, but lacks replicas.
     pub const DEGRADED: u8 = 8;
+    /// Something stale was read.
+    pub const STALE: u8 = 9;
     /// The lock was lost while a command ran under it.
     pub const LOST: u8 = 124;
     /// The command can't be run.

@@ -1,0 +1,72 @@
+//! `tercet cache namespace`.
+
+use crate::Done;
+use crate::args::{self, Common, EVICTIONS, PolicyChange, SHARINGS};
+use crate::output::{Output, name};
+use client::namespaces::{Namespace, Policy};
+use serde_json::{Value, json};
+use std::os::unix::ffi::OsStrExt;
+use std::process::ExitCode;
+use std::time::Duration;
+
+pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> Done {
+    let client = common.connect()?;
+    let all = client.cache().namespaces().list().wait()?;
+    let rows = match command {
+        args::Namespace::Ls => all.iter().map(listed).collect(),
+        args::Namespace::Set { name, change } => {
+            let before = all.iter().find(|it| it.name == name.as_bytes());
+            let policy = changed(before.map_or(Policy::DEFAULT, |it| it.policy), &change);
+            client.cache().namespaces().set(name.as_bytes(), policy).wait()?;
+            vec![shown(name.as_bytes(), policy)]
+        }
+    };
+    client.close();
+    output.rows(rows.into_iter())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn listed(namespace: &Namespace) -> (Value, String) {
+    let &Namespace { policy, shards_apart, bytes, hits, misses, .. } = namespace;
+    let (mut document, mut text) = shown(&namespace.name, policy);
+    (document["hits"], document["misses"]) = (json!(hits), json!(misses));
+    (document["bytes"], document["shards_apart"]) = (json!(bytes), json!(shards_apart));
+    if policy.bytes_max > 0 {
+        text += &format!("; {bytes} bytes are taken in all");
+    }
+    if shards_apart > 0 {
+        text += &format!("; {shards_apart} shard(s) have another policy: set it again");
+    }
+    (document, text)
+}
+
+fn changed(before: Policy, change: &PolicyChange) -> Policy {
+    Policy {
+        bytes_max: change.budget.unwrap_or(before.bytes_max),
+        ttl_ms: change.ttl.unwrap_or(before.ttl_ms),
+        jitter_ms: change.jitter.unwrap_or(before.jitter_ms),
+        sharing: change.sharing.unwrap_or(before.sharing),
+        eviction: change.eviction.unwrap_or(before.eviction),
+    }
+}
+
+fn shown(namespace: &[u8], policy: Policy) -> (Value, String) {
+    let sharing = SHARINGS[usize::from(policy.sharing.number())];
+    let eviction = EVICTIONS[usize::from(policy.eviction.number())];
+    let document = json!({
+        "namespace": name(namespace),
+        "sharing": sharing,
+        "ttl_ms": policy.ttl_ms,
+        "jitter_ms": policy.jitter_ms,
+        "budget_bytes": policy.bytes_max,
+        "eviction": eviction,
+    });
+    let mut text = format!("{}: {sharing}", namespace.escape_ascii());
+    for (what, ms) in [("ttl", policy.ttl_ms), ("jitter", policy.jitter_ms)] {
+        text.extend((ms > 0).then(|| format!(", {what} {:?}", Duration::from_millis(ms.into()))));
+    }
+    if policy.bytes_max > 0 {
+        text += &format!(", {eviction} within {} bytes a shard", policy.bytes_max);
+    }
+    (document, text)
+}

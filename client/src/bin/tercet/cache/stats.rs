@@ -1,0 +1,177 @@
+//! `tercet cache stats` and `top`: what the nodes count.
+//!
+//! Each replica counts from its own start on. So a rate is made of what each one counted more, and survives a change of leaders.
+
+use crate::Done;
+use crate::args::{Common, Rounds};
+use crate::output::{Failure, Output, exit, name};
+use crate::status::{look, statuses};
+use client::namespaces::Namespace;
+use client::{Client, Node};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Instant;
+
+/// What `stats` shows: a table of lines, one of copies, and one of writes.
+const TABLES: [&[&str]; 3] = [
+    &["lines", "bytes", "hits", "misses", "hit_percent", "evictions"],
+    &["agents", "copies", "granted", "withheld", "invalidations", "acknowledged", "timed_out"],
+    &[
+        "drops",
+        "waited_ms",
+        "waited_ms_max",
+        "closed_ms",
+        "owned",
+        "recalls",
+        "write_backs",
+        "lost",
+    ],
+];
+/// What `top` shows.
+const RATES: [&str; 6] =
+    ["hits", "misses", "hit_percent", "evictions", "invalidations", "write_backs"];
+
+/// The status of each replica that answers, by shard and node.
+type Replicas = BTreeMap<(u64, u32), Value>;
+
+/// Shows the cache of each shard that is led.
+pub fn stats(common: &Common, output: &Output) -> Done {
+    let topology = client::admin::topology(&common.servers)?;
+    let replicas = replicas(&topology.nodes);
+    let row = |(shard, leader)| {
+        let mut row = json!({ "shard": shard });
+        for column in TABLES.concat() {
+            let all = replicas.range((shard, 0)..=(shard, u32::MAX));
+            let counted = all.filter(|((_, node), _)| *node == leader || is_summed(column));
+            row[column] = json!(counted.map(|(_, it)| number(it, column)).sum::<u64>());
+        }
+        with_hit_percent(row)
+    };
+    let rows: Vec<Value> = leaders(&replicas).into_iter().map(row).collect();
+    let text = TABLES.map(|columns| table("shard", columns, &rows)).join("\n\n");
+    output.result(&json!({ "shards": rows }), &text)?;
+    if let unled @ 1.. = topology.placement.len().saturating_sub(rows.len()) {
+        let what = format!("{unled} shards have no leader who answers");
+        return Err(Failure::Other(exit::UNAVAILABLE, what));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Shows rates, round after round.
+pub fn top(common: &Common, rounds: &Rounds, output: &Output) -> Done {
+    let client = common.connect()?;
+    let mut before = Sample::take(&client)?;
+    for _ in rounds.each() {
+        let now = Sample::take(&client)?;
+        let (mut all, mut rows) = now.rates_since(&before);
+        let document = json!({ "all": all, "namespaces": rows });
+        all["namespace"] = json!("(all, a second)");
+        rows.insert(0, all);
+        output.result(&document, &(table("namespace", &RATES, &rows) + "\n"))?;
+        before = now;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// What was counted up to a moment.
+struct Sample {
+    at: Instant,
+    replicas: Replicas,
+    namespaces: Vec<Namespace>,
+}
+
+impl Sample {
+    fn take(client: &Client) -> Result<Sample, Failure> {
+        // The rest is shown also without a shard's leader, and below feature level 11.
+        let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
+        let (at, replicas) = (Instant::now(), replicas(&client.topology().0));
+        if replicas.is_empty() {
+            return Err(Failure::Other(exit::UNAVAILABLE, String::from("no node answers")));
+        }
+        Ok(Sample { at, replicas, namespaces })
+    }
+
+    /// In all, and by namespace.
+    fn rates_since(&self, before: &Sample) -> (Value, Vec<Value>) {
+        let seconds = (self.at - before.at).as_secs_f64();
+        let rate = |more: u64| tenths(more as f64 / seconds);
+        let (mut all, led) = (json!({}), leaders(&self.replicas));
+        for column in RATES {
+            let more = self.replicas.iter().filter_map(|(&(shard, node), now)| {
+                let then = number(before.replicas.get(&(shard, node))?, column);
+                let counts = is_summed(column) || led.get(&shard) == Some(&node);
+                number(now, column).checked_sub(then).filter(|_| counts)
+            });
+            all[column] = rate(more.sum());
+        }
+        // These are sums over leaders: those of other leaders can't be compared.
+        let are_alike = led == leaders(&before.replicas);
+        let rows = self.namespaces.iter().filter(|_| are_alike).filter_map(|now| {
+            let then = before.namespaces.iter().find(|it| it.name == now.name)?;
+            Some(with_hit_percent(json!({
+                "namespace": name(&now.name),
+                "hits": rate(now.hits.checked_sub(then.hits)?),
+                "misses": rate(now.misses.checked_sub(then.misses)?),
+            })))
+        });
+        (with_hit_percent(all), rows.collect())
+    }
+}
+
+fn replicas(nodes: &[Node]) -> Replicas {
+    let mut replicas = Replicas::new();
+    for (node, status) in nodes.iter().zip(statuses(&look(nodes))) {
+        for group in status.iter().filter_map(|status| status["groups"].as_array()).flatten() {
+            replicas.extend(group["shard"].as_u64().map(|shard| ((shard, node.id), group.clone())));
+        }
+    }
+    replicas
+}
+
+fn leaders(replicas: &Replicas) -> BTreeMap<u64, u32> {
+    replicas.iter().filter(|(_, it)| it["role"] == "leader").map(|(place, _)| *place).collect()
+}
+
+/// Followers answer reads too. Of all else the leader's number is shown.
+fn is_summed(column: &str) -> bool {
+    matches!(column, "hits" | "misses")
+}
+
+/// What a replica's status has for a column.
+fn number(replica: &Value, column: &str) -> u64 {
+    let number = match column {
+        "lines" | "evictions" | "write_backs" => &replica["machine"][column],
+        "bytes" | "hits" | "misses" => &replica["machine"][format!("line_{column}")],
+        "owned" | "lost" => &replica["machine"][format!("lines_{column}")],
+        _ => &replica["copies"][column],
+    };
+    number.as_u64().unwrap_or_default()
+}
+
+fn with_hit_percent(mut row: Value) -> Value {
+    let [hits, misses] = ["hits", "misses"].map(|column| row[column].as_f64().unwrap_or_default());
+    row["hit_percent"] = tenths(100.0 * hits / (hits + misses));
+    row
+}
+
+/// Rounded; null if it is no number.
+fn tenths(number: f64) -> Value {
+    json!((number * 10.0).round() / 10.0)
+}
+
+fn table(first: &str, columns: &[&str], rows: &[Value]) -> String {
+    let mut lines = vec![String::new(); rows.len() + 1];
+    for &column in [first].iter().chain(columns) {
+        let mut cells = vec![String::from(column)];
+        cells.extend(rows.iter().map(|row| match &row[column] {
+            Value::Null => String::from("-"),
+            Value::String(text) => text.escape_debug().to_string(),
+            other => other.to_string(),
+        }));
+        let width = cells.iter().map(String::len).max().unwrap_or_default();
+        let width = if column == first { width } else { width.max(8) + 2 };
+        lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &format!("{cell:>width$}"));
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,98 @@
+//! `tercet cache`, on real nodes.
+
+use crate::common::{program, servers, three_nodes};
+use crate::near::keep;
+use client::Client;
+use harness::cluster::{Cluster, ClusterConfig};
+use serde_json::Value;
+use std::process::Command;
+
+#[test]
+fn the_tool_reads_explains_and_checks_the_cache() {
+    let config = ClusterConfig { shards: Some(3), ..three_nodes("cache-tool") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let tool = Tool(servers(&cluster).join(","));
+    a_policy_changes_only_in_what_is_named(&tool);
+    lines_are_appended_to_and_read_together(&tool);
+    who_has_a_line_is_explained_and_counted(&tool, &client);
+    let rounds = tool.json("check --count 5 --every 50ms");
+    assert!(rounds.len() == 5 && rounds.iter().all(|it| it["reads"] == 30), "{rounds:?}");
+    assert!(rounds.iter().any(|it| it["copies"] != 0), "{rounds:?}");
+    client.close();
+    cluster.stop().expect("the nodes stop");
+}
+
+fn a_policy_changes_only_in_what_is_named(tool: &Tool) {
+    tool.text("namespace set back --sharing write-back --budget 1MiB", 0);
+    let set = tool.text("namespace set back --ttl 1m --eviction lru", 0);
+    assert_eq!(set, "back: write-back, ttl 60s, lru within 1048576 bytes a shard\n");
+    tool.text("namespace set back --budget 9GiB", 1);
+    tool.text("namespace set back --ttl 40d", 2);
+    tool.text("namespace set back/ --ttl 1m", 2);
+    assert!(tool.text("namespace ls", 0).starts_with(set.trim_end()));
+}
+
+fn lines_are_appended_to_and_read_together(tool: &Tool) {
+    let [.., version] =
+        ["a{1} x", "b{1} y", "a{1} z"].map(|it| tool.text(&format!("append {it}"), 0));
+    let both = tool.json(&format!("get a{{1}} b{{1}} --at-least {version}"));
+    assert_eq!([&both[0]["value"], &both[1]["value"]], ["xz", "y"]);
+    assert_eq!(tool.text("get a{1} --max-age 1s", 0), "xz");
+    assert!(tool.text("get c{1} a{1}", 3).ends_with(" a{1}  xz\n"));
+    tool.text("get a{1} b{2}", 1);
+    assert_eq!(tool.json("scan b")[0]["key"], "b{1}");
+}
+
+fn who_has_a_line_is_explained_and_counted(tool: &Tool, client: &Client) {
+    let near = client.near_cache(1 << 20).expect("there is a thread for it");
+    let agent = format!("near cache {:016x}", near.agent());
+    assert!(tool.text("why nothing", 3).contains("Invalid"));
+    keep(&near, "a{1}");
+    assert!(tool.text("why a{1}", 0).contains(&format!("Shared: {agent}")));
+    near.put("back/a", "x").expect("it is written");
+    std::thread::scope(|scope| {
+        let looks = scope.spawn(|| {
+            assert!(tool.text("why back/a", 0).contains(&format!("{agent} owns it")));
+            let top = &tool.json("top --count 1 --every 300ms")[0];
+            for rates in [&top["all"], &top["namespaces"][0]] {
+                assert!(rates["misses"].as_f64() > Some(0.0) && rates["hit_percent"] == 0.0);
+            }
+            assert!(tool.text("top --count 1 --every 100ms", 0).contains(" back "));
+        });
+        while !looks.is_finished() {
+            near.put("back/a", "y").expect("it is written");
+            client.cache().get("back/none").wait().expect("it answers");
+        }
+    });
+    near.flush().expect("nothing is lost");
+    let stats = tool.json("stats");
+    for column in ["hits", "bytes", "granted", "write_backs"] {
+        assert!(
+            (0..3).any(|shard| stats[0]["shards"][shard][column].as_u64() > Some(0)),
+            "{column}"
+        );
+    }
+    assert_eq!(tool.text("stats", 0).lines().count(), 14);
+}
+
+/// The tool, with its servers.
+struct Tool(String);
+
+impl Tool {
+    /// What `tercet cache` prints. It has to end with this status.
+    fn text(&self, words: &str, status: i32) -> String {
+        let mut command = Command::new(program("tercet"));
+        command.args(["--servers", &self.0, "cache"]).args(words.split_whitespace());
+        let output = command.output().expect("the tool runs");
+        assert_eq!(output.status.code(), Some(status), "{words}: {output:?}");
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        println!("$ tercet cache {words}\n{text}");
+        text
+    }
+
+    fn json(&self, words: &str) -> Vec<Value> {
+        let text = self.text(&format!("{words} --json"), 0);
+        text.lines().map(|line| serde_json::from_str(line).expect("it is a document")).collect()
+    }
+}

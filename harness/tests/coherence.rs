@@ -1,0 +1,217 @@
+//! Lines that agents own, reads from followers, and what a new leader waits for: on real nodes, with one shard.
+
+use crate::common::{servers, three_nodes};
+use crate::near::keep;
+use client::lines::Became;
+use client::namespaces::{Policy, Sharing};
+use client::{Cache, Client, Freshness, NearCache};
+use harness::cluster::Cluster;
+use std::time::{Duration, Instant};
+
+const LONG: Duration = Duration::from_secs(20);
+
+#[test]
+fn lines_stay_coherent_between_owners_followers_and_new_leaders() {
+    let mut cluster = Cluster::start(three_nodes("coherence")).expect("three nodes start");
+    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    let cache = client.cache();
+    for (name, sharing) in [("back", Sharing::WriteBack), ("plain", Sharing::Uncopied)] {
+        let policy = Policy { sharing, ..Policy::DEFAULT };
+        cache.namespaces().set(name, policy).wait().expect("it is set");
+    }
+    few_writes_of_an_owner_reach_the_cluster(&cluster, &cache);
+    threads_of_two_near_caches_count_exactly(&cluster, &cache);
+    an_owner_gives_up_what_another_one_wants(&cluster, &cache);
+    a_restless_line_gets_no_copy_until_it_is_read_often(&cluster, &cache);
+    // That takes two seconds. After them `plain` has long had no copies, and the agents of before are forgotten.
+    the_line_of_a_dead_owner_is_lost_and_watchers_are_told(&cluster, &cache);
+    followers_show_several_lines_as_of_one_moment(&cluster, &client);
+    a_new_leader_waits_only_for_dead_agents(&cluster, &cache);
+    client.close();
+    cluster.stop().expect("the nodes stop");
+}
+
+fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
+    let ((_client, near), begun) = (agent(cluster), Instant::now());
+    let first = cache.put("back/alone", "0").wait().expect("it is written");
+    count(&[&near; 4], "back/alone", 10_000);
+    println!("{:.0} owned writes a second", 40_000.0 / begun.elapsed().as_secs_f64());
+    near.flush().expect("nothing is lost");
+    let shown = cache.show("back/alone").wait().expect("it answers");
+    assert_eq!((shown.owned_ms, value(cache, "back/alone").as_str()), (0, "40000"));
+    assert!(shown.version - first < 100, "from version {first} to {shown:?}");
+    count(&[&near], "back/alone", 5);
+    drop(near);
+    assert_eq!(value(cache, "back/alone"), "40005");
+}
+
+fn threads_of_two_near_caches_count_exactly(cluster: &Cluster, cache: &Cache) {
+    let ((_first, one), (_second, two)) = (agent(cluster), agent(cluster));
+    for _ in 0..5 {
+        count(&[&one, &two, &one, &two, &one, &two], "back/both", 10);
+    }
+    assert_eq!(value(cache, "back/both"), "300");
+    assert_eq!((one.flush(), two.flush()), (Ok(()), Ok(())));
+}
+
+fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
+    let (_client, near) = agent(cluster);
+    let recall = |number| {
+        let (read, written) = (format!("back/read/{number}"), format!("back/written/{number}"));
+        [&read, &written].iter().for_each(|key| count(&[&near], key, 2));
+        let begun = Instant::now();
+        assert_eq!(value(cache, &read), "2");
+        cache.put(&written, "7").wait().expect("it is written");
+        let took = begun.elapsed();
+        assert_eq!(near.get(&written).expect("it answers").expect("it is there").value, "7");
+        took
+    };
+    // Unasked, it would keep them for 800 ms. A busy machine may slow some of the tries.
+    let took = [0, 1, 2, 3, 4].map(recall);
+    println!("two recalls took {took:?}");
+    assert!(took.iter().any(|took| *took < Duration::from_millis(200)), "{took:?}");
+}
+
+fn a_restless_line_gets_no_copy_until_it_is_read_often(cluster: &Cluster, cache: &Cache) {
+    let (_client, near) = agent(cluster);
+    let write = || _ = cache.put("busy", "x").wait().expect("it is written");
+    let restless = || cache.show("busy").wait().expect("it answers").restless;
+    write();
+    keep(&near, "busy");
+    (0..10).for_each(|_| write());
+    near.get("busy").expect("it answers").expect("it is there");
+    assert_eq!((near.copy("busy"), restless()), (None, 1));
+    keep(&near, "busy");
+    assert_eq!(restless(), 0);
+}
+
+fn the_line_of_a_dead_owner_is_lost_and_watchers_are_told(cluster: &Cluster, cache: &Cache) {
+    let (dead, near) = agent(cluster);
+    let changes = cache.watch("back/dead").wait().expect("it answers");
+    count(&[&near], "back/dead", 2);
+    dead.close();
+    assert_eq!(near.flush().expect_err("its client is closed").keys, [b"back/dead"[..].into()]);
+    assert_eq!(cache.get("back/dead").wait().expect("it answers after the lease"), None);
+    let mut told = changes.map(|change| change.expect("nothing is forgotten").became);
+    assert_eq!(told.find(|became| !became.is_there()), Some(Became::Lost));
+    until("it is counted", || counted(cluster, 1, "/machine/lines_lost") == 1);
+}
+
+fn followers_show_several_lines_as_of_one_moment(cluster: &Cluster, client: &Client) {
+    let (cache, keys) = (client.cache(), ["left/{1}", "right/{1}"]);
+    let hits = || [1, 2, 3].map(|node| counted(cluster, node, "/machine/line_hits"));
+    let write = |number: u32| {
+        let put = |key| cache.put(key, number.to_string());
+        client.batch().put(put(keys[0])).put(put(keys[1])).send()
+    };
+    let read = |freshness| {
+        let lines = cache.read(keys, freshness).wait().expect("it answers");
+        let [Some(left), Some(right)] = &lines[..] else { panic!("{lines:?}") };
+        assert_eq!(left.value, right.value);
+        right.version
+    };
+    write(0).wait().expect("both are written");
+    let before = hits();
+    until("each node has answered", || {
+        for number in 1..=20 {
+            let (beside, version) = (write(number), read(Freshness::Linearizable));
+            assert!((0..5).all(|_| read(Freshness::AtLeast(version)) >= version));
+            assert!(read(Freshness::AtMost(LONG)) >= version);
+            beside.wait().expect("both are written");
+        }
+        hits().iter().zip(before).all(|(now, before)| *now > before)
+    });
+}
+
+/// A lease is waited out in 550 ms. A busy machine may take as long, so what is to be quick has several tries.
+fn a_new_leader_waits_only_for_dead_agents(cluster: &Cluster, cache: &Cache) {
+    let write = |key| _ = cache.put(key, "x").wait().expect("it is written");
+    let closed = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
+    let closed_beyond = |before| {
+        let begun = Instant::now();
+        // Less than a millisecond never shows.
+        until("the status is new", || closed() > before || begun.elapsed().as_secs() > 0);
+        closed() - before
+    };
+    let agents = [agent(cluster), agent(cluster)];
+    write("copied");
+    until("writes go on before the leases are over", || {
+        agents.iter().for_each(|(_, near)| keep(near, "copied"));
+        let before = closed();
+        move_leader(cluster);
+        write("copied");
+        assert!(agents.iter().all(|(_, near)| near.copy("copied").is_none()));
+        let closed_ms = closed_beyond(before);
+        println!("closed for {closed_ms} ms beside living agents");
+        closed_ms < 250
+    });
+    until("an uncopied line is written while others wait", || {
+        let dies = || keep(&agents[0].0.near_cache(1 << 20).expect("it has a thread"), "copied");
+        let before = closed();
+        dies();
+        let others_wait = std::thread::scope(|scope| {
+            let moves = scope.spawn(|| {
+                move_leader(cluster);
+                write("plain/a");
+                cache.show("copied").wait().expect("it answers").closed_ms > 0
+            });
+            // A leader that is new hands over only after a second. One dead agent would be forgotten by then.
+            while !moves.is_finished() {
+                dies();
+            }
+            moves.join().expect("it does not panic")
+        });
+        write("copied");
+        let closed_ms = closed_beyond(before);
+        println!("closed for {closed_ms} ms beside a dead agent");
+        others_wait && closed_ms >= 500
+    });
+}
+
+fn agent(cluster: &Cluster) -> (Client, NearCache) {
+    let client = Client::connect(servers(cluster)).expect("the cluster answers");
+    let near = client.near_cache(1 << 20).expect("there is a thread for it");
+    (client, near)
+}
+
+/// A thread for each of the near caches adds 1 to a line, so many times.
+fn count(nears: &[&NearCache], key: &str, times: u32) {
+    let next = |before: Option<&[u8]>| {
+        let before = String::from_utf8_lossy(before.unwrap_or(b"0")).parse::<u64>();
+        (before.expect("it is a number") + 1).to_string().into_bytes()
+    };
+    std::thread::scope(|scope| {
+        for near in nears {
+            scope.spawn(|| (0..times).for_each(|_| _ = near.update(key, next).expect("it counts")));
+        }
+    });
+}
+
+fn value(cache: &Cache, key: &str) -> String {
+    let line = cache.get(key).wait().expect("it answers").expect("it is there");
+    String::from_utf8_lossy(&line.value).into_owned()
+}
+
+/// A number of the shard, in a node's status. It may be a few milliseconds old.
+fn counted(cluster: &Cluster, node: u32, path: &str) -> u64 {
+    let status = cluster.status(node).expect("the node answers");
+    let shard = status["groups"].as_array().into_iter().flatten().find(|it| it["shard"] == 0);
+    shard.and_then(|shard| shard.pointer(path)?.as_u64()).expect("the status has it")
+}
+
+fn leader(cluster: &Cluster) -> u32 {
+    cluster.leader_of(0).expect("the shard is led")
+}
+
+fn move_leader(cluster: &Cluster) {
+    let (next, term) = (leader(cluster) % 3 + 1, counted(cluster, 1, "/term"));
+    client::admin::leader_move(&servers(cluster), 1, next).expect("it is under way");
+    until("another node leads", || (1..=3).all(|node| counted(cluster, node, "/term") > term));
+}
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < LONG, "it never came about that {what}");
+    }
+}
