@@ -52,7 +52,7 @@ impl Shard {
 
     #[cold]
     fn await_copies(&mut self, step: &mut Step<'_>, request: &Proposal<'_>) -> bool {
-        if self.recalls_owners(request) {
+        if self.recalls_owners(request) || self.is_early(request) {
             step.desk().error(request.caller, Code::Busy, Hint::retry(1));
             return true;
         }
@@ -96,6 +96,13 @@ impl Shard {
             }
         }
         is_owned
+    }
+
+    /// Whether a request writes an uncopied line before a new leader can be sure of that. On the stage it would wait for the dead.
+    fn is_early(&self, request: &Proposal<'_>) -> bool {
+        let seems_uncopied = |key| self.state.lines().sharing(key).0 == Sharing::Uncopied;
+        self.copies.roll.inherited().is_some_and(|last| self.applied < last)
+            && lines_written(request.kind, request.body).any(seems_uncopied)
     }
 
     /// Whether a leader that waits for agents of before knows that none of them has a copy of a line: its namespace has had none
