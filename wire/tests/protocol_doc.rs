@@ -91,6 +91,8 @@ fn the_limits_are_the_documents() {
         ("PUSHES_UNREAD_MAX", limits::PUSHES_UNREAD_MAX.into()),
         ("PUSH_READ_MS_MAX", limits::PUSH_READ_MS_MAX.into()),
         ("COPIES_WAIT_MS_MAX", limits::COPIES_WAIT_MS_MAX.into()),
+        ("OWNED_LEASE_MS", limits::OWNED_LEASE_MS.into()),
+        ("READ_LINES_MAX", limits::READ_LINES_MAX as u64),
         ("ERROR_TEXT_BYTES_MAX", limits::ERROR_TEXT_BYTES_MAX as u64),
         ("DETAIL_BYTES_MAX", limits::DETAIL_BYTES_MAX as u64),
     ];

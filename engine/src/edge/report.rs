@@ -257,6 +257,9 @@ struct MachineRow {
     lines_owned: u64,
     write_backs: u64,
     lines_lost: u64,
+    shadow_reads: u64,
+    shadow_hits: u64,
+    shadow_other_hits: u64,
 }
 
 /// Copies of lines that near caches have.
@@ -463,6 +466,9 @@ fn machine_row(m: &MachineStatus) -> MachineRow {
         lines_owned: m.lines_owned,
         write_backs: m.write_backs,
         lines_lost: m.lines_lost,
+        shadow_reads: m.shadow.reads,
+        shadow_hits: m.shadow.hits,
+        shadow_other_hits: m.shadow.other_hits,
     }
 }
 

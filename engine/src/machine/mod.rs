@@ -103,6 +103,7 @@ use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::bytes::Reader;
 use wire::message::{
     CacheFill, CacheGet, CacheList, CacheNamespaces, CacheRead, CacheState, CacheWatch,
     LockJournal, LockList, LockShow, LockValue, LockWatch, Sharing,
@@ -202,8 +203,8 @@ impl<'a> ReadAsk<'a> {
 
 /// Reads the payload of a [`kind::COPIES`] entry: up to when there may be copies, and whose.
 pub(crate) fn read_roll(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16]])> {
-    let (until, agents) = payload.split_first_chunk()?;
-    Some((Elapsed(u64::from_le_bytes(*until)), agents.as_chunks().0))
+    let mut from = Reader::new(payload);
+    Some((Elapsed(from.u64().ok()?), from.rest().as_chunks().0))
 }
 
 /// When a state is read.

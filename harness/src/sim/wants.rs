@@ -111,15 +111,8 @@ impl Client {
         }
         *values += 1;
         let (value, key) = (*values, self.chance.u8(..KEYS));
-        if let Some(wanted) =
-            self.want_ruled(now, value).or_else(|| self.want_copy(now, key, value))
-        {
+        if let Some(wanted) = self.want_of_lines(now, key, value) {
             return Some(wanted);
-        }
-        if self.load.watches
-            && let Some(did) = self.touch_or_count(key, value)
-        {
-            return Some(did);
         }
         if self.chance.u32(..MARKS_ONE_IN) == 0
             && let Some((lock, fence)) = self.guard()
@@ -163,6 +156,12 @@ impl Client {
                 Did::Pop { queue, wait_ms, visibility_ms }
             }
         })
+    }
+
+    /// What it does with lines beside what all clients do, by the seed's load.
+    fn want_of_lines(&mut self, now: Time, key: u8, value: u64) -> Option<Did> {
+        let wanted = self.want_ruled(now, value).or_else(|| self.want_copy(now, key, value));
+        wanted.or_else(|| self.load.watches.then(|| self.touch_or_count(key, value))?)
     }
 
     /// A time, or none.

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 /// What `stats` shows: a table of lines, one of copies, and one of writes.
 const TABLES: [&[&str]; 3] = [
-    &["lines", "bytes", "hits", "misses", "hit_percent", "evictions"],
+    &["lines", "bytes", "hits", "misses", "hit_percent", "evictions", "other_policy_gain"],
     &["agents", "copies", "granted", "withheld", "invalidations", "acknowledged", "timed_out"],
     &[
         "drops",
@@ -46,6 +46,7 @@ pub fn stats(common: &Common, output: &Output) -> Done {
             let counted = all.filter(|((_, node), _)| *node == leader || is_summed(column));
             row[column] = json!(counted.map(|(_, it)| number(it, column)).sum::<u64>());
         }
+        row["other_policy_gain"] = other_policy_gain(&replicas[&(shard, leader)]);
         with_hit_percent(row)
     };
     let rows: Vec<Value> = leaders(&replicas).into_iter().map(row).collect();
@@ -153,6 +154,12 @@ fn with_hit_percent(mut row: Value) -> Value {
     let [hits, misses] = ["hits", "misses"].map(|column| row[column].as_f64().unwrap_or_default());
     row["hit_percent"] = tenths(100.0 * hits / (hits + misses));
     row
+}
+
+/// How many more reads of a hundred the other policy of eviction would have served; null before room ran out.
+fn other_policy_gain(leader: &Value) -> Value {
+    let count = |what| leader["machine"][format!("shadow_{what}")].as_f64().unwrap_or_default();
+    tenths(100.0 * (count("other_hits") - count("hits")) / count("reads"))
 }
 
 /// Rounded; null if it is no number.
