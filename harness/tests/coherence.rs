@@ -22,6 +22,7 @@ fn lines_stay_coherent_between_owners_followers_and_new_leaders() {
     few_writes_of_an_owner_reach_the_cluster(&cluster, &cache);
     threads_of_two_near_caches_count_exactly(&cluster, &cache);
     an_owner_gives_up_what_another_one_wants(&cluster, &cache);
+    a_write_back_passes_the_calls_that_wait_for_it(&cluster, &cache);
     a_restless_line_gets_no_copy_until_it_is_read_often(&cluster, &cache);
     // That takes two seconds. After them `plain` has long had no copies, and the agents of before are forgotten.
     the_line_of_a_dead_owner_is_lost_and_watchers_are_told(&cluster, &cache);
@@ -70,6 +71,15 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
     let took = [0, 1, 2, 3, 4].map(recall);
     println!("two recalls took {took:?}");
     assert!(took.iter().any(|took| *took < Duration::from_millis(200)), "{took:?}");
+}
+
+fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cache) {
+    let (client, near) = agent(cluster);
+    count(&[&near], "back/window", 2);
+    // More than a window has places.
+    let more: Vec<_> = (0..300).map(|_| client.cache().increment("back/window", 1, None)).collect();
+    more.into_iter().for_each(|sum| assert!(sum.wait().expect("it is counted") > 2));
+    assert_eq!((near.flush(), value(cache, "back/window").as_str()), (Ok(()), "302"));
 }
 
 fn a_restless_line_gets_no_copy_until_it_is_read_often(cluster: &Cluster, cache: &Cache) {

@@ -26,7 +26,7 @@ impl Client {
         }
         let is_calm = !(now.0 / SEASON_NANOS).is_multiple_of(3);
         let key =
-            if is_calm { RULED.into_iter().nth(self.id as usize)? } else { self.chance.u8(RULED) };
+            if is_calm { { RULED }.nth(self.id as usize)? } else { self.chance.u8(RULED) };
         Some(match self.chance.u32(..20) {
             0 => Did::Configure { policy: self.policy() },
             1..6 => self.claim_line(now, key, value)?,
