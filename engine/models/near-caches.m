@@ -29,7 +29,8 @@ var
   -- The leader.
   term: term_t;
   closed: 0..HERE;
-  said: boolean;
+  roll: array [agent_t] of boolean; -- whom the log names
+  missed: array [agent_t] of boolean; -- who of them is waited for
   write: array [line_t] of write_t;
 
   -- Its directory.
@@ -101,7 +102,8 @@ end;
 
 startstate "nobody has a copy"
 begin
-  clear term; clear closed; clear said; clear write; clear known; clear agent; clear follow; clear news; clear ask; clear answer;
+  clear term; clear closed; clear roll; clear missed; clear write; clear known;
+  clear agent; clear follow; clear news; clear ask; clear answer;
   term := 1;
   for l: line_t do write[l] := IDLE; end;
   for a: agent_t do
@@ -117,6 +119,7 @@ end;
 rule "time passes"
 begin
   if closed > 0 then closed := closed - 1; end;
+  if closed = 0 then clear missed; end;
   for a: agent_t do
     if agent[a].lease > 0 then agent[a].lease := agent[a].lease - 1; end;
     if known[a].until > 0 then known[a].until := known[a].until - 1; end;
@@ -162,11 +165,11 @@ ruleset l: line_t do
   end;
 end;
 
-rule "it is agreed that there may be copies"
-  !said & exists a: agent_t do known[a].epoch > 0 end
+rule "it is agreed who may have copies"
+  exists a: agent_t do known[a].epoch > 0 end
 ==>
 begin
-  said := true;
+  for a: agent_t do roll[a] := known[a].epoch > 0 | missed[a]; end;
 end;
 
 -- What was proposed lives on or is lost; what waits is sent away.
@@ -180,7 +183,8 @@ ruleset is_lost: boolean do
     for l: line_t do
       if write[l] = WAITING | (write[l] = PROPOSED & is_lost) then write[l] := IDLE; end;
     end;
-    if said then closed := HERE; end;
+    missed := roll;
+    if exists a: agent_t do roll[a] end then closed := HERE; end;
   end;
 end;
 
@@ -202,7 +206,7 @@ ruleset a: agent_t do
       known[a].epoch := follow[a].epoch;
     end;
     known[a].until := HERE;
-    if said then
+    if roll[a] then
       known[a].asks := true;
       known[a].age := follow[a].age;
     end;
@@ -219,6 +223,14 @@ ruleset a: agent_t do
     for l: line_t do news[a].drops[l] := known[a].number[l] > 0; end;
     known[a].asks := false;
     known[a].age := 0;
+  end;
+
+  rule "the leader hears an agent announce itself"
+    missed[a] & agent[a].tenure = term
+  ==>
+  begin
+    missed[a] := false;
+    if forall b: agent_t do !missed[b] end then closed := 0; end;
   end;
 
   rule "an agent's lease is over here"

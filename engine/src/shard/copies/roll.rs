@@ -24,7 +24,7 @@ type AgentId = [u8; 16];
 
 /// What a leader knows of the roll.
 #[derive(Default)]
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct Roll {
     /// The last one of its log, in order.
     newest: Vec<AgentId>,
@@ -34,7 +34,7 @@ pub(super) struct Roll {
 }
 
 /// Whom a new leader waits for.
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(test, derive(Clone, Hash))]
 struct RollCall {
     began: Time,
     /// The last entry of its log then.

@@ -1,9 +1,11 @@
-//! An agent: the real copies, and which fills are on their way.
+//! An agent: the real copies, which fills are on their way, and what it owns.
 
-use super::{KEYS, LINES, Letter, News, Seat, Tick, agent_id};
+use super::owner::{self, Owner};
+use super::{Effects, KEYS, LINES, Letter, News, Seat, Tick, agent_id};
 use client::core::{Copies, FillId, Moment};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use wire::lines::read_keys;
 use wire::message::{CacheFollow, CacheNews};
 
 /// The one shard.
@@ -20,6 +22,7 @@ pub enum Input {
     Fill(u8),
     /// A letter comes.
     Hear(u16),
+    Own(owner::Input),
 }
 
 #[derive(Clone)]
@@ -30,12 +33,13 @@ pub struct Agent {
     fills: BTreeMap<u8, (FillId, u8)>,
     pub filled: u8,
     pub followed: u8,
+    pub owner: Owner,
 }
 
 impl Agent {
     pub fn new(seat: Seat) -> Agent {
         let (copies, fills) = (Copies::new(agent_id(seat), usize::MAX), BTreeMap::new());
-        Agent { seat, copies, fills, filled: 0, followed: 0 }
+        Agent { seat, copies, fills, filled: 0, followed: 0, owner: Owner::new(seat) }
     }
 
     /// `moment` gives the agent's clock at a tick.
@@ -44,7 +48,7 @@ impl Agent {
         now: Tick,
         moment: impl Fn(Tick) -> Moment,
         (input, letter): (Input, Option<&Letter>),
-        sent: &mut Vec<Letter>,
+        effects: &mut Effects,
     ) {
         let from = self.seat;
         match input {
@@ -53,7 +57,7 @@ impl Agent {
                 let CacheFollow { epoch, dropped, wait_ms, .. } =
                     self.copies.follow(moment(now), SHARD);
                 let (epoch, dropped, waits) = (epoch as u8, dropped as u8, wait_ms > 0);
-                sent.push(Letter::Follow { from, epoch, dropped, sent: now, waits });
+                effects.sent.push(Letter::Follow { from, epoch, dropped, sent: now, waits });
             }
             Input::Fill(line) => {
                 self.filled += 1;
@@ -61,9 +65,13 @@ impl Agent {
                 let key = KEYS[usize::from(line)];
                 let (id, ask) = self.copies.begin_fill(moment(now), SHARD, key);
                 self.fills.insert(fill, (id, line));
-                sent.push(Letter::Fill { from, fill, epoch: ask.epoch as u8, line });
+                effects.sent.push(Letter::Fill { from, fill, epoch: ask.epoch as u8, line });
             }
+            Input::Own(input) => self.owner.step(moment(now), input, effects),
             Input::Hear(_) => match letter.expect("a letter comes") {
+                Letter::Answer { sequence, answer, .. } => {
+                    self.owner.on_answer(moment(now), *sequence, *answer, effects);
+                }
                 Letter::Copy { fill, version, .. } => {
                     if let Some((id, _)) = self.fills.remove(fill) {
                         self.copies.on_filled(id, (*version).into(), u64::MAX, []);
@@ -74,7 +82,16 @@ impl Agent {
                     let (tenure, last) = ((*tenure).into(), (*last).into());
                     let news = CacheNews { tenure, lease_ms: LEASE_MS, last, keys };
                     let asked = (SHARD, (*epoch).into(), moment(*asked));
+                    for key in read_keys(keys).expect("it can be read") {
+                        self.owner.owned.on_recalled(moment(now), key);
+                    }
                     self.copies.on_news(moment(now), asked, &news).expect("it can be read");
+                    // The first leader calls no roll.
+                    if let Some(it) =
+                        self.copies.take_announcement(SHARD).filter(|it| it.tenure > 1)
+                    {
+                        effects.sent.push(Letter::Announce { from, tenure: it.tenure as u8 });
+                    }
                 }
                 _ => unreachable!("an agent hears leaders"),
             },
@@ -88,11 +105,14 @@ impl Agent {
         KEYS.map(|key| self.copies.get(now, key).map_or(0, |(version, _)| version as u8))
     }
 
-    /// Whether a letter to it can do nothing any more: its fill is over, or its epoch.
+    /// Whether a letter to it can do nothing any more: its fill is over, its call, or its epoch.
     pub fn is_done_with(&self, letter: &Letter) -> bool {
         match letter {
             Letter::Copy { fill, .. } | Letter::Fill { fill, .. } => !self.fills.contains_key(fill),
             Letter::News { epoch, .. } | Letter::Follow { epoch, .. } => *epoch < self.said().0,
+            Letter::Call(write) => self.owner.is_answered(write.sequence),
+            Letter::Answer { sequence, .. } => !self.owner.awaits(*sequence),
+            Letter::Announce { .. } => false,
         }
     }
 
@@ -106,6 +126,7 @@ impl Agent {
     pub fn key(&self, moment: impl Fn(Tick) -> Moment, ticks: Tick, terms: u8) -> u64 {
         let mut key = DefaultHasher::new();
         let said = self.said();
+        self.owner.hash(&mut key);
         (self.seat, said, self.filled, self.followed, self.usable(Moment(0))).hash(&mut key);
         (0..=ticks).find(|at| !self.copies.has_lease(moment(*at), SHARD)).hash(&mut key);
         for (fill, (id, line)) in &self.fills {

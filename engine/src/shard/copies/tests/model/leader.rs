@@ -1,8 +1,9 @@
-//! Whoever leads the shard: the real directory, and around it what a [`Shard`](crate::shard::Shard) does with it, without
-//! consensus, state and clients.
+//! Whoever leads the shard: the real directory with its roll, and around it what a [`Shard`](crate::shard::Shard) does with it,
+//! without consensus and clients.
 
 use super::pair;
-use super::{AGENTS_MAX, KEYS, LINES, Letter, News, Scope, Seat, Tick, agent_id};
+use super::store::{CLIENT, FIRST, GONE, How, Stepped, Store, Stored, Write};
+use super::{AGENTS_MAX, Effects, KEYS, LINES, Letter, News, Scope, Seat, Tick, agent_id};
 use crate::ids::{ConnId, Index, SessionId};
 use crate::secret::Secret;
 use crate::shard::calls::Caller;
@@ -11,9 +12,10 @@ use crate::shard::copies::{
     waits_for_copies,
 };
 use crate::shard::stage::Awaited;
-use crate::time::{Duration, Time, millis};
-use std::collections::BTreeSet;
+use crate::time::{Duration, Elapsed, Time, millis};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::rc::Rc;
 use wire::limits::COPIES_WAIT_MS_MAX;
 use wire::message::{CacheFill, CacheFollow};
 
@@ -22,9 +24,10 @@ use wire::message::{CacheFill, CacheFollow};
 enum Entry {
     /// A leader's first.
     First,
-    /// There may be copies.
-    Said,
-    Write(u8),
+    /// These agents may have copies, a bit each.
+    Said(u8),
+    Write(Elapsed, Write),
+    Tick(Elapsed),
 }
 
 /// What happens to whoever leads.
@@ -40,6 +43,8 @@ pub enum Input {
     Answer(Seat),
     /// A turn in which nothing comes.
     Turn,
+    /// An owner's lease is over: a tick is proposed.
+    Lapse,
     /// Another node leads. Of the entries that are not committed it has so many.
     Succeed(u8),
     /// A line makes room for others.
@@ -69,6 +74,7 @@ pub struct View {
     pub is_stuck: bool,
     /// Of each agent and line: see [`pair`].
     pub pairs: [[u8; LINES]; AGENTS_MAX],
+    pub stored: Option<[Stored; LINES]>,
 }
 
 #[derive(Clone)]
@@ -85,18 +91,20 @@ pub struct Leader {
     /// Each line's version: how often it was written, or seen to be gone.
     versions: [u8; LINES],
     lines: [Line; LINES],
-    /// Whether it is agreed that there may be copies.
-    said: bool,
-    staged: Vec<(Awaited, u8)>,
-    /// Requests that wait until it may read.
-    held: BTreeSet<Letter>,
+    /// The machine, if agents write. Else the two fields above stand for it.
+    store: Option<Rc<Store>>,
+    /// The roll that is applied, once it is agreed that there may be copies.
+    said: Option<u8>,
+    staged: Vec<(Awaited, Write)>,
+    /// Requests to follow that wait until it may read, by their numbers.
+    held: BTreeMap<u16, Letter>,
     /// How many writes clients asked for, and how many lines made room.
     writes: u8,
     evictions: u8,
 }
 
 impl Leader {
-    pub fn new() -> Leader {
+    pub fn new(scope: &Scope) -> Leader {
         Leader {
             copies: Directory::new(Secret::new([7; 16])),
             written: None,
@@ -106,9 +114,10 @@ impl Leader {
             first: Index(1),
             versions: [1; LINES],
             lines: [Line::There; LINES],
-            said: false,
+            store: scope.has_owners().then(|| Store::new(scope.sharing)),
+            said: None,
             staged: Vec::new(),
-            held: BTreeSet::new(),
+            held: BTreeMap::new(),
             writes: 0,
             evictions: 0,
         }
@@ -127,6 +136,9 @@ impl Leader {
         }
         inputs.extend((!self.tail.is_empty()).then_some(Input::Commit));
         inputs.extend((self.copies.wake_at() <= now).then_some(Input::Turn));
+        let is_due = self.store.as_ref().is_some_and(|store| store.due_at.0 <= now.0);
+        let is_ticking = self.tail.iter().any(|entry| matches!(entry, Entry::Tick(_)));
+        inputs.extend((is_due && !is_ticking).then_some(Input::Lapse));
         let asking = self.copies.agents.iter().filter(|(_, agent)| agent.asks.is_some());
         inputs.extend(asking.map(|(id, _)| Input::Answer(id.0[0] - 1)));
         let kept = 0..=self.tail.len() as u8;
@@ -140,15 +152,17 @@ impl Leader {
         now: Time,
         input: Input,
         letter: Option<&Letter>,
-        sent: &mut Vec<Letter>,
+        effects: &mut Effects,
     ) {
         self.unpack();
         match input {
             Input::Write(line) => {
                 self.writes += 1;
-                self.write(now, line);
+                let (sequence, value) = (self.writes, FIRST + self.writes);
+                self.write(now, Write { from: CLIENT, sequence, line, value, how: How::Put });
             }
-            Input::Hear(_) => self.hear(now, letter.expect("a letter comes")),
+            Input::Lapse => self.tail.push(Entry::Tick(Elapsed(now.0))),
+            Input::Hear(number) => self.hear(now, number, letter.expect("a letter comes")),
             Input::Answer(seat) => {
                 let id = SessionId(agent_id(seat));
                 let agent = self.copies.agents.get_mut(&id).expect("it asks");
@@ -167,14 +181,14 @@ impl Leader {
             self.read(now, line);
         }
         if input == Input::Commit {
-            self.commit();
+            self.commit(effects);
         }
         if self.applied >= self.first {
-            for letter in std::mem::take(&mut self.held) {
-                self.serve(now, &letter, sent);
+            for letter in std::mem::take(&mut self.held).into_values() {
+                self.serve(now, &letter, &mut effects.sent);
             }
         }
-        self.tell(now, sent);
+        self.tell(now, &mut effects.sent);
         self.pack();
     }
 
@@ -182,21 +196,39 @@ impl Leader {
         Index(self.applied.0 + self.tail.len() as u64)
     }
 
-    /// As `Shard::await_copies`.
-    fn write(&mut self, now: Time, line: u8) {
-        let key = KEYS[usize::from(line)];
-        let awaited = if self.copies.is_idle() { None } else { self.copies.hold(now, key) };
-        match awaited.filter(|_| waits_for_copies()) {
-            Some(awaited) => self.staged.push((awaited, line)),
-            None => self.propose(line),
+    fn stored(&self, line: u8) -> Option<Stored> {
+        Some(self.store.as_ref()?.lines[usize::from(line)])
+    }
+
+    fn proposed(&self) -> impl Iterator<Item = &Write> {
+        self.tail.iter().filter_map(|entry| match entry {
+            Entry::Write(_, write) => Some(write),
+            _ => None,
+        })
+    }
+
+    /// As `Shard::await_copies` and `Shard::recalls_owners`.
+    fn write(&mut self, now: Time, write: Write) {
+        if self.copies.is_idle() || matches!(write.how, How::Back(..)) {
+            return self.propose(now, write);
+        }
+        let key = KEYS[usize::from(write.line)];
+        let owner = self.stored(write.line).and_then(|line| line.owner);
+        if let Some(owner) = owner.filter(|owner| *owner != write.from) {
+            return self.copies.recall(SessionId(agent_id(owner)), key);
+        }
+        match self.copies.hold(now, key).filter(|_| waits_for_copies()) {
+            Some(awaited) => self.staged.push((awaited, write)),
+            None => self.propose(now, write),
         }
     }
 
-    /// As `Shard::propose`.
-    fn propose(&mut self, line: u8) {
-        self.tail.push(Entry::Write(line));
-        if !self.copies.is_idle() {
-            self.copies.note_written(KEYS[usize::from(line)], self.last());
+    /// As `Shard::propose`. Only a machine looks at an entry's time.
+    fn propose(&mut self, now: Time, write: Write) {
+        let at = if self.store.is_some() { Elapsed(now.0) } else { Elapsed::ZERO };
+        self.tail.push(Entry::Write(at, write));
+        if !self.copies.is_idle() && !matches!(write.how, How::Back(..)) {
+            self.copies.note_written(KEYS[usize::from(write.line)], self.last());
         }
     }
 
@@ -209,7 +241,7 @@ impl Leader {
                 .into_iter()
                 .partition::<Vec<_>, _>(|(on, _)| *on == awaited);
             self.staged = staged;
-            free.into_iter().for_each(|(_, line)| self.propose(line));
+            free.into_iter().for_each(|(_, write)| self.propose(now, write));
         }
     }
 
@@ -224,39 +256,88 @@ impl Leader {
         }
     }
 
-    fn commit(&mut self) {
+    fn commit(&mut self, effects: &mut Effects) {
         let entry = self.tail.remove(0);
         self.applied = self.applied.next();
         match entry {
-            Entry::Write(line) => {
+            Entry::Write(_, Write { line, .. }) if self.store.is_none() => {
                 self.lines[usize::from(line)] = Line::There;
                 self.versions[usize::from(line)] += 1;
             }
-            Entry::Said => self.said = true,
+            Entry::Write(at, write) => self.apply(at, Some(write), effects),
+            Entry::Tick(at) => self.apply(at, None, effects),
+            Entry::Said(roll) => self.said = Some(roll),
             Entry::First => {}
         }
     }
 
-    /// As `Shard::on_follow` and `Shard::say_until`: what an agent says counts at once.
-    fn hear(&mut self, now: Time, letter: &Letter) {
-        if let Letter::Follow { .. } = letter {
-            self.copies.on_said(now, &follow_of(letter), self.last());
-            let is_asked = self.copies.said > self.applied || self.copies.agents.is_empty();
-            if !self.said && !is_asked && is_said_first() {
-                self.tail.push(Entry::Said);
-                self.copies.said = self.last();
-            }
+    fn apply(&mut self, at: Elapsed, write: Option<Write>, effects: &mut Effects) {
+        let before = self.store.take().expect("agents write");
+        let Stepped { store, answer, newest } = before.step(at, write);
+        let store = store.unwrap_or_else(|| Rc::clone(&before));
+        for (line, version) in self.versions.iter_mut().enumerate() {
+            *version += u8::from(store.lines[line].version != before.lines[line].version);
         }
-        self.held.insert(letter.clone());
+        if let Some((Write { from, sequence, .. }, answer)) = write.zip(answer)
+            && from != CLIENT
+        {
+            effects.sent.push(Letter::Answer { to: from, sequence, answer });
+        }
+        (self.store, effects.newest) = (Some(store), newest);
+    }
+
+    /// As `Shard::on_follow`: what an agent says counts at once. Another read that waits is one that comes later.
+    fn hear(&mut self, now: Time, number: u16, letter: &Letter) {
+        match letter {
+            Letter::Call(write) => {
+                // It is proposed again once it was lost, or told `busy`. The store repeats what is done.
+                let done = self.store.iter().flat_map(|store| &store.done).map(|(write, _)| write);
+                let staged = self.staged.iter().map(|(_, write)| write);
+                if !done.chain(staged).chain(self.proposed()).any(|it| it == write) {
+                    self.write(now, *write);
+                }
+                return;
+            }
+            Letter::Follow { .. } => {
+                self.copies.on_said(now, &follow_of(letter), self.last());
+                self.say();
+            }
+            _ if self.applied < self.first => return,
+            _ => {}
+        }
+        self.held.insert(number, letter.clone());
+    }
+
+    /// As `Shard::say_until`.
+    fn say(&mut self) {
+        if self.copies.said > self.applied || self.copies.agents.is_empty() || !is_said_first() {
+            return;
+        }
+        let changed = self.copies.next_roll();
+        if self.said.is_none() || changed.is_some() {
+            let agents = changed.unwrap_or_else(|| self.copies.roll.newest().to_vec());
+            self.tail.push(Entry::Said(agents.iter().map(|id| 1 << (id[0] - 1)).sum()));
+            self.copies.said = self.last();
+            self.copies.roll.on_proposed(agents);
+        }
     }
 
     fn serve(&mut self, now: Time, letter: &Letter, sent: &mut Vec<Letter>) {
         match *letter {
             Letter::Follow { .. } => self.serve_follow(now, letter),
+            Letter::Announce { from, tenure } if tenure == self.term => {
+                self.copies.on_announced(now, SessionId(agent_id(from)));
+            }
+            Letter::Announce { .. } => {}
             Letter::Fill { from, fill, epoch, line } => {
                 let key = KEYS[usize::from(line)];
                 let ask = CacheFill { agent: agent_id(from), epoch: epoch.into(), key };
-                let is_there = self.lines[usize::from(line)] == Line::There;
+                let stored = self.stored(line);
+                if let Some(owner) = stored.and_then(|line| line.owner) {
+                    self.copies.recall(SessionId(agent_id(owner)), key);
+                }
+                let is_there = self.lines[usize::from(line)] == Line::There
+                    && stored.is_none_or(|line| line.shown.is_some_and(|value| value != GONE));
                 if is_there && self.copies.grant(now, &ask, self.applied) {
                     let version = self.versions[usize::from(line)];
                     sent.push(Letter::Copy { to: from, fill, version });
@@ -270,15 +351,16 @@ impl Leader {
     fn serve_follow(&mut self, now: Time, letter: &Letter) {
         let Letter::Follow { from, epoch, sent, waits, .. } = *letter else { return };
         let id = SessionId(agent_id(from));
+        let is_backed = self.said.is_some_and(|roll| self.copies.roll.backs(&named(roll), id));
         let agent = self.copies.agents.get_mut(&id);
         let agent = agent.filter(|it| it.epoch == u64::from(epoch) && it.carries_out(now));
-        let Some(agent) = agent.filter(|_| self.said || !is_said_first()) else { return };
+        let Some(agent) = agent.filter(|_| is_backed || !is_said_first()) else { return };
         let wait = if waits { millis(COPIES_WAIT_MS_MAX) } else { Duration::ZERO };
         let conn = ConnId { index: 0, generation: 1 };
         let request = u64::from(epoch) << 8 | u64::from(sent);
         let caller = Caller { conn, request, bytes: 60, apart: true };
         agent.asks = Some(Asks { caller, answer_at: now + wait });
-        if !agent.news.is_empty() {
+        if !(agent.news.is_empty() && agent.recalls.is_empty()) || self.copies.roll.calls(id) {
             self.copies.fresh.push_back(id);
         }
         self.copies.look_again(id);
@@ -320,9 +402,14 @@ impl Leader {
         self.held.clear();
         self.copies.orphans.clear();
         self.copies.begin(None);
-        let may_be = self.said || self.tail.contains(&Entry::Said);
-        let closes = may_be && !forgets_copies_of_before();
+        let roll = self.tail.iter().fold(self.said, |last, entry| match entry {
+            Entry::Said(roll) => Some(*roll),
+            _ => last,
+        });
+        let closes = roll.is_some() && !forgets_copies_of_before();
         self.copies.begin(closes.then(|| now + LEASE));
+        // Only namespaces without copies ask where the log ended.
+        self.copies.begin_roll(now, Index::ZERO, &named(roll.unwrap_or(0)));
     }
 
     /// What is checked of it.
@@ -336,14 +423,15 @@ impl Leader {
         let pair = |seat: usize, line: usize| {
             let agent = self.copies.agents.get(&SessionId(agent_id(seat as Seat)));
             let has_copy = agent.is_some_and(|agent| agent.lines.contains(KEYS[line]));
-            let waits = self.staged.iter().any(|(_, staged)| usize::from(*staged) == line);
-            let is_proposed = self.tail.contains(&Entry::Write(line as u8));
+            let waits = self.staged.iter().any(|(_, staged)| usize::from(staged.line) == line);
+            let is_proposed = self.proposed().any(|write| usize::from(write.line) == line);
             let closed = self.copies.closed_until.is_some();
             pair::of_leader([agent.is_some(), has_copy, waits, is_proposed, closed])
         };
         let pairs = std::array::from_fn(|seat| std::array::from_fn(|line| pair(seat, line)));
         let (term, versions, waits) = (self.term, self.versions, !self.staged.is_empty());
-        View { term, versions, waits, is_stuck, pairs }
+        let stored = self.store.as_ref().map(|store| store.lines);
+        View { term, versions, waits, is_stuck, pairs, stored }
     }
 
     fn pack(&mut self) {
@@ -383,7 +471,7 @@ impl Leader {
             closed_until,
             said,
             rests_until: _,
-            roll: _,
+            roll,
             counts: _,
             secret: _,
         } = &self.copies;
@@ -392,7 +480,7 @@ impl Leader {
         for (id, agent) in agents {
             let asks = agent.asks.as_ref().map(|asks| (asks.caller.request, asks.answer_at));
             (id.0[0], agent.epoch, agent.until, &agent.lines).hash(&mut key);
-            (&agent.news, agent.last, asks, agent.look_at).hash(&mut key);
+            (&agent.news, &agent.recalls, agent.last, asks, agent.look_at).hash(&mut key);
         }
         for (name, line) in lines {
             (name, line.awaited > 0).hash(&mut key);
@@ -401,12 +489,18 @@ impl Leader {
         assert!(fresh.is_empty(), "a turn leaves nobody untold");
         (orphans.is_empty(), free, ahead(*unseen), closed_until, ahead(*said)).hash(&mut key);
         self.written.map(|places| places.map(ahead)).hash(&mut key);
-        let staged = self.staged.iter().map(|(on, line)| (*on == Awaited::Copies(0), *line));
+        let staged = self.staged.iter().map(|(on, write)| (*on == Awaited::Copies(0), *write));
         staged.collect::<Vec<_>>().hash(&mut key);
         (self.term, &self.tail, ahead(self.first), self.versions, self.said).hash(&mut key);
         (&self.held, self.writes, self.evictions, self.lines).hash(&mut key);
+        (roll, self.store.as_ref().map(|store| &store.snapshot)).hash(&mut key);
         key.finish()
     }
+}
+
+/// The agents on a roll.
+fn named(roll: u8) -> Vec<[u8; 16]> {
+    (0..AGENTS_MAX as Seat).filter(|seat| roll >> seat & 1 == 1).map(agent_id).collect()
 }
 
 fn follow_of(letter: &Letter) -> CacheFollow {

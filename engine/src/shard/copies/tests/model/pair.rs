@@ -1,4 +1,8 @@
-//! How things stand between an agent and a line, in one number: coarse enough to compare this model with the one that rumur checks.
+//! How things stand between an agent and a line: coarse enough to compare this model with those that rumur checks.
+
+use super::Seat;
+use super::store::{GONE, Stored};
+use client::core::mesi::State;
 
 /// What a leader knows: it follows, it has a copy, a write waits, one is proposed, the leader waits for copies of before.
 pub fn of_leader(facts: [bool; 5]) -> u8 {
@@ -24,13 +28,6 @@ impl Pairs {
         assert!(agent < 4 && leader < 32, "a pair has seven bits");
         self.0 |= 1 << (agent << 5 | leader);
     }
-}
-
-#[cfg(not(tercet_mutants))]
-impl Pairs {
-    pub fn and(self, other: Pairs) -> Pairs {
-        Pairs(self.0 | other.0)
-    }
 
     /// As rumur's model names them: "copy follows has waits proposed closed".
     pub fn names(self) -> Vec<String> {
@@ -40,5 +37,30 @@ impl Pairs {
             format!("{}{}", pair >> 5, facts.collect::<String>())
         };
         all.map(name).collect()
+    }
+}
+
+/// The same for an agent that writes: its state, whether it may use the line, whom the shard has as the owner, and what value.
+#[derive(PartialEq, Eq, Hash)]
+pub struct Stance(State, [&'static str; 3]);
+
+impl Stance {
+    pub fn of(
+        (seat, state, here): (Seat, State, Option<u8>),
+        stored: &Stored,
+        newest: u8,
+    ) -> Stance {
+        let owner = stored.owner.map_or("nobody", |it| if it == seat { "itself" } else { "other" });
+        let value = match stored.value {
+            GONE => "GONE",
+            value if value == newest => "NEWEST",
+            _ => "OLD",
+        };
+        Stance(state, [if here.is_some() { "usable" } else { "unusable" }, owner, value])
+    }
+
+    /// As rumur's model names it.
+    pub fn name(&self) -> String {
+        format!("{:?} {}", self.0, self.1.join(" "))
     }
 }

@@ -4,7 +4,7 @@
 use super::agent::Agent;
 use super::leader::{Leader, View};
 use super::quick::QuickMap;
-use super::{AGENTS_MAX, LINES, Letter, Scope, Seat, Tick, agent, leader};
+use super::{AGENTS_MAX, Effects, LINES, Letter, Newest, Scope, Seat, Tick, agent, leader};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
@@ -12,6 +12,8 @@ use std::rc::Rc;
 pub struct Outcome {
     pub next: u32,
     pub sent: Vec<u16>,
+    pub newest: Newest,
+    pub rows: u32,
 }
 
 /// An assertion of the production code that did not hold.
@@ -54,7 +56,7 @@ impl Space {
     /// A leader that nobody follows, and agents that have nothing.
     pub fn birth(&mut self) -> (u32, [u32; AGENTS_MAX]) {
         let agents = std::array::from_fn(|seat| self.keep_agent(Agent::new(seat as Seat)));
-        (self.keep_leader(Leader::new()), agents)
+        (self.keep_leader(Leader::new(&self.scope)), agents)
     }
 
     pub fn leader(&self, number: u32) -> &View {
@@ -110,10 +112,10 @@ impl Space {
             _ => None,
         };
         let time = self.scope.time(now);
-        let run = caught(|sent| next.step(time, input, letter, sent));
-        let done = run.map(|sent| {
+        let run = caught(|effects| next.step(time, input, letter, effects));
+        let done = run.map(|Effects { sent, newest, rows }| {
             let sent = sent.into_iter().map(|letter| self.keep_letter(letter)).collect();
-            Rc::new(Outcome { next: self.keep_leader(next), sent })
+            Rc::new(Outcome { next: self.keep_leader(next), sent, newest, rows })
         });
         self.led.insert((number, now, input), done.clone());
         done
@@ -129,10 +131,10 @@ impl Space {
             _ => None,
         };
         let scope = self.scope;
-        let run = caught(|sent| next.step(now, |at| scope.moment(at), (input, letter), sent));
-        let done = run.map(|sent| {
+        let run = caught(|effects| next.step(now, |at| scope.moment(at), (input, letter), effects));
+        let done = run.map(|Effects { sent, newest, rows }| {
             let sent = sent.into_iter().map(|letter| self.keep_letter(letter)).collect();
-            Rc::new(Outcome { next: self.keep_agent(next), sent })
+            Rc::new(Outcome { next: self.keep_agent(next), sent, newest, rows })
         });
         self.acted.insert((number, now, input), done.clone());
         done
@@ -174,12 +176,12 @@ fn number(count: usize) -> u32 {
     u32::try_from(count).expect("few enough to be numbered")
 }
 
-/// What a step sent, or which assertion of it failed.
-fn caught(step: impl FnOnce(&mut Vec<Letter>)) -> Result<Vec<Letter>, Failed> {
+/// What a step did, or which assertion of it failed.
+fn caught(step: impl FnOnce(&mut Effects)) -> Result<Effects, Failed> {
     let run = catch_unwind(AssertUnwindSafe(|| {
-        let mut sent = Vec::new();
-        step(&mut sent);
-        sent
+        let mut effects = Effects::default();
+        step(&mut effects);
+        effects
     }));
     run.map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
