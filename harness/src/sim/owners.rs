@@ -25,8 +25,7 @@ impl Client {
             return Some(Did::Configure { policy });
         }
         let is_calm = !(now.0 / SEASON_NANOS).is_multiple_of(3);
-        let key =
-            if is_calm { { RULED }.nth(self.id as usize)? } else { self.chance.u8(RULED) };
+        let key = if is_calm { { RULED }.nth(self.id as usize)? } else { self.chance.u8(RULED) };
         Some(match self.chance.u32(..20) {
             0 => Did::Configure { policy: self.policy() },
             1..6 => self.claim_line(now, key, value)?,
