@@ -72,7 +72,7 @@ impl Filler {
         })
     }
 
-    /// Writes the line, for all who wait for it. It lives as long as `ttl` says, or until it is replaced or evicted.
+    /// Writes the line, for all who wait for it. It lives as long as `ttl` says; without one, as its namespace says.
     ///
     /// Fails with the code `GuardStale` when this client's session ended meanwhile: then somebody else makes the line.
     pub fn put(self, value: impl Into<Vec<u8>>, ttl: impl Into<Option<Duration>>) -> Several<Line> {

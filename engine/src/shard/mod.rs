@@ -15,7 +15,7 @@
 //! # Invariants
 //!
 //! - A caller is answered at most once, by the replica that took its request, and only from an
-//!   applied entry or a confirmed read.
+//!   applied entry or a confirmed read. A read that asks for less is answered from what is applied.
 //! - An entry's time is never before the entry's before it.
 //! - A snapshot is on the disk before the journal says so, and the journal says so, durably, before
 //!   anything that it replaces is freed.
