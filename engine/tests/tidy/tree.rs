@@ -96,6 +96,13 @@ fn the_tree_names_no_machine() {
     report(&found);
 }
 
+/// An empty script passes, whatever its name claims.
+#[test]
+fn no_file_is_empty() {
+    let empty = files().into_iter().filter(|(_, text)| text.trim().is_empty());
+    report(&empty.map(|(path, _)| path).collect::<Vec<_>>());
+}
+
 /// The crates that a package links without its default features, by cargo itself.
 fn links(package: &str) -> String {
     let out = std::process::Command::new(env!("CARGO"))

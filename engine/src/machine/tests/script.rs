@@ -323,12 +323,9 @@ fn play(between: Between) {
     }
 }
 
+/// One test for both: where outputs are written anew, one would read the file that the other has just emptied.
 #[test]
-fn every_script_plays_as_written() {
+fn every_script_plays_as_written_also_if_the_machine_is_restored_after_each_command() {
     play(Between::Nothing);
-}
-
-#[test]
-fn every_script_plays_the_same_with_a_machine_that_is_restored_after_each_command() {
     play(Between::Restore);
 }
