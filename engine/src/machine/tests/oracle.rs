@@ -286,6 +286,9 @@ impl Oracle {
         }
         mine.sort_by_key(|w| w.ticket);
         mine.iter().for_each(|w| self.wake(w, Outcome::refused(Code::SessionUnknown)));
+        if self.level >= Level::BOUNDED {
+            self.advance(std::mem::take(&mut left));
+        }
         for (name, holds) in &mut self.holds {
             let own = holds.iter().filter(|h| h.session == n);
             left.extend(own.map(|h| (h.fence, Left::Lock(*name))));
@@ -299,6 +302,11 @@ impl Oracle {
         }
         self.sessions.remove(&n);
         self.ended.insert(n);
+        self.advance(left);
+    }
+
+    /// Serves who is next in what was left, by its numbers.
+    fn advance(&mut self, mut left: Vec<(u64, Left)>) {
         left.sort_unstable();
         for (_, left) in left {
             match left {

@@ -324,6 +324,22 @@ fn call(kit: &mut Kit, n: u8, sequence: u64, op: Op, deliveries: &[(u64, u32)]) 
     applied
 }
 
+#[test]
+fn both_agree_who_is_served_first_when_a_session_ends_that_holds_and_waits() {
+    for level in 1..=Level::NEWEST.0 {
+        let mut trio = Trio::new(Level(level));
+        (1..5).for_each(|session| trio.step(Step::Open { session, ttl_ms: 4_000 }));
+        for (session, name, exclusive) in
+            [(4, 0, false), (2, 2, false), (4, 2, true), (1, 0, true), (1, 2, false)]
+        {
+            let op = Op::Acquire { name, by: 0, exclusive, wait: 1, lease: 0, ahead: u32::MAX };
+            trio.step(Step::Call { session, again: 0, forget: u64::MAX, op });
+        }
+        trio.step(Step::Close { session: 4 });
+        assert!([0, 2].iter().all(|name| trio.oracle.fence(*name, (1, 0)).is_some()));
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
