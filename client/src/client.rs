@@ -137,7 +137,7 @@ impl Client {
         })
     }
 
-    /// Closes the session, which frees all that it holds, then all connections. Waits for at most the
+    /// Writes back what near caches own, closes the session, which frees all that it holds, then all connections. Waits for at most the
     /// deadline. Calls that are still open fail; so do calls on other clones from now on.
     pub fn close(self) {
         self.handle.close();

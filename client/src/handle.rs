@@ -5,13 +5,14 @@ use crate::clock::Moment;
 use crate::config::Config;
 use crate::core::{CallId, Marks, Phase, Resume, SessionId, Settings, Trouble};
 use crate::error::Error;
-use crate::inner::{Inner, Left, Todo};
+use crate::inner::{Inner, Left, SESSIONS, Todo};
 use crate::limits::{DROP_LINGER, THREADS_END_MAX};
+use crate::near::Near;
 use crate::notice::{Held, News};
 use crate::pending::{Outcome, Pending, Slot};
 use crate::{Client, connection};
 use std::cell::Cell;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
@@ -163,6 +164,8 @@ impl Drop for Counted {
 pub(crate) struct Handle {
     shared: Arc<Shared>,
     marks: Mutex<Marks>,
+    /// What they own is written back before the client closes.
+    near_caches: Mutex<Vec<Weak<Near>>>,
 }
 
 impl Drop for Handle {
@@ -185,6 +188,22 @@ impl Shared {
         let errand = Errand { op, to: To::Caller(Arc::clone(&slot)) };
         let limit = self.config.deadline + wait;
         self.with(|inner, now| inner.submit(now, errand, Some(shard), limit, None));
+        Pending::of_news(Arc::clone(self), slot, finish)
+    }
+
+    /// Writes a line for a near cache, in a session apart from the client's other calls. Otherwise as [`Shared::ask_shard`].
+    pub fn write_near<T>(
+        self: &Arc<Shared>,
+        op: Op,
+        wait: Duration,
+        finish: impl FnOnce(Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
+        if let Err(error) = check(&op) {
+            return Pending::failed(error);
+        }
+        let slot = Arc::<Slot>::default();
+        let errand = Errand { op, to: To::Caller(Arc::clone(&slot)) };
+        self.with(|inner, now| inner.submit_near(now, errand, self.config.deadline + wait));
         Pending::of_news(Arc::clone(self), slot, finish)
     }
 }
@@ -251,6 +270,13 @@ impl Handle {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The client's near caches.
+    pub fn near_caches(&self) -> MutexGuard<'_, Vec<Weak<Near>>> {
+        let mut all = self.near_caches.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|near| near.strong_count() > 0);
+        all
+    }
+
     /// How many shards the cluster has.
     pub fn shards(&self) -> u32 {
         self.shared.with(|inner, _| {
@@ -273,7 +299,13 @@ impl Handle {
 
     /// As [`Handle::close`], within `limit`.
     pub fn close_within(&self, limit: Duration) {
-        self.shared.end(limit);
+        let until = Moment::now() + limit;
+        // A thread of the client's own would wait for itself.
+        if OURS.get() == Ours::No {
+            let all: Vec<_> = self.near_caches().iter().filter_map(Weak::upgrade).collect();
+            all.iter().for_each(|near| near.write_all_back(until.since(Moment::now())));
+        }
+        self.shared.end(until.since(Moment::now()));
     }
 
     /// Ends everything but the session, after a last sign of life.
@@ -338,7 +370,8 @@ pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> 
         ended: Condvar::new(),
     });
     let driver = Arc::clone(&shared);
-    let handle = Arc::new(Handle { shared, marks: Mutex::default() });
+    let handle =
+        Arc::new(Handle { shared, marks: Mutex::default(), near_caches: Mutex::default() });
     Shared::spawn(&handle.shared, "tercet-drive", move || driver.drive())
         .map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))
@@ -364,7 +397,7 @@ fn settings(config: &Config, seed: [u8; 16]) -> Settings {
         session_ttl: config.session_ttl,
         ready_within: config.deadline,
         lanes: config.connections,
-        sessions: 1,
+        sessions: SESSIONS,
         resume,
         seed,
     }

@@ -21,8 +21,13 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 use wire::Header;
 
-/// A client has one session.
+/// The session by which a client asks, and holds what it holds.
 const SESSION: SessionKey = SessionKey(0);
+/// The session by which near caches write. It holds nothing. In the other one's windows a write-back could stand behind a call that
+/// waits for it.
+const OF_NEAR_CACHES: SessionKey = SessionKey(1);
+/// How many those are. Each is opened only where it is used.
+pub(crate) const SESSIONS: u32 = 2;
 
 /// Whether the client has closed its session.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -119,6 +124,12 @@ impl Inner {
         };
         let order = Order { ask: errand, session: SESSION, shard, limit, bound, caller };
         self.core.submit(now, order)
+    }
+
+    /// Makes a call that writes a line for a near cache.
+    pub fn submit_near(&mut self, now: Moment, ask: Errand, limit: Duration) {
+        let (session, caller) = (OF_NEAR_CACHES, Caller::Waits);
+        self.core.submit(now, Order { ask, session, shard: None, limit, bound: None, caller });
     }
 
     /// Has somebody told the news of what a guard holds.
@@ -249,6 +260,8 @@ impl Inner {
             Event::Untold { subscription, tried } => {
                 self.tell(subscription, Told::Nothing(Error::unreached(&tried)));
             }
+            Event::Renewed { session: OF_NEAR_CACHES, .. }
+            | Event::Ended { session: OF_NEAR_CACHES, .. } => {}
             Event::Renewed { standing, .. } => {
                 if let Some(tenure) = self.tenures.get(&standing.shard) {
                     tenure.set_until(standing.until);
@@ -294,6 +307,8 @@ impl Inner {
         };
         let outcome = match finished.outcome {
             Came::Done { reply, standing, granted_at } => {
+                let near = self.core.session_id(OF_NEAR_CACHES);
+                let standing = standing.filter(|standing| standing.session != near);
                 let undo = crate::core::Ask::undo(&finished.ask, &reply);
                 let undo = undo.zip(standing).map(|(errand, standing)| (errand.op, standing));
                 let tenure = standing.map(|standing| self.tenure(&standing));

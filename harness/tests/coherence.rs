@@ -7,6 +7,7 @@ use client::namespaces::{Policy, Sharing};
 use client::{Cache, Client, Freshness, NearCache};
 use harness::cluster::Cluster;
 use std::time::{Duration, Instant};
+use wire::limits::WINDOW_WAITS_MAX;
 
 const LONG: Duration = Duration::from_secs(20);
 
@@ -44,6 +45,10 @@ fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
     count(&[&near], "back/alone", 5);
     drop(near);
     assert_eq!(value(cache, "back/alone"), "40005");
+    let (client, near) = agent(cluster);
+    count(&[&near], "back/alone", 5);
+    client.close();
+    assert_eq!((near.flush(), value(cache, "back/alone").as_str()), (Ok(()), "40010"));
 }
 
 fn threads_of_two_near_caches_count_exactly(cluster: &Cluster, cache: &Cache) {
@@ -75,6 +80,13 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
 
 fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cache) {
     let (client, near) = agent(cluster);
+    // A wait that lasts, and behind it as many calls as may be numbered apart.
+    let _held = client.lock("long").acquire().wait().expect("it is free");
+    let _waits = client.lock("long").wait(10 * LONG).acquire();
+    for _ in 0..WINDOW_WAITS_MAX / 128 {
+        let tries: Vec<_> = (0..128).map(|_| client.lock("long").try_once().acquire()).collect();
+        tries.into_iter().for_each(|tried| _ = tried.wait().expect_err("it is held"));
+    }
     count(&[&near], "back/window", 2);
     // More than a window has places.
     let more: Vec<_> = (0..300).map(|_| client.cache().increment("back/window", 1, None)).collect();
@@ -99,8 +111,8 @@ fn the_line_of_a_dead_owner_is_lost_and_watchers_are_told(cluster: &Cluster, cac
     let (dead, near) = agent(cluster);
     let changes = cache.watch("back/dead").wait().expect("it answers");
     count(&[&near], "back/dead", 2);
-    dead.close();
-    assert_eq!(near.flush().expect_err("its client is closed").keys, [b"back/dead"[..].into()]);
+    dead.detach();
+    assert_eq!(near.flush().expect_err("its client is gone").keys, [b"back/dead"[..].into()]);
     assert_eq!(cache.get("back/dead").wait().expect("it answers after the lease"), None);
     let mut told = changes.map(|change| change.expect("nothing is forgotten").became);
     assert_eq!(told.find(|became| !became.is_there()), Some(Became::Lost));

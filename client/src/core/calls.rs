@@ -12,7 +12,8 @@ use crate::limits::{
 };
 use alloc::vec::Vec;
 use core::time::Duration;
-use wire::message::{QueuePop, SessionClose};
+use wire::Kind;
+use wire::message::{CacheAnnounce, CacheFollow, CacheWriteBack, QueuePop, SessionClose};
 
 /// Where a call is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -146,13 +147,19 @@ impl<A: Ask> Call<A> {
     }
 }
 
+/// Whether the calls that take all room may be waiting for one of this kind. A near cache has one open for each shard, and one
+/// for each line that it owns: so they are bounded.
+fn is_awaited(kind: Kind) -> bool {
+    matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
+}
+
 impl<A: Ask> Core<A> {
     /// Takes a call. It is finished once, whatever happens, if somebody waits for it. Where everything is must be
     /// known: see [`super::Event::Ready`].
     #[inline]
     pub fn submit(&mut self, now: Moment, order: Order<A>) -> CallId {
         let refused = match self.phase {
-            Phase::Running => self.excess(&order),
+            Phase::Running => self.excess(&order).filter(|_| !is_awaited(order.ask.kind())),
             Phase::Leaving | Phase::Gone => Some(Failure::Closed),
         };
         if let Some(failure) = refused {

@@ -617,3 +617,14 @@ mod slab {
         assert_eq!(keys, [three, two]);
     }
 }
+
+#[test]
+fn a_write_back_is_sent_although_the_calls_that_wait_for_it_take_all_room() {
+    let mut world = World::new(2);
+    (0..=crate::limits::CALLS_MAX).for_each(|_| _ = world.put(ONE, 0));
+    assert_eq!(world.finished().len(), 1, "the last one found no room");
+    let (call, back) = (Call::NONE, Back::Written);
+    let written = CacheWriteBack { call, version: 1, back, key: b"k", value: b"v" };
+    world.ask(SessionKey(1), 0, Op::new(written));
+    assert_eq!(world.kinds().last(), Some(&CacheWriteBack::KIND));
+}

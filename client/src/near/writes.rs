@@ -103,7 +103,7 @@ impl NearCache {
     }
 
     /// Writes back and gives up all lines that are owned here, and waits for that. Dropping the last clone does the same, and tells
-    /// nobody. Do one of both before [`Client::close`](crate::Client::close).
+    /// nobody. So does [`Client::close`](crate::Client::close).
     ///
     /// # Errors
     /// The lines that may have been lost since the last flush.
@@ -149,7 +149,7 @@ impl NearCache {
     /// Writes a line in its turn. One that is owned is as it is expected: it was owned since the turn began, or nobody had claimed it.
     fn write(&self, key: &[u8], value: &Bytes, expect: Expect) -> Result<(), Error> {
         let (near, call, (expect, version)) = (&self.near, Call::NONE, expect.wire());
-        let ask = |op| self.handle.call(op, PATIENCE, None, |_, it| token(it)).wait();
+        let ask = |op| near.shared.write_near(op, PATIENCE, token).wait();
         let wrote = match value.len() {
             ..=VALUE_BYTES_MAX => near.writes.desk().owned.write(Moment::now(), key, value),
             _ => Wrote::Through,
@@ -183,13 +183,17 @@ impl Near {
         if self.shelf.is_forked() {
             return Ok(());
         }
-        self.writes.desk().owned.want_all();
-        self.keeper.unpark();
-        self.writes
-            .wait_while(Duration::MAX, |desk| !desk.owned.is_flushed())
-            .owned
-            .take_lost()
-            .map_or(Ok(()), Err)
+        self.write_all_back(Duration::MAX);
+        self.writes.desk().owned.take_lost().map_or(Ok(()), Err)
+    }
+
+    /// Gives up all lines that are owned, and waits for that so long at most.
+    pub(crate) fn write_all_back(&self, limit: Duration) {
+        if !self.shelf.is_forked() {
+            self.writes.desk().owned.want_all();
+            self.keeper.unpark();
+            drop(self.writes.wait_while(limit, |desk| !desk.owned.is_flushed()));
+        }
     }
 
     /// A claim or a write-back came to its end.
@@ -283,8 +287,8 @@ impl Backing {
     pub fn go_on(&mut self, near: &Near, context: &mut Context<'_>) -> Moment {
         let sends = near.writes.desk().owned.take_sends(Moment::now());
         for send in sends {
-            let (op, shard) = (Op::new(send.request()), name::shard(&send.key, near.shards));
-            self.0.push((send.key, near.shared.ask_shard(op, shard, PATIENCE, token)));
+            let op = Op::new(send.request());
+            self.0.push((send.key, near.shared.write_near(op, PATIENCE, token)));
         }
         self.0.retain_mut(|(key, pending)| match Pin::new(pending).poll(context) {
             Poll::Ready(answer) => {
