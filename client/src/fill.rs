@@ -46,6 +46,8 @@ pub struct Filler {
     key: Vec<u8>,
     note: Vec<u8>,
     stale_ttl: Option<Duration>,
+    /// An earlier filler left a stale value.
+    has_stale: bool,
     guard: LockGuard,
 }
 
@@ -58,7 +60,7 @@ pub(crate) enum Meanwhile {
 
 impl Filler {
     /// What is put is kept a second time, for [`Cache::get_stale_or_fill`]: so long from then on, as far as there is room. Make that
-    /// longer than the line lives. It also outlasts a delete of the line.
+    /// longer than the line lives. It outlasts a delete of the line. A later filler that keeps none removes it.
     pub fn keep_stale(mut self, ttl: Duration) -> Filler {
         self.stale_ttl = Some(ttl);
         self
@@ -78,8 +80,11 @@ impl Filler {
     pub fn put(self, value: impl Into<Vec<u8>>, ttl: impl Into<Option<Duration>>) -> Several<Line> {
         let (value, ttl) = (value.into(), ttl.into());
         Several::new(async move {
-            let Filler { cache, key, note, stale_ttl, guard } = self;
+            let Filler { cache, key, note, stale_ttl, has_stale, guard } = self;
             lives(stale_ttl).map_err(|what| invalid("fill", &key, what))?;
+            if has_stale && stale_ttl.is_none() {
+                cache.delete(&note).under(&guard).await?;
+            }
             let mut put = cache.put(key, value.clone()).under(&guard);
             if let Some(ttl) = ttl {
                 put = put.ttl(ttl);
@@ -124,7 +129,17 @@ pub(crate) fn get_or_fill(
                 Ok(guard) => {
                     return Ok(match look(&cache, &key, &note).await? {
                         Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
-                        _ => Filled::Missing(Filler { cache, key, note, stale_ttl: None, guard }),
+                        stale => {
+                            let (stale_ttl, has_stale) = (None, stale.is_some());
+                            Filled::Missing(Filler {
+                                cache,
+                                key,
+                                note,
+                                stale_ttl,
+                                has_stale,
+                                guard,
+                            })
+                        }
                     });
                 }
                 Err(error) => error,

@@ -19,6 +19,7 @@ fn lines_are_counted_listed_and_watched_on_real_nodes() {
     what_is_written_together_is_done_or_not(&client);
     a_line_that_many_want_is_made_once(&client);
     a_filler_leaves_a_stale_value_or_says_that_there_is_none(&client);
+    a_stale_value_does_not_outlive_the_next_fill(&client);
     client.close();
     cluster.stop().expect("the nodes stop");
 }
@@ -153,4 +154,19 @@ fn a_filler_leaves_a_stale_value_or_says_that_there_is_none(client: &Client) {
     assert!(matches!(want(), Filled::Absent));
     cache.put("menu", "pie").wait().expect("it is written");
     assert!(matches!(want(), Filled::Line(line) if line.value == "pie"));
+}
+
+fn a_stale_value_does_not_outlive_the_next_fill(client: &Client) {
+    let (cache, long) = (client.cache(), Duration::from_secs(60));
+    let filler = || match cache.get_or_fill("dish", long).wait() {
+        Ok(Filled::Missing(filler)) => filler,
+        _ => panic!("nobody else makes it"),
+    };
+    filler().keep_stale(long).put("soup", long).wait().expect("it is written");
+    cache.delete("dish").wait().expect("it was there");
+    filler().put("pie", long).wait().expect("it is written");
+    cache.delete("dish").wait().expect("it was there");
+    let _makes = filler();
+    let beside = cache.get_stale_or_fill("dish", Duration::ZERO).wait();
+    assert_eq!(beside.err().and_then(|error| error.code()), Some(Code::LockHeld));
 }
