@@ -12,24 +12,28 @@ use std::{env, thread};
 pub const BARRIER: &str = "simulation/rounds";
 /// How many meet. The numbers of their rounds have at most 256 bytes together, with a blank between two.
 pub const PARTIES: usize = 3;
-/// Between two looks at a barrier that is closed.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Longer than a dead process holds the lock.
+const WAIT: Duration = Duration::from_secs(60);
 
 /// Says that a party finished a round, and waits until all have. After an error, meet again.
 pub fn meet(client: &Client, party: usize, round: u32) -> Result<(), Error> {
-    let guard = client.lock(BARRIER).acquire().wait()?;
+    let guard = client.lock(BARRIER).wait(WAIT).acquire().wait()?;
     let mut rounds = parse(&guard.value().wait()?);
     rounds[party] = rounds[party].max(round);
+    // Wakes whoever waits. They read under the lock, and so after the release.
+    client.cache().put(BARRIER, []).ttl(WAIT).under(&guard).wait()?;
     guard.release_with(rounds.map(|round| round.to_string()).join(" ")).wait()?;
+    let mut bell = client.cache().watch(BARRIER).wait()?;
     while finished(client)?.iter().any(|finished| *finished < round) {
-        thread::sleep(LOOK_EVERY);
+        bell.next().transpose()?;
     }
     Ok(())
 }
 
 /// The round that each party finished last. Rounds are counted from 1 on.
 pub fn finished(client: &Client) -> Result<[u32; PARTIES], Error> {
-    Ok(parse(&client.locks().show(BARRIER).wait()?.value))
+    let guard = client.lock(BARRIER).shared().wait(WAIT).acquire().wait()?;
+    Ok(parse(&guard.value().wait()?))
 }
 
 /// Whoever does not stand there finished none.

@@ -1,9 +1,9 @@
 //! One of several processes leads, and all know which: `cargo run -p client --example election -- 10.0.0.1:80` on each
-//! machine, with a node at 127.0.0.1:7400. Without an address it says who leads.
+//! machine, with a node at 127.0.0.1:7400. Without an address it tells who leads, and who comes next.
 
 use client::{Client, Code, Error, LockGuard};
 use std::time::Duration;
-use std::{env, thread};
+use std::{env, iter, thread};
 
 /// Who holds this lock leads.
 pub const OFFICE: &str = "leader/{billing}";
@@ -17,7 +17,12 @@ pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
     loop {
         match client.lock(OFFICE).note(address).wait(WAIT).acquire().wait() {
             Err(error) if error.code() == Some(Code::LockTimeout) => {}
-            elected => return elected,
+            Err(error) => return Err(error),
+            Ok(office) => {
+                // A line of the lock's name: whoever observes is told.
+                client.cache().put(OFFICE, []).under(&office).wait()?;
+                return Ok(office);
+            }
         }
     }
 }
@@ -31,10 +36,20 @@ pub fn leader(client: &Client) -> Result<Option<String>, Error> {
     Ok(note.rsplit(' ').next().map(String::from))
 }
 
+/// Who leads now, and then who does after each election. It waits for those, and the cluster tells of them.
+pub fn observe(
+    client: &Client,
+) -> Result<impl Iterator<Item = Result<Option<String>, Error>>, Error> {
+    let elections = client.cache().watch(OFFICE).wait()?;
+    Ok(iter::once(leader(client)).chain(elections.map(|told| told.and_then(|_| leader(client)))))
+}
+
 fn main() -> Result<(), Error> {
     let client = Client::connect(["127.0.0.1:7400"])?;
     let Some(address) = env::args().nth(1) else {
-        println!("{}", leader(&client)?.as_deref().unwrap_or("nobody leads"));
+        for leader in observe(&client)? {
+            println!("{}", leader?.as_deref().unwrap_or("nobody leads"));
+        }
         return Ok(());
     };
     let office = campaign(&client, &address)?;

@@ -132,14 +132,16 @@ fn a_job_is_finished_once_a_day_whoever_dies(servers: &Servers) {
 fn one_leads_and_all_know_which(servers: &Servers) {
     let [one, mortal] = [servers.client(), servers.mortal()];
     let leader = || election::leader(&one).expect("the cluster answers");
-    assert_eq!(leader(), None);
+    let mut observed = election::observe(&one).expect("the cluster answers");
+    let mut told = || observed.next().expect("it goes on").expect("the cluster answers");
+    assert_eq!(told(), None);
     let first = election::campaign(&mortal, "10.0.0.1:80").expect("nobody leads");
-    assert_eq!(leader().as_deref(), Some("10.0.0.1:80"));
+    assert_eq!(told().as_deref(), Some("10.0.0.1:80"));
     dies(&mortal);
     let second = election::campaign(&one, "10.0.0.2:80").expect("the first one died");
     assert!(!first.is_valid(), "the first one knew it before");
     assert!(second.fence() > first.fence());
-    assert_eq!(leader().as_deref(), Some("10.0.0.2:80"));
+    assert_eq!(told().as_deref(), Some("10.0.0.2:80"));
     second.release().wait().expect("it led to the end");
     assert_eq!(leader(), None);
 }
