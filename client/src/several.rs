@@ -104,7 +104,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Several<LockG
     let wrong = check(&locks).err();
     Several::new(async move {
         wrong.map_or(Ok(()), Err)?;
-        let mut locks = locks;
+        let (mut locks, until) = (locks, Moment::now() + wait);
         let first = usize::try_from(first % locks.len() as u64).expect("there are few");
         locks.rotate_left(first);
         let mut refused = None;
@@ -116,6 +116,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Several<LockG
                 Err(error) => refused = Some(error),
             }
         }
+        let wait = until.since(Moment::now());
         if wait.is_zero() {
             return Err(refused.expect("there is a lock"));
         }

@@ -219,6 +219,9 @@ fn the_journal_tells_of_a_deadlock_and_of_the_busiest_lock(one: &Client, two: &C
         broken.extend(shard.wait().expect("the cluster answers"));
     }
     assert!(broken.iter().any(|it| Some(&it.circle) == detail.as_ref()), "{broken:?}");
+    let nodes: Vec<String> = one.topology().0.into_iter().map(|node| node.address).collect();
+    let is_told = |lock| documents(&tercet(&nodes, &["why", lock]))[0]["broken"].is_object();
+    assert_eq!(["a/{z}", "b/{z}", "c/{z}"].map(is_told), [true, true, false]);
     for _ in 0..200 {
         one.lock("busy").acquire().wait().expect("it is free").release().wait().expect("held");
     }
@@ -323,7 +326,7 @@ fn who_waits_for_each_other_over_two_shards_is_told_also_after_their_leader_died
         assert!(held["since_ms"].as_u64() > Some(0), "{held}");
         let graph = documents(&tercet(&living, &["graph"])).remove(0);
         assert_eq!(graph["waits"].as_array().map(Vec::len), Some(2), "{graph}");
-        let listed = documents(&tercet(&living, &["ls", "--prefix", "money/", "--waiters"]));
+        let listed = documents(&tercet(&living, &["ls", "--namespace", "money", "--waiters"]));
         assert_eq!(listed.len(), 2, "{listed:?}");
         let pool = documents(&tercet(&living, &["show", "pool"])).remove(0);
         assert_eq!((&pool["taken"], &pool["permits"]), (&2.into(), &5.into()), "{pool}");

@@ -214,6 +214,9 @@ pub enum Lock {
         /// Only locks whose names begin so
         #[arg(long)]
         prefix: Option<OsString>,
+        /// Only locks of this namespace: what stands before a name's first /
+        #[arg(long, conflicts_with = "prefix")]
+        namespace: Option<OsString>,
         /// Only locks that somebody waits for
         #[arg(long)]
         waiters: bool,

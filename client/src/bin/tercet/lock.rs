@@ -22,7 +22,10 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
             acquire(common, &name, ttl, wait, Share::of(shared), output)
         }
         Lock::Release { name, session, fence } => release(common, &name, session, fence, output),
-        Lock::Ls { prefix, waiters } => see::list(common, prefix.as_deref(), waiters, output),
+        Lock::Ls { prefix, namespace, waiters } => {
+            let prefix = prefix.or(namespace.map(|name| [name, "/".into()].into_iter().collect()));
+            see::list(common, prefix.as_deref(), waiters, output)
+        }
         Lock::Show { name } => see::show(common, &name, output),
         Lock::Journal { name: Some(name), .. } => past::journal(common, &name, output),
         Lock::Journal { taken: true, .. } => past::taken(common, output),

@@ -78,7 +78,8 @@ impl Under {
     }
 
     fn not_acquired(&self, error: Error) -> Failure {
-        let others = matches!(error.code(), Some(Code::LockHeld | Code::LockTimeout));
+        let others =
+            matches!(error.code(), Some(Code::LockHeld | Code::LockTimeout | Code::WaitersFull));
         match self.conflict.filter(|_| others) {
             Some(status) => Failure::As(status, error),
             None => Failure::Client(error),

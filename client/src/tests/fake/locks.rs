@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use wire::locks::{Party, Row};
 use wire::message::{
-    Error, Listed, LockList, LockMode, LockNotice, LockRows, LockShow, LockState, LockWatch,
+    Error, Listed, LockJournal, LockList, LockMode, LockNotice, LockPast, LockRows, LockShow,
+    LockState, LockWatch,
 };
 use wire::{Code, Header, Kind};
 
@@ -52,6 +53,11 @@ impl Looks {
         body: &[u8],
     ) -> Option<(Kind, Vec<u8>)> {
         let mut out = Vec::new();
+        if kind == LockJournal::KIND {
+            let told = LockJournal::decode(body).unwrap().told;
+            LockPast { told, reaches_ms: 0, rows: &[] }.encode(&mut out);
+            return Some((LockPast::KIND, out));
+        }
         if kind == LockShow::KIND {
             let show = LockShow::decode(body).unwrap();
             let (held, line) = self.locks.get(show.name).cloned().unwrap_or_default();

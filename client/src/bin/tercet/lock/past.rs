@@ -4,9 +4,8 @@ use super::see::{GREY, mode, span, state};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, document_of, name};
-use client::Error;
-use client::Pending;
 use client::locks::{Busy, Deadlock, Ended, Forced, Stay};
+use client::{Client, Error, Pending};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::fmt::Write;
@@ -119,15 +118,24 @@ pub fn taken(common: &Common, output: &Output) -> Done {
 /// The deadlocks that were broken, the last one first.
 pub fn deadlocks(common: &Common, output: &Output) -> Done {
     let client = common.connect()?;
-    let mut broken = all(client.locks().deadlocks())?;
+    let broken = broken(&client)?;
     client.close();
-    broken.sort_by_key(|it: &Deadlock| it.ended);
     let row = |it: &Deadlock| {
-        let document = json!({ "ended_ms": millis(it.ended), "circle": document_of(&it.circle) });
-        (document, format!("{:>7} ago  {}", span(it.ended), it.circle))
+        (document_of_broken(it), format!("{:>7} ago  {}", span(it.ended), it.circle))
     };
     output.rows(broken.iter().map(row))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The deadlocks of all shards, the last one first.
+pub fn broken(client: &Client) -> Result<Vec<Deadlock>, Error> {
+    let mut broken = all(client.locks().deadlocks())?;
+    broken.sort_by_key(|it| it.ended);
+    Ok(broken)
+}
+
+pub fn document_of_broken(deadlock: &Deadlock) -> Value {
+    json!({ "ended_ms": millis(deadlock.ended), "circle": document_of(&deadlock.circle) })
 }
 
 /// The busiest locks.

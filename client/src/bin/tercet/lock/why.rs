@@ -3,17 +3,19 @@
 //! Each lock is looked at by itself, and what is between two looks may change. So a circle is looked at once more: if each of
 //! its grants and waits is still there, all of them stood together at one moment.
 
+use super::past;
 use super::see::{RED, count, holder, shown, span, state, who};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Failure, Output, exit, name};
-use client::locks::{Listed, Party, Seen};
+use client::locks::{Deadlock, Listed, Party, Seen};
 use client::{Client, Error};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
+use wire::{Code, Detail};
 
 /// The way is followed over so many locks.
 const LOCKS_MAX: usize = 32;
@@ -27,9 +29,30 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let mut way = Way::new(&client, output);
     way.follow(lock.as_bytes())?;
     let free = way.locks.first().is_none_or(|(_, seen)| seen.is_free());
-    output.result(&way.document(), &way.text.join("\n"))?;
+    let broken = last_broken(&client, lock.as_bytes())?;
+    if let Some(Deadlock { ended, circle }) = &broken {
+        way.say(&format!("a deadlock was broken {} ago: {circle}", span(*ended)));
+    }
+    let mut document = way.document();
+    document["broken"] = broken.as_ref().map(past::document_of_broken).into();
+    output.result(&document, &way.text.join("\n"))?;
     client.close();
     Ok(ExitCode::from(if free { exit::NOT_THERE } else { 0 }))
+}
+
+/// The last deadlock in which somebody waited for a lock, as far as the nodes remember.
+fn last_broken(client: &Client, lock: &[u8]) -> Result<Option<Deadlock>, Error> {
+    let has_it = |it: &Deadlock| match &it.circle {
+        Detail::Circle { members, .. } => members.iter().any(|member| *member.lock == *lock),
+        _ => false,
+    };
+    match past::broken(client) {
+        // Such a cluster remembers none.
+        Err(error) if matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind)) => {
+            Ok(None)
+        }
+        broken => Ok(broken?.into_iter().find(has_it)),
+    }
 }
 
 /// Somebody who holds a lock and waits for another one.
