@@ -3,8 +3,11 @@
 //! Its threads read a few lines again and again, mostly from memory, and judge each read by what all processes know
 //! ([`Board`]). They read in bursts and rest in between: the nodes need the CPUs.
 //!
+//! One more thread owns lines for a while ([`owner`](super::owner)).
+//!
 //! It says the first broken promises on its standard output, a line each. The board is its standard input.
 
+use super::owner;
 use crate::checks::{RisingCheck, UNASKED, VIOLATIONS_KEPT_MAX, Violation};
 use crate::cluster::launch::end_with;
 use client::{Config, Error, NearCache};
@@ -36,8 +39,9 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// What an agent may keep: more than all lines.
 const COPIES_BYTES: usize = 1 << 20;
 
-/// Numbers of the board behind those of the lines.
-const COUNTS: usize = 4;
+/// Numbers of the board: those of the lines, the owned ones last, and those behind them.
+const OF_LINES: usize = 2 * (LINES + owner::LINES);
+const COUNTS: usize = 7;
 
 /// What all processes of a run know together.
 pub struct Board(SharedNumbers);
@@ -53,6 +57,12 @@ pub struct Reads {
     pub stale: u64,
     /// Those of what nobody had asked for.
     pub unasked: u64,
+    /// Those of what their agent had written in its memory alone.
+    pub modified: u64,
+    /// Those that found a line gone with its owner.
+    pub lost: u64,
+    /// Those that found a line as its last owner had left it.
+    pub taken_over: u64,
 }
 
 impl Board {
@@ -61,13 +71,13 @@ impl Board {
     /// # Errors
     /// As of [`SharedNumbers::new`].
     pub fn new() -> io::Result<Board> {
-        SharedNumbers::new(2 * LINES + COUNTS).map(Board)
+        SharedNumbers::new(OF_LINES + COUNTS).map(Board)
     }
 
     /// That of another process.
     fn open(file: File) -> io::Result<Board> {
         let numbers = SharedNumbers::open(file)?;
-        match numbers.len() == 2 * LINES + COUNTS {
+        match numbers.len() == OF_LINES + COUNTS {
             true => Ok(Board(numbers)),
             false => Err(io::Error::other("the board is of another version of this program")),
         }
@@ -83,30 +93,56 @@ impl Board {
 
     /// What is known of the lines.
     pub fn lines(&self) -> RisingCheck<'_> {
-        RisingCheck::new(&self.0[..2 * LINES])
+        RisingCheck::new(&self.0[..OF_LINES])
     }
 
     fn counts(&self) -> &[AtomicU64] {
-        &self.0[2 * LINES..]
+        &self.0[OF_LINES..]
     }
 
-    fn add(&self, reads: Reads) {
-        let Reads { all, from_memory, stale, unasked } = reads;
-        for (count, more) in self.counts().iter().zip([all, from_memory, stale, unasked]) {
+    /// An agent has read.
+    pub fn add(&self, reads: Reads) {
+        let Reads { all, from_memory, stale, unasked, modified, lost, taken_over } = reads;
+        for (count, more) in
+            self.counts().iter().zip([all, from_memory, stale, unasked, modified, lost, taken_over])
+        {
             count.fetch_add(more, Ordering::Relaxed);
+        }
+    }
+
+    /// A read broke a promise. The first ones are said.
+    pub fn tell(&self, violation: &Violation) {
+        let unasked = u64::from(violation.rule == UNASKED);
+        self.add(Reads { unasked, stale: 1 - unasked, ..Reads::default() });
+        let seen = self.reads();
+        if seen.stale + seen.unasked <= VIOLATIONS_KEPT_MAX as u64 {
+            println!("{violation}");
         }
     }
 
     /// What all agents did so far.
     pub fn reads(&self) -> Reads {
         let count = |at: usize| self.counts()[at].load(Ordering::Relaxed);
-        Reads { all: count(0), from_memory: count(1), stale: count(2), unasked: count(3) }
+        Reads {
+            all: count(0),
+            from_memory: count(1),
+            stale: count(2),
+            unasked: count(3),
+            modified: count(4),
+            lost: count(5),
+            taken_over: count(6),
+        }
     }
 }
 
 /// The key of a line.
 pub fn key(line: usize) -> String {
     format!("chaos/near/{line}")
+}
+
+/// The number that a line has.
+pub fn number(value: &[u8]) -> u64 {
+    u64::from_le_bytes(value.try_into().expect("its writer writes eight bytes"))
 }
 
 /// Reads lines until it is ended: `PARENT ADDRESS...`. Comes back only when it can't begin.
@@ -124,6 +160,7 @@ pub fn read_lines(arguments: &[String]) -> io::Result<()> {
         for reader in 0..READERS {
             scope.spawn(move || read(near, board, reader));
         }
+        owner::write(near, board);
     });
     Ok(())
 }
@@ -149,10 +186,7 @@ fn read(near: &NearCache, board: &Board, reader: usize) {
         board.add(reads);
         done += reads.all;
         if let Ok(Some(violation)) = &broken {
-            let seen = board.reads();
-            if seen.stale + seen.unasked <= VIOLATIONS_KEPT_MAX as u64 {
-                println!("{violation}");
-            }
+            board.tell(violation);
         }
         sleep(if broken.is_ok() { REST } else { RETRY_EVERY });
     }
@@ -177,16 +211,10 @@ fn burst(
                 Err(error) => return (reads, Err(error)),
             },
         };
-        let number = found.map_or(0, |line| {
-            let bytes = line.value[..].try_into().expect("its writer writes eight bytes");
-            u64::from_le_bytes(bytes)
-        });
+        let number = found.map_or(0, |line| number(&line.value));
         reads.all += 1;
         reads.from_memory += u64::from(from_memory);
         if let Err(violation) = check.read(*line, floor, number) {
-            let is_unasked = violation.rule == UNASKED;
-            reads.unasked += u64::from(is_unasked);
-            reads.stale += u64::from(!is_unasked);
             return (reads, Ok(Some(violation)));
         }
         if !from_memory {

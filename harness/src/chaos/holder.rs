@@ -32,9 +32,9 @@ use wire::random::Random;
 pub const HOLD: &str = "__hold";
 /// Names under which holders write.
 pub const NAMES: usize = 4;
-/// Names that holders take in opposite order. Those with one `{tag}` live in one shard, and a row whose names have none is a
-/// circle over shards.
-pub const CIRCLES: [[&str; 2]; 1] = [["chaos/{circle}/1", "chaos/{circle}/2"]];
+/// Names that holders take in opposite order. The first two live in one shard, the others in two.
+pub const CIRCLES: [[&str; 2]; 2] =
+    [["chaos/{circle}/1", "chaos/{circle}/2"], ["chaos/circle/{0}", "chaos/circle/{4}"]];
 
 /// How long a holder waits for a lock.
 const WAIT: Duration = Duration::from_secs(5);
@@ -143,5 +143,14 @@ fn close_circles(client: &Client, row: usize, pipe: &Pipe, number: u64) {
             }
         };
         pipe.ask(&format!("circle {row} {outcome}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn one_circle_is_within_a_shard_and_one_goes_over_two() {
+        let shard = |name: &str| wire::name::shard(name.as_bytes(), crate::chaos::run::SHARDS);
+        assert_eq!(super::CIRCLES.map(|[one, other]| shard(one) == shard(other)), [true, false]);
     }
 }

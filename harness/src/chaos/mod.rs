@@ -11,6 +11,7 @@
 //! - [`faults`]: does what the schedule says to the processes, the links and the disks, and undoes it.
 //! - [`fenced`]: what locks protect, and processes that hold them, trust them and are stopped now and then ([`holder`]).
 //! - [`near`]: near caches that are read all the time, in processes that are stopped or killed now and then ([`agent`]).
+//!   They also own lines ([`owner`]).
 //! - [`healing`]: how long after the last fault's end the first write to each shard takes.
 //! - [`run`]: nodes, three loads (`mixed`, `locks-contended` for the exclusion, `deadlock`), the end.
 //! - [`play`]: the faults at their times, and what is watched meanwhile.
@@ -46,6 +47,7 @@ pub mod holder;
 pub mod kills;
 pub mod namespaces;
 pub mod near;
+pub mod owner;
 pub mod play;
 pub mod report;
 pub mod run;

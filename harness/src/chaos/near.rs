@@ -15,6 +15,7 @@ use super::ChaosError;
 use super::agent::{Board, READ, key};
 use crate::cluster::launch::beside_us;
 use crate::report::grouped;
+use client::namespaces::{Policy, Sharing};
 use client::{Client, Config};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
@@ -31,8 +32,8 @@ use wire::random::Random;
 
 /// Processes with near caches.
 const AGENTS: usize = 3;
-/// One is stopped for so long, in milliseconds: its leases of 500 ms are over, some just so.
-const STOPPED_MS: std::ops::RangeInclusive<u64> = 550..=1_500;
+/// One is stopped for so long, in milliseconds: its leases of 500 ms are over, some just so, and at times those of what it owns.
+const STOPPED_MS: std::ops::RangeInclusive<u64> = 550..=2_500;
 /// Between two such stops.
 const GOING: Duration = Duration::from_secs(2);
 /// Each so many times it is killed instead.
@@ -54,6 +55,12 @@ pub struct NearReport {
     pub reads_stale: u64,
     /// Those of what nobody had asked for.
     pub reads_unasked: u64,
+    /// Those of what their agent, which owned the line, had written in its memory alone.
+    pub reads_modified: u64,
+    /// Those that found a line gone with its owner.
+    pub reads_lost: u64,
+    /// Those that found a line as its last owner had left it.
+    pub reads_taken_over: u64,
     /// Writes that were acknowledged.
     pub writes: u64,
     /// The longest that one of them took, in milliseconds: the nodes' faults are in it.
@@ -88,6 +95,12 @@ impl NearReport {
             self.stops,
             self.kills
         );
+        text += &format!(
+            "\nowned lines: {} writes stayed in memory; {} reads found a line as its owner left it, {} found it gone with its owner",
+            grouped(self.reads_modified as f64),
+            self.reads_taken_over,
+            self.reads_lost
+        );
         for violation in &self.violations {
             text += &format!("\nVIOLATION {violation}");
         }
@@ -97,8 +110,12 @@ impl NearReport {
     /// What should have happened and did not, in words.
     pub fn missing(&self) -> Vec<String> {
         let mut missing = self.failures.clone();
-        for (what, count) in [("read from memory", self.reads_from_memory), ("write", self.writes)]
-        {
+        for (what, count) in [
+            ("read from memory", self.reads_from_memory),
+            ("write", self.writes),
+            ("write in an owner's memory", self.reads_modified),
+            ("line that was taken over", self.reads_taken_over),
+        ] {
             if count == 0 {
                 missing.push(format!("near caches: there was no {what} at all"));
             }
@@ -155,6 +172,9 @@ impl NearCaches {
         let addresses: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         let client = Config::new(addresses.clone()).name("near-writer").connect();
         let client = client.map_err(|why| failed(io::Error::other(why)))?;
+        let policy = Policy { sharing: Sharing::WriteBack, ..Policy::DEFAULT };
+        let set = client.cache().namespaces().set(super::owner::NAMESPACE, policy).wait();
+        set.map_err(|why| failed(io::Error::other(why)))?;
         let (board, log) = (Arc::new(Board::new().map_err(failed)?), dir.join("near.log"));
         let (input, output) = (board.file(), File::create(&log));
         let (input, output) = (input.map_err(failed)?, output.map_err(failed)?);
@@ -188,6 +208,9 @@ impl NearCaches {
             reads_from_memory: reads.from_memory,
             reads_stale: reads.stale,
             reads_unasked: reads.unasked,
+            reads_modified: reads.modified,
+            reads_lost: reads.lost,
+            reads_taken_over: reads.taken_over,
             writes: turns.writes.load(Ordering::Relaxed),
             write_ms_max: turns.write_ns_max.load(Ordering::Relaxed) as f64 / 1e6,
             stops: turns.stops.load(Ordering::Relaxed),

@@ -16,7 +16,7 @@ pub const STALE: &str = "stale-read";
 /// A read of what nobody asked for.
 pub const UNASKED: &str = "read-unasked";
 
-/// Watches lines, by their index. Each has one writer.
+/// Watches lines, by their index. Each has one writer at a time.
 #[derive(Clone, Copy)]
 pub struct RisingCheck<'a> {
     known: &'a [AtomicU64],
