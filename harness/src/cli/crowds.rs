@@ -3,7 +3,7 @@
 use super::bench::{cluster_config, data_dir};
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
-use crate::crowds::{CrowdError, Figure, deadlocks, line, many, silence};
+use crate::crowds::{CrowdError, Figure, copies, deadlocks, line, many, silence};
 use clap::{Args, ValueEnum};
 
 /// Shards of the cluster that holds ten million locks, unless others are asked for.
@@ -14,14 +14,22 @@ pub(super) struct CrowdsArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
     /// What to measure.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "line,deadlocks,silence,many")]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "line,deadlocks,copies,silence,many"
+    )]
     part: Vec<Part>,
     /// How many wait, in `line` and in `deadlocks`.
     #[arg(long, default_value_t = 10_000, value_name = "N")]
     waiters: u64,
     /// How many transactions are refused in `deadlocks`, of each kind.
-    #[arg(long, default_value_t = 300, value_name = "N")]
+    #[arg(long, default_value_t = 2_000, value_name = "N")]
     circles: u32,
+    /// How many have a copy in `copies`.
+    #[arg(long, default_value_t = 1_000, value_name = "N")]
+    agents: usize,
     /// How many sessions fall silent in `silence`.
     #[arg(long, default_value_t = 90_000, value_name = "N")]
     sessions: usize,
@@ -34,6 +42,7 @@ pub(super) struct CrowdsArguments {
 enum Part {
     Line,
     Deadlocks,
+    Copies,
     Silence,
     Many,
 }
@@ -55,6 +64,7 @@ pub(super) fn crowds(arguments: &CrowdsArguments) -> Result<u64, Failure> {
             Part::Deadlocks => {
                 deadlocks::deadlocks(&mut cluster, arguments.circles, arguments.waiters)
             }
+            Part::Copies => copies::copies(&mut cluster, arguments.agents),
             Part::Silence => silence::silence(&mut cluster, arguments.sessions),
             Part::Many => many::many(&mut cluster, arguments.locks),
         };

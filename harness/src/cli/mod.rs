@@ -260,6 +260,9 @@ struct PairArguments {
     /// How often both clusters are started anew: one that lives is faster or slower than the next of the same build.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     lives: u32,
+    /// Keys of the cache scenarios.
+    #[arg(long, default_value_t = 20_000, value_name = "N")]
+    keys: usize,
     /// How often each is measured in a life.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,

@@ -78,7 +78,7 @@ fn load_config(arguments: &PairArguments, (scenario, (connections, depth)): Cell
         measure: Duration::from_secs_f64(arguments.seconds),
         warmup: Duration::from_secs_f64(arguments.seconds / 2.0),
         payload_bytes: 128,
-        keys: 20_000,
+        keys: arguments.keys,
         names: CONTENDED_NAMES,
         owners: Owners::Sessions,
         rate: None,

@@ -162,14 +162,32 @@ impl Ask {
     /// # Errors
     /// [`AskError`]; an error frame is [`AskError::Refused`].
     pub fn hear(&mut self) -> Result<(Kind, Vec<u8>), AskError> {
+        self.hear_whole().map(|(header, body)| (header.kind, body))
+    }
+
+    /// The number of the last request. Each has the next one.
+    pub fn last_request(&self) -> u64 {
+        self.request
+    }
+
+    /// Whether a frame is there that needs no waiting.
+    pub fn has_frame(&self) -> bool {
+        matches!(wire::split(&self.buffer, wire::limits::FRAME_BYTES_MAX), Ok(Some(_)))
+    }
+
+    /// Waits for the next frame, and gives its header too.
+    ///
+    /// # Errors
+    /// As of [`Ask::hear`].
+    pub fn hear_whole(&mut self) -> Result<(Header, Vec<u8>), AskError> {
         loop {
             let split = wire::split(&self.buffer, wire::limits::FRAME_BYTES_MAX);
             let split = split.map_err(|e| self.nonsense(e.to_string()))?;
             if let Some(frame) = split {
-                let (kind, body, used) = (frame.header.kind, frame.body.to_vec(), frame.used);
+                let (header, body, used) = (frame.header, frame.body.to_vec(), frame.used);
                 self.buffer.drain(..used);
-                if kind != message::Error::KIND {
-                    return Ok((kind, body));
+                if header.kind != message::Error::KIND {
+                    return Ok((header, body));
                 }
                 let error = message::Error::decode(&body);
                 let error = error.map_err(|e| self.nonsense(e.to_string()))?;

@@ -34,7 +34,7 @@ pub fn line(cluster: &mut Cluster, waiters: u64) -> Result<Vec<Figure>, CrowdErr
         let threads: Vec<_> =
             clients.iter().map(|client| scope.spawn(|| stand_in_line(client))).collect();
         all_wait.wait();
-        wait_for_line(&holder, waiters / CLIENTS * CLIENTS)?;
+        wait_for_line(&holder, "crowd/line", waiters / CLIENTS * CLIENTS)?;
         let since = Instant::now();
         held.release().wait()?;
         for thread in threads {
@@ -56,10 +56,10 @@ pub fn line(cluster: &mut Cluster, waiters: u64) -> Result<Vec<Figure>, CrowdErr
 }
 
 /// Waits until so many stand in line.
-fn wait_for_line(client: &Client, waiters: u64) -> Result<(), CrowdError> {
+pub(super) fn wait_for_line(client: &Client, lock: &str, waiters: u64) -> Result<(), CrowdError> {
     let until = Instant::now() + WAIT_MAX;
     while Instant::now() < until {
-        if u64::from(client.locks().show("crowd/line").wait()?.waiters) >= waiters {
+        if u64::from(client.locks().show(lock).wait()?.waiters) >= waiters {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(20));

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | [`mod@line`] | ten thousand wait for one lock, and get it one after the other |
 //! | [`deadlocks`] | transactions wait for each other, over two shards and within one |
+//! | [`copies`] | a line is written of which a thousand agents have copies |
 //! | [`silence`] | ninety thousand sessions of one shard fall silent together |
 //! | [`many`] | ten million locks are held, listed, and outlive their leader |
 //!
 //! Each part has a cluster of its own, so that none is slower for what another one left.
 
+pub mod copies;
 pub mod deadlocks;
 pub mod line;
 pub mod many;
@@ -17,7 +19,7 @@ pub mod silence;
 use crate::cluster::ask::{Ask, AskError};
 use crate::cluster::{Cluster, ClusterError};
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use wire::random::Random;
 use wire::{Request, name};
 
@@ -94,7 +96,7 @@ impl Figure {
     pub fn line(&self) -> String {
         let limit = match self.limit {
             Limit::None => String::new(),
-            Limit::AtMost(most) => format!("   at most {most:.0}"),
+            Limit::AtMost(most) => format!("   at most {most:.1}"),
             Limit::AtLeast(least) => format!("   at least {least:.0}"),
         };
         let missed = if self.holds() { "" } else { "   MISSED" };
@@ -108,6 +110,11 @@ pub fn percentile(of: &mut [f64], percent: f64) -> f64 {
     let last = of.len().saturating_sub(1);
     let at = (last as f64 * percent / 100.0).round() as usize;
     of.get(at).copied().unwrap_or(f64::NAN)
+}
+
+/// How long ago something was, in milliseconds.
+fn ms_since(then: Instant) -> f64 {
+    then.elapsed().as_secs_f64() * 1e3
 }
 
 /// A name that lives in a shard.
