@@ -164,6 +164,8 @@ pub struct CopiesStatus {
     pub acknowledged: u64,
     /// Those that its lease did not outlast.
     pub timed_out: u64,
+    /// The last agent for which writers waited so long, by its number.
+    pub late_agent: Option<u64>,
     /// Times that an owner was told to give a line up.
     pub recalls: u64,
     /// How long no line was written after this replica was elected, all together.

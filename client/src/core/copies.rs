@@ -130,7 +130,7 @@ impl Lease {
     }
 
     fn is_over(&self, now: Moment) -> bool {
-        self.until().is_some_and(|until| until <= now)
+        self.until().is_some_and(|until| until <= now) && !mutant::on(Mutant::FlushMissed)
     }
 
     /// What was dropped before is seen as dropped by whoever sees this.

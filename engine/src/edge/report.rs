@@ -275,6 +275,7 @@ struct CopiesRow {
     invalidations: u64,
     acknowledged: u64,
     timed_out: u64,
+    late_agent: Option<String>,
     recalls: u64,
     closed_ms: u64,
 }
@@ -435,6 +436,7 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
             invalidations: g.copies.invalidations,
             acknowledged: g.copies.acknowledged,
             timed_out: g.copies.timed_out,
+            late_agent: g.copies.late_agent.map(|agent| format!("{agent:016x}")),
             recalls: g.copies.recalls,
             closed_ms: millis(g.copies.closed),
         },

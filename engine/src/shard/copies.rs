@@ -48,7 +48,7 @@ use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wire::lines::put_key;
+use wire::lines::{agent_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
 /// Places that remember which entry wrote lines last. Two lines that share one are taken for the same.
@@ -247,8 +247,11 @@ impl Directory {
     /// An agent does not have a copy any more.
     fn drop_copy(&mut self, id: SessionId, key: &LineKey) {
         let Some(line) = self.lines.get_mut(key) else { return };
-        self.count -= usize::from(line.holders.remove(&id));
-        if !line.holders.is_empty() {
+        if !line.holders.remove(&id) {
+            return;
+        }
+        self.count -= 1;
+        if is_still_copied(line) {
             return;
         }
         // Until it is written nobody is to get another copy.
@@ -290,7 +293,10 @@ impl Directory {
     fn next_due(&mut self, now: Time) -> Option<SessionId> {
         let (_, id) = *self.looks.first().filter(|(at, _)| *at <= now)?;
         if self.agents[&id].until <= now {
-            self.counts.timed_out += self.agents[&id].news.len() as u64;
+            if let untold @ 1.. = self.agents[&id].news.len() {
+                self.counts.timed_out += untold as u64;
+                self.counts.late_agent = Some(agent_number(id.0));
+            }
             self.roll.note_change();
             self.forget(id);
             return None;
@@ -322,7 +328,7 @@ impl Directory {
                 }
                 // Who does not carry out what it is told holds writers up for a lease, and no longer.
                 if agent.carries_out(now) {
-                    agent.until = now + LEASE;
+                    agent.until = now + lease();
                 }
                 gone.iter().for_each(|key| self.drop_copy(id, key));
             }
@@ -339,7 +345,7 @@ impl Directory {
                 if self.agents.is_empty() {
                     (self.unseen, self.written) = (last, alloc::vec![Index::ZERO; WRITTEN]);
                 }
-                let (lines, news, until) = (BTreeSet::new(), VecDeque::new(), now + LEASE);
+                let (lines, news, until) = (BTreeSet::new(), VecDeque::new(), now + lease());
                 let agent = Agent {
                     epoch: *epoch,
                     until,
@@ -416,6 +422,19 @@ impl Agent {
 /// A line is written once no copy of it may be used.
 fn waits_for_copies() -> bool {
     !mutant::on(Mutant::WrittenBesideCopies)
+}
+
+/// A write waits for each agent.
+fn is_still_copied(line: &mut Copied) -> bool {
+    if line.awaited > 0 && line.holders.len() == 1 && mutant::on(Mutant::AcknowledgementMissed) {
+        line.holders.clear();
+    }
+    !line.holders.is_empty()
+}
+
+/// A lease ends here after it ended there.
+fn lease() -> Duration {
+    if mutant::on(Mutant::AgentGivenUpEarly) { LEASE * 9 / 11 } else { LEASE }
 }
 
 /// Who has a copy is remembered.

@@ -4,12 +4,13 @@ use engine::time::Time;
 use wire::lines::read_changes;
 use wire::message::{
     Back, CacheAnnounce, CacheAppend, CacheBatch, CacheChanges, CacheCheck, CacheCopy, CacheDelete,
-    CacheFill, CacheFollow, CacheGet, CacheIncrement, CacheLines, CacheList, CacheNews, CacheOwn,
-    CachePut, CacheRead, CacheRows, CacheTouch, CacheWatch, CacheWriteBack, CallCancel, Delivery,
-    DetailedError, Done, Error, Listed, LockAcquire, LockAcquireFor, LockAcquireIn, LockConvert,
-    LockGuarded, LockHandOver, LockJournal, LockList, LockMode, LockNotice, LockPast, LockRelease,
-    LockReleaseWith, LockResume, LockRows, LockShow, LockState, LockTake, LockValue, LockWatch,
-    QueueAck, QueueNack, QueuePop, QueuePush, SessionClose, SessionOpen, Told, Value,
+    CacheFill, CacheFollow, CacheGet, CacheIncrement, CacheLines, CacheList, CacheNamespaces,
+    CacheNews, CacheOwn, CachePolicies, CachePut, CacheRead, CacheRows, CacheShow, CacheState,
+    CacheTouch, CacheWatch, CacheWriteBack, CallCancel, Delivery, DetailedError, Done, Error,
+    Listed, LockAcquire, LockAcquireFor, LockAcquireIn, LockConvert, LockGuarded, LockHandOver,
+    LockJournal, LockList, LockMode, LockNotice, LockPast, LockRelease, LockReleaseWith,
+    LockResume, LockRows, LockShow, LockState, LockTake, LockValue, LockWatch, QueueAck, QueueNack,
+    QueuePop, QueuePush, SessionClose, SessionOpen, Told, Value,
 };
 use wire::namespaces::Policy;
 use wire::past::Rows;
@@ -81,12 +82,20 @@ pub struct Claim {
     /// As a semaphore: so many permits, of so many.
     pub weight: u32,
     pub permits: u32,
+    /// It waits behind so many at most.
+    pub ahead_max: Option<u32>,
 }
 
 impl Claim {
     /// To be held by nobody else.
-    pub const ALONE: Claim =
-        Claim { exclusive: true, lease_ms: 0, hold_min_ms: 0, weight: 0, permits: 0 };
+    pub const ALONE: Claim = Claim {
+        exclusive: true,
+        lease_ms: 0,
+        hold_min_ms: 0,
+        weight: 0,
+        permits: 0,
+        ahead_max: None,
+    };
 
     pub fn mode(&self) -> LockMode {
         if self.weight > 0 { LockMode::Counted } else { mode(self.exclusive) }
@@ -115,13 +124,17 @@ pub enum Did {
     /// Told a new leader that it has no copies of before.
     Announce { shard: u32, agent: [u8; 16], tenure: u64 },
     /// Wrote a line to own it.
-    Own { key: u8, value: u64, agent: [u8; 16] },
+    Own { key: u8, value: u64, agent: [u8; 16], expect: Expect },
     /// Wrote back what it owns, or gave it up.
     WriteBack { key: u8, value: u64, version: u64, back: Back },
     /// Read a line, or all of [`RULED`], as they were at a moment that is neither before a mark nor before `since`.
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
     Configure { policy: Policy },
+    /// Listed the policies of the shard of [`RULED`].
+    Policies,
+    /// Asked how things stand with a line.
+    Why { key: u8 },
     /// Appended a digit to a number.
     Append { count: u8 },
     /// Deleted a line.
@@ -181,6 +194,10 @@ pub enum Did {
 /// What it was told.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Saw {
+    /// How things stand with a line.
+    Standing {
+        is_owned: bool,
+    },
     Done {
         token: u64,
         index: u64,
@@ -291,6 +308,7 @@ impl Did {
         match self {
             Did::Put { key, .. }
             | Did::Get { key }
+            | Did::Why { key }
             | Did::Fill { key, .. }
             | Did::Touch { key, .. }
             | Did::Own { key, .. }
@@ -298,7 +316,7 @@ impl Did {
             | Did::Read { key, .. }
             | Did::Delete { key, .. } => key_name(*key),
             Did::Count { count, .. } | Did::Append { count } => count_name(*count),
-            Did::Configure { .. } => key_name(RULED.start),
+            Did::Configure { .. } | Did::Policies => key_name(RULED.start),
             Did::Together { pair, .. } => half_name(*pair, false),
             Did::Half { pair, second } => half_name(*pair, *second),
             Did::Acquire { lock, .. }
@@ -348,6 +366,8 @@ impl Did {
             Did::Get { .. }
                 | Did::Half { .. }
                 | Did::Read { .. }
+                | Did::Why { .. }
+                | Did::Policies
                 | Did::Fill { .. }
                 | Did::Follow { .. }
                 | Did::Announce { .. }
@@ -444,8 +464,10 @@ impl Did {
                 CacheWatch { cursor, wait_ms, prefix: WATCHED[watched] }.into()
             }
             Did::Announce { agent, tenure, .. } => CacheAnnounce { agent, tenure }.into(),
-            Did::Own { agent, .. } => {
-                let (expect, version) = Expect::Any.wire();
+            Did::Why { .. } => CacheShow { key: name }.into(),
+            Did::Policies => CacheNamespaces { reserved: 0 }.into(),
+            Did::Own { agent, expect, .. } => {
+                let (expect, version) = expect.wire();
                 CacheOwn { call, agent, version, expect, key: name, value: payload }.into()
             }
             Did::WriteBack { version, back, .. } => {
@@ -476,7 +498,7 @@ fn list<'a>(cursor: u64, lines: bool) -> Request<'a> {
 /// An acquire: of the oldest kind that can say it.
 fn acquire(call: Call, by: Transaction, wait_ms: u32, claim: Claim, name: &[u8]) -> Request<'_> {
     let Claim { lease_ms, hold_min_ms, weight, permits, .. } = claim;
-    let (mode, ahead_max) = (claim.mode(), u32::MAX);
+    let (mode, ahead_max) = (claim.mode(), claim.ahead_max.unwrap_or(u32::MAX));
     let Transaction { id: transaction, begun_ms } = by;
     if transaction == 0 {
         return LockAcquire { call, wait_ms, lease_ms, mode, name }.into();
@@ -583,6 +605,10 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Saw, Option<Detail<'_>>),
             Saw::Notice { waiters }
         }
         CacheLines::KIND => Saw::Lines { mark: CacheLines::decode(body).map_err(malformed)?.mark },
+        CacheState::KIND => {
+            Saw::Standing { is_owned: CacheState::decode(body).map_err(malformed)?.owned_ms > 0 }
+        }
+        CachePolicies::KIND => Saw::Page { cursor: 0 },
         CacheRows::KIND => Saw::Page { cursor: CacheRows::decode(body).map_err(malformed)?.cursor },
         CacheChanges::KIND => {
             let changes = CacheChanges::decode(body).map_err(malformed)?;

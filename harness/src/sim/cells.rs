@@ -33,6 +33,9 @@ const ALL: &[(&str, &[&str])] = &[
     ("list lines", &["some", "the last"]),
     ("copy", &["used"]),
     ("announce", &["done"]),
+    ("own what is expected", &["done", "version-mismatch", "key-unknown"]),
+    ("look at a line", &["free", "owned"]),
+    ("list policies", &["the last"]),
     ("put and own", &["done"]),
     ("put, and not own", &["done"]),
     ("owned line", &["read", "written"]),
@@ -59,6 +62,7 @@ const ALL: &[(&str, &[&str])] = &[
         "lock in a transaction",
         &["done", "lock-held", "lock-timeout", "held-shared", "held-again", "deadlock"],
     ),
+    ("wait behind a few", &["done", "waiters-full"]),
     ("several locks", &["all", "none"]),
     ("permits", &["done", "lock-held", "lock-timeout", "weight-too-large", "held-counted"]),
     ("lock for a time at least", &["done", "lock-held", "lock-timeout"]),
@@ -123,7 +127,8 @@ impl Cells {
             Saw::Message { .. } => "message",
             Saw::Lock { waiters: 1.., .. } => "awaited",
             Saw::Lock { holders: 1.., .. } => "held",
-            Saw::Lock { .. } => "free",
+            Saw::Lock { .. } | Saw::Standing { is_owned: false } => "free",
+            Saw::Standing { .. } => "owned",
             Saw::Past { rows: 0 } => "none",
             Saw::Past { .. } => "some",
             Saw::Notice { waiters: 0 } => "nothing",
@@ -218,6 +223,7 @@ fn asked(did: &Did, saw: Saw, left: Left) -> &'static str {
         Did::Acquire { wait_ms: 1.., .. } if left == Left::Abandoned => {
             "wait for a lock, abandoned"
         }
+        Did::Acquire { claim: Claim { ahead_max: Some(_), .. }, .. } => "wait behind a few",
         Did::Acquire { claim: Claim { weight: 1.., .. }, .. } => "permits",
         Did::Acquire { claim: Claim { hold_min_ms: 1.., .. }, .. } => "lock for a time at least",
         Did::Acquire { by, .. } if by.id > 0 => "lock in a transaction",
@@ -293,7 +299,11 @@ fn asked_of_lines(did: &Did) -> &'static str {
             Second::Checked => "write a line and check one",
         },
         Did::Announce { .. } => "announce",
-        Did::Own { .. } => "put and own",
+        Did::Own { expect, .. } => {
+            with(expect == Expect::Any, "put and own", "own what is expected")
+        }
+        Did::Why { .. } => "look at a line",
+        Did::Policies => "list policies",
         Did::WriteBack { back: Back::Kept, .. } => "write back and keep",
         Did::WriteBack { back, .. } => with(back == Back::Written, "write back", "give a line up"),
         Did::Read { at_least, .. } => {

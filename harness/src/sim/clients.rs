@@ -33,6 +33,8 @@ pub struct Load {
     pub window_max: usize,
     /// They mostly want locks, and several at once.
     pub tangles: bool,
+    /// Those that tangle do little else, and wait in the ways that are rare otherwise.
+    pub knots: bool,
     /// They mostly want few lines, and each of them keeps copies.
     pub copies: bool,
     /// Lines are evicted, and all clients keep copies.
@@ -233,7 +235,8 @@ impl Clients {
         if now < client.asleep_until || self.phase == Phase::Rest {
             return Ok(());
         }
-        if self.phase == Phase::Work && client.chance.u32(..SLEEPS_ONE_IN) == 0 {
+        let may_sleep = self.phase == Phase::Work && !client.load.knots;
+        if may_sleep && client.chance.u32(..SLEEPS_ONE_IN) == 0 {
             client.asleep_until = now + Duration::from_millis(client.chance.u64(500..4_500));
             return Ok(());
         }
@@ -267,7 +270,7 @@ impl Clients {
         let phase = self.phase;
         let client = &mut self.clients[id as usize];
         client.next_at = now + client.up_to(client.load.pause_millis_max);
-        if phase == Phase::Work {
+        if phase == Phase::Work && !client.load.knots {
             client.give_up(now, &mut self.history);
         }
         let (works, lent) = (phase == Phase::Work, &self.lent);

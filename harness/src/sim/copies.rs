@@ -22,6 +22,9 @@ const WANTS_ONE_IN: u32 = 6;
 const USES_ONE_IN: u32 = 2;
 /// How long a shard is left alone that gave no lease.
 const PAUSE: Duration = Duration::from_millis(15);
+/// After one lease in so many the thread that follows stands still, while the others read. Both sides count from the same request then.
+const STALLS_ONE_IN: u32 = 16;
+const STALL: Duration = Duration::from_millis(600);
 /// What its copies may take, in bytes: not all of them find room.
 const BYTES_MAX: usize = 1_850;
 
@@ -167,6 +170,8 @@ impl Client {
                 }
                 if news.lease_ms == 0 {
                     keeper.rests.insert(shard, now + PAUSE);
+                } else if self.load.copies && self.chance.u32(..STALLS_ONE_IN) == 0 {
+                    keeper.rests.insert(shard, now + STALL);
                 }
             }
             _ => {}

@@ -87,6 +87,8 @@ const STARVED_ONE_IN: u32 = 40;
 const STARVED_MILLIS: std::ops::Range<u64> = 160..460;
 /// Clients mostly want locks in one seed of so many.
 const TANGLED_ONE_IN: u64 = 3;
+/// In every fourth of those they do little else.
+const KNOTTED_ONE_IN: u64 = 4 * TANGLED_ONE_IN;
 /// All clients keep copies of lines in one seed of so many.
 const COPIED_ONE_IN: u64 = 6;
 /// Clients watch lines in one seed of so many.
@@ -124,6 +126,7 @@ impl Temper {
                     push_percent: 9,
                     window_max: 1,
                     tangles: false,
+                    knots: false,
                     copies: false,
                     evicts: false,
                     watches: false,
@@ -174,6 +177,7 @@ impl Temper {
                 push_percent: 13,
                 window_max: 4,
                 tangles: seed % TANGLED_ONE_IN == 2,
+                knots: seed % KNOTTED_ONE_IN == 11,
                 copies: seed % COPIED_ONE_IN == 4,
                 evicts: false,
                 watches: seed % WATCHED_ONE_IN == 3,
@@ -193,6 +197,11 @@ impl Temper {
             let longest = (KEY_BYTES + drawn.value_bytes_max + LINE_OVERHEAD_BYTES) as u64;
             drawn.lines_bytes_max = if alike { 2 * longest } else { longest + longest / 4 };
             drawn.load.evicts = true;
+        }
+        // A knot takes many steps, and is undone when one of its clients loses its session.
+        if drawn.load.knots {
+            (drawn.sync_micros_max, drawn.late_micros_max) = (400, 2_000);
+            drawn.fault_every_millis_max = 3_000;
         }
         drawn
     }

@@ -149,6 +149,7 @@ mod tests {
             push_percent: 13,
             window_max: 4,
             tangles: false,
+            knots: false,
             copies: false,
             evicts: false,
             watches: false,

@@ -26,13 +26,15 @@ impl Client {
         }
         let is_calm = !(now.0 / SEASON_NANOS).is_multiple_of(3);
         let key = if is_calm { { RULED }.nth(self.id as usize)? } else { self.chance.u8(RULED) };
-        Some(match self.chance.u32(..20) {
+        Some(match self.chance.u32(..22) {
             0 => Did::Configure { policy: self.policy() },
             1..6 => self.claim_line(now, key, value)?,
             6..10 => {
                 let key = self.chance.u8(..KEYS);
                 self.read_lately(now, key)?
             }
+            20 => Did::Why { key: self.chance.u8(RULED) },
+            21 => Did::Policies,
             _ if is_calm => self.claim_line(now, key, value)?,
             10..12 => self.read_lately(now, key)?,
             12..15 => self.read_line(now, key),
@@ -61,7 +63,11 @@ impl Client {
         }
         keeper.copies.listen(moment(now), wire::name::shard(&name, self.layout.shards));
         Some(match keeper.owned.write(moment(now), &name, &value.to_le_bytes()) {
-            Wrote::Claims => Did::Own { key, value, agent: keeper.copies.agent() },
+            Wrote::Claims => {
+                let agent = keeper.copies.agent();
+                let expect = if self.chance.bool() { Expect::Any } else { self.expect(key, true) };
+                Did::Own { key, value, agent, expect }
+            }
             Wrote::Through => Did::put(key, value),
             Wrote::Here => unreachable!("it is not owned"),
         })

@@ -275,6 +275,8 @@ pub struct Twin {
     /// In the order in which they were written.
     pub lines: Vec<Line>,
     policies: BTreeMap<Vec<u8>, Policy>,
+    /// How those were, and from when on.
+    policies_past: Vec<(Time, BTreeMap<Vec<u8>, Policy>)>,
     /// The agents that the log named, from when on; none = anybody.
     pub rolls: Vec<(Time, Vec<Id>)>,
     /// Of the lines that are owned.
@@ -339,6 +341,7 @@ impl Twin {
             messages: Vec::new(),
             lines: Vec::new(),
             policies: BTreeMap::new(),
+            policies_past: Vec::new(),
             rolls: Vec::new(),
             leases: Vec::new(),
             ownerships: Vec::new(),

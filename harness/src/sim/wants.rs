@@ -97,6 +97,11 @@ impl Client {
         if std::mem::take(&mut self.memory.doubts) || self.chance.u32(..CLOSES_ONE_IN) == 0 {
             return None;
         }
+        if self.load.knots
+            && let Some(knot) = self.knot(now)
+        {
+            return Some(knot);
+        }
         let one_in = if self.load.tangles { 2 } else { INSISTS_ONE_IN };
         if self.chance.u32(..one_in) == 0
             && let Some(insists) = self.insist()
@@ -178,7 +183,7 @@ impl Client {
         Did::Put { key, value, ttl_ms, expect }
     }
 
-    fn expect(&mut self, key: u8, may_be_absent: bool) -> Expect {
+    pub(super) fn expect(&mut self, key: u8, may_be_absent: bool) -> Expect {
         let versions = self.memory.versions[key as usize].clone();
         self.expect_of(&versions, may_be_absent)
     }
@@ -210,6 +215,32 @@ impl Client {
         };
         let claim = Claim { exclusive: !again, ..Claim::default() };
         Some(Did::Acquire { lock, by, wait_ms, claim })
+    }
+
+    /// A transaction waits in a way that is rare: twice for one lock, to have alone what others share, or only behind a few.
+    fn knot(&mut self, now: Time) -> Option<Did> {
+        let (shared, lock) = (Claim::default(), self.chance.u8(..LOCKS));
+        let long = self.open.iter().find_map(|open| match open.did {
+            Did::Acquire { lock, by, wait_ms: ELSEWHERE_MS, .. } => Some((lock, by)),
+            _ => None,
+        });
+        match (self.chance.u32(..8), long) {
+            (0..6, Some((lock, by))) => {
+                Some(Did::Acquire { lock, by, wait_ms: 40, claim: Claim::ALONE })
+            }
+            (0..6, None) if self.holding.iter().any(|held| held.by > 0) => self.insist(),
+            (0..6, None) => Some(Did::Acquire {
+                lock,
+                by: self.some_transaction(now),
+                wait_ms: 200,
+                claim: shared,
+            }),
+            (6, _) => {
+                let claim = Claim { ahead_max: Some(self.chance.u32(..2)), ..shared };
+                Some(Did::Acquire { lock, by: self.some_transaction(now), wait_ms: 200, claim })
+            }
+            _ => None,
+        }
     }
 
     /// What clients that watch lines do beside what all do, now and then.

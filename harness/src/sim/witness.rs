@@ -44,6 +44,8 @@ impl Twin {
             Did::Announce { .. } | Did::Changes { .. } => return Ok(()),
             Did::Follow { agent, .. } => return self.explain_lease(agent, call),
             Did::Read { .. } => return self.explain_moment(call),
+            Did::Why { .. } => return self.explain_standing(call),
+            Did::Policies => return self.explain_policies(call),
             Did::Get { .. }
             | Did::Half { .. }
             | Did::Fill { .. }

@@ -160,7 +160,7 @@ impl Cache {
         for (_, Namespace { name, policy, pool, reads, .. }) in self.namespaces.iter() {
             let bytes = if *pool == COMMON { 0 } else { self.pools[*pool].bytes };
             let (hits, misses) = (reads.hits.get(), reads.misses.get());
-            namespaces::Row { name, policy: *policy, bytes, hits, misses }.write(&mut rows);
+            namespaces::Row { name, policy: listed(*policy), bytes, hits, misses }.write(&mut rows);
         }
         CachePolicies { rows: &rows }.encode(&mut body);
         View::Answer { kind: CachePolicies::KIND, body }
@@ -170,6 +170,11 @@ impl Cache {
 /// A line without a time to live of its own has its namespace's.
 fn lives_by_policy(ttl_ms: u32) -> bool {
     ttl_ms == 0 && !mutant::on(Mutant::DefaultTimeIgnored)
+}
+
+/// A policy is listed as it was set.
+fn listed(policy: Policy) -> Policy {
+    if mutant::on(Mutant::PolicyUnlisted) { Policy::DEFAULT } else { policy }
 }
 
 /// The lines of a namespace with a budget make room for each other.

@@ -95,7 +95,7 @@ impl Cache {
     pub(super) fn own(&mut self, ledger: &mut Ledger, asked: &CacheOwn<'_>) -> Outcome {
         let &CacheOwn { agent, version, expect, key, value, .. } = asked;
         let may_own = self.sharing(key).0 == Sharing::WriteBack && self.owned() < OWNED_LINES_MAX;
-        match self.put(ledger, key, value, 0, Precondition::of(expect, version)) {
+        match self.put(ledger, key, value, 0, claimed(Precondition::of(expect, version))) {
             Outcome::Done { token } if may_own => self.lease(ledger, key, SessionId(agent), token),
             Outcome::Done { .. } => UNOWNED,
             refused => refused,
@@ -159,6 +159,11 @@ impl Cache {
         ledger.disarm(owner.deadline, owner.number);
         owner
     }
+}
+
+/// Who claims a line expects of it what any write may.
+fn claimed(expect: Precondition) -> Precondition {
+    if mutant::on(Mutant::ClaimExpectsNothing) { Precondition::Any } else { expect }
 }
 
 /// A write-back is taken under the newest version only.

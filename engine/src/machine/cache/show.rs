@@ -47,7 +47,7 @@ impl Cache {
     pub(in crate::machine) fn show(&self, key: &[u8], at: Elapsed) -> CacheState {
         let line = self.lines.find(key).map(|slot| &self.lines[slot]);
         let line = line.filter(|line| line.deadline > at);
-        let owner = self.owners.find(key).map(|slot| &self.owners[slot]);
+        let owner = self.owners.find(key).filter(|_| shows_owners()).map(|slot| &self.owners[slot]);
         CacheState {
             version: line.map_or(0, |line| line.version),
             left_ms: line.map_or(0, |line| left_ms(line.deadline, at)),
@@ -165,6 +165,11 @@ pub(in crate::machine) fn keys_of<'a>(read: &CacheRead<'a>) -> Result<Vec<&'a [u
     }
     let are_together = keys.iter().all(|key| name::tag(key) == name::tag(read.key));
     if are_together { Ok(keys) } else { Err(Code::BatchApart) }
+}
+
+/// Whoever looks at a line sees who owns it.
+fn shows_owners() -> bool {
+    !mutant::on(Mutant::OwnerUnshown)
 }
 
 /// Each change is told once.

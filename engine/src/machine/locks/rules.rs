@@ -34,7 +34,7 @@ pub(super) fn given_back(weight: u32) -> u32 {
 
 /// How many may wait for a lock before a caller that waits behind so many at most.
 pub(super) fn most_ahead(ahead_max: u32) -> usize {
-    (ahead_max as usize).saturating_add(1)
+    (ahead_max as usize).saturating_add(if mutant::on(Mutant::OneMoreAhead) { 2 } else { 1 })
 }
 
 /// Only the grant's own fence releases it.

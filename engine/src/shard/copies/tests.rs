@@ -97,3 +97,22 @@ fn whoever_asked_for_an_agent_that_is_gone_is_answered() {
     copies.forget(SessionId([1; 16]));
     assert_eq!(copies.orphans, [caller]);
 }
+
+#[test]
+fn a_dead_agent_is_waited_for_to_the_last_moment_of_its_lease_and_then_named() {
+    let (mut copies, ends) = (copied(1), Time(0) + Duration::from_millis(550));
+    let awaited = copies.hold(Time(2), b"k");
+    for (now, freed) in [(Time(ends.0 - 1), None), (ends, awaited)] {
+        assert_eq!((copies.next_due(now), copies.next_free(now)), (None, freed));
+        assert_eq!(copies.status().late_agent, freed.map(|_| agent_number([1; 16])));
+    }
+}
+
+#[test]
+fn who_acknowledges_what_it_was_not_asked_speaks_for_nobody_else_and_for_nothing_later() {
+    let mut copies = copied(2);
+    copies.on_said(Time(2), &said(1, 3, u64::MAX), LAST);
+    copies.hold(Time(3), b"k").expect("there are two copies");
+    copies.on_said(Time(4), &said(2, 3, u64::MAX), LAST);
+    assert_eq!((copies.next_free(Time(4)), copies.count), (None, 1));
+}

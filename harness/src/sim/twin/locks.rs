@@ -66,7 +66,7 @@ impl Twin {
         let &LockAcquireFor { hold_min_ms, permits, weight, mode, note, .. } = m;
         let owner = Owner { begun_ms, session: by.0, transaction };
         let exclusive = mode == LockMode::Exclusive;
-        let claim = Claim { exclusive, lease_ms, hold_min_ms, weight, permits };
+        let claim = Claim { exclusive, lease_ms, hold_min_ms, weight, permits, ahead_max: None };
         let mixed = match mode {
             LockMode::Shared => (hold_min_ms, weight, permits) != (0, 0, 0),
             LockMode::Exclusive => (weight, permits) != (0, 0),

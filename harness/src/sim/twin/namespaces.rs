@@ -1,11 +1,28 @@
 //! The policies of a shard's namespaces, as the twin has them.
 
 use super::{Answer, Twin};
-use wire::message::{CacheConfigure, Eviction};
-use wire::namespaces::Policy;
+use crate::sim::witness::{Answered, during};
+use std::collections::BTreeMap;
+use wire::message::{CacheConfigure, CachePolicies, Eviction};
+use wire::namespaces::{Policy, read_rows};
 use wire::{Code, name};
 
 impl Twin {
+    /// Whether the policies were as they are listed, at a moment between the question and the answer.
+    ///
+    /// # Errors
+    /// They were not.
+    pub fn explain_policies(&self, call: &Answered<'_>) -> Result<(), String> {
+        let rows = CachePolicies::decode(call.body).and_then(|all| read_rows(all.rows));
+        let rows = rows.map_err(|e| e.to_string())?;
+        let listed = rows.iter().map(|row| (row.name.to_vec(), row.policy)).collect();
+        let were = during(&self.policies_past, BTreeMap::new(), (call.invoked, call.replied));
+        match were.contains(&listed) {
+            true => Ok(()),
+            false => Err(format!("policies are listed as {listed:?}, and were {were:?}")),
+        }
+    }
+
     pub(super) fn policy(&self, key: &[u8]) -> Policy {
         *self.policies.get(name::namespace(key)).unwrap_or(&Policy::DEFAULT)
     }
@@ -39,6 +56,7 @@ impl Twin {
             return Answer::Refused(Code::BudgetUnfit, None);
         }
         self.policies.insert(m.namespace.to_vec(), Policy::of(m));
+        self.policies_past.push((self.now, self.policies.clone()));
         self.make_room();
         Answer::Done(None)
     }

@@ -6,11 +6,12 @@
 
 use super::{Answer, Id, Span, Token, Twin, number};
 use crate::sim::calls::Expect;
+use crate::sim::witness::{Answered, during};
 use engine::time::Time;
 use wire::Code;
 use wire::limits::OWNED_LEASE_MS;
 use wire::lines::Became;
-use wire::message::{Back, CacheOwn, CacheWriteBack, Sharing};
+use wire::message::{Back, CacheOwn, CacheState, CacheWriteBack, Sharing};
 
 /// The value of a line that is owned, to everybody else.
 const HIDDEN: u64 = u64::MAX;
@@ -80,6 +81,24 @@ impl Twin {
         }
         self.ownerships.retain(|it| it.until == Time::MAX);
         Ok(())
+    }
+
+    /// Whether a line had the version and the owner that are shown, between the question and the answer.
+    ///
+    /// # Errors
+    /// It had not.
+    pub fn explain_standing(&self, call: &Answered<'_>) -> Result<(), String> {
+        let shown = CacheState::decode(call.body).map_err(|e| e.to_string())?;
+        let past = self.past.get(&call.did.name()).map_or(&[][..], |past| past);
+        let was_so = |(made, value): (Token, u64)| {
+            self.doubt(made, shown.version).is_none() && (value == HIDDEN) == (shown.owned_ms > 0)
+        };
+        let mut were = during(past, None, (call.invoked, call.replied)).into_iter().flatten();
+        // A line whose time is over shows no version before its end is in the log.
+        match shown.version == 0 || were.any(was_so) {
+            true => Ok(()),
+            false => Err(format!("a line is shown as {shown:?}, and was {past:?}")),
+        }
     }
 
     pub(super) fn is_owned(&self, key: &[u8]) -> bool {

@@ -322,6 +322,7 @@ fn bugs_planted_in_near_caches_are_found() {
         (Mutant::CopiesUnsaid, "1100: 1 2 1 0 0 250"),
         (Mutant::CopyOutlivesEviction, "1100: 1 1 0 1 0 250"),
         (Mutant::CopyUsedTooLong, "1100: 1 1 1 0 3 250"),
+        (Mutant::AgentGivenUpEarly, "1100: 1 1 1 0 3 150"),
         (Mutant::CopyFilledLate, "2100: 1 1 1 0 0 250"),
         (Mutant::CopiesOutliveTenure, "3100: 1 2 1 0 3 250"),
         (Mutant::AgentOffTheRoll, "1100 1000: 1 2 1 0 0 250"),
