@@ -33,6 +33,8 @@ pub fn copies(cluster: &mut Cluster, count: usize) -> Result<Vec<Figure>, CrowdE
         writer.cache().put(key, "written").wait().map(|_| ms_since(since))
     };
     write()?;
+    // The client waits for a new cluster to reach the level of this. The agents here do not.
+    writer.cache().show(key).wait()?;
     let mut agents = Agents::connect(cluster, count, key.as_bytes())?;
     let mut took = Vec::new();
     for _ in 0..WRITES {
