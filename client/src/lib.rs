@@ -117,6 +117,8 @@ mod several;
 #[cfg(feature = "edge")]
 pub mod shelf;
 #[cfg(feature = "edge")]
+mod tally;
+#[cfg(feature = "edge")]
 mod tenure;
 #[cfg(feature = "edge")]
 mod token;
@@ -150,6 +152,7 @@ pub use self::{
     queue::{Message, PRIORITY, Queue},
     semaphore::Semaphore,
     several::Several,
+    tally::NearStats,
     transaction::Transaction,
 };
 

@@ -12,6 +12,7 @@ use crate::handle::{Handle, Shared};
 use crate::pending::Pending;
 use crate::several::waker_of_this_thread;
 use crate::shelf::Shelf;
+use crate::tally::{Counted, NearStats};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -34,7 +35,7 @@ const LOOK: Duration = Duration::from_millis(100);
 /// What it reads is as fresh as what the cluster answers: nobody can have seen a newer version before. A write waits until all near
 /// caches have dropped the line; one that is dead or cut off delays it for half a second, once, and answers nothing from memory then.
 ///
-/// Reading from memory takes no lock, and threads do not slow each other down. After a `fork` the child has no copies, and needs a client of
+/// Reading a copy takes no lock, and threads do not slow each other down. After a `fork` the child has no copies, and needs a client of
 /// its own: this one's threads are its parent's.
 ///
 /// ```no_run
@@ -105,6 +106,11 @@ impl NearCache {
         wire::lines::agent_number(self.near.shelf.with(|copies| copies.agent()))
     }
 
+    /// Its hits by the state of their lines, its misses and its writes. `tercet cache stats` has what the cluster saw.
+    pub fn stats(&self) -> NearStats {
+        self.near.shelf.tally.stats()
+    }
+
     /// Reads a line: from memory if there is a copy of it or it is owned here, else from the cluster. `None` when there is no such line.
     ///
     /// # Errors
@@ -125,6 +131,7 @@ impl NearCache {
     /// Reads a line from the cluster, and keeps a copy if it may.
     pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Line>> {
         let (near, key) = (&self.near, key.as_ref());
+        near.shelf.tally.count(Counted::Miss);
         let shard = wire::name::shard(key, near.shards);
         let (fill, op, has_lease) = near.shelf.with(|copies| {
             let now = Moment::now();

@@ -21,6 +21,7 @@
 use crate::cache::Line;
 use crate::clock::Moment;
 use crate::core::{Copies, LineCopy, SessionId};
+use crate::tally::{Counted, Tally};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -38,6 +39,7 @@ pub struct Shelf {
     /// A power of two.
     slots: Box<[ArcSwapOption<Listed>]>,
     hasher: RandomState,
+    pub(crate) tally: Tally,
     /// As it was when this was made.
     process: forkguard::Guard,
 }
@@ -56,7 +58,13 @@ impl Shelf {
         let slots = (bytes_max / SLOT_BYTES).clamp(1, SLOTS_MAX).next_power_of_two();
         let slots = (0..slots).map(|_| ArcSwapOption::empty()).collect();
         let copies = Mutex::new(Copies::new(agent, bytes_max));
-        Shelf { copies, slots, hasher: RandomState::default(), process: forkguard::new() }
+        Shelf {
+            copies,
+            slots,
+            tally: Tally::default(),
+            hasher: RandomState::default(),
+            process: forkguard::new(),
+        }
     }
 
     /// A line of which there is a copy that may be used now. Waits for nobody.
@@ -68,7 +76,7 @@ impl Shelf {
         let mut next = list.as_deref();
         while let Some(listed) = next {
             if *listed.key == *key {
-                return read(&listed.copy);
+                return read(&listed.copy, &self.tally);
             }
             next = listed.next.as_deref();
         }
@@ -124,8 +132,9 @@ impl Listed {
 /// The line, if its copy may be used now.
 // Where this is inlined, the line is moved right after it was written. The processor waits for that, for a tenth of a hit.
 #[inline(never)]
-fn read(copy: &LineCopy<Bytes>) -> Option<Line> {
+fn read(copy: &LineCopy<Bytes>, tally: &Tally) -> Option<Line> {
     let (version, value) = copy.read(Moment::now)?;
+    tally.count(Counted::Shared);
     Some(Line { version, value: value.clone() })
 }
 

@@ -42,6 +42,13 @@ fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
     let shown = cache.show("back/alone").wait().expect("it answers");
     assert_eq!((shown.owned_ms, value(cache, "back/alone").as_str()), (0, "40000"));
     assert!(shown.version - first < 100, "from version {first} to {shown:?}");
+    let it = near.stats();
+    assert_eq!(
+        it.writes_in_memory + it.claims + it.writes_through,
+        it.hits_exclusive + it.hits_modified + it.misses
+    );
+    assert!(it.writes_in_memory.min(it.hits_modified) > 39_900, "{it:?}");
+    assert!(it.claims.min(it.write_backs).min(it.hits_exclusive) > 0, "{it:?}");
     count(&[&near], "back/alone", 5);
     drop(near);
     assert_eq!(value(cache, "back/alone"), "40005");
@@ -105,6 +112,7 @@ fn a_restless_line_gets_no_copy_until_it_is_read_often(cluster: &Cluster, cache:
     assert_eq!((near.copy("busy"), restless()), (None, 1));
     keep(&near, "busy");
     assert_eq!(restless(), 0);
+    assert!(near.stats().hits_shared >= 2, "it had a copy twice");
 }
 
 fn the_line_of_a_dead_owner_is_lost_and_watchers_are_told(cluster: &Cluster, cache: &Cache) {

@@ -8,6 +8,7 @@ use crate::core::mesi::State;
 use crate::core::{Backed, Lost, Owned, Wrote};
 use crate::error::Error;
 use crate::pending::Pending;
+use crate::tally::{Counted, Tally};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -86,11 +87,14 @@ impl NearCache {
         let (_turn, until) =
             (self.take_turn(key)?, Moment::now() + self.near.shared.config.deadline);
         loop {
-            let here = writes.desk().line(key);
+            let here = writes.desk().line(key, &self.near.shelf.tally);
             let before = match here.or_else(|| self.copy(key)) {
                 Some(line) => Some(line),
                 // A copy would only have to be dropped again.
-                None => Cache::new(Arc::clone(&self.handle)).get(key).wait()?,
+                None => {
+                    self.near.shelf.tally.count(Counted::Miss);
+                    Cache::new(Arc::clone(&self.handle)).get(key).wait()?
+                }
             };
             let value = Bytes::from(next(before.as_ref().map(|line| &line.value[..])));
             let expect = before.map_or(Expect::Absent, |line| Expect::Version(line.version));
@@ -118,7 +122,7 @@ impl NearCache {
         let writer = writes.desk().writer(key);
         let is_claimed =
             |desk: &Desk| desk.owned.state(key) == State::Claimed && desk.writer(key) == writer;
-        let here = writes.wait_while(Duration::MAX, is_claimed).line(key);
+        let here = writes.wait_while(Duration::MAX, is_claimed).line(key, &self.near.shelf.tally);
         here.map_or_else(|| self.fetch(key).wait(), |line| Ok(Some(line)))
     }
 
@@ -154,6 +158,11 @@ impl NearCache {
             ..=VALUE_BYTES_MAX => near.writes.desk().owned.write(Moment::now(), key, value),
             _ => Wrote::Through,
         };
+        near.shelf.tally.count(match wrote {
+            Wrote::Here => Counted::InMemory,
+            Wrote::Through => Counted::Through,
+            Wrote::Claims => Counted::Claim,
+        });
         match wrote {
             Wrote::Here => Ok(()),
             Wrote::Through => {
@@ -271,9 +280,11 @@ impl Desk {
         self.turns.get(key)?.front().copied()
     }
 
-    /// A line that is owned.
-    fn line(&self, key: &[u8]) -> Option<Line> {
+    /// Reads a line that is owned.
+    fn line(&self, key: &[u8], tally: &Tally) -> Option<Line> {
         let (version, value) = self.owned.get(Moment::now(), key)?;
+        let is_clean = self.owned.state(key) == State::Exclusive;
+        tally.count(if is_clean { Counted::Exclusive } else { Counted::Modified });
         Some(Line { version, value: value.clone() })
     }
 }
@@ -287,6 +298,7 @@ impl Backing {
     pub fn go_on(&mut self, near: &Near, context: &mut Context<'_>) -> Moment {
         let sends = near.writes.desk().owned.take_sends(Moment::now());
         for send in sends {
+            near.shelf.tally.count(Counted::WriteBack);
             let op = Op::new(send.request());
             self.0.push((send.key, near.shared.write_near(op, PATIENCE, token)));
         }

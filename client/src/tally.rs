@@ -1,0 +1,71 @@
+//! What a near cache counts. Threads count in lines of memory of their own, so that none waits for another.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+/// More threads than these share their counters.
+const STRIPES: usize = 32;
+
+/// What a near cache did since it was made. Given by [`NearCache::stats`](crate::NearCache::stats).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct NearStats {
+    /// Reads of a copy.
+    pub hits_shared: u64,
+    /// Reads of a line that was owned, as the cluster had it.
+    pub hits_exclusive: u64,
+    /// Reads of a line that was owned, and newer than in the cluster.
+    pub hits_modified: u64,
+    /// Reads that asked the cluster.
+    pub misses: u64,
+    /// Writes that stayed in memory.
+    pub writes_in_memory: u64,
+    /// Writes that went to the cluster, and asked to own their line.
+    pub claims: u64,
+    /// Other writes that went to the cluster.
+    pub writes_through: u64,
+    /// How often an owned line was written back or given up.
+    pub write_backs: u64,
+}
+
+/// One of those.
+#[derive(Clone, Copy)]
+pub(crate) enum Counted {
+    Shared,
+    Exclusive,
+    Modified,
+    Miss,
+    InMemory,
+    Claim,
+    Through,
+    WriteBack,
+}
+
+#[derive(Default)]
+pub(crate) struct Tally(Box<[Stripe; STRIPES]>);
+
+/// Processors fetch two lines of 64 bytes at a time.
+#[derive(Default)]
+#[repr(align(128))]
+struct Stripe([AtomicU64; Counted::WriteBack as usize + 1]);
+
+impl Tally {
+    #[inline]
+    pub fn count(&self, what: Counted) {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
+        self.0[THREAD.with(|thread| thread % STRIPES)].0[what as usize].fetch_add(1, Relaxed);
+    }
+
+    pub fn stats(&self) -> NearStats {
+        let sum = |what: Counted| self.0.iter().map(|it| it.0[what as usize].load(Relaxed)).sum();
+        NearStats {
+            hits_shared: sum(Counted::Shared),
+            hits_exclusive: sum(Counted::Exclusive),
+            hits_modified: sum(Counted::Modified),
+            misses: sum(Counted::Miss),
+            writes_in_memory: sum(Counted::InMemory),
+            claims: sum(Counted::Claim),
+            writes_through: sum(Counted::Through),
+            write_backs: sum(Counted::WriteBack),
+        }
+    }
+}
