@@ -14,7 +14,16 @@ pub(super) const NIL: u32 = u32::MAX;
 /// Rows in one chunk.
 const CHUNK_ROWS: u32 = 256;
 
-/// Rows by slot.
+/// Where a table's rows lie. Each keeps its slot.
+pub(super) trait Slots: IndexMut<u32> {
+    fn len(&self) -> usize;
+    /// Every row's slot is below this.
+    fn slots(&self) -> usize;
+    /// The row at `slot`, if there is one.
+    fn get(&self, slot: u32) -> Option<&Self::Output>;
+}
+
+/// Rows of one size by slot.
 pub(super) struct Slab<T> {
     chunks: Vec<Vec<Cell<T>>>,
     /// The slot that was freed last, or [`NIL`].
@@ -102,12 +111,6 @@ impl<T> Slab<T> {
         }
     }
 
-    /// Whether there is a row at `slot`, which was used.
-    pub(super) fn is_taken(&self, slot: u32) -> bool {
-        let chunk = &self.chunks[(slot / CHUNK_ROWS) as usize];
-        matches!(chunk[(slot % CHUNK_ROWS) as usize], Cell::Row(_))
-    }
-
     /// The row at `slot`, if there is one.
     pub(super) fn get(&self, slot: u32) -> Option<&T> {
         let chunk = self.chunks.get((slot / CHUNK_ROWS) as usize)?;
@@ -129,6 +132,18 @@ impl<T> Slab<T> {
     #[inline]
     fn cell_mut(&mut self, slot: u32) -> &mut Cell<T> {
         &mut self.chunks[(slot / CHUNK_ROWS) as usize][(slot % CHUNK_ROWS) as usize]
+    }
+}
+
+impl<T> Slots for Slab<T> {
+    fn len(&self) -> usize {
+        Slab::len(self)
+    }
+    fn slots(&self) -> usize {
+        Slab::slots(self)
+    }
+    fn get(&self, slot: u32) -> Option<&T> {
+        Slab::get(self, slot)
     }
 }
 
@@ -167,11 +182,6 @@ impl Links {
     /// The next one's slot.
     pub(super) fn next(&self) -> Option<u32> {
         (self.next != NIL).then_some(self.next)
-    }
-
-    /// The neighbours' slots.
-    pub(super) fn around(&self) -> impl Iterator<Item = u32> {
-        [self.prev, self.next].into_iter().filter(|slot| *slot != NIL)
     }
 }
 

@@ -42,6 +42,7 @@
 use super::Machine;
 use super::codec::{RowReader, begin_row, end_row, put_count};
 use super::restore::{Corrupt, Part};
+use super::slab::Slots;
 use super::table::{Row, Table};
 use super::walk::{Owed, WalkStep};
 use crate::level::Level;
@@ -273,11 +274,11 @@ impl Machine {
 }
 
 /// Goes on with the walk over a table; `put` appends a row that is owed.
-pub(super) fn walk<R: Row>(
-    table: &mut Table<R>,
+pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
+    table: &mut Table<R, S>,
     slice: &mut Slice,
     out: &mut Vec<u8>,
-    mut put: impl FnMut(&Table<R>, &Owed, &mut Vec<u8>),
+    mut put: impl FnMut(&Table<R, S>, &Owed, &mut Vec<u8>),
 ) -> SliceProgress {
     loop {
         let before = out.len();

@@ -1,7 +1,7 @@
 //! The one kind of table that state lives in.
 //!
 //! A hash keyed by this process's [`Secret`] picks one of [`BUCKETS`] small buckets; a bucket is
-//! a `hashbrown::HashTable` of slots, and the rows lie in a [`Slab`]. So a table grows one
+//! a `hashbrown::HashTable` of slots, and the rows lie in [`Slots`]. So a table grows one
 //! bucket at a time, with no long pause, and a row keeps its slot: lists and timers can name it.
 //!
 //! # Invariants
@@ -13,7 +13,7 @@
 //!   [`Table::remove`] insist on it. Nobody else pays more than a look at whether there is a walk.
 //! - A bucket keeps 32 bits of each row's hash, so that neither a miss nor growth reads a row.
 
-use super::slab::Slab;
+use super::slab::{Slab, Slots};
 use super::snapshot::Slice;
 use super::walk::{Walk, WalkStep};
 use crate::ids::SessionId;
@@ -109,18 +109,55 @@ impl Probe {
 }
 
 /// Rows by key, and by slot.
-pub(super) struct Table<R: Row> {
+pub(super) struct Table<R: Row + ?Sized, S: Slots<Output = R> = Slab<R>> {
     secret: Secret,
     buckets: Box<[HashTable<BucketEntry>]>,
-    rows: Slab<R>,
+    rows: S,
     /// The snapshot that is being made, if one is.
     walk: Option<Box<Walk>>,
 }
 
 impl<R: Row> Table<R> {
     pub(super) fn new(secret: Secret) -> Table<R> {
+        Table::of(secret, Slab::new())
+    }
+
+    /// Adds a row whose key is not in the table, and says where it lies.
+    pub(super) fn insert(&mut self, row: R) -> u32 {
+        self.insert_at(self.probe(row.key()), row)
+    }
+
+    /// The same, with a probe of its key.
+    pub(super) fn insert_at(&mut self, probe: Probe, row: R) -> u32 {
+        self.insert_by(probe, |rows| rows.insert(row))
+    }
+
+    /// Removes the row at `slot`, which no walk owes.
+    pub(super) fn remove(&mut self, slot: u32) -> R {
+        self.remove_at(self.probe(self.rows[slot].key()), slot)
+    }
+
+    /// The same, with a probe of its key.
+    pub(super) fn remove_at(&mut self, probe: Probe, slot: u32) -> R {
+        self.remove_by(probe, slot, Slab::remove)
+    }
+
+    /// Frees some of what the table holds ([`Slab::shed`]). True: nothing is left.
+    pub(super) fn shed(
+        &mut self,
+        slice: &mut Slice,
+        empty: fn(&mut R, &mut Slice) -> bool,
+    ) -> bool {
+        self.shed_by(slice, |rows, slice| rows.shed(slice, empty))
+    }
+}
+
+impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
+    /// One whose rows are to lie there.
+    pub(super) fn of(secret: Secret, rows: S) -> Table<R, S> {
+        assert_eq!(rows.len(), 0, "each row is in a bucket");
         let buckets = (0..BUCKETS).map(|_| HashTable::new()).collect();
-        Table { secret, buckets, rows: Slab::new(), walk: None }
+        Table { secret, buckets, rows, walk: None }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -168,16 +205,14 @@ impl<R: Row> Table<R> {
         entry.map(|entry| entry.slot)
     }
 
-    /// Adds a row whose key is not in the table, and says where it lies.
-    pub(super) fn insert(&mut self, row: R) -> u32 {
-        let probe = self.probe(row.key());
-        self.insert_at(probe, row)
-    }
-
-    /// The same, with a probe of its key.
-    pub(super) fn insert_at(&mut self, probe: Probe, row: R) -> u32 {
-        debug_assert!(self.find_at(&probe, row.key()).is_none(), "a key is inserted once");
-        let entry = probe.entry(self.rows.insert(row));
+    /// Adds a row whose key is not in the table: `add` lays it down, and says where.
+    #[inline]
+    pub(super) fn insert_by(&mut self, probe: Probe, add: impl FnOnce(&mut S) -> u32) -> u32 {
+        let entry = probe.entry(add(&mut self.rows));
+        debug_assert!(
+            self.find_at(&probe, self[entry.slot].key()).is_none(),
+            "a key is inserted once"
+        );
         if let Some(walk) = &mut self.walk
             && hides_new_rows()
         {
@@ -187,16 +222,16 @@ impl<R: Row> Table<R> {
         entry.slot
     }
 
-    /// Removes the row at `slot`, which no walk owes.
-    pub(super) fn remove(&mut self, slot: u32) -> R {
-        let probe = self.probe(self.rows[slot].key());
-        self.remove_at(probe, slot)
-    }
-
-    /// The same, with a probe of its key.
-    pub(super) fn remove_at(&mut self, probe: Probe, slot: u32) -> R {
+    /// Removes the row at `slot`, which no walk owes, by `take`.
+    #[inline]
+    pub(super) fn remove_by<T>(
+        &mut self,
+        probe: Probe,
+        slot: u32,
+        take: impl FnOnce(&mut S, u32) -> T,
+    ) -> T {
         assert!(!self.owes(slot), "a row that is owed is kept before it goes");
-        let row = self.rows.remove(slot);
+        let row = take(&mut self.rows, slot);
         let bucket = &mut self.buckets[probe.bucket()];
         let found = bucket.find_entry(probe.spread(), |entry| entry.slot == slot);
         let Ok(found) = found else { panic!("the row at slot {slot} is in its bucket") };
@@ -218,13 +253,13 @@ impl<R: Row> Table<R> {
 
     /// The rows, to change in them what is in no snapshot.
     #[inline]
-    pub(super) fn rows_mut(&mut self) -> &mut Slab<R> {
+    pub(super) fn rows_mut(&mut self) -> &mut S {
         &mut self.rows
     }
 
     /// Every row with its slot, in the order of the slots.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &R)> {
-        self.rows.iter()
+        (0..self.slots()).filter_map(|slot| Some((slot, self.get(slot)?)))
     }
 
     // ---- The walk of a snapshot that is made in slices ----
@@ -266,14 +301,14 @@ impl<R: Row> Table<R> {
         next
     }
 
-    /// Frees some of what the table holds ([`Slab::shed`]). True: nothing is left.
-    pub(super) fn shed(
+    /// Frees some of what the table holds, its rows by `shed`. True: nothing is left.
+    pub(super) fn shed_by(
         &mut self,
         slice: &mut Slice,
-        empty: fn(&mut R, &mut Slice) -> bool,
+        shed: impl FnOnce(&mut S, &mut Slice) -> bool,
     ) -> bool {
         let kept = self.walk.as_mut().is_some_and(|walk| !walk.shed(slice));
-        if kept || !self.rows.shed(slice, empty) {
+        if kept || !shed(&mut self.rows, slice) {
             return false;
         }
         let mut buckets = core::mem::take(&mut self.buckets).into_vec();
@@ -298,7 +333,7 @@ fn keeps_before_writes() -> bool {
     !mutant::on(Mutant::WriteWithoutCopy)
 }
 
-impl<R: Row> Index<u32> for Table<R> {
+impl<R: Row + ?Sized, S: Slots<Output = R>> Index<u32> for Table<R, S> {
     type Output = R;
     #[inline]
     fn index(&self, slot: u32) -> &R {

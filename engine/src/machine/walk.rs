@@ -11,7 +11,7 @@
 //! - A slot ahead of the walk has its bit set as soon as its row is kept, or came later.
 //! - What is kept was not handed out yet: it is never more than the snapshot itself.
 
-use super::slab::Slab;
+use super::slab::Slots;
 use super::snapshot::Slice;
 use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
@@ -95,7 +95,7 @@ impl Walk {
     }
 
     /// What comes next, of these rows.
-    pub(super) fn next<T>(&mut self, rows: &Slab<T>) -> WalkStep {
+    pub(super) fn next(&mut self, rows: &impl Slots) -> WalkStep {
         let from = self.at;
         while self.at < self.slots && self.at - from < SKIPPED_MAX {
             let at = self.at;
@@ -103,7 +103,7 @@ impl Walk {
             self.at += 1;
             let settled = self.is_settled(at);
             let kept = if settled { self.kept.remove(&slot) } else { None };
-            let is_owed = kept.is_some() || (!settled && rows.is_taken(slot));
+            let is_owed = kept.is_some() || (!settled && rows.get(slot).is_some());
             if is_owed && is_handed_out(at) {
                 return WalkStep::Row(Owed { slot, kept });
             }

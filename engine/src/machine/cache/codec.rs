@@ -8,10 +8,10 @@
 
 use super::namespaces::Namespace;
 use super::owners::LineOwner;
-use super::{Cache, HitCounts, Line};
+use super::{Blocks, Cache, HitCounts, Line};
 use crate::machine::codec::{RowReader, kept, put_bytes, put_owed};
 use crate::machine::ledger::Ledger;
-use crate::machine::restore::{Corrupt, Part, shed_bytes};
+use crate::machine::restore::{Corrupt, Part};
 use crate::machine::snapshot::{Slice, SliceProgress, walk};
 use crate::machine::table::Row;
 use alloc::vec::Vec;
@@ -44,7 +44,8 @@ impl Cache {
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
         let (version, deadline) = (from.u64()?, from.time()?);
         let (key, value) = (from.bytes()?, from.bytes()?);
-        let slot = self.lines.insert(Line::new(key, value, version, deadline));
+        let probe = self.lines.probe(key);
+        let slot = self.lines.insert_by(probe, |it| it.insert(key, value, version, deadline));
         self.read.insert(version, slot);
         Ok(Part::Last)
     }
@@ -56,13 +57,15 @@ impl Cache {
             return SliceProgress::Done;
         };
         let line = &self.lines[slot];
-        self.link_line(ledger, slot, self.pool_of(line.key(), line.version));
+        let pool = self.pool_of(line.key(), line.version);
+        self.pools[pool].link(pool, ledger, slot, self.lines.row_mut(slot));
         SliceProgress::More
     }
 
     /// Frees some of the lines. True: none is left.
     pub(in crate::machine) fn shed(&mut self, slice: &mut Slice) -> bool {
-        self.lines.shed(slice, |row, slice| shed_bytes(row.cost(), slice))
+        self.lines.shed_by(slice, Blocks::shed)
+            && self.pools.iter_mut().all(|pool| pool.by_version.shed(slice))
     }
 }
 

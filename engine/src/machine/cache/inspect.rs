@@ -1,12 +1,21 @@
 //! What only the simulator and the tests look at: the cache's invariants, and its rows in one order.
 
-use super::Cache;
 use super::codec::{put_line, put_namespace, put_owner};
+use super::{Cache, LineTable, Pool};
 use crate::machine::inspect::{put_sorted, row};
 use crate::machine::ledger::Census;
 use crate::machine::table::Row;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
+
+impl Pool {
+    /// Those of its lines, in the order of eviction.
+    pub(super) fn slots(&self, lines: &LineTable) -> impl Iterator<Item = u32> {
+        core::iter::successors(self.by_version.first(), |slot| {
+            self.by_version.after(lines[*slot].rank)
+        })
+    }
+}
 
 impl Cache {
     /// Looks at every line.
@@ -26,7 +35,7 @@ impl Cache {
             self.pools.iter().map(|pool| pool.by_version.len()).sum::<usize>()
         );
         for pool in &self.pools {
-            let lines = || pool.by_version.iter(&self.lines).map(|slot| &self.lines[slot]);
+            let lines = || pool.slots(&self.lines).map(|slot| &self.lines[slot]);
             assert_eq!(
                 pool.bytes,
                 lines().map(|line| line.cost()).sum::<u64>(),

@@ -3,7 +3,7 @@
 //! A write gives a line the next number of the machine's counter as its version. Key, value and
 //! a fixed overhead count against the budget. When little is left of it the leader chooses who goes ([`replacement`]); a
 //! put that exceeds it evicts the lines that were written longest ago.
-//! What changes is noted for whoever watches lines ([`changes`]).
+//! A line is one block of memory ([`mod@line`]), and knows no neighbour ([`order`]). What changes is noted for whoever watches lines ([`changes`]).
 //! A namespace may have a policy, and a part of the budget to itself ([`namespaces`]). An agent may own a line ([`owners`]).
 //!
 //! # Invariants
@@ -21,7 +21,9 @@ mod changes;
 mod codec;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
+mod line;
 mod namespaces;
+mod order;
 mod owners;
 pub(super) mod replacement;
 mod shadow;
@@ -32,19 +34,19 @@ pub(super) mod warm;
 pub(super) use self::show::keys_of;
 
 use self::changes::Changes;
+use self::line::{Blocks, Line, LineTable};
 use self::namespaces::Namespace;
+use self::order::LineOrder;
 use self::owners::LineOwner;
 use self::replacement::Replacement;
 use crate::level::Level;
 use crate::machine::ledger::{Ledger, Timer};
 use crate::machine::sessions::Verdict;
-use crate::machine::slab::{Linked, Links, List};
 use crate::machine::table::{Probe, Row, Table};
 use crate::machine::{Outcome, View};
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::time::{Elapsed, millis};
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::Cell;
@@ -53,8 +55,8 @@ use wire::lines::Became;
 use wire::message::{self, CacheIncrement, CacheRequest};
 use wire::{Code, Detail};
 
-/// What a line takes besides its key and its value, in bytes: its row, its place in the table, what the
-/// allocator adds.
+/// What a line takes besides its key and its value, in bytes: the rest of its block, and its places in the table
+/// and in the order of eviction.
 pub const LINE_OVERHEAD_BYTES: u64 = 96;
 
 /// The longest text of a number of 64 bits, in bytes.
@@ -80,7 +82,7 @@ impl Precondition {
 
 /// One shard's cache lines.
 pub(super) struct Cache {
-    lines: Table<Line>,
+    lines: LineTable,
     /// The [`COMMON`] one, then those of namespaces in the order in which they were given their budgets.
     pools: Vec<Pool>,
     /// What all of them may take.
@@ -114,7 +116,7 @@ const COMMON: usize = 0;
 /// Lines that share a budget, and make room for each other.
 struct Pool {
     /// In the order of their versions: that of eviction.
-    by_version: List,
+    by_version: LineOrder,
     /// What they take, overhead included, and what they may take.
     bytes: u64,
     bytes_max: u64,
@@ -127,84 +129,32 @@ struct Pool {
 impl Pool {
     fn new(bytes_max: u64) -> Pool {
         let replacement = Replacement::default();
-        Pool { by_version: List::EMPTY, bytes: 0, bytes_max, owed_bytes: 0, replacement }
-    }
-}
-
-/// A cache line.
-struct Line {
-    /// Key and value, one allocation of exactly their size.
-    bytes: Box<[u8]>,
-    key_length: u16,
-    /// It follows from key and version.
-    pool: u8,
-    /// How often it was read lately: no state.
-    reads: Cell<u8>,
-    version: u64,
-    /// When it ends; [`Elapsed::MAX`] = when it is replaced.
-    deadline: Elapsed,
-    links: Links,
-}
-
-impl Line {
-    fn new(key: &[u8], value: &[u8], version: u64, deadline: Elapsed) -> Line {
-        let key_length = u16::try_from(key.len()).expect("a name is at most 512 bytes");
-        let mut bytes = Vec::with_capacity(key.len() + value.len());
-        bytes.extend_from_slice(key);
-        bytes.extend_from_slice(value);
-        let bytes = bytes.into_boxed_slice();
-        let reads = Cell::new(0);
-        Line { bytes, key_length, pool: 0, reads, version, deadline, links: Links::NONE }
+        Pool { by_version: LineOrder::EMPTY, bytes: 0, bytes_max, owed_bytes: 0, replacement }
     }
 
-    fn value(&self) -> &[u8] {
-        &self.bytes[usize::from(self.key_length)..]
-    }
-
-    /// Replaces the value but for its first `kept` bytes; in place if there is room.
+    /// Counts a line in this pool, which has this number, arms its timer and puts it last in the order of eviction. Gives its cost.
     #[inline]
-    fn set_value(&mut self, kept: usize, value: &[u8]) {
-        let from = usize::from(self.key_length) + kept;
-        if self.bytes.len() - from == value.len() {
-            return self.bytes[from..].copy_from_slice(value);
+    fn link(&mut self, number: usize, ledger: &mut Ledger, slot: u32, line: &mut Line) -> u64 {
+        let cost = line.cost();
+        self.bytes += cost;
+        ledger.arm(line.deadline, line.version, Timer::LineExpiry(slot));
+        if self.replacement.is_on() {
+            self.replacement.on_linked(slot, cost);
         }
-        if kept == 0 {
-            self.bytes = [self.key(), value].concat().into();
-            return;
+        line.pool = u8::try_from(number).expect("namespaces are few");
+        line.rank = self.by_version.push(slot);
+        cost
+    }
+
+    #[inline]
+    fn unlink(&mut self, ledger: &mut Ledger, slot: u32, line: &Line) {
+        assert!(self.bytes >= line.cost(), "it was counted here");
+        self.bytes -= line.cost();
+        ledger.disarm(line.deadline, line.version);
+        if self.replacement.is_on() {
+            self.replacement.on_unlinked(slot, line, &self.by_version);
         }
-        // The allocator mostly has room behind it: a byte that is appended costs no megabyte.
-        let mut bytes = core::mem::take(&mut self.bytes).into_vec();
-        assert_eq!(bytes.len(), from, "all of the value is kept, or nothing");
-        bytes.reserve_exact(value.len());
-        bytes.extend_from_slice(value);
-        self.bytes = bytes.into_boxed_slice();
-    }
-
-    /// Looks at what a read and a write look at. What it gives means nothing.
-    fn touch(&self, lines: &Table<Line>) -> u64 {
-        let ends = [self.bytes.first(), self.bytes.last()];
-        let bytes: u64 = ends.into_iter().flatten().map(|byte| u64::from(*byte)).sum();
-        bytes + self.links.around().map(|slot| lines[slot].version & 1).sum::<u64>()
-    }
-
-    fn cost(&self) -> u64 {
-        self.bytes.len() as u64 + LINE_OVERHEAD_BYTES
-    }
-}
-
-impl Row for Line {
-    type Key = [u8];
-    fn key(&self) -> &[u8] {
-        &self.bytes[..usize::from(self.key_length)]
-    }
-}
-
-impl Linked for Line {
-    fn links(&self) -> &Links {
-        &self.links
-    }
-    fn links_mut(&mut self) -> &mut Links {
-        &mut self.links
+        self.by_version.remove(line.rank);
     }
 }
 
@@ -212,7 +162,7 @@ impl Cache {
     /// No lines, which may take so many bytes.
     pub(super) fn new(secret: Secret, bytes_max: u64) -> Cache {
         Cache {
-            lines: Table::new(secret),
+            lines: Table::of(secret, Blocks::default()),
             pools: alloc::vec![Pool::new(bytes_max)],
             bytes_max,
             namespaces: Table::new(secret),
@@ -362,27 +312,29 @@ impl Cache {
     ) -> u64 {
         let version = ledger.issue();
         let pool = self.pool_of(key, version);
-        let slot = match found {
+        let (slot, line) = match found {
             Some(slot) => {
                 self.keep_line(slot);
-                self.unlink_line(ledger, slot);
                 let line = self.lines.row_mut(slot);
+                self.pools[usize::from(line.pool)].unlink(ledger, slot, line);
                 line.version = version;
                 line.deadline = newest_deadline(deadline, line.deadline);
                 line.set_value(kept, value);
                 line.note_read();
-                slot
+                (slot, line)
             }
             None => {
-                let line = Line::new(key, value, version, deadline);
+                let slot =
+                    self.lines.insert_by(probe, |it| it.insert(key, value, version, deadline));
+                let line = self.lines.row_mut(slot);
                 let replacement = &mut self.pools[pool].replacement;
                 if replacement.is_on() && replacement.takes_back(&probe) {
                     line.note_read();
                 }
-                self.lines.insert_at(probe, line)
+                (slot, line)
             }
         };
-        let cost = self.link_line(ledger, slot, pool);
+        let cost = self.pools[pool].link(pool, ledger, slot, line);
         self.pools[pool].owed_bytes += cost;
         self.pools[pool].replacement.in_shadow(|shadow| shadow.on_written(&probe, cost));
         if ledger.level() >= Level::WATCHED {
@@ -486,7 +438,7 @@ impl Cache {
         let order = &self.pools[pool].by_version;
         let oldest = order.first()?;
         let spares = mutant::on(Mutant::EvictionSparesOldest) && order.len() > 2;
-        if spares { self.lines[oldest].links.next() } else { Some(oldest) }
+        if spares { order.after(self.lines[oldest].rank) } else { Some(oldest) }
     }
 
     fn evict(&mut self, ledger: &mut Ledger, slot: u32) {
@@ -540,6 +492,7 @@ impl Cache {
             let stood = Detail::Version(told(version, expect));
             Some(ledger.refused_for(Code::VersionMismatch, stood))
         };
+        let found = found.filter(|_| expect != Precondition::Any);
         match (expect, found.map(|slot| self.lines[slot].version)) {
             (Precondition::Any, _) | (Precondition::Absent, None) => None,
             (_, Some(_)) if !is_looked_at(expect) => None,
@@ -553,43 +506,18 @@ impl Cache {
     fn remove_line(&mut self, ledger: &mut Ledger, slot: u32, became: Became) -> u64 {
         assert!(!became.is_there(), "it is removed");
         self.keep_line(slot);
-        self.unlink_line(ledger, slot);
-        let line = self.lines.remove(slot);
+        let line = &self.lines[slot];
+        let (pool, probe) = (&mut self.pools[usize::from(line.pool)], self.lines.probe(line.key()));
+        pool.unlink(ledger, slot, line);
         if became != Became::Evicted {
-            let pool = &self.pools[usize::from(line.pool)];
-            pool.replacement.in_shadow(|shadow| shadow.on_ended(&self.lines.probe(line.key())));
+            pool.replacement.in_shadow(|shadow| shadow.on_ended(&probe));
         }
         if ledger.level() >= Level::WATCHED && is_told(became) {
             self.changes.note(ledger.issue(), became, line.key());
         }
-        line.version
-    }
-
-    /// Counts a line in a pool, arms its timer and puts it last in the order of eviction. Gives its cost.
-    #[inline]
-    fn link_line(&mut self, ledger: &mut Ledger, slot: u32, pool: usize) -> u64 {
-        let line = self.lines.row_mut(slot);
-        line.pool = u8::try_from(pool).expect("namespaces are few");
-        let (pool, cost) = (&mut self.pools[pool], line.cost());
-        pool.bytes += cost;
-        ledger.arm(line.deadline, line.version, Timer::LineExpiry(slot));
-        if pool.replacement.is_on() {
-            pool.replacement.on_linked(slot, cost);
-        }
-        pool.by_version.push(self.lines.rows_mut(), slot);
-        cost
-    }
-
-    fn unlink_line(&mut self, ledger: &mut Ledger, slot: u32) {
-        let line = &self.lines[slot];
-        let pool = &mut self.pools[usize::from(line.pool)];
-        assert!(pool.bytes >= line.cost(), "it was counted there");
-        pool.bytes -= line.cost();
-        ledger.disarm(line.deadline, line.version);
-        if pool.replacement.is_on() {
-            pool.replacement.on_unlinked(slot, line);
-        }
-        pool.by_version.unlink(self.lines.rows_mut(), slot);
+        let version = line.version;
+        self.lines.remove_by(probe, slot, Blocks::remove);
+        version
     }
 }
 

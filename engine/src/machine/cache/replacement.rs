@@ -23,10 +23,10 @@
 //! Yang, Zhang, Qiu, Yue, Rashmi: FIFO queues are all you need for cache eviction, 2023.
 
 use super::shadow::Shadow;
-use super::{Became, Cache, Line, Pool};
+use super::{Became, Cache, Line, LineOrder, LineTable, Pool};
 use crate::limits::{LINES_EVICTED_BYTES_MAX, LINES_LOOKED_MAX};
 use crate::machine::ledger::Ledger;
-use crate::machine::table::{Probe, Row as _, Table};
+use crate::machine::table::{Probe, Row as _};
 use crate::mutant::{self, Mutant};
 use crate::status::ShadowStatus;
 use alloc::boxed::Box;
@@ -109,14 +109,14 @@ impl Replacement {
     }
 
     /// A line leaves the order in which it stands.
-    pub(super) fn on_unlinked(&mut self, slot: u32, line: &Line) {
+    pub(super) fn on_unlinked(&mut self, slot: u32, line: &Line, order: &LineOrder) {
         if line.version > self.grown {
             assert!(self.young_bytes >= line.cost(), "young lines are counted");
             self.young_bytes -= line.cost();
         }
         for at in [&mut self.young, &mut self.hand] {
             if *at == Some(slot) {
-                *at = line.links.next();
+                *at = order.after(line.rank);
             }
         }
     }
@@ -157,7 +157,7 @@ impl Pool {
     /// Names lines that are to go, so that there is room again, or as many as may go at a time. Whoever has a copy of a line reads it where nobody sees that.
     fn choose(
         &mut self,
-        lines: &Table<Line>,
+        lines: &LineTable,
         looked_max: usize,
         is_copied: impl Fn(&[u8]) -> bool,
         victims: &mut Vec<u8>,
@@ -197,7 +197,7 @@ impl Pool {
     }
 
     /// The next line that may have to go, and whether it was young until now.
-    fn next_looked_at(&mut self, lines: &Table<Line>) -> Option<(u32, bool)> {
+    fn next_looked_at(&mut self, lines: &LineTable) -> Option<(u32, bool)> {
         let it = &mut self.replacement;
         let old = self.by_version.first().filter(|slot| lines[*slot].version <= it.grown);
         let young_bytes_max = if it.is_lru { 0 } else { self.bytes_max / YOUNG };
@@ -205,7 +205,7 @@ impl Pool {
             let slot = it.young?;
             let line = &lines[slot];
             assert!(line.version > it.grown, "it is young");
-            (it.grown, it.young) = (line.version, line.links.next());
+            (it.grown, it.young) = (line.version, self.by_version.after(line.rank));
             it.young_bytes -= line.cost();
             return Some((slot, true));
         }
@@ -213,7 +213,7 @@ impl Pool {
             (it.hand, it.lap) = (old, it.grown);
         }
         let slot = it.hand?;
-        it.hand = lines[slot].links.next();
+        it.hand = self.by_version.after(lines[slot].rank);
         Some((slot, false))
     }
 
@@ -222,16 +222,14 @@ impl Pool {
     /// # Panics
     /// When an invariant does not hold.
     #[cfg(any(test, feature = "simulator"))]
-    pub(super) fn verify_replacement(&self, lines: &Table<Line>) {
+    pub(super) fn verify_replacement(&self, lines: &LineTable) {
         let it = &self.replacement;
         if !it.is_on() {
             return;
         }
-        let mut young = self.by_version.iter(lines);
-        let young = young.find(|slot| lines[*slot].version > it.grown);
-        assert_eq!(young, it.young, "the first young line is known");
-        let rest = crate::machine::slab::List::iter_from(young, lines);
-        assert_eq!(rest.map(|slot| lines[slot].cost()).sum::<u64>(), it.young_bytes);
+        let young = || self.slots(lines).filter(|slot| lines[*slot].version > it.grown);
+        assert_eq!(young().next(), it.young, "the first young line is known");
+        assert_eq!(young().map(|slot| lines[slot].cost()).sum::<u64>(), it.young_bytes);
         assert!(it.lap <= it.grown, "the hand walks among the old");
     }
 }

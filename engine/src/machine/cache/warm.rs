@@ -1,13 +1,13 @@
 //! Looking ahead: brings the lines that a turn is about to read and write into the CPU's cache.
 //!
-//! The way to a line has five steps, each of which knows where the next one leads: its bucket, its
-//! place there, its row, its bytes, and its neighbours in the order of eviction. With a hundred
+//! The way to a line has four steps, each of which knows where the next one leads: its bucket, its
+//! place there, its block, and its bytes if they lie apart. With a hundred
 //! thousand lines each is a wait for memory, and half of a node's time at depth was spent on them.
 //! So a group of keys goes through one step together before any goes to the next: a core waits for some
 //! tens of loads as long as for one. Nothing is changed.
 
-use super::{Cache, Line};
-use crate::machine::table::{Probe, Table};
+use super::{Cache, LineTable};
+use crate::machine::table::Probe;
 use alloc::vec::Vec;
 use core::hint::black_box;
 
@@ -42,14 +42,14 @@ impl Cache {
     }
 }
 
-fn look(lines: &Table<Line>, probes: &[Probe]) {
+fn look(lines: &LineTable, probes: &[Probe]) {
     black_box(probes.iter().map(|probe| lines.touch_bucket(probe)).sum::<usize>());
     black_box(probes.iter().map(|probe| lines.touch_entry(probe)).sum::<usize>());
-    let mut slots = [None; WARM_MAX];
-    for (slot, probe) in slots.iter_mut().zip(probes) {
-        *slot = lines.guess(probe);
+    let mut found = [None; WARM_MAX];
+    for (line, probe) in found.iter_mut().zip(probes) {
+        *line = lines.guess(probe).map(|slot| &lines[slot]);
     }
-    let slots = slots.iter().flatten();
-    black_box(slots.clone().map(|slot| lines[*slot].version & 1).sum::<u64>());
-    black_box(slots.map(|slot| lines[*slot].touch(lines)).sum::<u64>());
+    let found = found[..probes.len()].iter().flatten();
+    black_box(found.clone().fold(0, |all, line| all ^ line.touch_block()));
+    black_box(found.fold(0, |all, line| all ^ line.touch_apart()));
 }
