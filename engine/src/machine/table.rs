@@ -192,17 +192,10 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         self.buckets[probe.bucket()].len()
     }
 
-    /// Looks at where a probe's entry most likely is: the second step.
-    pub(super) fn touch_entry(&self, probe: &Probe) -> usize {
-        let mut entries = self.buckets[probe.bucket()].iter_hash(probe.spread());
-        entries.next().map_or(0, |entry| core::ptr::from_ref(entry).addr())
-    }
-
-    /// Which slot a probe's row most likely has, without looking at the row: the third step.
-    pub(super) fn guess(&self, probe: &Probe) -> Option<u32> {
-        let same = |entry: &BucketEntry| entry.tag == probe.tag;
-        let entry = self.buckets[probe.bucket()].find(probe.spread(), same);
-        entry.map(|entry| entry.slot)
+    /// Where the slot of a probe's row most likely stands, without reading it: the second step.
+    #[inline]
+    pub(super) fn guess(&self, probe: &Probe) -> Option<&u32> {
+        self.buckets[probe.bucket()].find(probe.spread(), |_| true).map(|entry| &entry.slot)
     }
 
     /// Adds a row whose key is not in the table: `add` lays it down, and says where.

@@ -8,7 +8,8 @@
 //!
 //! # Cost
 //!
-//! A line that shrinks keeps its block. At worst it takes about three times what it is counted for.
+//! A line that shrinks keeps its block, and one line keeps its chunk for its size. So where the sizes of lines change, and a few of each
+//! size stay, memory can be several times the budget: about six at worst.
 
 use super::LINE_OVERHEAD_BYTES;
 use super::order::Rank;

@@ -1,19 +1,19 @@
 //! The order in which lines were written: a queue of their slots, in which stale places are skipped.
 //!
 //! In a linked list a write would wait for the memory of two neighbours. Here it clears a bit, and all bits lie close together.
-//! The queue is cut into runs of eight places, and a run goes with its last line. So no step skips more than a run, and nothing is ever
+//! The queue is cut into runs of 16 places, and a run goes with its last line. So no step skips more than a run, and nothing is ever
 //! compacted.
 //!
 //! # Cost
 //!
-//! About 15 bytes a line where lines are written at random, and 45 where each is alone in its run.
+//! About 17 bytes a line where lines are written at random, and 78 where each is alone in its run.
 
 use crate::machine::slab::{Linked, Links, List, Slab};
 use crate::machine::snapshot::Slice;
 use alloc::vec::Vec;
 
 /// Places of a run: a bit for each.
-const RUN: u32 = u8::BITS;
+const RUN: u32 = u16::BITS;
 
 /// Where a line stands: its run, and its place there.
 #[derive(Clone, Copy, Default)]
@@ -24,7 +24,7 @@ pub(super) struct LineOrder {
     runs: Slab<LineRun>,
     list: List,
     /// By run: a bit for each place that is not stale. Each run of the list has one.
-    live: Vec<u8>,
+    live: Vec<u16>,
     len: usize,
 }
 
@@ -92,7 +92,7 @@ impl LineOrder {
 
     fn begin_run(&mut self) -> u32 {
         let run = self.runs.insert(LineRun { slots: [0; RUN as usize], links: Links::NONE });
-        assert!(run <= u32::MAX / RUN, "a shard has fewer than 2^29 lines");
+        assert!(run <= u32::MAX / RUN, "there are fewer than 2^28 runs");
         if run as usize == self.live.len() {
             self.live.push(0);
         }
@@ -113,6 +113,12 @@ impl LineOrder {
             self.list.unlink(&mut self.runs, run);
             self.runs.remove(run);
         }
+    }
+
+    /// Has the processor fetch what [`LineOrder::remove`] changes. What it gives means nothing.
+    #[inline]
+    pub(super) fn touch(&self, Rank(rank): Rank) -> u8 {
+        self.live[(rank / RUN) as usize] as u8
     }
 
     /// Frees some of it. True: nothing is left.

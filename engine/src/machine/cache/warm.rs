@@ -1,12 +1,12 @@
 //! Looking ahead: brings the lines that a turn is about to read and write into the CPU's cache.
 //!
 //! The way to a line has four steps, each of which knows where the next one leads: its bucket, its
-//! place there, its block, and its bytes if they lie apart. With a hundred
+//! place there, its block, and its place in the order of eviction. With a hundred
 //! thousand lines each is a wait for memory, and half of a node's time at depth was spent on them.
 //! So a group of keys goes through one step together before any goes to the next: a core waits for some
 //! tens of loads as long as for one. Nothing is changed.
 
-use super::{Cache, LineTable};
+use super::Cache;
 use crate::machine::table::Probe;
 use alloc::vec::Vec;
 use core::hint::black_box;
@@ -37,19 +37,27 @@ impl Cache {
         warm.0.extend(keys.take(WARM_MAX).map(|key| self.lines.probe(key)));
         // A few are not worth it: what is asked for next waits as long.
         if warm.0.len() > 2 {
-            look(&self.lines, &warm.0);
+            self.fetch(&warm.0);
         }
     }
-}
 
-fn look(lines: &LineTable, probes: &[Probe]) {
-    black_box(probes.iter().map(|probe| lines.touch_bucket(probe)).sum::<usize>());
-    black_box(probes.iter().map(|probe| lines.touch_entry(probe)).sum::<usize>());
-    let mut found = [None; WARM_MAX];
-    for (line, probe) in found.iter_mut().zip(probes) {
-        *line = lines.guess(probe).map(|slot| &lines[slot]);
+    /// Each loop is short and waits for nothing that it loads: so all of its loads are under way together.
+    fn fetch(&self, probes: &[Probe]) {
+        black_box(probes.iter().map(|probe| self.lines.touch_bucket(probe)).sum::<usize>());
+        let (mut slots, mut lines) = ([None; WARM_MAX], [None; WARM_MAX]);
+        for (slot, probe) in slots.iter_mut().zip(probes) {
+            *slot = self.lines.guess(probe);
+        }
+        let slots = slots[..probes.len()].iter().flatten().map(|slot| **slot);
+        black_box(slots.clone().fold(0, |all, slot| all ^ slot));
+        for (line, slot) in lines.iter_mut().zip(slots) {
+            *line = self.lines.get(slot);
+        }
+        let lines = lines[..probes.len()].iter().flatten();
+        black_box(lines.clone().fold(0, |all, line| all ^ line.touch_block()));
+        black_box(lines.fold(0, |all, line| {
+            all ^ line.touch_apart()
+                ^ self.pools[usize::from(line.pool)].by_version.touch(line.rank)
+        }));
     }
-    let found = found[..probes.len()].iter().flatten();
-    black_box(found.clone().fold(0, |all, line| all ^ line.touch_block()));
-    black_box(found.fold(0, |all, line| all ^ line.touch_apart()));
 }
