@@ -299,11 +299,13 @@ impl Handle {
 
     /// As [`Handle::close`], within `limit`.
     pub fn close_within(&self, limit: Duration) {
-        let until = Moment::now() + limit;
+        // Half of the time is kept for the session: one shard that does not answer is to keep no lock of another one held.
+        let (flushed_by, until) = (Moment::now() + limit / 2, Moment::now() + limit);
+        let all: Vec<_> = self.near_caches().iter().filter_map(Weak::upgrade).collect();
+        all.iter().for_each(|near| near.begin_close());
         // A thread of the client's own would wait for itself.
         if OURS.get() == Ours::No {
-            let all: Vec<_> = self.near_caches().iter().filter_map(Weak::upgrade).collect();
-            all.iter().for_each(|near| near.write_all_back(until.since(Moment::now())));
+            all.iter().for_each(|near| near.await_flush(flushed_by.since(Moment::now())));
         }
         self.shared.end(until.since(Moment::now()));
     }

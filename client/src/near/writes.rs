@@ -39,6 +39,7 @@ struct Desk {
     ticket: u64,
     /// Threads that wait for one to end.
     waiting: usize,
+    is_closing: bool,
 }
 
 /// One thread's turn to write a line.
@@ -154,10 +155,7 @@ impl NearCache {
     fn write(&self, key: &[u8], value: &Bytes, expect: Expect) -> Result<(), Error> {
         let (near, call, (expect, version)) = (&self.near, Call::NONE, expect.wire());
         let ask = |op| near.shared.write_near(op, PATIENCE, token).wait();
-        let wrote = match value.len() {
-            ..=VALUE_BYTES_MAX => near.writes.desk().owned.write(Moment::now(), key, value),
-            _ => Wrote::Through,
-        };
+        let wrote = near.writes.desk().write(key, value);
         near.shelf.tally.count(match wrote {
             Wrote::Here => Counted::InMemory,
             Wrote::Through => Counted::Through,
@@ -192,15 +190,25 @@ impl Near {
         if self.shelf.is_forked() {
             return Ok(());
         }
-        self.write_all_back(Duration::MAX);
+        self.writes.desk().owned.want_all();
+        self.keeper.unpark();
+        self.await_flush(Duration::MAX);
         self.writes.desk().owned.take_lost().map_or(Ok(()), Err)
     }
 
-    /// Gives up all lines that are owned, and waits for that so long at most.
-    pub(crate) fn write_all_back(&self, limit: Duration) {
+    /// The client closes: all lines are given up, and nothing is written in memory any more.
+    pub(crate) fn begin_close(&self) {
         if !self.shelf.is_forked() {
-            self.writes.desk().owned.want_all();
+            let mut desk = self.writes.desk();
+            desk.is_closing = true;
+            desk.owned.want_all();
             self.keeper.unpark();
+        }
+    }
+
+    /// Waits for the lines that are being given up, so long at most.
+    pub(crate) fn await_flush(&self, limit: Duration) {
+        if !self.shelf.is_forked() {
             drop(self.writes.wait_while(limit, |desk| !desk.owned.is_flushed()));
         }
     }
@@ -217,8 +225,13 @@ impl Near {
 
 impl Writes {
     pub fn new(bytes_max: usize) -> Writes {
-        let desk =
-            Desk { owned: Owned::new(bytes_max), turns: BTreeMap::new(), ticket: 0, waiting: 0 };
+        let desk = Desk {
+            owned: Owned::new(bytes_max),
+            turns: BTreeMap::new(),
+            ticket: 0,
+            waiting: 0,
+            is_closing: false,
+        };
         Writes { desk: Mutex::new(desk), changed: Condvar::new() }
     }
 
@@ -273,6 +286,14 @@ impl Desk {
         self.ticket += 1;
         self.turns.entry(key.into()).or_default().push_back(self.ticket);
         self.ticket
+    }
+
+    /// Writes a line here, if it can be written back.
+    fn write(&mut self, key: &[u8], value: &Bytes) -> Wrote {
+        match self.is_closing || value.len() > VALUE_BYTES_MAX {
+            true => Wrote::Through,
+            false => self.owned.write(Moment::now(), key, value),
+        }
     }
 
     /// Whose turn it is.
