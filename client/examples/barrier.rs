@@ -8,8 +8,8 @@ use client::{Client, Error};
 use std::time::Duration;
 use std::{env, thread};
 
-/// The lock that keeps the barrier.
-pub const BARRIER: &str = "simulation/rounds";
+/// The lock that keeps the barrier. By its tag one shard is watched, and not all.
+pub const BARRIER: &str = "simulation/{rounds}";
 /// How many meet. The numbers of their rounds have at most 256 bytes together, with a blank between two.
 pub const PARTIES: usize = 3;
 /// Longer than a dead process holds the lock.

@@ -8,8 +8,8 @@ use client::{Client, Error};
 use std::env;
 use std::time::Duration;
 
-/// The lock that keeps the latch. A latch opens once: give each run of the work one of its own.
-pub const LATCH: &str = "import/2026-12-22";
+/// The lock that keeps the latch. A latch opens once: give each run of the work one of its own. By its tag one shard is watched, and not all.
+pub const LATCH: &str = "import/{2026-12-22}";
 /// The parts. Their names have at most 256 bytes together, with a blank between two.
 pub const PARTS: [&str; 3] = ["asia", "eu", "us"];
 /// Longer than a dead process holds the lock.

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use wire::{Code, Detail};
+use wire::Detail;
 
 /// The way is followed over so many locks.
 const LOCKS_MAX: usize = 32;
@@ -29,7 +29,10 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let mut way = Way::new(&client, output);
     way.follow(lock.as_bytes())?;
     let free = way.locks.first().is_none_or(|(_, seen)| seen.is_free());
-    let broken = last_broken(&client, lock.as_bytes())?;
+    let broken = last_broken(&client, lock.as_bytes()).unwrap_or_else(|error| {
+        way.say(&format!("which deadlocks were broken is not known: {error}"));
+        None
+    });
     if let Some(Deadlock { ended, circle }) = &broken {
         way.say(&format!("a deadlock was broken {} ago: {circle}", span(*ended)));
     }
@@ -46,13 +49,7 @@ fn last_broken(client: &Client, lock: &[u8]) -> Result<Option<Deadlock>, Error> 
         Detail::Circle { members, .. } => members.iter().any(|member| *member.lock == *lock),
         _ => false,
     };
-    match past::broken(client) {
-        // Such a cluster remembers none.
-        Err(error) if matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind)) => {
-            Ok(None)
-        }
-        broken => Ok(broken?.into_iter().find(has_it)),
-    }
+    Ok(past::broken(client)?.into_iter().find(has_it))
 }
 
 /// Somebody who holds a lock and waits for another one.
