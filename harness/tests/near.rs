@@ -4,6 +4,7 @@
 #[path = "../../client/examples/near_cache.rs"]
 mod near_cache;
 
+use crate::common::fork::holds_in_child;
 use crate::common::{servers, three_nodes};
 use client::{Client, Error, Line, NearCache};
 use harness::cluster::{Cluster, ClusterConfig};
@@ -26,6 +27,7 @@ fn near_caches_read_from_memory_what_the_cluster_would_answer() {
     lines_that_are_written_together_are_read_so(&near, &two);
     a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(&two, connect());
     no_thread_ever_reads_less_than_what_somebody_else_has_read(&near, &two);
+    the_child_of_a_fork_uses_no_copy(&near, &two);
     one.close();
     assert_eq!(near.get("b").expect_err("the client is closed").code(), None);
     two.close();
@@ -51,6 +53,13 @@ fn a_copy_is_dropped_before_its_line_is_written(near: &NearCache, other: &Client
     }
     other.cache().delete("colour").wait().expect("it was there");
     assert_eq!(near.get("colour").expect("the cluster answers"), None);
+}
+
+fn the_child_of_a_fork_uses_no_copy(near: &NearCache, other: &Client) {
+    other.cache().put("forked", "x").wait().expect("it is written");
+    keep(near, "forked");
+    assert!(holds_in_child(|| matches!(near.get("forked"), Err(Error::Machine { .. }))));
+    assert!(near.get("forked").expect("the parent goes on").is_some());
 }
 
 /// Copies of both lines are dropped before either is written.

@@ -31,8 +31,8 @@ const MUTANT_LINES_MAX: usize = 12;
 /// field they would cost a call.
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/layout.rs"];
 
-/// Where `unsafe` may stand: the edge, and nowhere else.
-const UNSAFE_MAY: &[&str] = &["engine/src/edge/"];
+/// Where `unsafe` may stand: the edge, and the one test that forks.
+const UNSAFE_MAY: &[&str] = &["engine/src/edge/", "harness/tests/common/fork.rs"];
 
 /// The files that may name glommio, so that the runtime can be replaced.
 const GLOMMIO_MAY: &[&str] = &[

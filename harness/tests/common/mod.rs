@@ -1,6 +1,7 @@
 //! Three real nodes for a test: the `tercetd` that was built beside it.
 
 pub mod beside;
+pub mod fork;
 pub mod lines;
 
 use harness::cluster::{Cluster, ClusterConfig, Keep};
