@@ -116,10 +116,11 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Several<LockG
                 Err(error) => refused = Some(error),
             }
         }
-        let wait = until.since(Moment::now());
         if wait.is_zero() {
             return Err(refused.expect("there is a lock"));
         }
+        // Who asked to wait is told that its time is over, however long the tries took.
+        let wait = until.since(Moment::now()).max(Duration::from_millis(1));
         let waits = locks.into_iter().map(|lock| lock.wait(wait).acquire());
         first_of(waits.collect()).await
     })
