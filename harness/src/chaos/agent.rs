@@ -3,7 +3,7 @@
 //! Its threads read a few lines again and again, mostly from memory, and judge each read by what all processes know
 //! ([`Board`]). They read in bursts and rest in between: the nodes need the CPUs.
 //!
-//! One more thread owns lines for a while ([`owner`](super::owner)).
+//! One more thread owns lines for a while ([`owner`]).
 //!
 //! It says the first broken promises on its standard output, a line each. The board is its standard input.
 
