@@ -52,7 +52,10 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
     let lines = Lines::put_many(&client, 200);
     let load = Beside::begin(&cluster);
+    let mut older_level = None;
     for node in 1..=3 {
+        // Node 3 has the older version to the last.
+        older_level = levels(&cluster)[2];
         cluster.serve_with(program("tercetd"));
         cluster.stop_node(node).expect("a node stops");
         cluster.restart(node, &[]).expect("it starts with this version");
@@ -77,12 +80,17 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     load.assert_kept();
     lines.assert_there(&client);
 
-    // Who comes back with the older version now is refused, and loses nothing by it.
+    // Who comes back with the older version now is refused, and loses nothing by it. Unless no level came between them.
     cluster.serve_with(older);
     cluster.stop_node(3).expect("a node stops");
-    let refused = cluster.restart(3, &[]).expect_err("there is no way back").to_string();
-    // By the level, or by a format that came with it.
-    assert!(refused.contains("E108") || refused.contains("E113"), "{refused}");
+    if older_level == Some(Level::NEWEST.0.into()) {
+        cluster.restart(3, &[]).expect("it has the cluster's level");
+        cluster.stop_node(3).expect("a node stops");
+    } else {
+        let refused = cluster.restart(3, &[]).expect_err("there is no way back").to_string();
+        // By the level, or by a format that came with it.
+        assert!(refused.contains("E108") || refused.contains("E113"), "{refused}");
+    }
     cluster.serve_with(program("tercetd"));
     cluster.restart(3, &[]).expect("it starts with this version");
     cluster.kill(1).expect("a node dies");
