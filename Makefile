@@ -56,7 +56,7 @@ pair: release ## Compare the server with that of an older version, loaded in tur
 	older="$$(.ci/older "$(TARGET)" "$(OLDER)")" && $(BENCH) pair --before "$$older" --after "$(TARGET)/release/tercetd"
 
 .PHONY: crowds
-crowds: release ## Have 10,000 wait for a lock, 90,000 sessions fall silent, ten million locks be held (12 GB of memory)
+crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessions fall silent, ten million locks be held (12 GB of memory)
 	$(BENCH) crowds
 
 .PHONY: run
