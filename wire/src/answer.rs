@@ -169,6 +169,14 @@ messages! { ANSWERS:
         payload: bytes = b"hello",
     }
 
+    /// Rows of queues. The request says which; `docs/protocol-queues.md` draws them.
+    0xb4 QueueRows<'a> {
+        /// Of what comes in pages: where the next one begins.
+        cursor: u64 = 0,
+        /// One row after the other.
+        rows: bytes = &crate::queues::example_receipt(),
+    }
+
     /// The value of a line or a lock.
     0xc0 Value<'a> {
         /// The line's version; of a lock's value the fence under which it was written.

@@ -27,6 +27,11 @@ pub fn put(kind: Kind, body: &[u8], out: &mut Vec<u8>) {
 /// assert_eq!(batch::read(&writes).collect::<Vec<_>>(), [Ok(touch.into())]);
 /// ```
 pub fn read(writes: &[u8]) -> impl Iterator<Item = Result<Request<'_>, Code>> {
+    split(writes).map(|write| write.and_then(|(kind, body)| Request::read(kind, body)))
+}
+
+/// The same as kinds and bodies.
+pub fn split(writes: &[u8]) -> impl Iterator<Item = Result<(Kind, &[u8]), Code>> {
     fn next<'a>(from: &mut Reader<'a>) -> Result<(Kind, &'a [u8]), Short> {
         let (kind, length) = (from.u16()?, from.u32()?);
         Ok((Kind(kind), from.take(length as usize)?))
@@ -40,6 +45,6 @@ pub fn read(writes: &[u8]) -> impl Iterator<Item = Result<Request<'_>, Code>> {
             rest = Reader::new(&[]);
             return Some(Err(Code::BadMessage));
         };
-        Some(Request::read(kind, body))
+        Some(Ok((kind, body)))
     })
 }

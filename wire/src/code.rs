@@ -139,4 +139,28 @@ codes! {
     65 NodeBehind "node-behind" "the node can't lead the group now: it is not heard, or lacks too much. Wait until it is back, or choose another one",
     /// The backup's snapshot is not kept here.
     70 BackupGone "backup-gone" "this node keeps no snapshot of the group for this backup: it was not read for too long, or the node was restarted. Begin the group again",
+    /// No such topic.
+    80 TopicUnknown "topic-unknown" "there is no such topic, and none is made by this. Create it first",
+    /// The partition has an older policy than the sender knows.
+    81 TopicBehind "topic-behind" "the partition does not have the topic's policy yet, and nothing was done. Have it adopt that of the first partition",
+    /// The topic has another policy than the caller knows.
+    82 TopicChanged "topic-changed" "the topic's policy was changed meanwhile, and nothing was done. Read it again",
+    /// A policy that can't be.
+    83 PolicyUnfit "policy-unfit" "a field of the policy is out of its range, or there would be fewer partitions than before. Nothing was changed",
+    /// The topic still has something.
+    84 TopicInUse "topic-in-use" "the topic still has messages or schedules. Stop its producers, and delete it again",
+    /// The namespace is at its quota.
+    85 NamespaceFull "namespace-full" "the queues of this namespace are at their quota together. Consume messages, or raise the quota",
+    /// The queue has its share of the memory.
+    86 QueueMemory "queue-memory" "the queue has its whole share of the nodes' memory for queues. Consume messages, or raise --queue-memory",
+    /// Another session has the delivery.
+    87 NotConsumer "not-consumer" "the message was delivered to another session. Only that one settles it",
+    /// The session has too much in flight.
+    88 CreditExceeded "credit-exceeded" "the session has as many messages in flight as it may. Settle some before asking for more",
+    /// A schedule that can't be read.
+    89 BadSchedule "bad-schedule" "the schedule or its time zone can't be read, or it never ticks. Write five fields of cron, such as 30 6 * * mon-fri",
+    /// No such schedule.
+    90 ScheduleUnknown "schedule-unknown" "the queue has no schedule of this label. List its schedules",
+    /// A unique message is queued already.
+    91 NotUnique "not-unique" "a message of this key is queued already, and this one was not. Wait until that one is delivered, or replace it",
 }

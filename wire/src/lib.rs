@@ -47,6 +47,7 @@ pub mod namespaces;
 pub mod past;
 pub mod peer;
 mod push;
+pub mod queues;
 pub mod random;
 pub mod request;
 pub mod topology;

@@ -45,6 +45,20 @@ pub const COPIES_WAIT_MS_MAX: u32 = 200;
 pub const OWNED_LEASE_MS: u32 = 2_000;
 /// Lines that are read together.
 pub const READ_LINES_MAX: usize = 64;
+/// Messages that are sent together.
+pub const SEND_MESSAGES_MAX: usize = 1_000;
+/// Messages that are received, settled, changed or read together.
+pub const RECEIVE_MESSAGES_MAX: u32 = 256;
+/// The longest group, deduplication id or tag of a message, and the longest name of a schedule or a reader, in bytes.
+pub const LABEL_BYTES_MAX: usize = 128;
+/// A message's headers, in bytes. With its payload they are [`VALUE_BYTES_MAX`] at most.
+pub const HEADERS_BYTES_MAX: usize = 16 << 10;
+/// The longest delay or time to live of a message, and any time of a policy, in milliseconds (30 days).
+pub const DELAY_MS_MAX: u32 = 2_592_000_000;
+/// Partitions of a topic.
+pub const PARTITIONS_MAX: u32 = 256;
+/// The payload of a schedule, in bytes.
+pub const SCHEDULE_BYTES_MAX: usize = 4 << 10;
 /// The longest text of an error, in bytes.
 pub const ERROR_TEXT_BYTES_MAX: usize = 512;
 /// The longest detail of a refusal, in bytes.

@@ -9,6 +9,8 @@
 //! Kinds below 0x80 are requests, from 0x80 replies and pushes (`push.rs`), from 0x100 messages between nodes
 //! ([`crate::peer`]).
 
+mod queues;
+
 pub use crate::answer::*;
 pub use crate::choices::{Back, Eviction, Expect, Listed, LockMode, Sharing, Told};
 use crate::code::Code;
@@ -16,15 +18,18 @@ use crate::declare::requests;
 use crate::header::Kind;
 use crate::layout::{Field, WireError};
 use crate::limits::{
-    COPIES_WAIT_MS_MAX, LEASE_MS_MAX, LINE_ROWS_MAX, LINE_TTL_MS_MAX, LOCK_ROWS_MAX,
-    LOCK_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX, PUSHES_UNREAD_MAX, SESSION_TTL_MS_MAX,
-    SESSION_TTL_MS_MIN, WAIT_MS_MAX,
+    COPIES_WAIT_MS_MAX, DELAY_MS_MAX, LABEL_BYTES_MAX, LEASE_MS_MAX, LINE_ROWS_MAX,
+    LINE_TTL_MS_MAX, LOCK_ROWS_MAX, LOCK_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX,
+    PARTITIONS_MAX, PUSHES_UNREAD_MAX, RECEIVE_MESSAGES_MAX, SCHEDULE_BYTES_MAX,
+    SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, WAIT_MS_MAX,
 };
 pub use crate::push::TopologyPush;
+use crate::queues::{self as rows, Action, Configuring, Fill, Missed, Settlement, Shown, Side};
 use crate::request::{call, id};
 use alloc::vec::Vec;
 
-requests! { REQUESTS:
+// What is asked of queues stands between the two lists: `message/queues.rs`.
+queues::requests_around! {[
     /// What is asked of the connection itself.
     Connection ConnectionRequest<'a> {
         /// The first frame of a connection, from whoever opened it. Answered with [`Welcome`].
@@ -332,61 +337,7 @@ requests! { REQUESTS:
             lock: bytes in (0..=NAME_BYTES_MAX) = b"jobs/{nightly}",
         }
     }
-
-    /// What is asked of queues.
-    Queue QueueRequest<'a> {
-        /// Appends a message to a queue. Answered with [`Done`], its token the message's id.
-        0x30 QueuePush<'a> "push to queue": level 1 -> Done {
-            /// What makes it exactly-once.
-            call: call = call(7, 6),
-            /// 0 is delivered first, 255 last.
-            priority: u8 = 9,
-            /// The queue's name.
-            name: name = b"mail",
-            /// The message.
-            payload: value = b"hello",
-        }
-
-        /// Takes the first ready message, hidden from others until its visibility runs out. Answered
-        /// with [`Delivery`].
-        0x31 QueuePop<'a> "pop from queue": level 1, grants -> Delivery {
-            /// What makes it exactly-once.
-            call: call = call(9, 8),
-            /// How long to wait for a message, in milliseconds; 0 = try once.
-            wait_ms: u32 in (0..=WAIT_MS_MAX) = 500,
-            /// How long the message stays hidden, in milliseconds.
-            visibility_ms: u32 in (1..=LEASE_MS_MAX) = 30_000,
-            /// The queue's name.
-            name: name = b"mail",
-        }
-
-        /// The message was handled: forget it. Answered with [`Done`], its token 0.
-        0x32 QueueAck<'a> "acknowledge in queue": level 1, gives_back -> Done {
-            /// What makes it exactly-once.
-            call: call = call(10, 9),
-            /// The message's id.
-            id: u64 = 78,
-            /// The delivery that is acknowledged.
-            delivery: u32 = 1,
-            /// The queue's name.
-            name: name = b"mail",
-        }
-
-        /// The message was not handled: make it ready again, after a delay. Answered with [`Done`].
-        0x33 QueueNack<'a> "give back to queue": level 1, gives_back -> Done {
-            /// What makes it exactly-once.
-            call: call = call(11, 9),
-            /// The message's id.
-            id: u64 = 78,
-            /// The delivery that is given back.
-            delivery: u32 = 1,
-            /// When it becomes ready, in milliseconds from now.
-            delay_ms: u32 in (0..=LEASE_MS_MAX) = 1_000,
-            /// The queue's name.
-            name: name = b"mail",
-        }
-    }
-
+] [
     /// What is asked of cache lines.
     Cache CacheRequest<'a> {
         /// Reads a line, linearizably. Answered with [`Value`].
@@ -518,7 +469,7 @@ requests! { REQUESTS:
         }
 
         /// Does several writes together, all of them or none: what a [`CachePut`], [`CacheDelete`], [`CacheTouch`], [`CacheIncrement`],
-        /// [`CacheCheck`], [`QueuePush`], [`QueueAck`] or [`QueueNack`] does, or one of them under a lock ([`LockGuarded`]). All their
+        /// [`CacheCheck`], [`QueuePush`], [`QueueSend`], [`QueueAck`] or [`QueueNack`] does, or one of them under a lock ([`LockGuarded`]). All their
         /// names have the batch's `{tag}`, and no two are of one line or of one message. Answered with [`Done`], its token 0. The
         /// detail of a refusal says which of them was refused.
         0x4b CacheBatch<'a> "write together": level 10 -> Done {
@@ -682,4 +633,4 @@ requests! { REQUESTS:
             offset: u64 = 262_144,
         }
     }
-}
+]}

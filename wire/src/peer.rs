@@ -227,4 +227,18 @@ messages! { PEERS:
         /// What it says.
         bytes: bytes = b"abc",
     }
+
+    /// A replica lacks a page of messages' bodies, and asks another replica of the group for it.
+    0x140 PageAsk {
+        /// The page's number.
+        page: u64 = 12,
+    }
+
+    /// The answer to [`PageAsk`]. A replica that lacks the page too says nothing.
+    0x141 PageGive<'a> {
+        /// The page's number.
+        page: u64 = 12,
+        /// The page, as its file has it; nothing = committed entries have ended all of its messages.
+        file: bytes = b"TCPG",
+    }
 }

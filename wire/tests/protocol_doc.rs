@@ -45,6 +45,27 @@ fn every_message_stands_in_the_document_as_it_is_declared() {
 }
 
 #[test]
+fn every_row_of_queues_stands_in_its_document_as_it_is_declared() {
+    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol-queues.md"), |is| {
+        let mut must = is.split("\n### ").next().unwrap().to_string();
+        for layout in wire::queues::LAYOUTS {
+            must += &format!("\n### {}\n\n| field | type | |\n|---|---|---|\n", layout.name);
+            for [name, ty, doc] in layout.fields {
+                let ty = if ty.starts_with('&') { "bytes" } else { ty.trim_end_matches("<'a>") };
+                must += &format!("| `{name}` | {ty} |{doc} |\n");
+            }
+        }
+        must += "\n### Choices\n\n";
+        for (name, all) in wire::queues::CHOICES {
+            let all: Vec<String> =
+                all.iter().map(|(number, name)| format!("{number} {name}")).collect();
+            must += &format!("- {name}: {}.\n", all.join(", "));
+        }
+        must
+    });
+}
+
+#[test]
 fn every_message_stands_in_the_python_client_as_it_is_declared() {
     hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/examples/raw_client.py"), render::python);
 }
@@ -71,7 +92,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 23] = [
+    let expected: [(&str, u64); 30] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -93,6 +114,13 @@ fn the_limits_are_the_documents() {
         ("COPIES_WAIT_MS_MAX", limits::COPIES_WAIT_MS_MAX.into()),
         ("OWNED_LEASE_MS", limits::OWNED_LEASE_MS.into()),
         ("READ_LINES_MAX", limits::READ_LINES_MAX as u64),
+        ("SEND_MESSAGES_MAX", limits::SEND_MESSAGES_MAX as u64),
+        ("RECEIVE_MESSAGES_MAX", limits::RECEIVE_MESSAGES_MAX.into()),
+        ("LABEL_BYTES_MAX", limits::LABEL_BYTES_MAX as u64),
+        ("HEADERS_BYTES_MAX", limits::HEADERS_BYTES_MAX as u64),
+        ("DELAY_MS_MAX", limits::DELAY_MS_MAX.into()),
+        ("PARTITIONS_MAX", limits::PARTITIONS_MAX.into()),
+        ("SCHEDULE_BYTES_MAX", limits::SCHEDULE_BYTES_MAX as u64),
         ("ERROR_TEXT_BYTES_MAX", limits::ERROR_TEXT_BYTES_MAX as u64),
         ("DETAIL_BYTES_MAX", limits::DETAIL_BYTES_MAX as u64),
     ];

@@ -1,0 +1,72 @@
+//! Keys to partitions, and partitions to names. Frozen: a test holds it.
+//!
+//! A key has a *way*: rising numbers of partitions, from 0 on. It belongs to the last one that there is. So when partitions are
+//! added, a key stays or moves to a new one. A partition that still has something of a key goes on taking it, and says
+//! [`Fate::Moved`](super::Fate::Moved) once it has nothing. A producer follows the way until a partition takes its message.
+//! So no two partitions have one group at a time.
+//!
+//! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014; here in whole numbers.
+
+use super::Policy;
+use crate::mutant::{self, Mutant};
+use alloc::vec::Vec;
+
+/// The name of a topic's partition: the topic's own for the first, else with `#` and the number behind it.
+pub fn name(topic: &[u8], partition: u32) -> Vec<u8> {
+    match partition {
+        0 => topic.to_vec(),
+        _ => [topic, alloc::format!("#{partition}").as_bytes()].concat(),
+    }
+}
+
+/// The topic of a partition that has this name.
+pub fn topic(name: &[u8], partition: u32) -> &[u8] {
+    name.strip_suffix(&self::name(&[], partition)[..]).unwrap_or(name)
+}
+
+/// The partition to which a key belongs, of so many.
+pub fn of(key: &[u8], partitions: u32) -> u32 {
+    way(key, partitions).last().unwrap_or(0)
+}
+
+/// The partition to which a message of this key is sent first.
+pub fn first(key: &[u8], policy: &Policy) -> u32 {
+    of(key, if mutant::on(Mutant::KeyJumpsAhead) { policy.partitions } else { policy.settled })
+}
+
+/// Where it is sent once a partition said that it has moved. None: that one knows a newer policy.
+pub fn next(key: &[u8], policy: &Policy, moved_from: u32) -> Option<u32> {
+    way(key, policy.partitions).find(|partition| *partition > moved_from)
+}
+
+fn way(key: &[u8], partitions: u32) -> impl Iterator<Item = u32> {
+    let mut state = xxhash_rust::xxh64::xxh64(key, 0);
+    let jump = move |from: &u32| {
+        state = state.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
+        u32::try_from(((u64::from(*from) + 1) << 31) / ((state >> 33) + 1)).ok()
+    };
+    core::iter::successors(Some(0), jump).take_while(move |partition| *partition < partitions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_spread_evenly_and_move_only_to_partitions_that_are_new() {
+        let mut counts = [0; 16];
+        for key in (0..16_000_u32).map(u32::to_be_bytes) {
+            let (before, after) = (of(&key, 16), of(&key, 24));
+            assert!(after == before || after >= 16);
+            counts[before as usize] += 1;
+        }
+        assert!(counts.iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
+    }
+
+    #[test]
+    fn the_way_of_a_key_and_the_names_of_partitions_never_change() {
+        assert_eq!(way(b"tenant-7", 256).collect::<Vec<_>>(), [0]);
+        assert_eq!([name(b"mail", 0), name(b"mail", 12)], [&b"mail"[..], b"mail#12"]);
+        assert_eq!([topic(b"mail#1", 0), topic(b"mail#12", 12)], [&b"mail#1"[..], b"mail"]);
+    }
+}

@@ -1,0 +1,126 @@
+//! How a row is declared: its fields lie one behind the other, little-endian, and bytes behind their length, a u32.
+
+use super::{Event, Halt, Missed, OnFailure, Stage, Unique, WhenFull};
+use crate::bytes::{Put, Reader};
+use crate::layout::WireError;
+use alloc::vec::Vec;
+
+/// A row, or a field of one.
+pub trait Row<'a>: Sized {
+    /// Appends its bytes.
+    fn write(&self, out: &mut Vec<u8>);
+
+    /// Reads them.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] when the bytes are no such row.
+    fn read(from: &mut Reader<'a>) -> Result<Self, WireError>;
+
+    /// Its bytes.
+    fn to_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.write(&mut out);
+        out
+    }
+
+    /// The one row that some bytes are.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] when they are none, or more.
+    fn only(bytes: &'a [u8]) -> Result<Self, WireError> {
+        let mut from = Reader::new(bytes);
+        Self::read(&mut from).ok().filter(|_| from.is_empty()).ok_or(WireError::Malformed)
+    }
+
+    /// The rows that some bytes are. One that can't be read is the last.
+    fn each(bytes: &'a [u8]) -> impl Iterator<Item = Result<Self, WireError>> {
+        let mut from = Reader::new(bytes);
+        core::iter::from_fn(move || {
+            let row = (!from.is_empty()).then(|| Self::read(&mut from))?;
+            Some(row.inspect_err(|_| from = Reader::new(&[])))
+        })
+    }
+}
+
+macro_rules! fields {
+    ($($($ty:ty),*: |$it:ident, $out:ident| $write:expr, |$from:ident| $read:expr;)*) => {$($(
+        impl<'a> Row<'a> for $ty {
+            #[inline]
+            fn write(&self, $out: &mut Vec<u8>) {
+                let $it = *self;
+                $write;
+            }
+
+            #[inline]
+            fn read($from: &mut Reader<'a>) -> Result<Self, WireError> {
+                Ok($read)
+            }
+        }
+    )*)*};
+}
+
+fields! {
+    u8: |it, out| out.put_u8(it), |from| from.u8()?;
+    u32: |it, out| out.put_u32(it), |from| from.u32()?;
+    u64: |it, out| out.put_u64(it), |from| from.u64()?;
+    bool: |it, out| out.put_u8(it.into()), |from| from.u8()? > 0;
+    Event, Halt, Missed, OnFailure, Stage, Unique, WhenFull:
+        |it, out| out.put_u8(it.number()),
+        |from| Self::from_number(from.u8()?).ok_or(WireError::Malformed)?;
+}
+
+impl<'a> Row<'a> for &'a [u8] {
+    #[inline]
+    fn write(&self, out: &mut Vec<u8>) {
+        out.put_u32(u32::try_from(self.len()).unwrap_or(u32::MAX));
+        if !self.is_empty() {
+            out.put(self);
+        }
+    }
+
+    #[inline]
+    fn read(from: &mut Reader<'a>) -> Result<Self, WireError> {
+        let length = from.u32()?;
+        Ok(from.take(length as usize)?)
+    }
+}
+
+/// A row's declaration, from which documents are written.
+pub struct Layout {
+    /// Its name.
+    pub name: &'static str,
+    /// Each field's name, its type, and what it is for.
+    pub fields: &'static [[&'static str; 3]],
+}
+
+/// Declares rows.
+macro_rules! rows {
+    ($($(#[doc = $doc:literal])* $name:ident $(<$lt:lifetime>)? {
+        $($(#[doc = $fdoc:literal])* $field:ident: $ty:ty,)*
+    })*) => {
+        $(
+            $(#[doc = $doc])*
+            #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+            pub struct $name $(<$lt>)? { $($(#[doc = $fdoc])* pub $field: $ty,)* }
+
+            impl<'a> Row<'a> for $name $(<$lt>)? {
+                #[inline]
+                fn write(&self, out: &mut Vec<u8>) {
+                    $(self.$field.write(out);)*
+                }
+
+                #[inline]
+                fn read(from: &mut Reader<'a>) -> Result<Self, WireError> {
+                    Ok($name { $($field: Row::read(from)?,)* })
+                }
+            }
+        )*
+
+        /// Every row.
+        pub static LAYOUTS: &[Layout] = &[$(Layout {
+            name: stringify!($name),
+            fields: &[$([stringify!($field), stringify!($ty), concat!($($fdoc),*)],)*],
+        },)*];
+    };
+}
+pub(super) use rows;
