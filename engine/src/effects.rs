@@ -33,6 +33,8 @@ pub struct Effects {
     pub saves: Vec<SnapshotPart>,
     /// Snapshots that nobody needs any more.
     pub drops: Vec<(GroupId, Index)>,
+    /// What to do with the files of pages of bodies. Writes and removals are done in their order.
+    pub pages: Vec<PageJob>,
     /// The cluster's nodes have changed: tell the other engines of this node ([`News::Nodes`]), keep it in the
     /// manifest, and speak with those nodes from now on.
     pub nodes: Option<Vec<u8>>,
@@ -87,6 +89,34 @@ pub struct SnapshotPart {
     pub bytes: Vec<u8>,
     /// Whether this is the last one.
     pub last: bool,
+}
+
+/// What to do with the file of a page of bodies.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PageJob {
+    /// Write it, whole or not at all, in place of the one before; once it is durable, `Input::PageSaved`.
+    Save {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+        /// Its bytes.
+        file: Vec<u8>,
+    },
+    /// Read it, then `Input::PageLoaded`.
+    Load {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+    },
+    /// Remove it.
+    Remove {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+    },
 }
 
 /// Something worth telling.
@@ -190,6 +220,27 @@ pub enum Note {
     ReplicaRemoved {
         /// The group.
         group: GroupId,
+    },
+    /// A page's file is missing or damaged: it is asked of other replicas.
+    PageDamaged {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+    },
+    /// A group's queues have nearly all of their memory: the largest take no more.
+    QueuesFull {
+        /// The group.
+        group: GroupId,
+        /// What their rows take.
+        bytes: u64,
+    },
+    /// Partitions deliver nothing, for their breaker or their dead letters.
+    QueuesHalted {
+        /// The group.
+        group: GroupId,
+        /// How many.
+        partitions: u64,
     },
     /// The journal has no free segment: nothing more is acknowledged until one is freed.
     JournalFull {

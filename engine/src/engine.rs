@@ -14,7 +14,7 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
-use crate::effects::{Effects, News, Note};
+use crate::effects::{Effects, News, Note, PageJob};
 use crate::entry;
 use crate::ids::{ClusterId, ConnId, GroupId, Incarnation, Index, NodeId, Position, Term};
 use crate::journal::witness::{Copies, Witness};
@@ -27,11 +27,12 @@ use crate::raft::{Message, ReadMode};
 use crate::secret::Secret;
 use crate::shard::calls::Caller;
 use crate::shard::placement::{Replicas, place};
-use crate::shard::{Shared, Step, codec};
+use crate::shard::{Shard, Shared, Step, codec};
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 
+pub use crate::shard::step::QueueMemory;
 pub use pushes::LOOK_EVERY;
 use pushes::Pushes;
 use replicas::Ending;
@@ -90,6 +91,8 @@ pub struct EngineConfig {
     pub segments_max: u32,
     /// What the cache lines of one shard may take, in bytes.
     pub cache_bytes_max: u64,
+    /// What the queues of all its shards may take of memory.
+    pub queue_memory: QueueMemory,
 }
 
 /// A founder of the cluster.
@@ -215,6 +218,27 @@ pub enum Input<'a> {
         /// The index that it stands for.
         index: Index,
     },
+    /// A page's file is on the disk.
+    PageSaved {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+    },
+    /// A page's file was read.
+    PageLoaded {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+        /// Its bytes; none: it could not be read.
+        file: Option<&'a [u8]>,
+    },
+    /// What the calendar shows. Only schedules go by it.
+    Calendar {
+        /// Milliseconds since 1970.
+        unix_ms: u64,
+    },
     /// Another engine of this node learned who leads a group.
     LeaderHint {
         /// The group.
@@ -257,6 +281,19 @@ pub struct Disk<'a> {
     pub witness: Copies<'a>,
     /// Reads a snapshot that the journal names.
     pub snapshot: &'a mut ReadSnapshot<'a>,
+    /// Every file of a page of bodies.
+    pub pages: &'a [PageFile],
+}
+
+/// The file of a page of bodies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PageFile {
+    /// The group.
+    pub group: GroupId,
+    /// The page.
+    pub page: u64,
+    /// Its size.
+    pub bytes: u32,
 }
 
 /// Hands out the bytes of all parts that `Effects::saves` once gave, piece by piece, so that no second copy of a state
@@ -379,6 +416,7 @@ impl Engine {
         let founding = founding(&config);
         let placement = placements(&config, &nodes);
         let places = Placements { founding: &founding, wanted: &placement };
+        let pages = disk.pages;
         let opened = open::open(&config, &places, now, disk)?;
         let groups = config.shards as usize + 1;
         let pushes = Pushes::new(config.seed);
@@ -401,8 +439,38 @@ impl Engine {
             endings: Vec::new(),
             worked: 0,
         };
+        engine.share_memory();
+        engine.find_pages(now, pages, effects);
         engine.end_turn(now, effects);
         Ok(engine)
+    }
+
+    /// Gives each shard the files of its pages. Those of a replica that is gone are removed.
+    fn find_pages(&mut self, now: Time, files: &[PageFile], effects: &mut Effects) {
+        for shard in self.shards.touch_all() {
+            let group = shard.group();
+            shard.find_pages(
+                now,
+                files.iter().filter(|it| it.group == group).map(|it| (it.page, it.bytes)),
+            );
+        }
+        let left = files.iter().filter(|it| self.place_of(it.group).is_none());
+        effects
+            .pages
+            .extend(left.map(|&PageFile { group, page, .. }| PageJob::Remove { group, page }));
+    }
+
+    /// Something happens to a group's replica, if one is kept here.
+    fn with_shard(
+        &mut self,
+        now: Time,
+        group: GroupId,
+        effects: &mut Effects,
+        what: impl FnOnce(&mut Shard, &mut Step<'_>),
+    ) {
+        if let Some(at) = self.place_of(group) {
+            what(self.shards.touch(at), &mut Step { now, shared: &mut self.shared, effects });
+        }
     }
 
     /// Takes one input, seen at `now`. `now` never goes back.
@@ -439,12 +507,15 @@ impl Engine {
             Input::Synced { position } => self.on_synced(now, position, effects),
             Input::SegmentReady { slot } => self.shared.journal.on_segment_ready(slot),
             Input::SnapshotSaved { group, index } => {
-                if let Some(at) = self.place_of(group) {
-                    self.shards
-                        .touch(at)
-                        .on_saved(&mut Step { now, shared: &mut self.shared, effects }, index);
-                }
+                self.with_shard(now, group, effects, |shard, step| shard.on_saved(step, index))
             }
+            Input::PageSaved { group, page } => {
+                self.with_shard(now, group, effects, |shard, _| shard.on_page_saved(page))
+            }
+            Input::PageLoaded { group, page, file } => {
+                self.with_shard(now, group, effects, |it, step| it.on_page_loaded(step, page, file))
+            }
+            Input::Calendar { unix_ms } => self.shared.calendar = Some((now, unix_ms)),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
             Input::Nodes { nodes } => self.on_siblings_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),
@@ -571,7 +642,7 @@ impl Engine {
         // like a dead leader.
         let Ok(Some(message)) = codec::decode(header, body) else { return };
         if let Message::Append(append) = &message
-            && !self.has_room(append.entries)
+            && (!self.has_room(append.entries) || self.is_swamped(at, append.entries))
         {
             return;
         }
@@ -592,6 +663,14 @@ impl Engine {
         entries.is_empty()
             || self.shared.journal.has_room(bytes)
             || self.shared.journal.has_own_room(bytes) && entry::are_own(entries)
+    }
+
+    /// A replica whose pages are far ahead of its disk takes no entries of clients.
+    #[inline]
+    fn is_swamped(&self, at: usize, entries: &[u8]) -> bool {
+        // Its leader stops sooner.
+        self.shards[at].is_swamped(2 * self.shared.queue_share.pages_bytes)
+            && !entry::are_own(entries)
     }
 
     fn on_synced(&mut self, now: Time, position: Position, effects: &mut Effects) {

@@ -57,6 +57,10 @@ pub mod kind {
     /// Lines that are evicted, as the leader chose them: u64 the last entry that it had applied, then of each line u64 version,
     /// u16 length of its key, key.
     pub const EVICT: Kind = Kind(0x8007);
+    /// What the shard's queues may take from here on: [`QueueRoom`](crate::machine::QueueRoom).
+    pub const QUEUE_ROOM: Kind = Kind(0x8008);
+    /// A schedule's tick has come: [`Strike`](crate::machine::Strike).
+    pub const STRIKE: Kind = Kind(0x8009);
     /// A node of the cluster, in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
     /// The cluster's birth, in the meta group.

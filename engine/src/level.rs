@@ -23,6 +23,7 @@
 //! | 9 | lines that are touched, counted up, listed and watched |
 //! | 10 | leaders choose the lines that are evicted; writes that are done together |
 //! | 11 | policies of namespaces, lines that agents own, reads from any replica, the roll of agents, snapshots of version 9 |
+//! | 12 | topics, groups, dead letters, schedules; pages of bodies; snapshots of version 10 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -52,7 +53,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(11);
+    pub const NEWEST: Level = Level(12);
     /// Before it neither snapshots nor manifests say their level.
     pub(crate) const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -83,6 +84,8 @@ impl Level {
     pub(crate) const CHOSEN: Level = Level(10);
     /// From it on namespaces have policies, agents own lines, and the log names who keeps copies.
     pub(crate) const OWNED: Level = Level(11);
+    /// From it on there are topics, and the bodies of messages lie in pages.
+    pub(crate) const TOPICS: Level = Level(12);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {
@@ -174,6 +177,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::DEADLOCK => Level::LOCKS,
         kind::COPIES => Level::COPIES,
         kind::EVICT => Level::CHOSEN,
+        kind::QUEUE_ROOM | kind::STRIKE => Level::TOPICS,
         #[cfg(any(test, feature = "simulator"))]
         kind::MAIL_WRITE => Level::OUTBOX,
         // It has a rule of its own: nobody appends one that raises the level past what it knows.

@@ -171,10 +171,48 @@ pub const LOCK_DEADLOCKS_NOTED_MAX: usize = 16;
 pub const LOCK_TAKEN_NOTED_MAX: usize = 64;
 /// Queues in one group.
 pub const QUEUES_MAX: usize = 100_000;
-/// What the messages of one group may take, overhead included, in bytes.
-pub const MESSAGE_BYTES_MAX: u64 = 2 << 30;
-/// Messages in one queue.
-pub const QUEUE_MESSAGES_MAX: usize = 10_000_000;
+/// What the messages of one group may take below [`Level::TOPICS`](crate::level::Level::TOPICS), overhead included, in bytes.
+pub const INLINE_BYTES_MAX: u64 = 2 << 30;
+/// Rows of queues that a group keeps to be used again.
+pub const QUEUES_SPARE_MAX: usize = 256;
+/// A queue may take so many times the memory that is still free for its group's queues.
+pub const QUEUE_SHARE_OF_FREE: u64 = 8;
+/// Messages and grants that a session has in one group, past which it receives no more.
+pub const SESSION_FLIGHTS_MAX: usize = 16_384;
+/// Failures that a message's history has: the last.
+pub const FAILURES_KEPT_MAX: usize = 8;
+/// How much longer than its retention a message may be kept, in milliseconds.
+pub const KEPT_LATE_MS_MAX: u64 = 100;
+/// Kept messages that end in one step.
+pub const KEPT_ENDED_STEP_MAX: usize = 8;
+/// Messages or transitions that one call or read looks at.
+pub const MESSAGES_LOOKED_MAX: usize = 1024;
+/// The oldest messages of a queue, by which its consumers and groups are shown.
+pub const MESSAGES_TALLIED_MAX: usize = 4096;
+/// Groups or schedules that one read shows.
+pub const QUEUE_ROWS_SHOWN_MAX: usize = 64;
+/// Transitions of messages that a replica remembers: the last.
+pub const TRANSITIONS_MAX: usize = 4096;
+/// Schedules in one group.
+pub const SCHEDULES_MAX: usize = 10_000;
+/// Ticks of schedules that a leader proposes at a time.
+pub const STRIKES_AT_ONCE_MAX: usize = 16;
+/// A schedule's tick that is later than this was missed, in milliseconds.
+pub const TICK_LATE_MS_MAX: u64 = 2_000;
+/// A page of bodies, in bytes, but for one with a single body.
+pub const PAGE_BYTES_MAX: u32 = 1 << 20;
+/// The smallest that a page is made.
+pub const PAGE_BYTES_MIN: u32 = 256;
+/// Bodies in one page.
+pub const PAGE_BODIES_MAX: usize = 8192;
+/// Pages that one answer has bodies of.
+pub const ANSWER_PAGES_MAX: usize = 8;
+/// Pages of one replica that are being written at a time; as many are being read, and half as many fetched.
+pub const PAGES_AT_ONCE_MAX: usize = 8;
+/// How far a replica's pages may be past their memory while they wait for the disk, in bytes. Past it no message is taken.
+pub const PAGES_UNSAVED_BYTES_MAX: u64 = 32 << 20;
+/// How long an answer waits for its pages, and a snapshot for the next of its pages, in milliseconds.
+pub const PAGE_WAIT_MS_MAX: u32 = 2_000;
 /// Mail of one group to others that was not taken there yet.
 pub const MAIL_MAX: usize = 1024;
 /// The same in bytes.

@@ -7,10 +7,11 @@
 use crate::ids::{ClusterId, GroupId};
 use crate::level::Level;
 use crate::machine::meta::{Meta, Node};
-use crate::machine::{self, Corrupt, Machine, Times};
+use crate::machine::{self, BodyPage, Corrupt, Machine, PageUse, Times};
 use crate::open::machine_config;
 use crate::raft::Configuration;
 use crate::secret::Secret;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// From which cluster which one comes.
@@ -32,17 +33,42 @@ pub struct Rebirth {
     pub secret: Secret,
 }
 
+/// The pages of bodies whose files a backup has before a group's snapshot.
+#[derive(Default)]
+pub struct Carried(BTreeMap<u64, PageUse>);
+
+impl Carried {
+    /// Takes the file with which some bytes begin: says its page and its length. None: they begin with no whole one.
+    ///
+    /// # Errors
+    /// [`Corrupt::Checksum`] when it is damaged.
+    pub fn take(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, Corrupt> {
+        let Some(file) = BodyPage::file_bytes(bytes).and_then(|length| bytes.get(..length)) else {
+            return Ok(None);
+        };
+        let ((_, page), bodies) = BodyPage::from_file(file).ok_or(Corrupt::Checksum)?;
+        self.0.insert(page, bodies.usage());
+        Ok(Some((page, file.len())))
+    }
+}
+
 impl Rebirth {
-    /// What the bytes of a group's snapshot become.
+    /// What the bytes of a group's snapshot become, and how many messages are gone since their bodies were not carried: none, but
+    /// in what was recovered from one node.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
-    pub fn snapshot(&self, group: GroupId, bytes: &[u8]) -> Result<Vec<u8>, Corrupt> {
+    pub fn snapshot(
+        &self,
+        group: GroupId,
+        bytes: &[u8],
+        carried: &Carried,
+    ) -> Result<(Vec<u8>, u64), Corrupt> {
         let (members, state) = Configuration::split(bytes).ok_or(Corrupt::NoSnapshot)?;
         if members == Configuration::UNKNOWN {
             return Err(Corrupt::Malformed);
         }
-        let mut out = Vec::new();
+        let (mut out, mut bodiless) = (Vec::new(), 0);
         let voter = (self.node.node, self.node.incarnation);
         Configuration::of_voters([voter].into_iter()).encode(&mut out);
         if group == GroupId::META {
@@ -57,9 +83,12 @@ impl Rebirth {
             let origin = machine_config(self.from, self.cache_bytes_max, self.secret);
             let mut machine = Machine::reborn(origin, self.machine(), self.times, state)?;
             known(machine.level())?;
+            bodiless = machine.remove_bodiless(|at| {
+                carried.0.get(&at.page()).is_some_and(|it| it.has(at.place()))
+            });
             machine.snapshot_whole(&mut out);
         }
-        Ok(out)
+        Ok((out, bodiless))
     }
 
     /// What the new cluster's machines are made with.

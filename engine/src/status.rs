@@ -80,6 +80,8 @@ pub struct GroupStatus {
     pub circles: CircleCounts,
     /// Copies of its lines that near caches have, as the leader knows them; none elsewhere.
     pub copies: CopiesStatus,
+    /// Where the bodies of its messages are.
+    pub pages: PagesStatus,
     /// What the machine holds.
     pub machine: MachineStatus,
 }
@@ -172,6 +174,19 @@ pub struct CopiesStatus {
     pub closed: Duration,
 }
 
+/// A replica's sealed pages of bodies.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct PagesStatus {
+    /// What those take that are in memory, in bytes.
+    pub memory_bytes: u64,
+    /// What their files take, in bytes.
+    pub file_bytes: u64,
+    /// Those that are in use and neither here nor there.
+    pub lacking: u64,
+    /// Times that a file was read, since the start.
+    pub loads: u64,
+}
+
 /// What a machine holds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct MachineStatus {
@@ -199,6 +214,18 @@ pub struct MachineStatus {
     pub messages_in_flight: u64,
     /// Messages that are delayed.
     pub messages_delayed: u64,
+    /// Dead letters.
+    pub messages_dead: u64,
+    /// Acknowledged messages that are kept.
+    pub messages_kept: u64,
+    /// What the bodies of all messages take, in bytes.
+    pub message_bytes: u64,
+    /// What happened to messages, since the start.
+    pub message_totals: wire::queues::Totals,
+    /// What the rows of queues are counted as, in bytes.
+    pub queue_memory: u64,
+    /// Partitions that deliver nothing for their breaker or their dead letters.
+    pub queues_halted: u64,
     /// Cache lines.
     pub lines: u64,
     /// What the lines take, in bytes.

@@ -497,6 +497,8 @@ fn make_config(config: &Config, manifest: &Manifest) -> Box<data::MakeConfig> {
         segment_bytes: manifest.segment_bytes,
         segments_max: config.segments_max,
         cache_bytes_max: manifest.cache_bytes_max,
+        queue_memory: engine::engine::QueueMemory::of(config.queue_bytes())
+            .among(manifest.engines as usize),
     })
 }
 

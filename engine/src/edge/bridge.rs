@@ -5,7 +5,7 @@
 //! gives the message back. The inbox's doorbell is an eventfd: a data thread reads it through its
 //! ring, the control plane through glommio.
 
-use crate::effects::{News, Note, Outdated, SnapshotPart};
+use crate::effects::{News, Note, Outdated, PageJob, SnapshotPart};
 use crate::ids::{GroupId, Index};
 use crate::status::EngineStatus;
 use crossbeam::queue::ArrayQueue;
@@ -111,6 +111,13 @@ pub enum ToControl {
         /// The index that it stands for.
         index: Index,
     },
+    /// Do something with a page's file.
+    Page {
+        /// Whose it is.
+        engine: u32,
+        /// What.
+        job: PageJob,
+    },
     /// Something worth telling. The data plane itself passes leaders on between its engines.
     Note {
         /// Who tells it.
@@ -155,6 +162,26 @@ pub enum ToCore {
         group: GroupId,
         /// The index that it stands for.
         index: Index,
+    },
+    /// A page's file is on the disk.
+    PageSaved {
+        /// Whose it is.
+        engine: u32,
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+    },
+    /// A page's file was read.
+    PageLoaded {
+        /// Whose it is.
+        engine: u32,
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+        /// Its bytes; none: it could not be read.
+        file: Option<Vec<u8>>,
     },
     /// What an engine of another thread learned.
     News(News),
@@ -227,6 +254,9 @@ pub enum Fatal {
         "E205 writing the MANIFEST failed: {0}. The old one still stands. Check the disk, then start the node again"
     )]
     ManifestWrite(String),
+    /// A page of bodies could not be written.
+    #[error("E207 writing messages failed: {0}. Check the disk, then start the node again")]
+    PageWrite(String),
     /// The cluster went where this node can't follow.
     #[error(transparent)]
     Outdated(Outdated),

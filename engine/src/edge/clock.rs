@@ -9,6 +9,12 @@ pub fn now() -> Time {
     Time(seconds * 1_000_000_000 + nanos)
 }
 
+/// What the calendar shows, in milliseconds since 1970. It may be set, forth or back.
+pub fn unix_ms() -> u64 {
+    let (seconds, nanos) = read(libc::CLOCK_REALTIME);
+    seconds * 1_000 + nanos / 1_000_000
+}
+
 /// How long this thread has had a CPU: waiting for one, or for the disk, does not count.
 pub fn thread_cpu() -> Duration {
     let (seconds, nanos) = read(libc::CLOCK_THREAD_CPUTIME_ID);

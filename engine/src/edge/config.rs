@@ -33,6 +33,10 @@ pub const CACHE_BYTES_DEFAULT: u64 = 64 << 20;
 pub const CACHE_BYTES_MIN: u64 = 1 << 20;
 /// The most of that.
 pub const CACHE_BYTES_MAX: u64 = 1 << 40;
+/// The least memory for queues, in bytes.
+pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
+/// The most: so a shard has far fewer than 2^32 messages.
+pub const QUEUE_MEMORY_MAX: u64 = 128 << 30;
 /// Shards of a cluster for each of a node's engines, if nothing else is said at its birth and not more nodes found
 /// it: each engine of three nodes leads one. Twelve cost a fifth more CPU time an operation (ARCHITECTURE.md).
 pub const SHARDS_PER_ENGINE: u32 = 3;
@@ -246,6 +250,11 @@ settings! {
     /// What the cache lines of one shard may take. The same on all nodes, for ever [default: the cluster's; 64MiB for a new one]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
+
+    /// What queues may take of memory. Three quarters are for 48 bytes of each message; past that pushes are refused. The
+    /// rest is for their bodies; past that those lie in files [default: a quarter of the machine's or the container's memory]
+    #[arg(long, env = "TERCET_QUEUE_MEMORY", value_name = "BYTES", help_heading = "Machine")]
+    queue_memory: Bytes,
     /// Shortest silence of a leader after which a node campaigns [default: 150]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MIN_MS", value_name = "MS", help_heading = "Consensus")]
     election_timeout_min_ms: u32,
@@ -306,6 +315,8 @@ pub struct Config {
     pub segments_max: u32,
     /// Bytes of cache lines in one shard; `None` takes the cluster's.
     pub cache_bytes_max: Option<u64>,
+    /// Bytes of memory for queues; `None` follows the machine.
+    pub queue_memory: Option<u64>,
     /// Shortest election timeout.
     pub election_timeout_min: Duration,
     /// Longest election timeout.
@@ -400,6 +411,7 @@ impl Config {
             segment_bytes: s.segment_size.map_or(SEGMENT_BYTES_DEFAULT, |b| b.0),
             segments_max: s.segments_max.unwrap_or(SEGMENTS_MAX_DEFAULT),
             cache_bytes_max: s.cache_size.map(|b| b.0),
+            queue_memory: s.queue_memory.map(|b| b.0),
             election_timeout_min: ms(s.election_timeout_min_ms, 150),
             election_timeout_max: ms(s.election_timeout_max_ms, 300),
             heartbeat: ms(s.heartbeat_ms, 50),
@@ -410,6 +422,12 @@ impl Config {
         };
         config.check()?;
         Ok(config)
+    }
+
+    /// What queues may take of memory, in bytes.
+    pub fn queue_bytes(&self) -> u64 {
+        self.queue_memory
+            .unwrap_or_else(|| (super::environment::memory_max() / 4).min(QUEUE_MEMORY_MAX))
     }
 
     /// How others reach this node, once it is bound to `bound`.
@@ -444,6 +462,7 @@ impl Config {
             segment_size: Some(Bytes(self.segment_bytes)),
             segments_max: Some(self.segments_max),
             cache_size: self.cache_bytes_max.map(Bytes),
+            queue_memory: self.queue_memory.map(Bytes),
             level_max: Some(self.level_max.0),
             election_timeout_min_ms: ms(self.election_timeout_min),
             election_timeout_max_ms: ms(self.election_timeout_max),
@@ -474,6 +493,7 @@ impl Config {
         within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
         let cache_bytes = self.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT);
+        within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
         within("cache-size", cache_bytes, CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
         let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
         within("heartbeat-ms", millis(self.heartbeat), 1, 60_000)?;

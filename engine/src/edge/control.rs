@@ -5,7 +5,7 @@
 //! A glommio executor of its own, pinned nowhere. Its main task empties the mailbox that the engines
 //! fill and waits for the doorbell. Beside it run: a task that writes snapshots part by part, a
 //! thread that makes segments (64 MiB of zeros each, which must delay nothing here), one that keeps the
-//! manifest, and HTTP.
+//! manifest, two for pages of messages, and HTTP.
 //!
 //! # Invariants
 //!
@@ -14,6 +14,7 @@
 //! - A snapshot or a segment that can't be written stops the node: its engine would wait for ever. So does a
 //!   manifest: after a restart the node would look for its peers where they were.
 
+mod pages;
 mod questions;
 mod works;
 
@@ -28,6 +29,7 @@ use crate::ids::NodeId;
 use crate::machine::meta::{Meta, Node, Standing};
 use glommio::io::BufferedFile;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use pages::Pagers;
 use questions::Questions;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -49,6 +51,10 @@ const RING_DEPTH: usize = 64;
 const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
 /// How long a message for a core rests when the core's mailbox is full.
 const FULL_REST: Duration = Duration::from_millis(1);
+
+const PAGE_DAMAGED: &str = "a page of messages is missing or damaged, and is fetched from another node. Check the disk. Where no node has it, its messages can only be purged";
+const QUEUES_FULL: &str = "queues have nearly all of their memory, and the largest refuse pushes. Consume messages, or raise --queue-memory";
+const HALTED: &str = "partitions deliver nothing: a breaker is open, or dead letters are at their limit. tercet queue ls says which";
 
 /// Whether the node is to stop. The signals set it; the control plane obeys.
 #[derive(Clone)]
@@ -133,16 +139,7 @@ async fn run(setup: Setup) -> Option<Fatal> {
     let Setup { inbox, http, facts, plane, dir, manifest, nodes, stop } = setup;
     let node = facts.node;
     let cores = Cores(plane);
-    let state = Rc::new(State {
-        facts: Rc::new(facts),
-        cores: cores.clone(),
-        notes: Cell::default(),
-        fatal: RefCell::default(),
-        questions: Questions::default(),
-        long_way_told: Cell::default(),
-        was_whole: Cell::default(),
-        nodes: RefCell::new(nodes),
-    });
+    let state = Rc::new(State::new(facts, cores.clone(), nodes));
     let works = Works {
         data_dir: dir.path().to_owned(),
         writer: manifest.writer,
@@ -155,6 +152,10 @@ async fn run(setup: Setup) -> Option<Fatal> {
     let (manifests, keeper) = match works::start_manifest(dir, manifest, cores.clone()) {
         Ok(started) => started,
         Err(e) => return Some(Fatal::ManifestWrite(format!("no thread for it: {e}"))),
+    };
+    let pagers = match Pagers::start(&works.data_dir, &cores) {
+        Ok(started) => started,
+        Err(e) => return Some(Fatal::PageWrite(format!("no thread for it: {e}"))),
     };
     let (jobs, snapshots) = works.start_snapshots(Rc::clone(&state));
     let site = Site { facts: Rc::clone(&state.facts), gather: gather(&state) };
@@ -177,6 +178,7 @@ async fn run(setup: Setup) -> Option<Fatal> {
                 ToControl::DropSnapshot { engine, group, index } => {
                     let _ = jobs.send(Job::Drop { engine, group, index }).await;
                 }
+                ToControl::Page { engine, job } => pagers.send(engine, job),
                 ToControl::Note { engine, note } => state.tell(engine, note, &mut leaders),
                 ToControl::Nodes { nodes } => {
                     if state.learn(&nodes) {
@@ -207,6 +209,7 @@ async fn run(setup: Setup) -> Option<Fatal> {
     // They end after the file that they are at; their panics have been told.
     let _ = maker.join();
     let _ = keeper.join();
+    pagers.join();
     state.fatal.take()
 }
 
@@ -304,6 +307,19 @@ struct State {
 }
 
 impl State {
+    fn new(facts: Facts, cores: Cores, nodes: Meta) -> State {
+        State {
+            facts: Rc::new(facts),
+            cores,
+            notes: Cell::default(),
+            fatal: RefCell::default(),
+            questions: Questions::default(),
+            long_way_told: Cell::default(),
+            was_whole: Cell::default(),
+            nodes: RefCell::new(nodes),
+        }
+    }
+
     /// Somebody learned who the nodes are. Says whether that is news here.
     fn learn(&self, nodes: &[u8]) -> bool {
         let Ok(newer) = Meta::restore(nodes) else { return false };
@@ -382,6 +398,9 @@ impl State {
             }
             Note::ReplicaMade { group } => info!(%group, engine, "a replica joins its group here"),
             Note::ReplicaRemoved { group } => info!(%group, engine, "the group's replica is gone"),
+            Note::PageDamaged { group, page } => error!(%group, page, engine, "{PAGE_DAMAGED}"),
+            Note::QueuesFull { group, bytes } => warn!(%group, bytes, "{QUEUES_FULL}"),
+            Note::QueuesHalted { group, partitions } => warn!(%group, partitions, "{HALTED}"),
             Note::JournalFull { segments } => {
                 counts.journal_full += 1;
                 warn!(

@@ -275,6 +275,12 @@ impl Core {
                 ToCore::SnapshotSaved { engine, group, index } => {
                     self.seat(engine).on(now, Input::SnapshotSaved { group, index });
                 }
+                ToCore::PageSaved { engine, group, page } => {
+                    self.seat(engine).on(now, Input::PageSaved { group, page })
+                }
+                ToCore::PageLoaded { engine, group, page, file } => self
+                    .seat(engine)
+                    .on(now, Input::PageLoaded { group, page, file: file.as_deref() }),
                 ToCore::News(News::Nodes(nodes)) => {
                     let learned = self.learn(now, None, &nodes);
                     learned.map_err(|error| self.ring_failed(error))?;
@@ -306,6 +312,7 @@ impl Core {
 
     fn tick(&mut self, now: Time) -> Result<(), Broken> {
         for seat in &mut self.seats {
+            seat.tell_calendar(now);
             if seat.engine.wake_at() <= now {
                 seat.on(now, Input::Tick);
             }

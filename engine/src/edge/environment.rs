@@ -5,6 +5,7 @@ use super::net::{CLIENTS_MAX, NEWCOMERS_MAX, Seats};
 use super::ring::{Ring, RingError, SMALL_SIZES};
 use crate::secret::Secret;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::path::Path;
 
 /// The oldest kernel that is good enough: major and minor version.
 const KERNEL_MIN: (u32, u32) = (6, 1);
@@ -120,6 +121,32 @@ fn raise(resource: Resource) {
 fn parse_release(release: &str) -> Option<(u32, u32)> {
     let mut parts = release.split(|c: char| !c.is_ascii_digit());
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+/// The memory that this process may use, in bytes: the machine's, or the lowest limit of its control groups.
+pub fn memory_max() -> u64 {
+    let machine = rustix::system::sysinfo();
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    memory_limit(Path::new("/sys/fs/cgroup"), &groups)
+        .min(machine.totalram * u64::from(machine.mem_unit))
+}
+
+/// The lowest limit of some control groups and of those above them, of either version.
+fn memory_limit(root: &Path, groups: &str) -> u64 {
+    let groups = groups
+        .lines()
+        .filter_map(|line| line.split_once(":/"))
+        .flat_map(|(_, path)| Path::new(path).ancestors());
+    let files = groups.flat_map(|group| {
+        [
+            root.join(group).join("memory.max"),
+            root.join("memory").join(group).join("memory.limit_in_bytes"),
+        ]
+    });
+    files
+        .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
+        .min()
+        .unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

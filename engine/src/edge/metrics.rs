@@ -135,7 +135,7 @@ const CORE_COUNTERS: [CoreCount; 16] = [
 
 type GroupNumber = (&'static str, &'static str, fn(&GroupStatus) -> u64);
 
-const GROUP_GAUGES: [GroupNumber; 23] = [
+const GROUP_GAUGES: [GroupNumber; 29] = [
     ("raft_leader", "1 where this node leads the group", |g| u64::from(g.role == "leader")),
     ("raft_serves", "1 where this node leads the group and a majority follows it", |g| {
         u64::from(g.serves())
@@ -173,12 +173,20 @@ const GROUP_GAUGES: [GroupNumber; 23] = [
     }),
     ("cache_copies", "Copies that they have", |g| g.copies.copies),
     ("cache_lines_owned", "Lines that near caches own", |g| g.machine.lines_owned),
+    ("queue_message_bytes", "What the bodies of all messages take", |g| g.machine.message_bytes),
+    ("queue_memory_bytes", "What the rows of queues are counted as", |g| g.machine.queue_memory),
+    ("queue_halted", "Partitions halted by their breaker or their dead letters", |g| {
+        g.machine.queues_halted
+    }),
+    ("queue_page_memory_bytes", "Pages of bodies in memory", |g| g.pages.memory_bytes),
+    ("queue_page_file_bytes", "Pages of bodies in files", |g| g.pages.file_bytes),
+    ("queue_pages_lacking", "Pages of bodies that are asked of other nodes", |g| g.pages.lacking),
 ];
 
 type GroupCount = (&'static str, &'static str, fn(&GroupStatus) -> f64);
 
 /// What every replica counts, whoever leads.
-const GROUP_COUNTERS: [GroupCount; 17] = [
+const GROUP_COUNTERS: [GroupCount; 26] = [
     ("lock_holds", "Grants of locks that are over, by replica", |g| {
         g.machine.lock_holds.count as f64
     }),
@@ -220,6 +228,25 @@ const GROUP_COUNTERS: [GroupCount; 17] = [
     ("cache_lines_lost", "Lines that their owners did not give up in time, by replica", |g| {
         g.machine.lines_lost as f64
     }),
+    ("queue_pushed", "Messages that came", |g| g.machine.message_totals.pushed as f64),
+    ("queue_delivered", "Deliveries", |g| g.machine.message_totals.delivered as f64),
+    ("queue_redelivered", "Deliveries that were not the first", |g| {
+        g.machine.message_totals.redelivered as f64
+    }),
+    ("queue_acked", "Messages that were handled", |g| g.machine.message_totals.acked as f64),
+    ("queue_buried", "Messages that became dead letters", |g| {
+        g.machine.message_totals.buried as f64
+    }),
+    ("queue_expired", "Messages whose time to live ran out", |g| {
+        g.machine.message_totals.expired as f64
+    }),
+    ("queue_duplicates", "Messages that were seen before", |g| {
+        g.machine.message_totals.duplicates as f64
+    }),
+    ("queue_dwell_seconds", "How long messages waited for their first delivery", |g| {
+        g.machine.message_totals.dwell_us as f64 / 1e6
+    }),
+    ("queue_page_loads", "Files of pages that were read", |g| g.pages.loads as f64),
 ];
 
 type JournalNumber = (&'static str, &'static str, fn(&EngineStatus) -> u64);
@@ -337,6 +364,8 @@ impl Scrape {
                 ("ready", m.messages_ready),
                 ("in_flight", m.messages_in_flight),
                 ("delayed", m.messages_delayed),
+                ("dead", m.messages_dead),
+                ("kept", m.messages_kept),
             ];
             rows.map(|(state, n)| ([label(g), ("state", state.to_owned())], n as f64))
         });

@@ -24,11 +24,12 @@ use super::config::RecoverArguments;
 use super::data::MakeConfig;
 use super::manifest::{DataDir, DirError, Manifest, sync_dir};
 use super::restore::{self, RestoreError};
-use super::snapshots;
 use super::wal::{segments, witness};
+use super::{pages, snapshots};
 use crate::effects::Effects;
 use crate::engine::{Disk, Engine, OpenError};
 use crate::ids::{ClusterId, GroupId, Index, NodeId, Term};
+use crate::machine::BodyPage;
 use crate::raft::Suffrage;
 use crate::shard::salvage::Salvaged;
 use crate::time::Time;
@@ -40,6 +41,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::backup::{Head, Part, Section, Writer};
+use wire::topology::engine_of_group;
 
 /// How long another node may take to say that it is there.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -100,6 +102,7 @@ pub enum RecoverError {
 
 /// What one node has, and perhaps some others.
 pub struct Survivor {
+    data_dir: PathBuf,
     manifest: Manifest,
     /// Of each group the most that anybody has, and which file it came from if not from this node.
     groups: BTreeMap<GroupId, (Salvaged, Option<PathBuf>)>,
@@ -153,7 +156,12 @@ impl Survivor {
         manifest: Manifest,
         config: &MakeConfig,
     ) -> Result<Survivor, RecoverError> {
-        let mut survivor = Survivor { manifest, groups: BTreeMap::new(), written_us: 0 };
+        let mut survivor = Survivor {
+            data_dir: data_dir.to_owned(),
+            manifest,
+            groups: BTreeMap::new(),
+            written_us: 0,
+        };
         for index in 0..survivor.manifest.engines {
             let engine_dir = segments::engine_dir(data_dir, index);
             let failed = |why| RecoverError::Io { what: format!("{engine_dir:?}"), why };
@@ -232,6 +240,7 @@ impl Survivor {
             if (section.term, section.index) > (kept.index_term.0, kept.index.0) {
                 (kept.index_term, kept.index) = (Term(section.term), Index(section.index));
                 (kept.term, kept.commit) = (kept.term.max(kept.index_term), Index::ZERO);
+                kept.filed.clear();
                 (kept.snapshot, *from) = (snapshot, Some(file.to_owned()));
             }
         }
@@ -302,6 +311,18 @@ impl Survivor {
         Ok(bytes)
     }
 
+    /// The files of a group's pages, but for those that are gone or damaged: a restore says how many messages that costs.
+    fn files(&self, kept: &Salvaged) -> impl Iterator<Item = Vec<u8>> {
+        let dir = segments::engine_dir(
+            &self.data_dir,
+            engine_of_group(kept.group.0, self.manifest.engines),
+        );
+        kept.filed.iter().filter_map(move |page| {
+            let file = pages::load(&dir, kept.group, *page).ok()?;
+            (BodyPage::from_file(&file)?.0 == (kept.group, *page)).then_some(file)
+        })
+    }
+
     fn write_to(&self, file: &mut File) -> io::Result<u64> {
         let head = Head {
             cluster: self.manifest.cluster.0,
@@ -313,8 +334,15 @@ impl Survivor {
         let mut writer = Writer::begin(&head, &mut out);
         for (group, (kept, _)) in &self.groups {
             let (index, term) = (kept.index.0, kept.index_term.0);
-            let length = kept.snapshot.len() as u64;
+            // Read twice, so that no more than one is in memory.
+            let filed: u64 = self.files(kept).map(|page| page.len() as u64).sum();
+            let length = filed + kept.snapshot.len() as u64;
             writer.section(&Section { group: group.0, index, term, length }, &mut out);
+            for page in self.files(kept) {
+                writer.bytes(&page, &mut out);
+                file.write_all(&out)?;
+                out.clear();
+            }
             writer.bytes(&kept.snapshot, &mut out);
             writer.end_section(&mut out);
             file.write_all(&out)?;
@@ -355,7 +383,7 @@ fn open_engine(
         })
     };
     let witness = witnesses.copies();
-    let disk = Disk { segments: &slices, witness, snapshot: &mut snapshot };
+    let disk = Disk { segments: &slices, pages: &[], witness, snapshot: &mut snapshot };
     let opened = Engine::open(make_config(index), Time::ZERO, disk, &mut Effects::default());
     opened.map_err(|error| RecoverError::Open { engine: index, error })
 }

@@ -211,7 +211,16 @@ struct GroupRow {
     wanted: Vec<u32>,
     peers: Vec<PeerRow>,
     copies: CopiesRow,
+    pages: PagesRow,
     machine: MachineRow,
+}
+
+#[derive(Serialize, Debug)]
+struct PagesRow {
+    memory_bytes: u64,
+    file_bytes: u64,
+    lacking: u64,
+    loads: u64,
 }
 
 #[derive(Serialize, Debug)]
@@ -249,6 +258,11 @@ struct MachineRow {
     messages_ready: u64,
     messages_in_flight: u64,
     messages_delayed: u64,
+    messages_dead: u64,
+    messages_kept: u64,
+    message_bytes: u64,
+    queue_memory: u64,
+    queues_halted: u64,
     lines: u64,
     line_bytes: u64,
     evictions: u64,
@@ -440,6 +454,12 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
             recalls: g.copies.recalls,
             closed_ms: millis(g.copies.closed),
         },
+        pages: PagesRow {
+            memory_bytes: g.pages.memory_bytes,
+            file_bytes: g.pages.file_bytes,
+            lacking: g.pages.lacking,
+            loads: g.pages.loads,
+        },
         machine: machine_row(&g.machine),
     }
 }
@@ -460,6 +480,11 @@ fn machine_row(m: &MachineStatus) -> MachineRow {
         messages_ready: m.messages_ready,
         messages_in_flight: m.messages_in_flight,
         messages_delayed: m.messages_delayed,
+        messages_dead: m.messages_dead,
+        messages_kept: m.messages_kept,
+        message_bytes: m.message_bytes,
+        queue_memory: m.queue_memory,
+        queues_halted: m.queues_halted,
         lines: m.lines,
         line_bytes: m.line_bytes,
         evictions: m.evictions,

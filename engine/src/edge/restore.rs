@@ -18,21 +18,22 @@
 //!
 //! # Cost
 //!
-//! A group's snapshot, its state, and what it becomes lie in memory at once.
+//! A group's snapshot, its state, and what it becomes lie in memory at once. Its pages of bodies go to their files one by one.
 
 use super::environment::{random_secret, random_seed};
 use super::manifest::{DataDir, DirError, Manifest, new_cluster, sync_dir};
-use super::snapshots;
 use super::wal::{segments, witness};
+use super::{pages, snapshots};
 use crate::engine::Founder;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use crate::journal::witness::Witness;
 use crate::journal::{Journal, JournalConfig, JournalError, Record, SEGMENTS_MIN, Write};
 use crate::machine::meta::{Node, Standing};
 use crate::machine::{Corrupt, Times};
-use crate::reborn::Rebirth;
+use crate::reborn::{Carried, Rebirth};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
+use std::mem::take;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -161,7 +162,10 @@ impl Backup {
         let engine_dirs: Vec<PathBuf> =
             (0..blank.engines).map(|engine| segments::engine_dir(dir.path(), engine)).collect();
         let failed = |why| RestoreError::Write { path: dir.path().to_owned(), why };
-        engine_dirs.iter().try_for_each(|dir| snapshots::prepare(dir)).map_err(failed)?;
+        engine_dirs
+            .iter()
+            .try_for_each(|dir| snapshots::prepare(dir).and(pages::prepare(dir).map(drop)))
+            .map_err(failed)?;
         let (groups, nodes) = self.restore_groups(&rebirth, &engine_dirs, &failed)?;
         for (engine, engine_dir) in (0..).zip(&engine_dirs) {
             let here =
@@ -201,8 +205,10 @@ impl Backup {
         failed: &dyn Fn(io::Error) -> RestoreError,
     ) -> Result<(Vec<Restored>, Vec<u8>), RestoreError> {
         let (mut groups, mut nodes) = (Vec::new(), Vec::new());
-        let (mut section, mut bytes) = (None, Vec::new());
+        let (mut section, mut bytes, mut carried) =
+            (None::<Section>, Vec::new(), Carried::default());
         let engines = u32::try_from(engine_dirs.len()).expect("engines are limited");
+        let dir_of = |group: GroupId| &engine_dirs[engine_of_group(group.0, engines) as usize];
         read(&self.file, &mut |part| {
             match part {
                 Part::Head(head) if head != self.head => {
@@ -210,21 +216,34 @@ impl Backup {
                 }
                 Part::Head(_) => {}
                 Part::Section(it) => section = Some(it),
-                Part::Bytes(piece) => bytes.extend_from_slice(piece),
+                Part::Bytes(piece) => {
+                    let group = GroupId(section.as_ref().expect("bytes are a section's").group);
+                    bytes.extend_from_slice(piece);
+                    while let Some((page, length)) =
+                        carried.take(&bytes).map_err(|why| self.unknown(group, why))?
+                    {
+                        pages::save(dir_of(group), group, page, &bytes[..length])
+                            .map_err(failed)?;
+                        bytes.drain(..length);
+                    }
+                }
                 Part::SectionEnd => {
                     let Section { group, index, term, .. } =
                         section.take().expect("a section begins before it ends");
                     let (group, index, term) = (GroupId(group), Index(index), Term(term));
-                    let state = rebirth.snapshot(group, &std::mem::take(&mut bytes));
-                    let state = state.map_err(|why| self.unknown(group, why))?;
+                    let state = rebirth.snapshot(group, &take(&mut bytes), &take(&mut carried));
+                    let (state, messages) = state.map_err(|why| self.unknown(group, why))?;
+                    if messages > 0 {
+                        warn!(%group, messages, "left out: the recovered node lacked their bodies");
+                    }
                     if index == Index::ZERO {
                         return Err(self.damaged("a group's snapshot stands for nothing"));
                     }
                     if group == GroupId::META {
                         nodes = Rebirth::state(&state).unwrap_or_default().to_vec();
                     }
-                    let at = engine_of_group(group.0, engines) as usize;
-                    snapshots::save(&engine_dirs[at], group, index, term, state).map_err(failed)?;
+                    pages::sync(dir_of(group)).map_err(failed)?;
+                    snapshots::save(dir_of(group), group, index, term, state).map_err(failed)?;
                     groups.push(Restored { group, index, term });
                 }
             }

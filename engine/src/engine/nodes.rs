@@ -15,11 +15,12 @@ use crate::limits::MEMBERS_MAX;
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
 use crate::mutant::{self, Mutant};
-use crate::shard::Step;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
-use wire::peer::{Absent, Append, FeatureLevel, Join, Leads, Leave, Mail, MailTaken, Nodes};
+use wire::peer::{
+    Absent, Append, FeatureLevel, Join, Leads, Leave, Mail, MailTaken, Nodes, PageAsk, PageGive,
+};
 use wire::peer::{Probe, Pulse, Snapshot, Stray};
 use wire::topology::engine_of_group;
 use wire::{Header, Kind, WireError};
@@ -57,13 +58,15 @@ impl Engine {
             }
             Stray::KIND => {
                 let stray = Stray::view(body)?;
-                if let Some(at) = self.place_of(group) {
-                    self.shards.touch(at).on_stray(
-                        &mut Step { now, shared: &mut self.shared, effects },
-                        peer,
-                        &stray,
-                    );
-                }
+                self.with_shard(now, group, effects, |it, step| it.on_stray(step, peer, &stray));
+            }
+            PageAsk::KIND => {
+                let PageAsk { page } = PageAsk::view(body)?;
+                self.with_shard(now, group, effects, |it, step| it.on_page_ask(step, peer, page));
+            }
+            PageGive::KIND => {
+                let give = PageGive::view(body)?;
+                self.with_shard(now, group, effects, |it, step| it.on_page_give(step, give));
             }
             Leave::KIND => self.on_leave(group, &Leave::view(body)?, effects),
             Absent::KIND => {

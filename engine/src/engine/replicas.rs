@@ -10,20 +10,22 @@
 //! - A replica is one life: what another promised is not its own, and nobody takes it for that.
 
 use super::Engine;
-use crate::effects::{Effects, Note};
+use crate::effects::{Effects, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, Position};
 use crate::journal::Record;
 use crate::open;
 use crate::shard::Step;
 use crate::time::Time;
+use alloc::vec::Vec;
 
 /// A replica that is to end.
-#[derive(Clone, Copy)]
 pub(super) struct Ending {
     group: GroupId,
     incarnation: Incarnation,
     /// Where the journal says that it is gone, and the snapshot that it left behind.
     gone: Option<(Position, Option<Index>)>,
+    /// The pages that it left behind.
+    pages: Vec<u64>,
 }
 
 impl Engine {
@@ -52,6 +54,7 @@ impl Engine {
         let wanted = &self.placement[group.0 as usize];
         let shard = open::joining(config, wanted, journal, group, incarnation, now);
         self.shards.push(shard);
+        self.share_memory();
         effects.notes.push(Note::ReplicaMade { group });
     }
 
@@ -67,10 +70,16 @@ impl Engine {
         match self.place_of(group) {
             None => effects.notes.push(Note::ReplicaRemoved { group }),
             Some(at) if self.shards[at].raft().incarnation() == incarnation => {
-                self.endings.push(Ending { group, incarnation, gone: None });
+                self.endings.push(Ending { group, incarnation, gone: None, pages: Vec::new() });
             }
             Some(_) => {}
         }
+    }
+
+    /// Gives each shard that is kept here an equal share of the memory for queues.
+    pub(super) fn share_memory(&mut self) {
+        let shards = self.shards.iter().filter(|shard| shard.group() != GroupId::META).count();
+        self.shared.queue_share = self.config.queue_memory.among(shards);
     }
 
     /// Whether the group's replica here is to end, or has and that is not durable.
@@ -81,15 +90,17 @@ impl Engine {
     /// Ends replicas of which nothing is on its way to the disk.
     pub(super) fn end_replicas(&mut self, now: Time, effects: &mut Effects) {
         for ending in 0..self.endings.len() {
-            let Ending { group, incarnation, gone } = self.endings[ending];
+            let Ending { group, incarnation, gone, .. } = self.endings[ending];
             let Some(at) = self.place_of(group).filter(|_| gone.is_none()) else { continue };
-            if self.shards[at].is_snapshotting() {
+            if !self.shards[at].is_off_disk() {
                 continue;
             }
             let shard = self.shards.remove(at);
             assert_eq!(shard.raft().incarnation(), incarnation, "no other life begins before");
-            let snapshot = shard.end(&mut Step { now, shared: &mut self.shared, effects });
+            let (snapshot, pages) = shard.end(&mut Step { now, shared: &mut self.shared, effects });
             self.endings[ending].gone = Some((self.shared.journal.appended(), snapshot));
+            self.endings[ending].pages = pages;
+            self.share_memory();
             self.forget_leader(group, self.config.node, effects);
         }
     }
@@ -102,6 +113,7 @@ impl Engine {
                 return true;
             };
             let group = ending.group;
+            effects.pages.extend(ending.pages.iter().map(|&page| PageJob::Remove { group, page }));
             effects.drops.extend(snapshot.map(|index| (group, index)));
             effects.notes.push(Note::ReplicaRemoved { group });
             false

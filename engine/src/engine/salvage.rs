@@ -35,6 +35,15 @@ impl Engine {
         // As if it had opened its first term, and no more: whatever another node has is newer.
         let (index, term) = (Index(1), Term(1));
         let (members, commit) = (Vec::new(), Index::ZERO);
-        Salvaged { group, term, index, index_term: term, commit, members, snapshot }
+        Salvaged {
+            group,
+            term,
+            index,
+            index_term: term,
+            commit,
+            members,
+            snapshot,
+            filed: Vec::new(),
+        }
     }
 }

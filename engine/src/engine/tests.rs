@@ -65,7 +65,12 @@ impl Node {
     fn without_clients(config: EngineConfig) -> Node {
         let blank = vec![0; usize::try_from(SEGMENT).unwrap()];
         let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
-        let disk = Disk { segments: &segments, witness: [None; 2], snapshot: &mut |_, _, _| false };
+        let disk = Disk {
+            segments: &segments,
+            pages: &[],
+            witness: [None; 2],
+            snapshot: &mut |_, _, _| false,
+        };
         let (now, mut effects) = (Time(1_000_000_000), Effects::default());
         let engine = Engine::open(config, now, disk, &mut effects).unwrap();
         let mut node = Node { engine, effects, now, conn: CONN, request: 0, notes: Vec::new() };
@@ -210,6 +215,7 @@ fn config() -> EngineConfig {
         heartbeat: Duration::from_millis(50),
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
+        queue_memory: crate::engine::QueueMemory::AMPLE,
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT,

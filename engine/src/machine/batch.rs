@@ -12,12 +12,15 @@ use super::queues::Pushed;
 use super::request::SessionCall;
 use super::sessions::Verdict;
 use super::{Outcome, Turn};
+use crate::level::Level;
 use crate::limits::BATCH_WRITES_MAX;
 use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use wire::limits::SEND_MESSAGES_MAX;
 use wire::message::{CacheBatch, CacheRequest, LockRequest, QueueRequest};
-use wire::{Code, Detail, Request, batch, name};
+use wire::{Code, Detail, Kind, Request, batch, name};
 
 impl Machine {
     /// Does what a batch asks for, all of it or nothing.
@@ -35,13 +38,17 @@ impl Machine {
             return refused.clone();
         }
         self.cache.begin_batch();
-        for write in batch::read(together.writes) {
+        self.queues.begin_batch();
+        for write in batch::split(together.writes) {
             let Ok(write) = self.write_of(asked, together, write) else { break };
-            let Verdict::Now(Outcome::Done { .. }) = self.serve(asked, &write, turn) else {
+            let Verdict::Now(Outcome::Done { .. } | Outcome::Receipts(_)) =
+                self.serve(asked, &write, turn)
+            else {
                 assert!(does_half(), "what was not refused is done");
                 break;
             };
         }
+        self.queues.end_batch();
         self.cache.end_batch(&mut self.ledger);
         refused.unwrap_or(Outcome::Done { token: 0 })
     }
@@ -54,8 +61,8 @@ impl Machine {
         turn: &mut Turn<'_>,
     ) -> Result<(), Outcome> {
         let (mut lines, mut messages) = (Vec::new(), Vec::new());
-        let (mut line_bytes, mut pushed) = (Vec::new(), Pushed::default());
-        for (place, write) in batch::read(of.writes).enumerate() {
+        let (mut line_bytes, mut pushed) = (Vec::new(), BTreeMap::new());
+        for (place, write) in batch::split(of.writes).enumerate() {
             let refused = match self.write_of(asked, of, write) {
                 Ok(_) if place >= BATCH_WRITES_MAX => Err(Outcome::refused(Code::BadMessage)),
                 Ok(Request::Cache(write)) => {
@@ -72,7 +79,7 @@ impl Machine {
                     let is_new = message_of(&write).is_none_or(|id| !messages.contains(&id));
                     messages.extend(message_of(&write));
                     match is_new {
-                        true => self.queues.vet(&mut self.ledger, &write, &mut pushed, turn),
+                        true => self.vet_in_queue(write, &mut pushed, turn),
                         false => Err(Code::BadMessage),
                     }
                     .map_err(Outcome::refused)
@@ -82,8 +89,21 @@ impl Machine {
             };
             refused.map_err(|refused| in_batch(refused, place))?;
         }
-        let is_empty = lines.is_empty() && messages.is_empty() && pushed.count == 0;
+        let is_empty = lines.is_empty() && pushed.is_empty();
         if is_empty { Err(Outcome::refused(Code::BadMessage)) } else { Ok(()) }
+    }
+
+    /// Looks at a write to a queue, beside what is pushed to each queue before it. Below [`Level::TOPICS`] all count as one.
+    fn vet_in_queue<'a>(
+        &mut self,
+        write: QueueRequest<'a>,
+        pushed: &mut BTreeMap<Option<&'a [u8]>, Pushed>,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Code> {
+        let name = Request::Queue(write).name().filter(|_| self.ledger.level() >= Level::TOPICS);
+        self.queues.vet(&mut self.ledger, &write, pushed.entry(name).or_default(), turn)?;
+        let count: usize = pushed.values().map(|it| it.count).sum();
+        if count > SEND_MESSAGES_MAX { Err(Code::TooLarge) } else { Ok(()) }
     }
 
     /// One of the writes, if a batch takes it, with the batch's own number.
@@ -91,9 +111,11 @@ impl Machine {
         &self,
         asked: SessionCall,
         of: &CacheBatch<'a>,
-        write: Result<Request<'a>, Code>,
+        write: Result<(Kind, &'a [u8]), Code>,
     ) -> Result<Request<'a>, Outcome> {
         use CacheRequest::{CacheCheck, CacheDelete, CacheIncrement, CachePut, CacheTouch};
+        use QueueRequest::{QueueAck, QueueNack, QueuePush, QueueSend};
+        let write = write.and_then(|(kind, body)| self.read_write(kind, body));
         let mut write = write.map_err(Outcome::refused)?;
         if let Request::Lock(LockRequest::LockGuarded(mut guarded)) = write {
             guarded.call = of.call;
@@ -107,7 +129,9 @@ impl Machine {
                 write,
                 CachePut(_) | CacheDelete(_) | CacheTouch(_) | CacheIncrement(_) | CacheCheck(_)
             ),
-            Request::Queue(write) => !matches!(write, QueueRequest::QueuePop(_)),
+            Request::Queue(write) => {
+                matches!(write, QueuePush(_) | QueueSend(_) | QueueAck(_) | QueueNack(_))
+            }
             _ => false,
         };
         if !takes {
@@ -125,7 +149,7 @@ fn message_of(write: &QueueRequest<'_>) -> Option<u64> {
     match write {
         QueueRequest::QueueAck(it) => Some(it.id),
         QueueRequest::QueueNack(it) => Some(it.id),
-        QueueRequest::QueuePush(_) | QueueRequest::QueuePop(_) => None,
+        _ => None,
     }
 }
 

@@ -102,6 +102,10 @@ impl<'a> RowReader<'a> {
         Ok(SessionId(self.from.array()?))
     }
 
+    pub(super) fn row<R: wire::queues::Row<'a>>(&mut self) -> Result<R, Corrupt> {
+        R::read(&mut self.from).map_err(|_| Corrupt::Malformed)
+    }
+
     pub(super) fn policy(&mut self) -> Result<Policy, Corrupt> {
         Policy::read(&mut self.from).map_err(|_| Corrupt::Malformed)
     }

@@ -8,20 +8,31 @@
 //! - It lives where the write goes, by a `{tag}` that both names have: one state knows of both.
 
 use super::Machine;
+use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use wire::message::{CacheRequest, LockGuarded, QueueRequest};
 use wire::{Code, Kind, Request, name};
 
 impl Machine {
+    /// A write within another request. What came with topics is not known before them, as it is not to an older build.
+    pub(super) fn read_write<'a>(&self, kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
+        let since = Request::facts_of(kind).map_or(Level::OLDEST, |facts| Level(facts.level));
+        match since >= Level::TOPICS && since > self.ledger.level() {
+            true => Err(Code::UnknownKind),
+            false => Request::read(kind, body),
+        }
+    }
+
     /// The write that a lock guards, if it is to be done.
     pub(super) fn guarded<'a>(&self, guarded: &LockGuarded<'a>) -> Result<Request<'a>, Code> {
         let &LockGuarded { call, fence, kind, name: lock, request } = guarded;
-        let mut write = Request::read(Kind(kind), request)?;
+        let mut write = self.read_write(Kind(kind), request)?;
         let takes = matches!(
             write,
             Request::Cache(CacheRequest::CachePut(_) | CacheRequest::CacheDelete(_))
                 | Request::Queue(
                     QueueRequest::QueuePush(_)
+                        | QueueRequest::QueueSend(_)
                         | QueueRequest::QueueAck(_)
                         | QueueRequest::QueueNack(_)
                 )

@@ -2,9 +2,10 @@
 
 use super::codec::{begin_row, end_row};
 use super::ledger::Census;
+use super::queues::QueueTable;
 use super::restore::Corrupt;
 use super::snapshot::SECTIONS;
-use super::{Machine, MachineConfig};
+use super::{Machine, MachineConfig, ReadAsk, ReadAt, View};
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
@@ -15,8 +16,12 @@ type PutSorted = fn(&Machine, &mut Vec<u8>);
 const SORTED: [PutSorted; SECTIONS.len()] = [
     |m, out| m.ledger.put_sorted(out),
     |m, out| m.locks.put_sorted(&m.ledger, out),
-    |m, out| m.queues.put_sorted_queues(out),
-    |m, out| m.queues.put_sorted_messages(&m.ledger, out),
+    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Common, out),
+    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Queues, out),
+    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Groups, out),
+    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Messages, out),
+    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Memos, out),
+    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Schedules, out),
     |m, out| m.cache.put_sorted(out),
     |m, out| m.mails.put_sorted(out),
     |m, out| m.cache.put_sorted_namespaces(out),
@@ -35,6 +40,11 @@ impl Machine {
         self.cache.verify(&mut census);
         self.mails.verify(self.ledger.level());
         self.ledger.verify(&census);
+    }
+
+    /// What a read shows at the time of the last entry.
+    pub fn ask(&self, kind: wire::Kind, body: &[u8]) -> View<'_> {
+        self.read(None, ReadAsk { kind, body }, ReadAt { clock: self.clock(), tenure: 1 })
     }
 
     /// Appends the whole state to `out`, in one go, its rows sorted: equal states give equal bytes, wherever their rows

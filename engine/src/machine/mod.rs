@@ -37,7 +37,7 @@
 //!
 //! # Left out
 //!
-//! Payloads live in the machine, not in a store beside it.
+//! The bodies of messages: full pages of them are kept beside the machine (`bodies.rs`).
 //!
 //! # Sources
 //!
@@ -53,6 +53,7 @@ mod steps;
 mod oldest;
 mod locks;
 mod queues;
+mod bodies;
 pub mod cache;
 mod circles;
 mod outbox;
@@ -81,6 +82,10 @@ pub use cache::warm::{WARM_MAX, Warm};
 pub use circles::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
 #[cfg(any(test, feature = "simulator"))]
 pub use mail::Took;
+pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageNews, PageUse};
+pub use queues::room::QueueRoom;
+pub use queues::schedules::Strike;
+pub use queues::show::MessageView;
 pub use reborn::{TOKENS_SKIPPED, Times};
 pub use restore::{Checksum, Corrupt, Restore, Restored};
 pub use snapshot::{Slice, SliceProgress};
@@ -102,12 +107,14 @@ use crate::secret::Secret;
 use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::message::{
     CacheFill, CacheGet, CacheList, CacheNamespaces, CacheRead, CacheState, CacheWatch,
-    LockJournal, LockList, LockShow, LockValue, LockWatch, Sharing,
+    LockJournal, LockList, LockShow, LockValue, LockWatch, QueueList, QueueShow, Sharing,
 };
+use wire::queues::Receipt;
 use wire::{Code, Detail, Kind, Request};
 
 /// What a machine is made with.
@@ -136,6 +143,10 @@ pub enum Outcome {
         /// Which of its deliveries.
         delivery: u32,
     },
+    /// Several were, or none: ids and deliveries.
+    Deliveries(Arc<Vec<Receipt>>),
+    /// Something was done for each of several messages.
+    Receipts(Arc<Vec<Receipt>>),
     /// It was refused, and nothing was done.
     Refused {
         /// Why.
@@ -253,19 +264,6 @@ pub enum View<'a> {
 /// What a request shows that is no read.
 const NOTHING: View<'static> = View::Refused(Code::UnknownKind);
 
-/// A message that was delivered.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DeliveryView<'a> {
-    /// The message.
-    pub id: u64,
-    /// Which of its deliveries.
-    pub delivery: u32,
-    /// Its priority.
-    pub priority: u8,
-    /// What was pushed.
-    pub payload: &'a [u8],
-}
-
 /// One shard's state.
 pub struct Machine {
     config: MachineConfig,
@@ -367,6 +365,16 @@ impl Machine {
                 }
                 Applied::Nothing
             }
+            kind::QUEUE_ROOM if self.ledger.level() >= Level::TOPICS => {
+                self.queues.set_room(payload);
+                Applied::Nothing
+            }
+            kind::STRIKE if self.ledger.level() >= Level::TOPICS => {
+                if let Some(strike) = Strike::decode(payload) {
+                    self.queues.strike(&mut self.ledger, strike, turn);
+                }
+                Applied::Nothing
+            }
             kind::DEADLOCK if self.ledger.level() >= Level::LOCKS => {
                 self.end_deadlock(payload, turn);
                 Applied::Nothing
@@ -418,6 +426,7 @@ impl Machine {
             CacheList::KIND | CacheWatch::KIND | CacheRead::KIND | CacheNamespaces::KIND => {
                 self.cache.look(&self.ledger, ask, at)
             }
+            QueueShow::KIND | QueueList::KIND => self.queues.look(&self.ledger, ask, at),
             LockWatch::KIND => self.locks.watch(&self.ledger, ask, at),
             LockValue::KIND => {
                 LockValue::decode(ask.body).map_or(NOTHING, |it| self.locks.value(it.name))
@@ -504,12 +513,6 @@ impl Machine {
         self.cache.warm(keys, warm);
     }
 
-    /// What an [`Outcome::Delivered`] delivers: a message by its id and the number of the delivery. None if that delivery is no longer in flight: it was
-    /// acknowledged or given back, or its visibility ran out.
-    pub fn delivery(&self, (id, delivery): (u64, u32)) -> Option<DeliveryView<'_>> {
-        self.queues.view_delivery(id, delivery)
-    }
-
     /// A session's time to live, if there is such a session.
     pub fn session_ttl(&self, id: SessionId) -> Option<Duration> {
         Some(self.ledger.session_ttl(self.ledger.find_session(id)?))
@@ -532,16 +535,12 @@ impl Machine {
 
     /// What the machine holds.
     pub fn status(&self) -> MachineStatus {
-        let (messages, [lock_holds, lock_waits]) = (self.queues.counts(), self.ledger.stays());
+        let [lock_holds, lock_waits] = self.ledger.stays();
         MachineStatus {
             sessions: self.ledger.living() as u64,
             lock_waiters: self.ledger.lock_waiters(),
             lock_holds,
             lock_waits,
-            queues: self.queues.len() as u64,
-            messages_ready: messages.ready,
-            messages_in_flight: messages.in_flight,
-            messages_delayed: messages.delayed,
             lines: self.cache.len() as u64,
             line_bytes: self.cache.bytes(),
             evictions: self.cache.evictions(),
@@ -551,7 +550,7 @@ impl Machine {
             write_backs: self.cache.write_backs(),
             lines_lost: self.cache.lost(),
             shadow: self.cache.shadows(),
-            ..self.locks.status()
+            ..self.queues.status(self.locks.status())
         }
     }
 }

@@ -18,6 +18,9 @@ use alloc::vec::Vec;
 /// How far above the highest number that can have been issued the counter goes on.
 pub const TOKENS_SKIPPED: u64 = 1 << 32;
 
+/// No counter begins above this: the id of a message has 56 bits.
+const TOKENS_BEGUN_MAX: u64 = 1 << 55;
+
 /// When a backup was taken and when it is used: Unix time in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Times {
@@ -33,7 +36,7 @@ impl Times {
     fn above(self, issued: u64) -> Option<u64> {
         let now_us = self.now_us.max(self.taken_us);
         let since = issued.checked_add(now_us - self.taken_us)?;
-        since.max(now_us).checked_add(TOKENS_SKIPPED)
+        since.max(now_us).checked_add(TOKENS_SKIPPED).filter(|above| *above < TOKENS_BEGUN_MAX)
     }
 }
 

@@ -10,7 +10,7 @@ use super::sessions::Verdict;
 use super::{Applied, Machine, Outcome, Turn};
 use crate::ids::SessionId;
 use crate::level::Level;
-use wire::message::{CacheRequest, LockGuarded, LockRequest, SessionRequest};
+use wire::message::{CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest};
 use wire::{Code, Request};
 
 /// A call, and whose it is.
@@ -75,6 +75,10 @@ impl Machine {
         turn: &mut Turn<'_>,
     ) -> Verdict {
         match self.guarded(guarded) {
+            // A send has receipts to tell, and this answer has no room for them.
+            Ok(Request::Queue(QueueRequest::QueueSend(_))) => {
+                Verdict::Now(Outcome::refused(Code::BadMessage))
+            }
             Ok(write) => self.serve(asked, &write, turn),
             Err(code @ Code::GuardStale) => {
                 Verdict::Now(self.ledger.refused_under(asked.session, guarded.fence, code))

@@ -178,7 +178,9 @@ impl Machine {
             Ask::Lock { .. } | Ask::Upgrade { .. } => {
                 self.locks.read_wait(&mut self.ledger, ticket, wait)?;
             }
-            Ask::Pop { .. } => self.queues.read_wait(&mut self.ledger, ticket, wait)?,
+            Ask::Pop { .. } | Ask::Receive(_) => {
+                self.queues.read_wait(&mut self.ledger, ticket, wait)?
+            }
         }
         Ok(SliceProgress::More)
     }

@@ -196,7 +196,7 @@ impl Machine {
                     Ended::Orphaned,
                 ))),
                 Owned::Message(message) => {
-                    left.push(Resource::Queue(self.queues.make_ready(&mut self.ledger, message)))
+                    left.push(Resource::Queue(self.queues.orphan(&mut self.ledger, message)))
                 }
             }
         }
@@ -216,7 +216,7 @@ impl Machine {
                     Resource::Lock(self.locks.drop_grant(&mut self.ledger, grant, Ended::Orphaned))
                 }
                 Owned::Message(message) => {
-                    Resource::Queue(self.queues.make_ready(&mut self.ledger, message))
+                    Resource::Queue(self.queues.orphan(&mut self.ledger, message))
                 }
                 Owned::Waiter(waiter) => {
                     self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn)
@@ -247,7 +247,9 @@ impl Machine {
         let resource = self.ledger.waiter(waiter).resource;
         let waitlist = match resource {
             Resource::Lock(lock) => self.locks.waitlist(lock),
-            Resource::Queue(queue) => self.queues.waitlist(queue),
+            Resource::Queue(queue) => {
+                self.queues.waitlist(queue, self.ledger.waiter(waiter).wait.ask)
+            }
         };
         self.ledger.end_wait(waitlist, waiter, outcome, turn);
         resource

@@ -5,8 +5,7 @@
 //! then rows, each: length u32 | content
 //! first:    level u32, from version 3 on | cluster u64 | cache budget u64 | clock u64 | last number u64
 //!             | copies until u64, from version 8 on | the ids of agents, from version 9 on
-//!             | sessions u32 | locks u32 | queues u32 | messages u32 | lines u32 | mail u32, from version 5 on
-//!             | namespaces u32 | owners u32, both from version 9 on
+//!             | the number of rows, u32, for each of `SECTIONS` that the version has
 //!             | ended session ids, 16 each, up to version 3
 //! tail:     CRC-32C u32 of all before it
 //! ```
@@ -41,6 +40,7 @@
 
 use super::Machine;
 use super::codec::{RowReader, begin_row, end_row, put_count};
+use super::queues::QueueTable;
 use super::restore::{Corrupt, Part};
 use super::slab::Slots;
 use super::table::{Row, Table};
@@ -67,8 +67,10 @@ pub(super) const VERSION_LOCKS: u32 = 7;
 pub(super) const VERSION_COPIES: u32 = 8;
 /// Of snapshots with policies of namespaces, and lines that agents own.
 pub(super) const VERSION_OWNED: u32 = 9;
+/// Of snapshots with topics, which name pages of bodies.
+pub(super) const VERSION_TOPICS: u32 = 10;
 /// Of the newest level's snapshots.
-pub(super) const VERSION: u32 = VERSION_OWNED;
+pub(super) const VERSION: u32 = VERSION_TOPICS;
 /// Size of the checksum at the end.
 pub const TAIL_BYTES: usize = 4;
 /// Slots that are passed over at the cost of one row.
@@ -134,8 +136,23 @@ pub(super) struct Section {
     pub(super) shed: fn(&mut Machine, &mut Slice) -> bool,
 }
 
+/// One of the queues' tables.
+macro_rules! of_queues {
+    ($table:ident, $since:ident) => {
+        Section {
+            since: $since,
+            rows: |m| m.queues.rows(QueueTable::$table),
+            begin: |m| m.queues.begin_walk(&m.ledger, QueueTable::$table),
+            walk: |m, slice, out| m.queues.walk(&m.ledger, QueueTable::$table, slice, out),
+            read: |m, from| m.queues.read(&mut m.ledger, QueueTable::$table, from),
+            order: None,
+            shed: |m, slice| m.queues.shed(QueueTable::$table, slice),
+        }
+    };
+}
+
 /// The tables, in the order of the bytes.
-pub(super) const SECTIONS: [Section; 8] = [
+pub(super) const SECTIONS: [Section; 12] = [
     Section {
         since: VERSION_OLDEST,
         rows: |m| m.ledger.session_rows(),
@@ -154,24 +171,12 @@ pub(super) const SECTIONS: [Section; 8] = [
         order: None,
         shed: |m, slice| m.locks.shed(slice),
     },
-    Section {
-        since: VERSION_OLDEST,
-        rows: |m| m.queues.len(),
-        begin: |m| m.queues.begin_walk_queues(),
-        walk: |m, slice, out| m.queues.walk_queues(slice, out),
-        read: |m, from| m.queues.read_queue(from),
-        order: None,
-        shed: |m, slice| m.queues.shed_queues(slice),
-    },
-    Section {
-        since: VERSION_OLDEST,
-        rows: |m| m.queues.message_rows(),
-        begin: |m| m.queues.begin_walk_messages(),
-        walk: |m, slice, out| m.queues.walk_messages(&m.ledger, slice, out),
-        read: |m, from| m.queues.read_message(&mut m.ledger, from),
-        order: None,
-        shed: |m, slice| m.queues.shed_messages(slice),
-    },
+    of_queues!(Common, VERSION_TOPICS),
+    of_queues!(Queues, VERSION_OLDEST),
+    of_queues!(Groups, VERSION_TOPICS),
+    of_queues!(Messages, VERSION_OLDEST),
+    of_queues!(Memos, VERSION_TOPICS),
+    of_queues!(Schedules, VERSION_TOPICS),
     Section {
         since: VERSION_OLDEST,
         rows: |m| m.cache.len(),
@@ -304,6 +309,7 @@ pub(super) fn skipped(slots: usize) -> usize {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::TOPICS => VERSION_TOPICS,
         level if level >= Level::OWNED => VERSION_OWNED,
         level if level >= Level::COPIES => VERSION_COPIES,
         level if level >= Level::LOCKS => VERSION_LOCKS,

@@ -89,6 +89,12 @@ impl Probe {
         Probe { tag, bucket }
     }
 
+    /// That of another row with the same key. No probe finds the other one's row.
+    #[inline]
+    pub(super) fn beside(self, nth: u8) -> Probe {
+        Probe { tag: self.tag ^ u32::from(nth), ..self }
+    }
+
     /// All of it as a number: two keys have the same one by chance at most.
     pub(super) fn number(&self) -> u64 {
         u64::from(self.bucket) << 32 | u64::from(self.tag)

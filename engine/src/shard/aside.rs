@@ -8,6 +8,7 @@ use super::calls::Caller;
 use super::conns::Conns;
 use super::copies::hides_copied_line;
 use super::desk::Hint;
+use super::messages::Wanted;
 use super::reads::{Served, Until, read};
 use super::{Shard, Step};
 use crate::ids::ConnId;
@@ -31,19 +32,19 @@ pub enum Item {
         /// The client's bytes.
         body: Box<[u8]>,
     },
-    /// A popped message.
-    Delivery {
+    /// Messages.
+    Messages {
         /// Who asked.
         caller: Caller,
-        /// Which message, and which delivery of it.
-        delivery: (u64, u32),
+        /// Which ones.
+        wanted: Wanted,
     },
 }
 
 impl Item {
     fn caller(&self) -> Caller {
         match self {
-            Item::Read { caller, .. } | Item::Delivery { caller, .. } => *caller,
+            Item::Read { caller, .. } | Item::Messages { caller, .. } => *caller,
         }
     }
 }
@@ -196,34 +197,16 @@ impl Shard {
                     Served::Quiet => unreachable!("there was something to tell, and still is"),
                 }
             }
-            Item::Delivery { caller, delivery } => {
-                (self.deliver(step, caller, delivery) == Served::Later).then_some(item)
+            Item::Messages { caller, ref wanted } => {
+                (self.deliver(step, caller, wanted) == Served::Later).then_some(item)
             }
         }
-    }
-
-    /// Answers a pop with its message, unless that is large and enough is on its way.
-    pub(super) fn deliver(
-        &self,
-        step: &mut Step<'_>,
-        caller: Caller,
-        delivery: (u64, u32),
-    ) -> Served {
-        let mut desk = step.desk();
-        match self.state.delivery(delivery) {
-            Some(delivery) if !desk.takes(caller, delivery.payload.len()) => {
-                return Served::Later;
-            }
-            Some(delivery) => desk.delivery(caller, &delivery),
-            // Remembered, but the message is gone since: it was acknowledged.
-            None => desk.error(caller, Code::MessageUnknown, Hint::NONE),
-        }
-        Served::Yes
     }
 
     /// Nobody is answered here any more: this replica leads no more, or ends.
     pub(super) fn send_aside_away(&mut self, step: &mut Step<'_>, hint: Hint) {
         let mut desk = step.desk();
         self.aside.drain(|caller| desk.error(caller, Code::Unavailable, hint));
+        self.cold.drain(..).for_each(|cold| desk.error(cold.caller, Code::Unavailable, hint));
     }
 }

@@ -8,11 +8,11 @@ use super::conns::Conns;
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
-use crate::machine::DeliveryView;
 use alloc::vec::Vec;
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
 use wire::lines::put_value;
 use wire::message::{Alive, CacheCopy, CacheLines, Delivery, DetailedError, Done, Error, Value};
+use wire::queues::Label;
 use wire::{Code, Detail, Header, Kind};
 
 /// Where to go instead, and when.
@@ -134,8 +134,9 @@ impl<'a> Desk<'a> {
     }
 
     /// A popped message.
-    pub fn delivery(&mut self, to: Caller, message: &DeliveryView<'_>) {
-        let DeliveryView { id, delivery, priority, payload } = *message;
+    #[inline]
+    pub fn delivery(&mut self, to: Caller, label: &Label<'_>, payload: &[u8]) {
+        let Label { id, delivery, priority, .. } = *label;
         assert!(delivery > 0, "deliveries are counted from 1");
         let message = Delivery { id, delivery, priority, payload };
         self.reply(to, Delivery::KIND, |b| message.encode(b));

@@ -9,6 +9,7 @@ use crate::journal::Record;
 use crate::raft::configuration::MEMBERS_BYTES_MAX;
 use crate::raft::{ChangeError, MemberChange, Suffrage};
 use crate::time::{Duration, Time};
+use alloc::vec::Vec;
 use wire::peer::{Join, Stray};
 use wire::{Code, Header};
 
@@ -112,12 +113,12 @@ impl Shard {
         Ok(index)
     }
 
-    /// This replica ends: nobody who waits here is answered by it. Gives the snapshot that it leaves behind.
-    pub fn end(mut self, step: &mut Step<'_>) -> Option<Index> {
-        assert!(!self.is_snapshotting(), "what is on its way to the disk is waited for");
+    /// This replica ends: nobody who waits here is answered by it. Gives the snapshot and the pages that it leaves behind.
+    pub fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
+        assert!(self.is_off_disk(), "what is on its way to the disk is waited for");
         self.send_callers_away(step);
         self.end_backup(step);
         step.shared.journal.append(Record::Replica { group: self.group, replica: None });
-        Some(self.snapshots.durable()).filter(|index| *index > Index::ZERO)
+        (Some(self.snapshots.durable()).filter(|index| *index > Index::ZERO), self.pages.filed())
     }
 }

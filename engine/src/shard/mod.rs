@@ -37,10 +37,13 @@ mod levels;
 mod liveness;
 pub mod mail;
 mod members;
+mod messages;
 pub mod moves;
+mod pages;
 pub mod placement;
 mod reads;
 pub mod salvage;
+mod schedules;
 pub(crate) mod snapshots;
 pub mod stage;
 pub mod state;
@@ -60,8 +63,9 @@ use crate::mutant::{self, Mutant};
 use crate::raft::{Hold, Member, Message, Persist, Quiet, Raft};
 use crate::status::{GroupStatus, PeerStatus};
 use crate::time::{Duration, Elapsed, Time};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use aside::{Aside, Item};
+use aside::Aside;
 use backup::Backup;
 use balance::Balance;
 use calls::{CallId, Caller, Calls};
@@ -70,8 +74,11 @@ use copies::{Directory, Restless};
 use desk::Hint;
 use liveness::Liveness;
 use mail::Carrier;
+use messages::{ColdAnswer, Wanted};
 use moves::Moves;
-use reads::{HeldReads, Served};
+use pages::PageStore;
+use reads::HeldReads;
+use schedules::QueueDuties;
 use snapshots::Snapshots;
 use stage::Stage;
 use state::State;
@@ -124,6 +131,10 @@ pub struct Shard {
     /// Where the keys that were looked ahead at are found.
     warm: Warm,
     aside: Aside,
+    pages: PageStore,
+    /// Answers that wait for pages, the oldest first.
+    cold: VecDeque<ColdAnswer>,
+    duties: QueueDuties,
     watches: Watches,
     liveness: Liveness,
     balance: Balance,
@@ -186,6 +197,9 @@ impl Shard {
             reads: HeldReads::default(),
             warm: Warm::default(),
             aside: Aside::default(),
+            pages: PageStore::default(),
+            cold: VecDeque::new(),
+            duties: QueueDuties::NONE,
             watches: Watches::new(machine.secret),
             liveness: Liveness::new(machine.secret),
             balance,
@@ -244,7 +258,10 @@ impl Shard {
         if step.shared.conns.touches(proposal.caller.conn, (self.group, session), step.now) {
             self.touch(step.now, session);
         }
-        if self.awaits_copies(step, &proposal) || self.propose(step, &proposal) {
+        if self.refuses_for_queues(step, &proposal)
+            || self.awaits_copies(step, &proposal)
+            || self.propose(step, &proposal)
+        {
             return;
         }
         if self.raft.is_handing_over() {
@@ -366,7 +383,9 @@ impl Shard {
         self.keep_circles(step);
         self.serve_reads(step);
         self.keep_copies(step);
-        self.keep_backup(step.now);
+        self.keep_backup(step);
+        self.keep_queues(step);
+        self.keep_pages(step);
         self.on_recorded(step, step.shared.journal.synced());
         self.snapshots.keep_only(self.raft.offered(), self.raft.receiving());
     }
@@ -404,6 +423,7 @@ impl Shard {
             at = at.min(read.deadline);
         }
         at = at.min(self.backup_ends_at()).min(self.stage.wake_at()).min(self.watches.wake_at());
+        at = at.min(self.pages.wake_at());
         if self.aside.is_ready() {
             at = Time::ZERO;
         }
@@ -419,7 +439,8 @@ impl Shard {
         }
         if self.raft.is_leader() {
             at = at.min(self.carrier.wake_at()).min(self.circles.wake_at());
-            at = at.min(self.copies.wake_at());
+            at = at.min(self.copies.wake_at()).min(self.duties.wake_at);
+            at = self.cold.front().map_or(at, |cold| at.min(cold.until));
         }
         at
     }
@@ -475,7 +496,8 @@ impl Shard {
             let entry = entry.expect("a committed entry stays in memory until it is applied");
             assert_eq!(entry.header.index, index, "entries are applied in order");
             let (time, kind) = (entry.header.time, step.shared.kinds.read(entry.header.kind));
-            let applied = self.state.apply(time, kind, entry.payload, &mut step.shared.wakes);
+            let applied =
+                self.state.apply((index, time), kind, entry.payload, &mut step.shared.wakes);
             self.applied = index;
             if !self.watches.is_empty() {
                 self.watches.on_entry(kind, entry.payload, &applied);
@@ -497,6 +519,7 @@ impl Shard {
             }
         }
         assert_eq!(self.applied, commit, "all of it is applied");
+        self.hear_of_pages();
         self.due = self.state.next_deadline();
         let sessions = self.state.sessions_expired() - expired;
         if sessions > 0 {
@@ -539,12 +562,11 @@ impl Shard {
             Outcome::Refused { code, detail: Some(detail) } => {
                 desk.detailed_error(caller, code, &detail);
             }
+            Outcome::Receipts(receipts) => step.receipts(caller, &receipts),
             Outcome::Delivered { id, delivery } => {
-                let delivery = (id, delivery);
-                if self.deliver(step, caller, delivery) == Served::Later {
-                    self.aside.put(Item::Delivery { caller, delivery }, &mut step.shared.conns);
-                }
+                self.answer_with(step, caller, Wanted::Popped((id, delivery)))
             }
+            Outcome::Deliveries(all) => self.answer_with(step, caller, Wanted::Received(all)),
         }
     }
 
@@ -567,6 +589,7 @@ impl Shard {
         }
         self.balance.begin(step.now);
         (self.ticked, self.raised) = (Index::ZERO, Index::ZERO);
+        self.duties = QueueDuties::NONE;
         self.begin_carrying();
         self.circles.begin();
         if lost {
@@ -696,6 +719,7 @@ impl Shard {
             peers: peers.collect(),
             circles: self.circles.counts(),
             copies: self.copies.status(),
+            pages: self.pages.status(),
             machine: self.state.status(),
         }
     }

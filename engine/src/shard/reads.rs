@@ -7,6 +7,7 @@ use super::aside::Item;
 use super::calls::Caller;
 use super::copies::hides_copied_line;
 use super::desk::Hint;
+use super::messages::Wanted;
 use super::state::State;
 use super::{Shard, Step};
 use crate::ids::Index;
@@ -20,7 +21,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::message::{
     CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheNamespaces, CacheRead, CacheShow,
-    CacheWatch,
+    CacheWatch, QueueList, QueuePeek, QueueShow,
 };
 use wire::{Code, Kind};
 
@@ -215,6 +216,11 @@ impl Shard {
                 self.serve_by_directory(step, (caller, deadline), ReadAsk { kind, body: &body });
                 Served::Yes
             }
+            QueuePeek::KIND if step.now < deadline => {
+                let wanted = Wanted::Peeked(ask.body.into());
+                self.answer_with(step, caller, wanted);
+                Served::Yes
+            }
             CacheFill::KIND => self.serve_fill(step, probe, caller, deadline),
             _ => read(&self.state, at, step, caller, (probe, ask), deadline),
         };
@@ -261,9 +267,17 @@ fn has_come_to(at_least: u64, mark: u64) -> bool {
     mark >= at_least || mutant::on(Mutant::ReplicaReadsBehind)
 }
 
-/// Whether a read may have to look at many lines.
+/// Whether a read may have to look at many lines or messages.
 fn reads_many(ask: ReadAsk<'_>) -> bool {
-    [CacheList::KIND, CacheWatch::KIND, CacheNamespaces::KIND].contains(&ask.kind)
+    matches!(
+        ask.kind,
+        CacheList::KIND
+            | CacheWatch::KIND
+            | CacheNamespaces::KIND
+            | QueueList::KIND
+            | QueuePeek::KIND
+            | QueueShow::KIND
+    )
 }
 
 /// What came of an answer.

@@ -23,8 +23,10 @@ pub struct Salvaged {
     pub commit: Index,
     /// Who belongs to the group, by what it has; empty: the node keeps no replica, and the state is an empty one.
     pub members: Vec<Member>,
-    /// A snapshot of the state with all entries applied.
+    /// The pages that entries sealed, as files, and a snapshot of the state with all entries applied.
     pub snapshot: Vec<u8>,
+    /// The other pages that it names: their files belong before it.
+    pub filed: Vec<u64>,
 }
 
 impl Shard {
@@ -38,7 +40,12 @@ impl Shard {
         while self.applied < index {
             let next = self.applied.next();
             let entry = self.raft.log().entry(next).expect("what is not applied is in the log");
-            self.state.apply(entry.header.time, entry.header.kind, entry.payload, &mut wakes);
+            self.state.apply(
+                (next, entry.header.time),
+                entry.header.kind,
+                entry.payload,
+                &mut wakes,
+            );
             self.applied = next;
             wakes.clear();
         }
@@ -48,7 +55,14 @@ impl Shard {
         // One that was being caught up may not know yet who its group's members are.
         let unknown = *known == Configuration::UNKNOWN;
         let members = if unknown { Configuration::of_voters(alone) } else { known.clone() };
-        let mut snapshot = Vec::new();
+        self.hear_of_pages();
+        let (mut snapshot, mut filed) = (Vec::new(), Vec::new());
+        for page in self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0)) {
+            match self.pages.get(page) {
+                Some(bodies) => snapshot.extend(bodies.to_file(self.group, page, None)),
+                None => filed.push(page),
+            }
+        }
         members.encode(&mut snapshot);
         self.state.snapshot_whole(&mut snapshot);
         Some(Salvaged {
@@ -59,6 +73,7 @@ impl Shard {
             commit: self.raft.commit(),
             members: members.members().to_vec(),
             snapshot,
+            filed,
         })
     }
 }

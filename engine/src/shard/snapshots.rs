@@ -1,7 +1,7 @@
 //! A group's snapshots: made here, sent to a follower, or received from the leader.
 //!
 //! A snapshot replaces log in three steps, each of which waits for the one before: its file is on the
-//! disk (`Input::SnapshotSaved`); the journal's record of it is durable; the log and the older file
+//! disk (`Input::SnapshotSaved`), and so are its pages (`pages.rs`); the journal's record of it is durable; the log and the older file
 //! that it replaces are freed. A crash in between finds either the old pair or the new one.
 //!
 //! What takes long is done in slices, one a turn, after the turn's answers: [`Shard::work`].
@@ -76,6 +76,8 @@ struct Making {
     piece: Vec<u8>,
     /// Bytes in the pieces before it.
     before: u64,
+    /// For a backup: the pages that it names.
+    pages: Vec<u64>,
 }
 
 struct Saving {
@@ -85,6 +87,8 @@ struct Saving {
     offset: u64,
     /// A snapshot of the leader's: what takes the place of this state once it is on the disk.
     installs: Option<(Configuration, State)>,
+    /// Its file is on the disk, and it waits for its pages.
+    is_written: bool,
 }
 
 /// A snapshot in memory, to be read piece by piece.
@@ -185,7 +189,8 @@ impl Snapshots {
     fn make(&mut self, goal: Goal) {
         assert!(self.making.is_none(), "one snapshot is made at a time");
         let (pieces, piece) = (Vec::new(), Vec::new());
-        self.making = Some(Making { goal, point: None, pieces, piece, before: 0 });
+        self.making =
+            Some(Making { goal, point: None, pieces, piece, before: 0, pages: Vec::new() });
     }
 
     /// Frees some of what is of no use any more.
@@ -303,6 +308,11 @@ impl Shard {
                 making.point = Some(point);
                 if making.goal == Goal::Followers {
                     self.raft.on_snapshot_begun(point.0);
+                } else if let Some(bodies) = self.state.bodies() {
+                    self.pages.save_below(bodies.open_page());
+                    if making.goal == Goal::Backup {
+                        making.pages = bodies.pages_from(0).collect();
+                    }
                 }
                 // The members first, then the state.
                 self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
@@ -336,7 +346,7 @@ impl Shard {
             }
             (SliceProgress::Done, Goal::Backup) => {
                 let (pieces, total) = (making.pieces, making.before);
-                self.backup_made(step, OutgoingSnapshot { point, pieces, total });
+                self.backup_made(step, OutgoingSnapshot { point, pieces, total }, making.pages);
             }
         }
     }
@@ -348,7 +358,8 @@ impl Shard {
         let unsent = VecDeque::new();
         assert!(self.snapshots.saving.is_none(), "one is on its way to the disk at a time");
         assert!(bytes > 0, "a snapshot has bytes");
-        self.snapshots.saving = Some(Saving { point, unsent, offset: 0, installs: None });
+        self.snapshots.saving =
+            Some(Saving { point, unsent, offset: 0, installs: None, is_written: false });
         if !is_recorded_once_saved() {
             step.shared.journal.append(Record::Snapshot { group: self.group, index, term });
         }
@@ -363,6 +374,11 @@ impl Shard {
     /// Whether a snapshot is on its way to the disk.
     pub fn is_snapshotting(&self) -> bool {
         self.snapshots.is_busy()
+    }
+
+    /// Whether the disk has nothing of this replica's to report any more.
+    pub fn is_off_disk(&self) -> bool {
+        !self.is_snapshotting() && !self.pages.is_busy()
     }
 
     /// Frees what pins the oldest segment: by a snapshot when it is applied, else by saying it again
@@ -392,8 +408,33 @@ impl Shard {
 
     /// A snapshot is on the disk.
     pub fn on_saved(&mut self, step: &mut Step<'_>, index: Index) {
-        let Some(saving) = self.snapshots.saving.take() else { return };
+        let Some(saving) = &mut self.snapshots.saving else { return };
         assert_eq!(saving.point.0, index, "one snapshot of a group is saved at a time");
+        saving.is_written = true;
+        self.keep_saved(step);
+    }
+
+    /// Records a snapshot that is on the disk once its pages are too. One of the leader's whose pages nobody gives is given up:
+    ///
+    /// 1. Node 1 sends a snapshot to node 2, and falls. Node 3 has the entries, but does not know that they are committed.
+    /// 2. Node 3 has not sealed the pages yet. It commits nothing without node 2, which takes no entries while it installs.
+    pub(super) fn keep_saved(&mut self, step: &mut Step<'_>) {
+        let Some(saving) = self.snapshots.saving.as_ref().filter(|it| it.is_written) else {
+            return;
+        };
+        let lacks = saving.installs.is_some() && !self.pages.is_whole();
+        let is_over = if lacks { self.pages.is_starved(step.now) } else { self.pages.is_saved() };
+        let Some(saving) = self.snapshots.saving.take_if(|_| is_over) else { return };
+        if !lacks {
+            return self.record(step, saving);
+        }
+        step.effects.drops.push((self.group, saving.point.0));
+        self.snapshots.replaced.extend(saving.installs.map(|(_, state)| state));
+        self.raft.on_snapshot_refused();
+        self.pages.take_stock(self.state.lines().bodies(), step.now);
+    }
+
+    fn record(&mut self, step: &mut Step<'_>, saving: Saving) {
         let (index, term) = saving.point;
         match saving.installs {
             Some((configuration, state)) => {
@@ -408,6 +449,9 @@ impl Shard {
                 );
                 self.raft.raise_time(state.clock());
                 self.install_state(state);
+                if let Some(bodies) = self.state.bodies() {
+                    self.pages.take_stock(bodies, step.now);
+                }
                 self.applied = index;
                 self.settle(step);
             }
@@ -562,8 +606,13 @@ impl Shard {
         let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
         let (group, index) = (self.group, point.0);
         step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes });
+        if let Some(bodies) = installs.1.bodies() {
+            self.pages.take_stock(bodies, step.now);
+            self.pages.save_below(bodies.open_page());
+        }
         let (unsent, installs) = (pieces.into(), Some(installs));
-        self.snapshots.saving = Some(Saving { point, unsent, offset: 0, installs });
+        self.snapshots.saving =
+            Some(Saving { point, unsent, offset: 0, installs, is_written: false });
     }
 
     /// Hands the next piece of the leader's snapshot to the disk. False: there is none.

@@ -1,9 +1,9 @@
 //! What a group's entries mean: the meta group's machine, or a shard's.
 
-use crate::ids::{ClusterId, GroupId, SessionId};
+use crate::ids::{ClusterId, GroupId, Index, SessionId};
 use crate::level::Level;
 use crate::machine::meta::Meta;
-use crate::machine::{self, Applied, DeliveryView, Machine, Wake};
+use crate::machine::{self, Applied, Bodies, Machine, Wake};
 use crate::machine::{GrantsTurn, TransactionId, WaitHere, WaitId};
 use crate::machine::{Probe, ReadAsk, ReadAt, Restore, Restored, Slice, SliceProgress, View, Warm};
 use crate::status::MachineStatus;
@@ -145,11 +145,11 @@ impl State {
         }
     }
 
-    /// Applies the entry of this time and payload, as one of `kind`.
+    /// Applies the entry of this index, time and payload, as one of `kind`.
     #[inline]
     pub fn apply(
         &mut self,
-        time: Elapsed,
+        (index, time): (Index, Elapsed),
         kind: Kind,
         payload: &[u8],
         wakes: &mut Vec<Wake>,
@@ -159,7 +159,10 @@ impl State {
                 let outcome = meta.apply(kind, payload);
                 outcome.map_or(Applied::Nothing, Applied::Done)
             }
-            State::Data(machine) => machine.apply(time, kind, payload, wakes),
+            State::Data(machine) => {
+                machine.set_index(index.0);
+                machine.apply(time, kind, payload, wakes)
+            }
         }
     }
 
@@ -228,12 +231,18 @@ impl State {
         }
     }
 
-    /// The message of a delivery, while it is there.
-    pub fn delivery(&self, delivery: (u64, u32)) -> Option<DeliveryView<'_>> {
+    /// Which bodies of messages are in use, in a shard.
+    pub fn bodies(&self) -> Option<&Bodies> {
         match self {
             State::Meta(..) => None,
-            State::Data(machine) => machine.delivery(delivery),
+            State::Data(machine) => Some(machine.bodies()),
         }
+    }
+
+    /// Whether some queue has something.
+    #[inline]
+    pub(super) fn has_queues(&self) -> bool {
+        matches!(self, State::Data(machine) if machine.queue_room().0 > 0)
     }
 
     /// What the meta group's leader proposes while the cluster is not in its state yet.
@@ -291,7 +300,7 @@ impl State {
     /// The machine of a shard.
     ///
     /// # Panics
-    /// In the meta group: nothing that is asked of lines comes there.
+    /// In the meta group: nothing that is asked of lines or queues comes there.
     pub(super) fn lines(&self) -> &Machine {
         match self {
             State::Meta(..) => unreachable!("the meta group has no lines"),

@@ -1,6 +1,7 @@
 //! One step of a shard: when it is, what of the engine it may touch, and what the world is to do.
 
 use super::ENTRY_ROOM_BYTES;
+use super::calls::Caller;
 use super::conns::Conns;
 use super::desk::Desk;
 use super::held::Held;
@@ -15,6 +16,8 @@ use crate::raft::Output;
 use crate::raft::ReadMode;
 use crate::time::Time;
 use alloc::vec::Vec;
+use wire::message::QueueRows;
+use wire::queues::{Receipt, Row};
 
 /// What a step may touch besides its shard.
 pub struct Step<'a> {
@@ -56,6 +59,36 @@ pub struct Shared {
     pub proposed: usize,
     /// Whether a learner may be added in this turn: one at a time catches up.
     pub may_add: bool,
+    /// What the queues of each shard may take of memory.
+    pub queue_share: QueueMemory,
+    /// What the calendar showed at some moment, in milliseconds since 1970.
+    pub calendar: Option<(Time, u64)>,
+}
+
+/// What queues may take of memory, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueueMemory {
+    /// For handles of messages and other rows. Past it pushes are refused.
+    pub rows_bytes: u64,
+    /// For pages of bodies. Past it they lie in files.
+    pub pages_bytes: u64,
+}
+
+impl QueueMemory {
+    /// More than any test needs.
+    pub const AMPLE: QueueMemory = QueueMemory::of(1 << 40);
+
+    /// So much in all.
+    pub const fn of(bytes: u64) -> QueueMemory {
+        QueueMemory { rows_bytes: bytes - bytes / 4, pages_bytes: bytes / 4 }
+    }
+
+    /// The share of one among so many.
+    #[must_use]
+    pub fn among(self, count: usize) -> QueueMemory {
+        let count = count.max(1) as u64;
+        QueueMemory { rows_bytes: self.rows_bytes / count, pages_bytes: self.pages_bytes / count }
+    }
 }
 
 impl Shared {
@@ -76,7 +109,14 @@ impl Shared {
             scratch: Vec::new(),
             proposed: 0,
             may_add: false,
+            queue_share: QueueMemory::AMPLE,
+            calendar: None,
         }
+    }
+
+    /// What the calendar shows, in milliseconds since 1970, if anybody told it.
+    pub(super) fn unix_ms(&self, now: Time) -> Option<u64> {
+        self.calendar.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
     }
 
     /// The desk, to answer clients.
@@ -105,6 +145,16 @@ impl Step<'_> {
     /// How reads are made linearizable just now.
     pub(super) fn reads(&self) -> ReadMode {
         self.shared.reads(self.now)
+    }
+
+    /// Answers with what was done for each of several messages.
+    pub(super) fn receipts(&mut self, to: Caller, receipts: &[Receipt]) {
+        assert!(!receipts.is_empty(), "something was asked for");
+        let Shared { conns, scratch: rows, .. } = &mut *self.shared;
+        rows.clear();
+        receipts.iter().for_each(|receipt| receipt.write(rows));
+        Desk::new(conns, &mut self.effects.clients)
+            .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
     }
 
     /// The way to answer clients.

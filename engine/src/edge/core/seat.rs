@@ -4,16 +4,16 @@ use crate::edge::bridge::{Fatal, Post, ToControl};
 use crate::edge::clock;
 use crate::edge::counters::Counters;
 use crate::edge::data::{Plan, StartError};
-use crate::edge::files;
 use crate::edge::ring::Ring;
 use crate::edge::snapshots::LoadError;
 use crate::edge::wal::segments::{self, ReadError};
 use crate::edge::wal::{self, Wal, witness};
+use crate::edge::{files, pages};
 use crate::effects::{Effects, News, Note};
 use crate::engine::{Disk, Engine, Input, OpenError};
 use crate::ids::{GroupId, Incarnation, Index};
 use crate::journal::JournalError;
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use std::collections::VecDeque;
 use std::path::Path;
 
@@ -27,6 +27,8 @@ pub(super) struct Seat {
     pub effects: Effects,
     pub wal: Wal,
     write_began: Time,
+    /// When the engine is told the calendar again.
+    calendar_at: Time,
     /// Segments that could not be opened for want of a descriptor, and when to try again.
     unopened: Vec<(u32, Time)>,
 }
@@ -85,7 +87,8 @@ impl Seat {
             matches!(loaded, Ok(Found::Yes))
         };
         let witness = witnesses.copies();
-        let disk = Disk { segments: &slices, witness, snapshot: &mut snapshot };
+        let pages = pages::prepare(&dir).map_err(failed("listing pages"))?;
+        let disk = Disk { segments: &slices, witness, pages: &pages, snapshot: &mut snapshot };
         let mut effects = Effects::default();
         let mut config = (plan.make_config)(index);
         if plan.repair.as_ref().is_some_and(|repair| repair.is_renewed(index)) {
@@ -100,12 +103,28 @@ impl Seat {
         // All that was found was synced before it was read.
         let kept = witness::keep(&plan.data_dir, index, engine.witness());
         wal.attest(kept.map_err(failed("writing witnesses"))?);
-        Ok(Seat { index, engine, effects, wal, write_began: Time::ZERO, unopened: Vec::new() })
+        Ok(Seat {
+            index,
+            engine,
+            effects,
+            wal,
+            write_began: Time::ZERO,
+            calendar_at: Time::ZERO,
+            unopened: Vec::new(),
+        })
     }
 
     /// Feeds one input.
     pub fn on(&mut self, now: Time, input: Input<'_>) {
         self.engine.on(now, input, &mut self.effects);
+    }
+
+    /// Tells the engine what the calendar shows, once a second.
+    pub fn tell_calendar(&mut self, now: Time) {
+        if now >= self.calendar_at {
+            self.calendar_at = now + Duration::from_secs(1);
+            self.on(now, Input::Calendar { unix_ms: clock::unix_ms() });
+        }
     }
 
     /// Puts the write that the engine asked for under way.
@@ -188,6 +207,9 @@ impl Seat {
         }
         for (group, index) in self.effects.drops.drain(..) {
             control.send(ToControl::DropSnapshot { engine, group, index });
+        }
+        for job in self.effects.pages.drain(..) {
+            control.send(ToControl::Page { engine, job });
         }
         if self.effects.report.take().is_some() {
             control.send(ToControl::Report { engine });

@@ -37,6 +37,7 @@ fn facts() -> Facts {
 
 fn group(group: u32, leader: Option<u32>) -> GroupStatus {
     GroupStatus {
+        pages: Default::default(),
         group: GroupId(group),
         role: "leader",
         term: Term(3),

@@ -26,6 +26,7 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
             Member { node, incarnation, suffrage: Suffrage::Voter }
         };
         let salvaged = Salvaged {
+            filed: Vec::new(),
             group: GroupId(group),
             term: Term(term + 1),
             index: Index(*index),
@@ -37,7 +38,7 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
         (GroupId(group), (salvaged, None))
     };
     let groups = (0..).zip(groups).map(row).collect();
-    Survivor { manifest, groups, written_us: 1_000 }
+    Survivor { data_dir: PathBuf::new(), manifest, groups, written_us: 1_000 }
 }
 
 fn answer(nodes: &[u32]) -> BTreeSet<NodeId> {

@@ -88,7 +88,7 @@ fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
     };
     let witnesses = witness::load(data_dir, engine).unwrap();
     let witness = witnesses.copies();
-    let disk = Disk { segments: &slices, witness, snapshot: &mut snapshot };
+    let disk = Disk { segments: &slices, pages: &[], witness, snapshot: &mut snapshot };
     let config = EngineConfig {
         cluster: manifest.cluster,
         node: manifest.node,
@@ -106,6 +106,7 @@ fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
         heartbeat: Duration::from_millis(50),
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
+        queue_memory: crate::engine::QueueMemory::AMPLE,
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT,

@@ -18,7 +18,12 @@ fn one_of_five() -> (Engine, Effects) {
     let config = EngineConfig { engines: 2, shards: 9, founders, ..config() };
     let blank = vec![0; usize::try_from(SEGMENT).unwrap()];
     let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
-    let disk = Disk { segments: &segments, witness: [None; 2], snapshot: &mut |_, _, _| false };
+    let disk = Disk {
+        segments: &segments,
+        pages: &[],
+        witness: [None; 2],
+        snapshot: &mut |_, _, _| false,
+    };
     let mut effects = Effects::default();
     let engine = Engine::open(config, Time(1), disk, &mut effects).unwrap();
     (engine, effects)

@@ -253,6 +253,11 @@ pub(super) fn config_of_node(node: u32) -> EngineConfig {
 pub(super) fn open(config: EngineConfig, now: Time, effects: &mut Effects) -> Engine {
     let blank = vec![0; usize::try_from(config.segment_bytes).unwrap()];
     let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
-    let disk = Disk { segments: &segments, witness: [None; 2], snapshot: &mut |_, _, _| false };
+    let disk = Disk {
+        segments: &segments,
+        pages: &[],
+        witness: [None; 2],
+        snapshot: &mut |_, _, _| false,
+    };
     Engine::open(config, now, disk, effects).unwrap()
 }

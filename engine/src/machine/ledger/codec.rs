@@ -12,6 +12,8 @@
 //!           or 5 | code u16 | detail, from level 4 on
 //!           or 6 | wait | mode u8 | lease ms u32 | transaction    or  7 | wait | transaction, from level 5 on
 //!           or 8 | wait | mode u8 | lease ms u32 | transaction | hold at least, in ms, u32 | permits u32, from level 6 on
+//!           or 9 | wait | visibility ms u32 | most u16 | side u8 | fill u8 | ahead u8 | overflow u8
+//!           or 10 | rows of deliveries    or  11 | rows of receipts, all three from level 12 on
 //! wait:     ticket u64 | deadline u64 | name of the lock or queue | since u64 | note, from level 6 on
 //! transaction: number u64 | when it began, in ms, u64
 //! state: 0 = it lives, 1 = it ended, and its deadline is when it is forgotten
@@ -21,7 +23,7 @@
 
 use super::sessions::{Session, SessionState};
 use super::taken::Taken;
-use super::waiters::{Ask, Claim, Resource, Wait, Waiter, Waiters, Waitlist};
+use super::waiters::{Ask, Claim, Resource, Wait, Waiter, Waiters, Waitlist, Want};
 use super::window::{Remembered, Window};
 use super::{Ledger, Timer, Transaction};
 use crate::ids::SessionId;
@@ -39,6 +41,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::Put;
 use wire::message::LockMode;
+use wire::queues::{Fill, Receipt, Row, Side};
 use wire::{Code, Detail};
 
 impl Ledger {
@@ -277,6 +280,7 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
         Ask::Lock { .. } => 6,
         Ask::Upgrade { .. } => 7,
         Ask::Pop { .. } => 4,
+        Ask::Receive(_) => 9,
     });
     out.put_u64(waiter.ticket);
     out.put_u64(waiter.wait.deadline.0);
@@ -299,6 +303,11 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
         }
         Ask::Upgrade { transaction } => transaction.put(out),
         Ask::Pop { visibility_ms } => out.put_u32(visibility_ms),
+        Ask::Receive(Want { visibility_ms, most, side, fill, is_ahead, is_overflow }) => {
+            out.put_u32(visibility_ms);
+            out.put_u16(most);
+            out.put(&[side.number(), fill.number(), is_ahead.into(), is_overflow.into()]);
+        }
     }
 }
 
@@ -312,6 +321,11 @@ fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
             out.put_u8(1);
             out.put_u64(*id);
             out.put_u32(*delivery);
+        }
+        Outcome::Deliveries(rows) | Outcome::Receipts(rows) => {
+            out.put_u8(if matches!(outcome, Outcome::Deliveries(_)) { 10 } else { 11 });
+            put_count(out, rows.len() * Receipt::BYTES);
+            rows.iter().for_each(|row| row.write(out));
         }
         Outcome::Refused { code, detail } => {
             let detail = detail.as_ref().filter(|_| is_detail_written());
@@ -352,6 +366,17 @@ fn read_code(from: &mut RowReader<'_>) -> Result<Code, Corrupt> {
     Code::from_number(from.u16()?).ok_or(Corrupt::Malformed)
 }
 
+fn read_receipts(from: &mut RowReader<'_>) -> Result<Vec<Receipt>, Corrupt> {
+    Receipt::each(from.bytes()?).collect::<Result<_, _>>().map_err(|_| Corrupt::Malformed)
+}
+
+fn read_want(from: &mut RowReader<'_>) -> Result<Want, Corrupt> {
+    let (visibility_ms, most) = (from.u32()?, from.u16()?);
+    let choices = Side::from_number(from.u8()?).zip(Fill::from_number(from.u8()?));
+    let (side, fill) = choices.ok_or(Corrupt::Malformed)?;
+    Ok(Want { visibility_ms, most, side, fill, is_ahead: from.row()?, is_overflow: from.row()? })
+}
+
 /// A call as a row says it.
 enum Call {
     Done(Outcome),
@@ -368,7 +393,9 @@ fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Ca
             let detail = detail.map_err(|_| Corrupt::Malformed)?.ok_or(Corrupt::Malformed)?;
             Outcome::Refused { code, detail: Some(Box::new(detail.into_owned())) }
         }
-        what @ (3 | 4 | 6 | 7 | 8) => {
+        10 => Outcome::Deliveries(read_receipts(from)?.into()),
+        11 => Outcome::Receipts(read_receipts(from)?.into()),
+        what @ (3 | 4 | 6..=9) => {
             let (ticket, deadline) = (from.u64()?, from.time()?);
             let name = from.bytes()?.into();
             let (since, note) = match from.version > VERSION_TRANSACTIONS {
@@ -378,6 +405,7 @@ fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Ca
             let note = note.into();
             let ask = match what {
                 4 => Ask::Pop { visibility_ms: from.u32()? },
+                9 => Ask::Receive(read_want(from)?),
                 7 => Ask::Upgrade { transaction: Transaction::read(from)? },
                 _ => {
                     let mode = LockMode::from_number(from.u8()?).ok_or(Corrupt::Malformed)?;

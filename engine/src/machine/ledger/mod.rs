@@ -25,10 +25,10 @@ mod window;
 pub(super) use self::inspect::Census;
 pub(super) use self::past::{EndsNow, left_ms, millis_since};
 pub(super) use self::sessions::{Owned, Recalled, cancels_waits, gives_grants_back};
-pub(super) use self::timers::Timer;
+pub(super) use self::timers::{QueueTimer, Timer};
 pub(super) use self::transactions::{Owner, Transaction};
 pub(super) use self::unfinished::Unfinished;
-pub(super) use self::waiters::{Ask, Claim, Resource, Wait, Waiter, Waitlist};
+pub(super) use self::waiters::{Ask, Claim, Resource, Wait, Waiter, Waitlist, Want};
 pub(super) use self::window::Remembered;
 
 use self::past::Past;

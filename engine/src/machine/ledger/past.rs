@@ -258,7 +258,7 @@ impl Ledger {
         let Some(owner) = wait.ask.owner(wait.session) else { return };
         let (mode, weight) = match wait.ask {
             Ask::Lock { claim, .. } => (claim.mode, claim.weight),
-            Ask::Upgrade { .. } | Ask::Pop { .. } => (LockMode::Exclusive, 0),
+            Ask::Upgrade { .. } | Ask::Pop { .. } | Ask::Receive(_) => (LockMode::Exclusive, 0),
         };
         let (lock, note, since, end) = (&wait.name, &wait.note, wait.since, end_of(outcome));
         self.note_over(&EndsNow {
@@ -375,6 +375,9 @@ fn end_of(outcome: &Outcome) -> Ended {
         Outcome::Refused { code: Code::SessionUnknown, .. } => Ended::LeftLine,
         Outcome::Refused { code: Code::Deadlock, .. } => Ended::Deadlocked,
         Outcome::Refused { .. } => Ended::Refused,
-        Outcome::Done { .. } | Outcome::Delivered { .. } => Ended::Granted,
+        Outcome::Done { .. }
+        | Outcome::Delivered { .. }
+        | Outcome::Deliveries(_)
+        | Outcome::Receipts(_) => Ended::Granted,
     }
 }

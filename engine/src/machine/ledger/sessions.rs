@@ -211,6 +211,11 @@ impl Ledger {
         self.sessions.table[slot].waits > 0
     }
 
+    /// How many grants and messages a session has.
+    pub(in crate::machine) fn held_by(&self, slot: u32) -> usize {
+        self.sessions.table[slot].owned.len() - self.sessions.table[slot].waits as usize
+    }
+
     /// A session has thing `number` from now on.
     #[inline]
     pub(in crate::machine) fn own(&mut self, session: u32, number: u64, thing: Owned) {

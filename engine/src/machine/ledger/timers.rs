@@ -23,14 +23,25 @@ pub(in crate::machine) enum Timer {
     LockOpens(u32),
     /// The wait for a lock or a message ends.
     Wait(u32),
-    /// A message in flight becomes ready again.
-    Visibility(u32),
-    /// A delayed message becomes ready.
-    Delay(u32),
+    /// Something is due for a row of the queues.
+    Queue(QueueTimer, u32),
     /// A cache line ends.
     LineExpiry(u32),
     /// The lease of a line's owner ends.
     OwnerLapse(u32),
+}
+
+/// What is due in a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::machine) enum QueueTimer {
+    /// A visibility, a delay or a time to live ends.
+    Message,
+    /// A group has rested.
+    Group,
+    /// A breaker shuts, or a retention ends.
+    Partition,
+    /// A deduplication id or a position is forgotten.
+    Memo,
 }
 
 /// Every timer.

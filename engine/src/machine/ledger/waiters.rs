@@ -26,7 +26,8 @@ use crate::time::Elapsed;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Code;
-use wire::message::LockMode;
+use wire::message::{LockMode, QueueReceive};
+use wire::queues::{Fill, Side};
 
 /// Everybody who waits.
 pub(super) struct Waiters {
@@ -87,16 +88,53 @@ pub(in crate::machine) enum Ask {
     Pop {
         visibility_ms: u32,
     },
+    Receive(Want),
+}
+
+/// How messages are asked for, as [`QueueReceive`] tells.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::machine) struct Want {
+    pub(in crate::machine) visibility_ms: u32,
+    pub(in crate::machine) most: u16,
+    pub(in crate::machine) side: Side,
+    pub(in crate::machine) fill: Fill,
+    pub(in crate::machine) is_ahead: bool,
+    pub(in crate::machine) is_overflow: bool,
+}
+
+impl Want {
+    pub(in crate::machine) fn of(receive: &QueueReceive<'_>) -> Want {
+        let &QueueReceive { visibility_ms, most, side, fill, ahead, overflow, .. } = receive;
+        let most = u16::try_from(most).expect("a request is vetted");
+        Want { visibility_ms, most, side, fill, is_ahead: ahead > 0, is_overflow: overflow > 0 }
+    }
 }
 
 impl Ask {
+    /// How it asks for messages, which it does.
+    #[inline]
+    pub(in crate::machine) fn want(self) -> Want {
+        match self {
+            Ask::Pop { visibility_ms } => Want {
+                visibility_ms,
+                most: 1,
+                side: Side::Live,
+                fill: Fill::Spread,
+                is_ahead: false,
+                is_overflow: false,
+            },
+            Ask::Receive(want) => want,
+            Ask::Lock { .. } | Ask::Upgrade { .. } => unreachable!("it asks for a message"),
+        }
+    }
+
     /// Whose it is, if it is for a lock and of this session.
     pub(in crate::machine) fn owner(self, session: u32) -> Option<Owner> {
         match self {
             Ask::Lock { transaction, .. } | Ask::Upgrade { transaction } => {
                 Some(Owner { session, transaction })
             }
-            Ask::Pop { .. } => None,
+            Ask::Pop { .. } | Ask::Receive(_) => None,
         }
     }
 
@@ -104,7 +142,7 @@ impl Ask {
     fn timeout(self) -> Code {
         match self {
             Ask::Lock { .. } | Ask::Upgrade { .. } => Code::LockTimeout,
-            Ask::Pop { .. } => Code::QueueEmpty,
+            Ask::Pop { .. } | Ask::Receive(_) => Code::QueueEmpty,
         }
     }
 }
@@ -240,7 +278,9 @@ impl Ledger {
         let slot = self.waiters.rows.insert(Waiter { ticket, resource, wait, links: Links::NONE });
         match ask {
             Ask::Upgrade { .. } => waitlist.list.push_first(&mut self.waiters.rows, slot),
-            Ask::Lock { .. } | Ask::Pop { .. } => waitlist.list.push(&mut self.waiters.rows, slot),
+            Ask::Lock { .. } | Ask::Pop { .. } | Ask::Receive(_) => {
+                waitlist.list.push(&mut self.waiters.rows, slot)
+            }
         }
         self.note_wait(session, ask, (ticket, slot));
         self.waiters.for_locks += u64::from(matches!(resource, Resource::Lock(_)));

@@ -653,7 +653,7 @@ impl Locks {
                 !row.has_enough(claim) || (row.admits(claim) && !self.is_closed(lock))
             }
             Ask::Upgrade { .. } => self.ends_upgrade(lock, owner_of(next)),
-            Ask::Pop { .. } => unreachable!("a lock's waiters ask for the lock"),
+            Ask::Pop { .. } | Ask::Receive(_) => unreachable!("a lock's waiters ask for the lock"),
         }
     }
 

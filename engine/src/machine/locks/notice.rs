@@ -67,7 +67,7 @@ impl Locks {
 fn wanted_by(waiter: &Waiter) -> LockMode {
     match waiter.wait.ask {
         Ask::Lock { claim, .. } => claim.mode,
-        Ask::Upgrade { .. } | Ask::Pop { .. } => LockMode::Exclusive,
+        Ask::Upgrade { .. } | Ask::Pop { .. } | Ask::Receive(_) => LockMode::Exclusive,
     }
 }
 

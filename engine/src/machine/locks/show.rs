@@ -179,7 +179,7 @@ fn awaited_by<'a>(ledger: &Ledger, waiter: &'a Waiter, now: Elapsed) -> Party<'a
     let (mode, weight) = match waiter.wait.ask {
         Ask::Lock { claim, .. } => (claim.mode, claim.weight),
         Ask::Upgrade { .. } => (LockMode::Exclusive, 0),
-        Ask::Pop { .. } => unreachable!("a lock's waiters ask for the lock"),
+        Ask::Pop { .. } | Ask::Receive(_) => unreachable!("a lock's waiters ask for the lock"),
     };
     Party {
         owner,

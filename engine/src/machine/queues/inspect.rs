@@ -1,84 +1,153 @@
 //! What only the simulator and the tests look at: the queues' invariants, and their rows in one order.
 
-use super::codec::{Places, put_message, put_queue};
-use super::{MessageState, Queues, servable};
-use crate::machine::codec::LENGTH_BYTES;
+use super::bodies::BodyAt;
+use super::codec::{Places, QueueTable, put_group, put_memo, put_queue, put_schedule};
+use super::messages::MessageState;
+use super::room::{DOSSIER_BYTES, GROUP_BYTES, HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
+use super::{Counts, Queue, Queues};
+use crate::machine::codec::{LENGTH_BYTES, put_bytes};
 use crate::machine::inspect::{put_sorted, row};
-use crate::machine::ledger::{Ask, Census, Ledger, Owned, Resource};
+use crate::machine::ledger::{Census, Ledger, Owned, Resource};
+use crate::machine::slab::NIL;
+use crate::time::Elapsed;
 use alloc::vec::Vec;
-use wire::bytes::Put;
 
 impl Queues {
-    /// Looks at every queue and every message.
+    /// Looks at every row.
     ///
     /// # Panics
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, ledger: &Ledger, census: &mut Census) {
-        let (mut ready, mut messages) = (0, 0);
         for (slot, queue) in self.queues.iter() {
-            assert!(queue.messages > 0 || !queue.waitlist.is_empty(), "a queue is for something");
-            let next = servable(ledger, queue);
+            assert!(
+                queue.memory > 0 || queue.sides.is_some() || queue.is_awaited(),
+                "a queue is for something"
+            );
+            let next = self.servable(ledger, queue).map_or(0, |waiter| waiter.ticket);
             ledger.verify_waitlist(&queue.waitlist, Resource::Queue(slot), next, census);
-            messages += queue.messages;
-            ready += queue.ready.len();
-            for ((priority, id), message) in &queue.ready {
-                let message = &self.messages[*message];
-                assert_eq!((message.priority, message.id), (*priority, *id));
-                assert!(message.queue == slot && message.state == MessageState::Ready);
-            }
-            for waiter in ledger.waiters_in(&queue.waitlist) {
-                assert!(matches!(waiter.wait.ask, Ask::Pop { .. }), "it asks for a message");
-                assert_eq!(*waiter.wait.name, *queue.name, "it says the queue's name");
+            ledger.verify_waitlist(&queue.overflow, Resource::Queue(slot), 0, census);
+            let due = queue.partition.as_ref().map(|it| it.armed);
+            assert!(
+                due.is_none_or(|due| due == self.partition_deadline(queue)),
+                "its timer follows"
+            );
+            census.timers += usize::from(due.is_some_and(|due| due != Elapsed::MAX));
+            self.verify_queue(slot, queue);
+        }
+        for (slot, it) in self.dossiers.iter() {
+            assert_eq!(self.queues[it.queue].backlog.get(it.handle.id), Some(it.handle));
+            census.timers += usize::from(it.due() != Elapsed::MAX);
+            if let MessageState::InFlight { session, .. } = it.state {
+                census.messages += 1;
+                assert_eq!(
+                    ledger.owned(session, it.handle.id),
+                    Some(Owned::Message(slot)),
+                    "a session knows its messages"
+                );
             }
         }
-        let (mut bytes, mut counts) = (0, [0; 3]);
-        for (slot, message) in self.messages.iter() {
-            bytes += message.cost();
-            match message.state {
-                MessageState::Ready => counts[0] += 1,
-                MessageState::InFlight { session, .. } => {
-                    counts[1] += 1;
-                    census.timers += 1;
-                    census.messages += 1;
-                    let owned = ledger.owned(session, message.id);
-                    assert_eq!(owned, Some(Owned::Message(slot)), "a session knows its messages");
-                }
-                MessageState::Delayed { .. } => {
-                    counts[2] += 1;
-                    census.timers += 1;
-                }
+        for (slot, group) in self.groups.iter() {
+            let rests = group.pace.rests_until != Elapsed::MAX;
+            assert!(group.messages > 0 || rests, "a group is for something");
+            assert_eq!(group.listed, self.turn_of(slot), "a group that can deliver has a turn");
+            assert!(group.listed.is_none_or(|at| self.queues[group.queue].turns[&at] == slot));
+            census.timers += usize::from(rests);
+        }
+        census.timers += self.memos.len();
+        let paged = self.all_messages().filter(|it| it.handle.body != BodyAt::INLINE);
+        assert_eq!(
+            paged.map(|it| u64::from(it.handle.bytes())).sum::<u64>(),
+            self.bodies.bytes(),
+            "a body is one message's"
+        );
+        let messages = self.all_messages().count();
+        assert_eq!(messages, self.rows(QueueTable::Messages), "messages are counted");
+        let rows = [
+            messages,
+            self.dossiers.len(),
+            self.groups.len(),
+            self.memos.len(),
+            self.schedules.table.len(),
+        ];
+        let each = [HANDLE_BYTES, DOSSIER_BYTES, GROUP_BYTES, MEMO_BYTES, SCHEDULE_BYTES];
+        let memory: u64 =
+            rows.into_iter().zip(each).map(|(rows, each)| rows as u64 * each as u64).sum();
+        assert_eq!(memory, self.memory, "rows are counted");
+        assert_eq!(
+            memory,
+            self.queues.iter().map(|(_, it)| it.memory).sum::<u64>(),
+            "each for its queue"
+        );
+    }
+
+    fn verify_queue(&self, slot: u32, queue: &Queue) {
+        let (mut counts, mut loose) = (Counts::default(), Vec::new());
+        for handle in queue.backlog.from(0) {
+            counts.bytes += u64::from(handle.bytes());
+            let state = self.state(&self.message_of(slot, handle));
+            match state {
+                MessageState::Ready => counts.ready += 1,
+                MessageState::InFlight { .. } => counts.in_flight += 1,
+                MessageState::Delayed { .. } => counts.delayed += 1,
+            }
+            if handle.group == NIL {
+                loose.extend((state == MessageState::Ready).then(|| handle.order()));
+            } else {
+                let stands = matches!(
+                    state,
+                    MessageState::Ready | MessageState::Delayed { blocks: true, .. }
+                );
+                assert_eq!(self.groups[handle.group].line.get(handle.id).is_some(), stands);
             }
         }
-        assert_eq!(messages, self.messages.len(), "a message is in one queue");
-        assert_eq!(ready as u64, counts[0], "a ready message is in its queue's order");
-        let sums = &self.counts;
-        let counted = [sums.ready, sums.in_flight, sums.delayed];
-        assert_eq!(counts, counted, "messages are counted where they are");
-        assert_eq!(bytes, sums.bytes, "messages' bytes are counted");
+        loose.sort_unstable();
+        assert!(queue.loose.from(0).eq(loose), "a ready message is in its queue's order");
+        assert_eq!(counts, queue.counts, "messages are counted where they are");
+        assert_eq!(
+            counts.ready,
+            queue.depths.iter().map(|it| it.1).sum::<u64>(),
+            "and by priority"
+        );
     }
 
-    /// Appends every queue, sorted by its bytes.
-    pub(in crate::machine) fn put_sorted_queues(&self, out: &mut Vec<u8>) {
-        self.sorted_queues().into_iter().for_each(|(row, _)| out.put(&row));
-    }
-
-    /// The queues' rows, sorted by their bytes, with their slots.
-    fn sorted_queues(&self) -> Vec<(Vec<u8>, u32)> {
-        let rows = self.queues.iter().map(|(slot, queue)| (row(|out| put_queue(out, queue)), slot));
-        let mut rows: Vec<_> = rows.collect();
-        rows.sort_unstable();
-        rows
-    }
-
-    /// Appends every message, sorted by its bytes.
-    pub(in crate::machine) fn put_sorted_messages(&self, ledger: &Ledger, out: &mut Vec<u8>) {
-        let mut places = Places::default();
-        self.sorted_queues().iter().for_each(|(_, slot)| places.put(*slot));
-        let rows = self.messages.iter().map(|(_, message)| {
-            let mut row = row(|out| put_message(out, message, ledger));
-            places.rename(&mut row[LENGTH_BYTES..]);
-            row
-        });
-        put_sorted(out, rows);
+    /// Appends every row of a table, sorted by its bytes.
+    pub(in crate::machine) fn put_sorted(
+        &self,
+        ledger: &Ledger,
+        table: QueueTable,
+        out: &mut Vec<u8>,
+    ) {
+        let (level, mut places) = (ledger.level(), Places::default());
+        let mut queues: Vec<_> = self
+            .queues
+            .iter()
+            .map(|(slot, it)| (row(|out| put_queue(out, it, level)), slot))
+            .collect();
+        queues.sort_unstable();
+        queues.iter().for_each(|(_, slot)| places.put(*slot));
+        let mut rows: Vec<Vec<u8>> = match table {
+            QueueTable::Common => {
+                return self.common(ledger).iter().for_each(|row| put_bytes(out, row));
+            }
+            QueueTable::Queues => return queues.iter().for_each(|(row, _)| out.extend(row)),
+            QueueTable::Groups => {
+                self.groups.iter().map(|(_, it)| row(|out| put_group(out, it))).collect()
+            }
+            QueueTable::Messages => self
+                .all_messages()
+                .map(|it| row(|out| self.put_message(out, &it, ledger, level)))
+                .collect(),
+            QueueTable::Memos => {
+                self.memos.iter().map(|(_, it)| row(|out| put_memo(out, it))).collect()
+            }
+            QueueTable::Schedules => self
+                .schedules
+                .table
+                .iter()
+                .map(|(_, it)| row(|out| put_schedule(out, it)))
+                .collect(),
+        };
+        rows.iter_mut().for_each(|row| places.rename(&mut row[LENGTH_BYTES..]));
+        put_sorted(out, rows.into_iter());
     }
 }

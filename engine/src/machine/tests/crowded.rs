@@ -131,7 +131,7 @@ impl Witness {
                     assert!(wait.is_some_and(|wait| wait.exclusive), "it holds it shared");
                 }
                 Outcome::Refused { .. } => assert!(wait.is_none(), "{wait:?} is not over"),
-                Outcome::Delivered { .. } => panic!("nobody popped"),
+                _ => panic!("nobody popped"),
             }
         }
     }

@@ -24,3 +24,4 @@ mod sessions;
 mod show;
 mod slices;
 mod timing;
+mod topics;

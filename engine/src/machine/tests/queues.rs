@@ -19,7 +19,10 @@ fn a_delivery_resolves_to_its_payload_while_it_is_in_flight() {
     let id = token(kit.push(1, "q", 7, b"payload"));
     let delivery = delivered(kit.pop(1, "q", 0, 1_000));
     let view = kit.machine.delivery(delivery).expect("it is in flight");
-    assert_eq!((view.id, view.delivery, view.priority, view.payload), (id, 1, 7, &b"payload"[..]));
+    assert_eq!(
+        (view.label.id, view.label.delivery, view.label.priority, view.body.unwrap().payload),
+        (id, 1, 7, &b"payload"[..])
+    );
     kit.tick(1_000);
     assert!(kit.machine.delivery(delivery).is_none());
     kit.pop(1, "q", 0, 1_000);

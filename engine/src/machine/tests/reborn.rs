@@ -83,7 +83,7 @@ fn every_message_is_there_once_at_its_place_with_its_deliveries() {
         other.pop(9, "jobs", 0, 60_000)
     {
         let view = other.machine.delivery((id, delivery)).expect("it is in flight");
-        popped.push((view.priority, view.delivery, view.payload[0]));
+        popped.push((view.label.priority, view.label.delivery, view.body.unwrap().payload[0]));
     }
     // By priority; session 1, which had the first, ended before the snapshot.
     assert_eq!(popped, [(5, 2, 5), (6, 3, 4), (8, 1, 2), (9, 1, 1), (10, 1, 0)]);

@@ -159,11 +159,13 @@ impl Play {
 
     fn describe(&self, outcome: Outcome) -> String {
         match outcome {
+            Outcome::Deliveries(_) | Outcome::Receipts(_) => unreachable!("no script has topics"),
             Outcome::Done { token: 0 } => "done".into(),
             Outcome::Done { token } => format!("done {token}"),
             Outcome::Delivered { id, delivery } => {
                 let view = self.kit.machine.delivery((id, delivery));
-                let payload = view.map_or("gone".into(), |it| String::from_utf8_lossy(it.payload));
+                let payload = view
+                    .map_or("gone".into(), |it| String::from_utf8_lossy(it.body.unwrap().payload));
                 format!("message {id}, delivery {delivery}: {payload}")
             }
             Outcome::Refused { code, detail: None } => format!("{code:?}"),

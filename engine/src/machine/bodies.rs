@@ -1,0 +1,68 @@
+//! What those need of queues who stand beside the machine: who keeps sealed pages, who has a calendar, who knows the memory.
+
+use super::{Bodies, BodyAt, Machine, MessageView, PageNews, QueueRoom, Turn};
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use wire::message::QueuePeek;
+use wire::queues::Schedule;
+
+impl Machine {
+    /// A message by its id and the number of a delivery. None if that delivery is no longer in flight.
+    #[inline(always)]
+    pub fn delivery(&self, (id, delivery): (u64, u32)) -> Option<MessageView<'_>> {
+        self.queues.view_delivery(id, delivery, self.ledger.clock())
+    }
+
+    /// A page of a queue's messages at some moment, and the id from which to go on, or 0.
+    pub fn peek(&self, peek: &QueuePeek<'_>, at: Elapsed) -> (Vec<MessageView<'_>>, u64) {
+        self.queues.peek(&self.ledger, peek, at)
+    }
+
+    /// Which bodies are in use.
+    pub fn bodies(&self) -> &Bodies {
+        self.queues.bodies()
+    }
+
+    /// The sealed pages that are in use.
+    pub fn pages(&self) -> impl Iterator<Item = u64> {
+        self.bodies().pages_from(0)
+    }
+
+    /// What became of pages: to be taken by whoever keeps them.
+    #[inline]
+    pub fn page_news(&mut self) -> &mut Vec<PageNews> {
+        self.queues.page_news()
+    }
+
+    /// What the rows of queues take, in bytes, and what they may.
+    #[inline]
+    pub fn queue_room(&self) -> (u64, QueueRoom) {
+        self.queues.room()
+    }
+
+    /// How many partitions deliver nothing for their breaker or their dead letters.
+    #[inline]
+    pub fn queues_halted(&self) -> u64 {
+        self.queues.halted()
+    }
+
+    /// All schedules with their numbers, the one first that ticks next.
+    #[inline]
+    pub fn next_ticks(&self) -> impl Iterator<Item = (u64, Schedule<'_>)> {
+        self.queues.next_ticks()
+    }
+
+    /// The entry of this index is applied next: for people to see with what it does.
+    #[inline]
+    pub fn set_index(&mut self, index: u64) {
+        self.queues.set_index(index);
+    }
+
+    /// Removes the messages whose bodies nobody has. Says how many they were. Not for a machine that has replicas.
+    pub fn remove_bodiless(&mut self, has: impl Fn(BodyAt) -> bool) -> u64 {
+        assert!(!self.ledger.has_waiters(), "nobody is to be told");
+        let turn =
+            &mut Turn { now: self.clock(), steps: u32::MAX, taken: 0, wakes: &mut Vec::new() };
+        self.queues.remove_bodiless(&mut self.ledger, has, turn)
+    }
+}

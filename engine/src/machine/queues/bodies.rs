@@ -1,0 +1,279 @@
+//! The bodies of messages, in numbered pages.
+//!
+//! A body is appended to the *open* page, which is state. A full page is *sealed*: its bytes leave the machine, which only knows
+//! which of its bodies are in use. No entry reads a body. So a page may lie in a file, and go as soon as nothing is in use.
+//!
+//! ```text
+//! file:  magic "TCPG" | length of all of it u32 | group u32 | page u64 | ( place u16 | `Body` )... | CRC-32C u32 of all before
+//! ```
+//!
+//! # Invariants
+//!
+//! - Every replica puts a body at the same place of the same page.
+//! - A copy of a page lacks only bodies that were not in use when it was made.
+
+use crate::ids::GroupId;
+use crate::limits::PAGE_BODIES_MAX;
+use crate::mutant::{self, Mutant};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader, put_u32_at, u32_at};
+use wire::queues::{Body, Row};
+
+const MAGIC: &[u8] = b"TCPG";
+/// Where a body begins that a copy lacks.
+const ABSENT: u32 = u32::MAX;
+
+/// Where a body lies: its page, and its place there.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BodyAt(pub(super) u64);
+
+impl BodyAt {
+    /// In the message's own row: it was pushed before there were pages.
+    pub(super) const INLINE: BodyAt = BodyAt(0);
+
+    /// The page's number, from 1.
+    pub fn page(self) -> u64 {
+        self.0 >> 16
+    }
+
+    /// Its place in the page, from 0.
+    pub fn place(self) -> usize {
+        (self.0 & 0xffff) as usize
+    }
+}
+
+/// A page in memory.
+#[derive(Default)]
+pub struct BodyPage {
+    pub(super) bytes: Vec<u8>,
+    /// Where each body begins, by its place.
+    starts: Vec<u32>,
+}
+
+impl BodyPage {
+    /// What it takes of memory, in bytes.
+    pub fn memory(&self) -> u64 {
+        (self.bytes.capacity() + self.starts.capacity() * size_of::<u32>()) as u64
+    }
+
+    /// The body at a place, if this copy has it.
+    #[inline]
+    pub fn body(&self, place: usize) -> Option<Body<'_>> {
+        let start = *self.starts.get(place)? as usize;
+        Body::read(&mut Reader::new(self.bytes.get(start..)?)).ok()
+    }
+
+    /// The bodies that this copy has.
+    pub fn usage(&self) -> PageUse {
+        let mut usage = PageUse::default();
+        self.bodies().for_each(|(place, body)| usage.add(place, body.bytes() as u32));
+        usage
+    }
+
+    fn bodies(&self) -> impl Iterator<Item = (usize, Body<'_>)> {
+        (0..self.starts.len()).filter_map(|place| Some((place, self.body(place)?)))
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, body: &Body<'_>) {
+        self.starts.push(u32::try_from(self.bytes.len()).expect("a page is far below 4 GiB"));
+        body.write(&mut self.bytes);
+    }
+
+    /// Its file: with the bodies that are in use, or with all.
+    pub fn to_file(&self, group: GroupId, page: u64, usage: Option<&PageUse>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.bytes.len() + 2 * self.starts.len() + 32);
+        out.put(MAGIC);
+        out.put_u32(0);
+        out.put_u32(group.0);
+        out.put_u64(page);
+        for (place, body) in self.bodies().filter(|(place, _)| is_written(usage, *place)) {
+            out.put_u16(u16::try_from(place).expect("a page has few bodies"));
+            body.write(&mut out);
+        }
+        let length = u32::try_from(out.len() + 4).expect("a page is far below 4 GiB");
+        put_u32_at(&mut out, MAGIC.len(), length);
+        out.put_u32(crc32c::crc32c(&out));
+        out
+    }
+
+    /// The length of the file with which some bytes begin, if they do.
+    pub fn file_bytes(bytes: &[u8]) -> Option<usize> {
+        Some(Reader::new(bytes.strip_prefix(MAGIC)?).u32().ok()? as usize)
+    }
+
+    /// What a file has, and of which group and page it is. None: it is damaged.
+    pub fn from_file(file: &[u8]) -> Option<((GroupId, u64), BodyPage)> {
+        let (summed, sum) = file.split_last_chunk::<4>()?;
+        if BodyPage::file_bytes(summed)? != file.len() || !is_right(summed, u32_at(sum, 0)) {
+            return None;
+        }
+        let mut from = Reader::new(&summed[MAGIC.len() + 4..]);
+        let name = (GroupId(from.u32().ok()?), from.u64().ok()?);
+        let mut starts = Vec::new();
+        while !from.is_empty() {
+            starts.resize(place_read(from.u16().ok()?), ABSENT);
+            starts.push((summed.len() - from.rest().len()) as u32);
+            Body::read(&mut from).ok()?;
+        }
+        Some((name, BodyPage { bytes: summed.to_vec(), starts }))
+    }
+}
+
+/// Which bodies of a page are in use.
+#[derive(Clone, Default, Debug)]
+pub struct PageUse {
+    /// A bit for each place.
+    places: Vec<u64>,
+    bytes: u32,
+}
+
+impl PageUse {
+    /// What they take, in bytes.
+    pub fn bytes(&self) -> u32 {
+        self.bytes
+    }
+
+    /// Whether the body at a place is.
+    pub fn has(&self, place: usize) -> bool {
+        self.places.get(place / 64).is_some_and(|word| word & (1 << (place % 64)) != 0)
+    }
+
+    #[inline]
+    fn add(&mut self, place: usize, bytes: u32) {
+        while self.places.len() <= place / 64 {
+            self.places.push(0);
+        }
+        self.places[place / 64] |= 1 << (place % 64);
+        self.bytes += bytes;
+    }
+
+    #[inline]
+    fn take(&mut self, place: usize, bytes: u32) {
+        assert!(self.has(place), "a body is one message's");
+        self.places[place / 64] &= !(1 << (place % 64));
+        self.bytes -= bytes;
+    }
+}
+
+/// What became of a page: for whoever keeps its bytes.
+pub enum PageNews {
+    /// It is full.
+    Sealed(u64, BodyPage),
+    /// Much less of it is in use than was, or nothing.
+    Shrunk(u64),
+}
+
+/// A shard's pages.
+#[derive(Default)]
+pub struct Bodies {
+    /// How many were sealed: the open one has the next number.
+    pub(super) count: u64,
+    pub(super) open: BodyPage,
+    open_use: PageUse,
+    /// Those of which something is in use.
+    sealed: BTreeMap<u64, PageUse>,
+    /// Until somebody takes it: no state.
+    pub(super) news: Vec<PageNews>,
+}
+
+impl Bodies {
+    /// The number of the open page.
+    pub fn open_page(&self) -> u64 {
+        self.count + 1
+    }
+
+    /// The sealed pages that are in use, from a number on.
+    pub fn pages_from(&self, page: u64) -> impl Iterator<Item = u64> {
+        self.sealed.range(page..).map(|(page, _)| *page)
+    }
+
+    /// What is in use of a sealed page, if anything is.
+    pub fn usage(&self, page: u64) -> Option<&PageUse> {
+        self.sealed.get(&page)
+    }
+
+    /// Whether a page is never needed again.
+    pub fn is_spent(&self, page: u64) -> bool {
+        page <= self.count && !self.sealed.contains_key(&page)
+    }
+
+    /// Appends a body. Pages have so many bytes, but for one with a single body.
+    #[inline]
+    pub(super) fn put(&mut self, body: &Body<'_>, page_bytes: u32) -> BodyAt {
+        let (bodies, bytes) = (self.open.starts.len(), self.open.bytes.len() + body.bytes());
+        if bodies == PAGE_BODIES_MAX || (bodies > 0 && bytes > page_bytes as usize) {
+            self.seal();
+        }
+        let place = self.open.starts.len();
+        self.open.push(body);
+        self.open_use.add(place, body.bytes() as u32);
+        BodyAt(self.open_page() << 16 | place as u64)
+    }
+
+    #[cold]
+    fn seal(&mut self) {
+        assert!(self.open_use.bytes > 0, "a page of which nothing is in use begins anew");
+        self.count += 1;
+        // A copy of its exact size: the open page's memory stays warm.
+        let page = BodyPage { bytes: self.open.bytes.clone(), starts: self.open.starts.clone() };
+        self.open.bytes.clear();
+        self.open.starts.clear();
+        self.sealed.insert(self.count, core::mem::take(&mut self.open_use));
+        self.news.push(PageNews::Sealed(self.count, page));
+    }
+
+    /// A message that was read from a snapshot has this body.
+    pub(super) fn hold(&mut self, at: BodyAt, bytes: u32) {
+        assert!(at != BodyAt::INLINE, "it lies in a page");
+        match at.page() > self.count {
+            true => self.open_use.add(at.place(), bytes),
+            false => self.sealed.entry(at.page()).or_default().add(at.place(), bytes),
+        }
+    }
+
+    /// A body is not in use any more.
+    #[inline]
+    pub(super) fn release(&mut self, at: BodyAt, bytes: u32) {
+        if at.page() > self.count {
+            self.open_use.take(at.place(), bytes);
+            if self.open_use.bytes == 0 {
+                self.open.bytes.clear();
+                self.open.starts.clear();
+            }
+        } else if at != BodyAt::INLINE {
+            let usage = self.sealed.get_mut(&at.page()).expect("a body's page is in use");
+            let before = usage.bytes.leading_zeros();
+            usage.take(at.place(), bytes);
+            if usage.bytes.leading_zeros() > before {
+                self.news.push(PageNews::Shrunk(at.page()));
+            }
+            if usage.bytes == 0 {
+                self.sealed.remove(&at.page());
+            }
+        }
+    }
+
+    /// What all bodies take that are in use, in bytes.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(super) fn bytes(&self) -> u64 {
+        self.sealed.values().chain([&self.open_use]).map(|usage| u64::from(usage.bytes)).sum()
+    }
+}
+
+/// Each body that is in use is written.
+fn is_written(usage: Option<&PageUse>, place: usize) -> bool {
+    let is_lost = |usage: &PageUse| mutant::on(Mutant::PageThinnedTooFar) && !usage.has(0);
+    usage.is_none_or(|usage| usage.has(place) && !is_lost(usage))
+}
+
+/// A file is believed only as far as its checksum goes.
+fn is_right(summed: &[u8], sum: u32) -> bool {
+    crc32c::crc32c(summed) == sum || mutant::on(Mutant::PageUnchecked)
+}
+
+/// A body is found at the place at which it was written.
+fn place_read(place: u16) -> usize {
+    usize::from(place) + usize::from(mutant::on(Mutant::PageOfAnother))
+}

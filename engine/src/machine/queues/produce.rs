@@ -1,0 +1,272 @@
+//! How messages come: alone or several at once, unless they were seen before, are not unique, or belong elsewhere by now.
+
+use super::bodies::BodyAt;
+use super::memos::MemoKind;
+use super::messages::{MessageHandle, MessageState, Rare};
+use super::{Pushed, Queues};
+use crate::level::Level;
+use crate::machine::ledger::Ledger;
+use crate::machine::slab::NIL;
+use crate::machine::{Outcome, Turn};
+use crate::mutant::{self, Mutant};
+use crate::time::{Elapsed, millis};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wire::Code;
+use wire::limits::SEND_MESSAGES_MAX;
+use wire::message::{QueuePush, QueueSend};
+use wire::queues::{Draft, Event, Fate, Receipt, Row, Side, Unique};
+
+impl Queues {
+    /// Appends a message that says nothing but its priority. Gives its id.
+    pub(super) fn push(
+        &mut self,
+        ledger: &mut Ledger,
+        push: &QueuePush<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Result<u64, Code> {
+        let probe = self.probe(push.name, Side::Live);
+        let found = self.queues.find_at(&probe, push.name);
+        self.vet_push(ledger, push, found, &mut Pushed::default())?;
+        let queue = found.unwrap_or_else(|| self.make_queue(probe, push.name, Side::Live));
+        let id = match ledger.level() >= Level::TOPICS {
+            true => self.enqueue(
+                ledger,
+                queue,
+                &Draft { priority: push.priority, ..Draft::of(push.payload) },
+            ),
+            false => self.enqueue_inline(ledger, queue, push),
+        };
+        self.advance(ledger, queue, turn);
+        Ok(id)
+    }
+
+    #[inline]
+    pub(super) fn vet_push(
+        &self,
+        ledger: &Ledger,
+        push: &QueuePush<'_>,
+        queue: Option<u32>,
+        pushed: &mut Pushed,
+    ) -> Result<(), Code> {
+        pushed.add(&Draft::of(push.payload));
+        match ledger.level() >= Level::TOPICS {
+            true => self.vet_room(push.name, queue, pushed),
+            false => self.vet_room_inline(queue, pushed),
+        }
+    }
+
+    /// Appends several messages.
+    pub(super) fn send(
+        &mut self,
+        ledger: &mut Ledger,
+        send: &QueueSend<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Result<Outcome, Code> {
+        let found = self.queues.find(send.name);
+        let count = self.vet_send(ledger, send, found, &mut Pushed::default());
+        let count = count.inspect_err(|code| self.forget_refused(ledger, send, found, *code))?;
+        let queue = found.unwrap_or_else(|| self.queue(send.name, Side::Live));
+        let mut receipts = Vec::with_capacity(count);
+        for draft in Draft::each(send.drafts).flatten() {
+            let (fate, id) = self.admit(ledger, queue, &draft);
+            receipts.push(Receipt { id, number: fate.number().into() });
+        }
+        assert_eq!(receipts.len(), count, "each has a receipt");
+        self.advance(ledger, queue, turn);
+        Ok(Outcome::Receipts(receipts.into()))
+    }
+
+    /// Whether a send is taken. Says how many messages it has.
+    fn vet_send(
+        &self,
+        ledger: &Ledger,
+        send: &QueueSend<'_>,
+        queue: Option<u32>,
+        pushed: &mut Pushed,
+    ) -> Result<usize, Code> {
+        let (mut count, before) = (0, *pushed);
+        for draft in Draft::each(send.drafts) {
+            let draft = draft.map_err(|_| Code::BadMessage)?;
+            draft.vet()?;
+            pushed.add(&draft);
+            count += 1;
+            if pushed.count > SEND_MESSAGES_MAX {
+                return Err(Code::TooLarge);
+            }
+        }
+        if count == 0 {
+            return Err(Code::BadMessage);
+        }
+        if send.version > self.version(queue) {
+            return Err(Code::TopicBehind);
+        }
+        self.vet_room(send.name, queue, pushed).map(|()| count).or_else(|full| {
+            // What is not queued needs no room: a producer that asks again learns that it was taken.
+            let (queue, mut needed) = (queue.ok_or(full)?, before);
+            let drafts = Draft::each(send.drafts).flatten();
+            drafts
+                .filter(|it| self.fate(ledger, queue, it).0 == Fate::Queued)
+                .for_each(|it| needed.add(&it));
+            let needs = needed.count > before.count;
+            if needs {
+                self.vet_room(send.name, Some(queue), &needed).map(|()| count)
+            } else {
+                Ok(count)
+            }
+        })
+    }
+
+    /// The same beside other writes, where nobody is told of each message.
+    pub(super) fn vet_send_in_batch(
+        &self,
+        ledger: &Ledger,
+        send: &QueueSend<'_>,
+        pushed: &mut Pushed,
+    ) -> Result<(), Code> {
+        let queue = self.queues.find(send.name);
+        self.vet_send(ledger, send, queue, pushed)?;
+        let Some(queue) = queue else { return Ok(()) };
+        Draft::each(send.drafts).flatten().try_for_each(|it| {
+            match self.fate(ledger, queue, &it).0 {
+                Fate::Moved => Err(Code::TopicChanged),
+                Fate::Refused => Err(Code::NotUnique),
+                Fate::Queued | Fate::Duplicate | Fate::Coalesced => Ok(()),
+            }
+        })
+    }
+
+    /// What would become of a message, and the id of the one that it meets, or 0.
+    #[inline]
+    fn fate(&self, ledger: &Ledger, queue: u32, draft: &Draft<'_>) -> (Fate, u64) {
+        if draft.key().is_empty() {
+            return (Fate::Queued, 0);
+        }
+        if let Some(id) = self.recall(ledger.clock(), queue, MemoKind::Dedup, draft.dedup) {
+            return (Fate::Duplicate, id);
+        }
+        if !self.is_batch && self.is_stray(queue, draft.key()) && !self.holds(queue, draft.group) {
+            return (Fate::Moved, 0);
+        }
+        match (draft.unique, self.queued_beside(queue, draft)) {
+            (Unique::Refuse, Some(id)) => (Fate::Refused, id),
+            (Unique::Coalesce, Some(id)) => (Fate::Coalesced, id),
+            (_, replaced) => (Fate::Queued, replaced.unwrap_or(0)),
+        }
+    }
+
+    /// A partition keeps a group as long as it has something of it.
+    pub(super) fn holds(&self, queue: u32, group: &[u8]) -> bool {
+        let has = self.find_group(queue, group).is_some_and(|it| self.groups[it].messages > 0);
+        has && !mutant::on(Mutant::GroupLeftBehind)
+    }
+
+    /// Of a unique message: the last one of its group, if that was never delivered.
+    fn queued_beside(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
+        if draft.unique == Unique::No || mutant::on(Mutant::UniqueTwice) {
+            return None;
+        }
+        let last = self.groups[self.find_group(queue, draft.group)?].pace.last;
+        self.queues[queue].backlog.get(last)?;
+        self.dossiers.find(&last).is_none_or(|it| self.dossiers[it].delivery == 0).then_some(last)
+    }
+
+    fn admit(&mut self, ledger: &mut Ledger, queue: u32, draft: &Draft<'_>) -> (Fate, u64) {
+        let (fate, met) = self.fate(ledger, queue, draft);
+        if fate != Fate::Queued {
+            self.total(queue, |it| it.duplicates += u64::from(fate == Fate::Duplicate));
+            return (fate, met);
+        }
+        let id = self.enqueue(ledger, queue, draft);
+        if met > 0 {
+            self.remove(ledger, &self.message(queue, met));
+        }
+        if !draft.key().is_empty() {
+            self.remember_push(ledger, queue, draft.dedup, id);
+            self.note_key(ledger, queue, draft.key());
+        }
+        (fate, id)
+    }
+
+    /// Appends a message for which there is room. Gives its id.
+    #[inline(always)]
+    pub(super) fn enqueue(&mut self, ledger: &mut Ledger, queue: u32, draft: &Draft<'_>) -> u64 {
+        let (id, pushed, mut group) = (ledger.issue(), ledger.clock(), NIL);
+        if !draft.group.is_empty() {
+            group = self.group(ledger, queue, draft.group);
+            self.join_group(group, id, draft);
+        }
+        let packed = MessageHandle::pack(draft.body(id).bytes(), draft.priority);
+        let body = self.bodies.put(&draft.body(id), self.room.page_bytes);
+        let mut message = self.insert(queue, MessageHandle { id, body, pushed, group, packed });
+        if is_delayed(draft) {
+            self.dossier(&mut message).state = self.delayed(queue, pushed + millis(draft.delay_ms));
+        }
+        let ttl_ms =
+            if draft.ttl_ms > 0 { draft.ttl_ms } else { self.queues[queue].policy().ttl_ms };
+        if ttl_ms > 0 || !draft.tag.is_empty() {
+            let expires = expires(pushed + millis(draft.delay_ms), ttl_ms);
+            self.dossier(&mut message).rare =
+                Some(Box::new(Rare { expires, tag: draft.tag.into(), ..Rare::default() }));
+        }
+        self.link(ledger, &message);
+        self.note(ledger, &message, Event::Pushed, 0);
+        id
+    }
+
+    /// The same below [`Level::TOPICS`], where snapshots know no pages.
+    #[cold]
+    fn enqueue_inline(&mut self, ledger: &mut Ledger, queue: u32, push: &QueuePush<'_>) -> u64 {
+        let handle = MessageHandle::inline(ledger.issue(), push.priority, push.payload);
+        let mut message = self.insert(queue, handle);
+        self.dossier(&mut message).rare = Some(Rare::of_inline(push.payload.into()));
+        assert!(self.state(&message) == MessageState::Ready, "nothing is pushed with a delay");
+        self.link(ledger, &message);
+        self.note(ledger, &message, Event::Pushed, 0);
+        handle.id
+    }
+
+    /// Nothing is remembered of a send that was refused.
+    fn forget_refused(
+        &mut self,
+        ledger: &mut Ledger,
+        send: &QueueSend<'_>,
+        queue: Option<u32>,
+        code: Code,
+    ) {
+        if let Some(queue) = queue.filter(|_| remembers_refused(code)) {
+            let (drafts, id) = (Draft::each(send.drafts).flatten(), ledger.issued());
+            drafts.for_each(|draft| self.remember_push(ledger, queue, draft.dedup, id));
+        }
+    }
+}
+
+impl MessageHandle {
+    /// That of a message whose payload lies in its row.
+    pub(super) fn inline(id: u64, priority: u8, payload: &[u8]) -> MessageHandle {
+        let packed = MessageHandle::pack(Draft::of(payload).body(id).bytes(), priority);
+        MessageHandle { id, body: BodyAt::INLINE, pushed: Elapsed::ZERO, group: NIL, packed }
+    }
+}
+
+impl Rare {
+    /// Nothing but such a payload.
+    pub(super) fn of_inline(inline: Box<[u8]>) -> Box<Rare> {
+        Box::new(Rare { inline, ..Rare::default() })
+    }
+}
+
+/// A deduplication id is remembered only with its message.
+fn remembers_refused(code: Code) -> bool {
+    mutant::on(Mutant::DedupWithoutMessage) && !matches!(code, Code::TooLarge | Code::BadMessage)
+}
+
+/// A message that is pushed with a delay is not ready before it.
+fn is_delayed(draft: &Draft<'_>) -> bool {
+    draft.delay_ms > 0 && !mutant::on(Mutant::PushDelayIgnored)
+}
+
+/// A time to live ends.
+fn expires(from: Elapsed, ttl_ms: u32) -> Option<Elapsed> {
+    (ttl_ms > 0 && !mutant::on(Mutant::MessageLivesOn)).then(|| from + millis(ttl_ms))
+}

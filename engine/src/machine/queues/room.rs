@@ -1,0 +1,204 @@
+//! What queues may take: each by its policy, a namespace by its quota, and all of a shard of the nodes' memory.
+//!
+//! A queue grows only while it has less than [`QUEUE_SHARE_OF_FREE`] times the memory that is free. So however many queues are
+//! full, there is room for a small one.
+
+use super::Queues;
+use crate::limits::{INLINE_BYTES_MAX, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_SHARE_OF_FREE};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader};
+use wire::message::QueueQuota;
+use wire::queues::{Body, Draft, Policy, Quota, Row, WhenFull};
+use wire::{Code, name};
+
+/// What rows are counted as, in bytes, with their places in tables, orders and timers.
+pub(super) const HANDLE_BYTES: i64 = 48;
+pub(super) const DOSSIER_BYTES: i64 = 384;
+pub(super) const GROUP_BYTES: i64 = 384;
+pub(super) const MEMO_BYTES: i64 = 256;
+pub(super) const SCHEDULE_BYTES: i64 = 5 << 10;
+/// What a message is counted as beside its payload where there are no pages.
+const INLINE_OVERHEAD_BYTES: u64 = 128;
+
+/// A shard's share of the memory for queues, as its leader said: the payload of a
+/// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueueRoom {
+    /// What the rows of all queues may take, in bytes.
+    pub rows_bytes: u64,
+    /// The size of a page of bodies.
+    pub page_bytes: u32,
+}
+
+impl QueueRoom {
+    /// Before a leader said anything.
+    pub const UNSAID: QueueRoom = QueueRoom { rows_bytes: u64::MAX, page_bytes: PAGE_BYTES_MAX };
+
+    /// Its bytes.
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_u64(self.rows_bytes);
+        out.put_u32(self.page_bytes);
+        out
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<QueueRoom> {
+        let mut from = Reader::new(bytes);
+        Some(QueueRoom {
+            rows_bytes: from.u64().ok()?,
+            page_bytes: from.u32().ok()?.min(PAGE_BYTES_MAX),
+        })
+    }
+}
+
+/// A namespace that has a quota, and what its queues have.
+pub(super) struct QuotaRow {
+    pub(super) name: Box<[u8]>,
+    pub(super) quota: Quota,
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+}
+
+/// What those pushes bring that are done together.
+#[derive(Clone, Copy, Default, Debug)]
+pub(in crate::machine) struct Pushed {
+    pub(in crate::machine) count: usize,
+    bytes: u64,
+}
+
+impl Pushed {
+    #[inline]
+    pub(super) fn add(&mut self, draft: &Draft<'_>) {
+        self.count += 1;
+        self.bytes += draft.body(0).bytes() as u64;
+    }
+}
+
+impl Queues {
+    /// What the rows of all queues take, and what they may.
+    #[inline]
+    pub(in crate::machine) fn room(&self) -> (u64, QueueRoom) {
+        (self.memory, self.room)
+    }
+
+    pub(in crate::machine) fn set_room(&mut self, payload: &[u8]) {
+        self.room = QueueRoom::decode(payload).unwrap_or(self.room);
+    }
+
+    /// Whether a queue takes so much more.
+    #[inline]
+    pub(super) fn vet_room(
+        &self,
+        name: &[u8],
+        queue: Option<u32>,
+        pushed: &Pushed,
+    ) -> Result<(), Code> {
+        if self.is_batch {
+            return Ok(());
+        }
+        let (row, count) = (queue.map(|queue| &self.queues[queue]), pushed.count as u64);
+        let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
+        let full = |code| Err(if policy.when_full == WhenFull::Wait { Code::Busy } else { code });
+        if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {
+            let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
+            if !quota.creates && self.version(queue) == 0 {
+                return Err(Code::TopicUnknown);
+            }
+            if messages + count > quota.messages_max || bytes + pushed.bytes > quota.bytes_max {
+                return full(Code::NamespaceFull);
+            }
+        }
+        match row.map(|row| &row.counts) {
+            None => self.vet_queues(1)?,
+            Some(has)
+                if has.messages() + count > policy.messages_max
+                    || has.bytes + pushed.bytes > policy.bytes_max =>
+            {
+                return full(Code::QueueFull);
+            }
+            Some(_) => {}
+        }
+        self.vet_memory(queue).or_else(full)
+    }
+
+    /// Whether a queue may have more rows. One call may take it past its share.
+    #[inline]
+    pub(super) fn vet_memory(&self, queue: Option<u32>) -> Result<(), Code> {
+        let has = queue.map_or(0, |queue| match self.queues[queue].sides {
+            Some(sides) => sides.iter().map(|side| self.queues[*side].memory).sum(),
+            None => self.queues[queue].memory,
+        });
+        assert!(has <= self.memory, "a queue's rows are among those of all");
+        let free = self.room.rows_bytes.saturating_sub(self.memory);
+        if has / QUEUE_SHARE_OF_FREE < free { Ok(()) } else { Err(Code::QueueMemory) }
+    }
+
+    /// The same where there are no pages: all queues share one limit.
+    #[cold]
+    pub(super) fn vet_room_inline(&self, queue: Option<u32>, pushed: &Pushed) -> Result<(), Code> {
+        let ([all, ..], count) = (&self.counts, pushed.count as u64);
+        let overhead = (all.messages() + count) * (INLINE_OVERHEAD_BYTES - Body::FIXED as u64);
+        let messages = queue.map_or(0, |queue| self.queues[queue].counts.messages()) + count;
+        if all.bytes + pushed.bytes + overhead > INLINE_BYTES_MAX
+            || messages > Policy::PLAIN.messages_max
+        {
+            return Err(Code::QueueFull);
+        }
+        // Each may need a queue that is not there yet.
+        if queue.is_some() { Ok(()) } else { self.vet_queues(pushed.count) }
+    }
+
+    /// The place of the quota that holds for a name.
+    #[inline]
+    pub(super) fn quota_of(&self, name: &[u8]) -> Option<usize> {
+        if self.quotas.is_empty() { None } else { self.find_quota(name::namespace(name)).ok() }
+    }
+
+    fn find_quota(&self, namespace: &[u8]) -> Result<usize, usize> {
+        self.quotas.binary_search_by_key(&namespace, |row| &row.name)
+    }
+
+    pub(super) fn quota(&self, name: &[u8]) -> &Quota {
+        self.quota_of(name).map_or(&Quota::NONE, |at| &self.quotas[at].quota)
+    }
+
+    pub(super) fn set_quota(&mut self, it: &QueueQuota<'_>) -> Result<(), Code> {
+        let said = (!it.quota.is_empty())
+            .then(|| Quota::only(it.quota).ok().filter(|it| it.policy.is_fit()));
+        match (self.find_quota(it.namespace), said) {
+            _ if it.namespace.contains(&b'/') => return Err(Code::BadMessage),
+            (_, Some(None)) => return Err(Code::PolicyUnfit),
+            (Err(_), None) => {}
+            (Ok(at), Some(Some(quota))) => self.quotas[at].quota = quota,
+            (Err(_), _) if self.quotas.len() >= NAMESPACES_MAX => return Err(Code::StateFull),
+            (Err(at), Some(Some(quota))) => {
+                self.quotas.insert(
+                    at,
+                    QuotaRow { name: it.namespace.into(), quota, messages: 0, bytes: 0 },
+                );
+                self.recount_quotas();
+            }
+            (Ok(at), None) => {
+                self.quotas.remove(at);
+                self.recount_quotas();
+            }
+        }
+        Ok(())
+    }
+
+    /// A quota came or went: looks at each queue once.
+    fn recount_quotas(&mut self) {
+        assert!(self.quotas.len() <= NAMESPACES_MAX, "quotas are few");
+        self.quotas.iter_mut().for_each(|row| (row.messages, row.bytes) = (0, 0));
+        for slot in 0..self.queues.slots() {
+            let Some(row) = self.queues.get(slot) else { continue };
+            let quota = self.quota_of(&row.name);
+            if let Some(at) = quota {
+                self.quotas[at].messages += row.counts.messages();
+                self.quotas[at].bytes += row.counts.bytes;
+            }
+            self.queues.rows_mut()[slot].quota = quota;
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! A queue that has a policy is a partition of a topic: it has dead letters, a breaker, and may keep what was acknowledged.
+//!
+//! Partitions know nothing of each other. A *stray* is a key that belongs to a later partition by this one's policy
+//! ([`wire::queues::partition`]).
+
+use super::{Queue, Queues};
+use crate::limits::{KEPT_ENDED_STEP_MAX, KEPT_LATE_MS_MAX};
+use crate::machine::Turn;
+use crate::machine::ledger::{Ledger, QueueTimer, Timer};
+use crate::mutant::{self, Mutant};
+use crate::time::{Elapsed, millis};
+use alloc::boxed::Box;
+use wire::Code;
+use wire::message::QueueConfigure;
+use wire::queues::{Configuring, Event, Halt, Policy, Row, Side, partition};
+
+/// What a queue has that is a partition.
+pub(super) struct Partition {
+    pub(super) number: u64,
+    pub(super) version: u64,
+    /// Which one of its topic's.
+    pub(super) place: u32,
+    pub(super) policy: Policy,
+    pub(super) breaker: Breaker,
+    /// No stray has a higher id, and none is remembered after that time.
+    pub(super) strays: (u64, Elapsed),
+    /// The longest that it ever remembered a deduplication id for, in milliseconds.
+    pub(super) dedup_ms_max: u32,
+    /// Its timer, and whether it is counted as halted: both follow from the rest.
+    pub(super) armed: Elapsed,
+    pub(super) is_halted: bool,
+}
+
+/// What came of deliveries lately.
+#[derive(Clone, Copy)]
+pub(super) struct Breaker {
+    /// The end of the window; of the pause while it is open.
+    pub(super) until: Elapsed,
+    pub(super) is_open: bool,
+    pub(super) ended: u64,
+    pub(super) failed: u64,
+}
+
+impl Breaker {
+    const SHUT: Breaker = Breaker { until: Elapsed::ZERO, is_open: false, ended: 0, failed: 0 };
+
+    /// It opens when too many of enough deliveries failed.
+    fn trips(&self, policy: &Policy) -> bool {
+        let too_many = self.failed * 100 > self.ended * u64::from(policy.breaker_percent);
+        self.ended >= policy.breaker_min.into() && too_many && !mutant::on(Mutant::BreakerStaysShut)
+    }
+}
+
+impl Queues {
+    /// The version of a queue's policy; 0 = it has none.
+    pub(super) fn version(&self, queue: Option<u32>) -> u64 {
+        queue.and_then(|queue| self.queues[queue].partition.as_ref()).map_or(0, |it| it.version)
+    }
+
+    /// Gives a queue a policy, or takes it away. Says its version.
+    pub(super) fn configure(
+        &mut self,
+        ledger: &mut Ledger,
+        it: &QueueConfigure<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Result<u64, Code> {
+        let found = self.queues.find(it.name);
+        let (known, row) = (self.version(found), found.map(|queue| &self.queues[queue]));
+        let said = || Policy::only(it.policy).ok().filter(Policy::is_fit).ok_or(Code::PolicyUnfit);
+        let mut policy = match it.how {
+            Configuring::Delete => {
+                return found.map_or(Ok(0), |queue| self.delete(ledger, queue, turn));
+            }
+            Configuring::Open if known > 0 => return Ok(known),
+            Configuring::Open => {
+                Some(self.quota(it.name)).filter(|it| it.creates).ok_or(Code::TopicUnknown)?.policy
+            }
+            Configuring::Set if it.version != known => return Err(Code::TopicChanged),
+            Configuring::Adopt if it.version <= known => return Ok(known),
+            Configuring::Set | Configuring::Adopt => said()?,
+        };
+        let (adopts, before) =
+            (it.how == Configuring::Adopt, row.and_then(|row| row.partition.as_ref()));
+        let place = if adopts { it.partition } else { 0 };
+        // Another topic may have the name of this partition.
+        let fits = |was: &Partition| {
+            was.place == place && (adopts || was.policy.partitions <= policy.partitions)
+        };
+        if before.is_some_and(|was| !fits(was))
+            || (adopts && !(1..policy.partitions).contains(&place))
+        {
+            return Err(Code::PolicyUnfit);
+        }
+        // Keys have not moved before there were partitions to move to.
+        if let Some(row) = row.filter(|row| !adopts && (known > 0 || row.memory > 0)) {
+            policy.settled = policy.settled.min(row.policy().partitions);
+        }
+        policy.settled = policy.settled.min(policy.partitions);
+        if known == 0 {
+            self.vet_queues(Side::ALL.len())?;
+        }
+        let (queue, version) =
+            (self.queue(it.name, Side::Live), if adopts { it.version } else { ledger.issue() });
+        self.set_policy(ledger, queue, (version, place), policy);
+        self.advance(ledger, queue, turn);
+        Ok(version)
+    }
+
+    fn set_policy(
+        &mut self,
+        ledger: &mut Ledger,
+        queue: u32,
+        (version, place): (u64, u32),
+        policy: Policy,
+    ) {
+        let (before, has_rows) = (*self.queues[queue].policy(), self.queues[queue].memory > 0);
+        if self.queues[queue].partition.is_none() {
+            let (number, strays) = (ledger.issue(), (0, Elapsed::ZERO));
+            let dedup_ms_max = if has_rows { before.dedup_ms } else { 0 };
+            let (breaker, armed) = (Breaker::SHUT, Elapsed::MAX);
+            self.make_partition(
+                queue,
+                Partition {
+                    number,
+                    version,
+                    place,
+                    policy,
+                    breaker,
+                    strays,
+                    dedup_ms_max,
+                    armed,
+                    is_halted: false,
+                },
+            );
+        }
+        let it = self.partition_mut(queue);
+        assert!(it.version <= version, "versions rise");
+        (it.version, it.policy) = (version, policy);
+        it.dedup_ms_max = it.dedup_ms_max.max(policy.dedup_ms);
+        if policy.breaker_percent == 0 {
+            it.breaker = Breaker::SHUT;
+        }
+        if has_rows && policy.partitions != before.partitions {
+            self.note_stray(ledger, queue);
+        }
+    }
+
+    pub(super) fn make_partition(&mut self, queue: u32, partition: Partition) {
+        let name = self.queues[queue].name.clone();
+        let sides = [queue, self.queue(&name, Side::Dead), self.queue(&name, Side::Kept)];
+        sides.into_iter().for_each(|side| self.queues.rows_mut()[side].sides = Some(sides));
+        self.keep_queue(queue);
+        let before = self.queues.row_mut(queue).partition.replace(Box::new(partition));
+        assert!(before.is_none(), "it was a plain queue");
+        self.partitions += 1;
+    }
+
+    /// An empty partition is a plain queue again.
+    fn delete(
+        &mut self,
+        ledger: &mut Ledger,
+        queue: u32,
+        turn: &mut Turn<'_>,
+    ) -> Result<u64, Code> {
+        let Some(sides) = self.queues[queue].sides else { return Ok(0) };
+        if sides.iter().any(|side| !self.queues[*side].backlog.is_empty())
+            || self.schedules.of(queue, 0).next().is_some()
+        {
+            return Err(Code::TopicInUse);
+        }
+        self.keep_queue(queue);
+        let was = self.queues.row_mut(queue).partition.take().expect("it has sides");
+        ledger.disarm(was.armed, was.number);
+        self.halted -= u64::from(was.is_halted);
+        self.partitions -= 1;
+        for side in sides {
+            self.queues.rows_mut()[side].sides = None;
+            self.advance(ledger, side, turn);
+        }
+        Ok(0)
+    }
+
+    fn partition_mut(&mut self, queue: u32) -> &mut Partition {
+        self.keep_queue(queue);
+        self.queues.row_mut(queue).partition.as_mut().expect("it is a partition")
+    }
+
+    /// Why a queue delivers nothing.
+    #[inline]
+    pub(super) fn halt(&self, row: &Queue) -> Halt {
+        match (&row.partition, row.side(Side::Dead)) {
+            (Some(it), _) if it.policy.paused => Halt::Paused,
+            (Some(it), _) if it.breaker.is_open => Halt::Breaker,
+            (Some(it), Some(dead)) if is_full(&self.queues[dead], &it.policy) => Halt::DeadFull,
+            _ => Halt::No,
+        }
+    }
+
+    /// A delivery has ended; `failed` is 1 if it failed. Says whether the breaker is open.
+    pub(super) fn count_for_breaker(&mut self, ledger: &Ledger, queue: u32, failed: u64) -> bool {
+        if self.queues[queue].policy().breaker_percent == 0 {
+            return false;
+        }
+        let (now, Partition { breaker, policy, .. }) = (ledger.clock(), self.partition_mut(queue));
+        if breaker.is_open {
+            return true;
+        }
+        if breaker.until <= now {
+            *breaker = Breaker { until: now + millis(policy.breaker_window_ms), ..Breaker::SHUT };
+        }
+        breaker.ended += 1;
+        breaker.failed += failed;
+        assert!(breaker.failed <= breaker.ended, "a delivery fails once");
+        if failed > 0 && breaker.trips(policy) {
+            (breaker.is_open, breaker.until) = (true, now + millis(policy.breaker_pause_ms));
+        }
+        breaker.is_open
+    }
+
+    /// The oldest message that a partition keeps, and until when.
+    fn oldest_kept(&self, row: &Queue) -> Option<(u32, u64, Elapsed)> {
+        let kept = row.side(Side::Kept)?;
+        let first = self.queues[kept].backlog.first()?;
+        let shortened = if mutant::on(Mutant::KeptBriefly) { 2 } else { 1 };
+        Some((kept, first.id, first.pushed + millis(row.policy().retain_ms / shortened)))
+    }
+
+    /// When something is due for a partition. What it keeps ends at round times, so that few ticks are needed.
+    pub(super) fn partition_deadline(&self, row: &Queue) -> Elapsed {
+        let round = |at: Elapsed| Elapsed(at.0.next_multiple_of(KEPT_LATE_MS_MAX * 1_000_000));
+        let kept = self.oldest_kept(row).map_or(Elapsed::MAX, |(.., until)| round(until));
+        let open = row.partition.as_ref().filter(|it| it.breaker.is_open);
+        open.map_or(kept, |it| kept.min(it.breaker.until))
+    }
+
+    /// Something happened to a partition: its timer follows.
+    pub(super) fn review_partition(&mut self, ledger: &mut Ledger, queue: u32) {
+        let row = &self.queues[queue];
+        let (due, is_halted) = (
+            self.partition_deadline(row),
+            matches!(self.halt(row), Halt::Breaker | Halt::DeadFull),
+        );
+        let it = self.queues.rows_mut()[queue].partition.as_mut().expect("it is a partition");
+        self.halted = self.halted + u64::from(is_halted) - u64::from(it.is_halted);
+        it.is_halted = is_halted;
+        if it.armed != due {
+            ledger.disarm(core::mem::replace(&mut it.armed, due), it.number);
+            ledger.arm(due, it.number, Timer::Queue(QueueTimer::Partition, queue));
+        }
+    }
+
+    /// A partition's timer fired: its breaker shuts, or some of what it keeps ends.
+    pub(super) fn partition_due(&mut self, ledger: &mut Ledger, queue: u32) -> u32 {
+        let (now, it) = (ledger.clock(), self.partition_mut(queue));
+        assert!(core::mem::replace(&mut it.armed, Elapsed::MAX) <= now, "it is due");
+        if it.breaker.is_open && it.breaker.until <= now {
+            it.breaker = Breaker::SHUT;
+        }
+        for _ in 0..KEPT_ENDED_STEP_MAX {
+            let over = self.oldest_kept(&self.queues[queue]).filter(|(.., until)| *until <= now);
+            let Some((kept, id, _)) = over else { break };
+            let message = self.message(kept, id);
+            self.unlink(ledger, &message);
+            self.discard(&message);
+            self.note(ledger, &message, Event::Expired, 0);
+        }
+        queue
+    }
+
+    /// Whether a key belongs to another partition.
+    pub(super) fn is_stray(&self, queue: u32, key: &[u8]) -> bool {
+        let it = self.queues[queue].partition.as_ref();
+        it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.place)
+    }
+
+    /// A message of this key came.
+    pub(super) fn note_key(&mut self, ledger: &Ledger, queue: u32, key: &[u8]) {
+        if self.is_stray(queue, key) {
+            self.note_stray(ledger, queue);
+        }
+    }
+
+    /// Whatever a partition has now may be a stray.
+    fn note_stray(&mut self, ledger: &Ledger, queue: u32) {
+        let it = self.partition_mut(queue);
+        it.strays = (ledger.issued(), ledger.clock() + millis(it.dedup_ms_max));
+    }
+}
+
+impl Queue {
+    /// Whether it may have a stray.
+    pub(super) fn has_strays(&self, now: Elapsed) -> bool {
+        let Some((upto, until)) = self.partition.as_ref().map(|it| it.strays) else { return false };
+        let has = (now < until && self.memory > 0)
+            || self.backlog.first().is_some_and(|first| first.id <= upto);
+        has && !mutant::on(Mutant::StraysUntold)
+    }
+}
+
+/// Dead letters that are at their limit stop delivery.
+fn is_full(dead: &Queue, policy: &Policy) -> bool {
+    dead.counts.messages() >= policy.dead_max && !mutant::on(Mutant::DeadOverflow)
+}

@@ -1,0 +1,156 @@
+//! Calls by chance, in crowds too: more is due at once than an entry does.
+
+use super::*;
+use crate::machine::{Slice, SliceProgress};
+use wire::random::Random;
+
+fn policy(chance: &mut Random) -> Policy {
+    let mut often_zero = |most: u32| chance.u32(..=most) * chance.u32(..2);
+    Policy {
+        partitions: 1 + often_zero(1),
+        paused: often_zero(4) == 4,
+        deliveries_max: often_zero(3),
+        ageing_ms: often_zero(9),
+        dedup_ms: often_zero(99),
+        ttl_ms: often_zero(200),
+        retain_ms: often_zero(99),
+        group_flights: 1 + often_zero(2),
+        group_gap_us: often_zero(9_000),
+        on_failure: OnFailure::ALL[often_zero(2) as usize],
+        dead_max: 400 >> often_zero(8),
+        breaker_percent: often_zero(60) as u8,
+        breaker_min: 3,
+        breaker_pause_ms: 30,
+        overflow_min: often_zero(5),
+        messages_max: 700,
+        backoff_ms: 10,
+        ..ONE
+    }
+}
+
+fn any_draft(chance: &mut Random) -> Draft<'static> {
+    let plain = draft(["-", "-", "a", "b", "c"][chance.usize(..5)]);
+    let unique = if plain.group.is_empty() {
+        Unique::No
+    } else {
+        Unique::ALL[chance.usize(..9).saturating_sub(5)]
+    };
+    let (delay_ms, ttl_ms) =
+        (chance.u32(..60).saturating_sub(40), chance.u32(..150).saturating_sub(100));
+    let dedup = &b"123"[..chance.usize(..12).saturating_sub(8)];
+    Draft {
+        priority: chance.u8(..3),
+        weight: chance.u8(1..3),
+        unique,
+        delay_ms,
+        ttl_ms,
+        dedup,
+        ..plain
+    }
+}
+
+fn step(kit: &mut Kit, seed: u64) -> Applied {
+    let chance = &mut Random::new(seed);
+    let (n, side, call) =
+        (chance.u8(1..9), [Side::Live, Side::Live, Side::Dead][chance.usize(..3)], Call::NONE);
+    kit.pass(chance.u32(..12));
+    match chance.u32(..100) {
+        0..4 => kit.set(policy(chance)),
+        4 => kit.send(NAME, &vec![Draft { ttl_ms: 20, ..any_draft(chance) }; 500]),
+        5..25 => kit.send(NAME, &[any_draft(chance), any_draft(chance)]),
+        25..30 => kit.asks(n, QueuePush { call, priority: 1, name: NAME, payload: b"old" }),
+        30..35 => kit.asks(n, QueuePop { call, wait_ms: 20, visibility_ms: 50, name: NAME }),
+        35..60 => {
+            let (most, fill) = ([0, 1, 3, 256][chance.usize(..4)], Fill::ALL[chance.usize(..2)]);
+            kit.asks(
+                n,
+                QueueReceive {
+                    wait_ms: 40,
+                    visibility_ms: 90,
+                    most,
+                    side,
+                    fill,
+                    ahead: chance.u8(..2),
+                    overflow: chance.u8(..2),
+                    ..RECEIVE
+                },
+            )
+        }
+        60..90 => {
+            let flying = kit
+                .machine
+                .peek(&QueuePeek { side, states: Stage::InFlight.bit(), ..PEEK }, kit.now)
+                .0;
+            let receipts: Vec<u8> = flying
+                .iter()
+                .flat_map(|it| Receipt { id: it.label.id, number: it.label.delivery }.to_bytes())
+                .collect();
+            kit.asks(
+                n,
+                QueueSettle {
+                    call,
+                    time_ms: chance.u32(..20),
+                    how: Settlement::ALL[chance.usize(..9) % 6],
+                    name: NAME,
+                    receipts: &receipts,
+                },
+            )
+        }
+        90..97 => kit.asks(
+            n,
+            QueueChange {
+                action: Action::ALL[chance.usize(..4)],
+                side,
+                amount: chance.u32(..9),
+                ..PURGE
+            },
+        ),
+        97 => kit.close(n.max(6)),
+        _ => kit.asks(
+            n,
+            QueueConfigure {
+                call,
+                version: 0,
+                partition: 0,
+                how: Configuring::Delete,
+                name: NAME,
+                policy: b"",
+            },
+        ),
+    }
+}
+
+#[test]
+fn a_replica_that_is_restored_does_the_same_and_slices_show_one_moment() {
+    let seeds = std::env::var("SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
+        let mut kits = [Kit::open_to(8), Kit::open_to(8)];
+        let (mut moment, mut sliced) = (Vec::new(), Vec::new());
+        for nth in 0..300 {
+            for kit in kits.iter_mut().filter(|_| nth == 0 || nth == 40) {
+                kit.raise(if nth == 0 { Level::OWNED } else { Level::TOPICS });
+                kit.apply(
+                    kind::QUEUE_ROOM,
+                    &QueueRoom { page_bytes: 2_000, ..QueueRoom::UNSAID }.encode(),
+                );
+            }
+            let [kit, other] = &mut kits;
+            let drawn = seed << 16 | nth;
+            assert_eq!(
+                (step(kit, drawn), kit.wakes()),
+                (step(other, drawn), other.wakes()),
+                "{seed} {nth}"
+            );
+            if sliced.is_empty() {
+                moment = kit.snapshot();
+                assert!(moment == other.snapshot(), "{seed} {nth}");
+                other.restored();
+                kit.machine.snapshot_begin(&mut sliced);
+            } else if kit.machine.snapshot_slice(Slice { rows: 4, bytes: 900 }, &mut sliced)
+                == SliceProgress::Done
+            {
+                assert!(kit.sorted(&std::mem::take(&mut sliced)) == moment, "{seed} {nth}");
+            }
+        }
+    }
+}

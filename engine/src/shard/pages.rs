@@ -1,0 +1,422 @@
+//! Where a replica keeps sealed pages of bodies: in memory within a budget, and in files.
+//!
+//! # How it works
+//!
+//! - A page is written when memory runs short, or when a snapshot names it. Until then the journal has its bodies. A page whose
+//!   messages are handled in time is never written.
+//! - It is read when an answer needs it (`messages.rs`), and the next ones ahead of that.
+//! - Its file goes as soon as the applied state uses nothing of it. One of which less than half is in use is written anew.
+//! - A page that is missing or damaged, or that an installed snapshot names, is fetched from another replica (`pages/fetch.rs`).
+//!
+//! A restart goes back to a snapshot that may name files which are gone. That does no harm: no entry reads a body, and a replica
+//! answers only once it has applied all that is committed.
+//!
+//! # Invariants
+//!
+//! - A copy of a page lacks only bodies that committed entries have ended.
+//! - A snapshot is recorded only once the pages that it names are on the disk, as far as they are still in use.
+//! - One thing at a time is done with a page's file.
+//! - While a backup is under way no file goes, and none loses a body.
+
+mod fetch;
+
+use super::state::State;
+use super::{Shard, Step};
+use crate::effects::{Note, PageJob};
+use crate::ids::{GroupId, NodeId};
+use crate::limits::{ANSWER_PAGES_MAX, PAGES_AT_ONCE_MAX, PAGES_UNSAVED_BYTES_MAX};
+use crate::machine::{Bodies, BodyPage, PageNews};
+use crate::mutant::{self, Mutant};
+use crate::status::PagesStatus;
+use crate::time::{Duration, Time};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use fetch::Fetches;
+
+/// How long a file stays as it is of which little is in use: mostly the rest goes too.
+const THIN_AFTER: Duration = Duration::from_secs(3);
+/// Pages that are read ahead of one that is needed.
+const PAGES_AHEAD: usize = 2;
+/// Files that are made in one turn: each is a copy and a checksum.
+const SAVES_TURN_MAX: usize = 2;
+/// Pages that are looked at in one turn for whether they can go.
+const REVIEWS_TURN_MAX: usize = 256;
+
+/// A replica's sealed pages.
+#[derive(Default)]
+pub(super) struct PageStore {
+    /// Whether there is anything to be looked after.
+    is_used: bool,
+    /// Whether the last turn left something to do.
+    has_more: bool,
+    /// Those in memory, with when each was needed last.
+    resident: BTreeMap<u64, (BodyPage, Time)>,
+    resident_bytes: u64,
+    /// Those of them that have no file.
+    unsaved: BTreeSet<u64>,
+    unsaved_bytes: u64,
+    /// Pages below this number are to have one.
+    save_below: u64,
+    /// The size of each file.
+    files: BTreeMap<u64, u32>,
+    busy: BTreeMap<u64, FileWork>,
+    /// Those that may be needed no more, or much less.
+    shrunk: BTreeSet<u64>,
+    /// Files that are to be written anew, and when.
+    sparse: VecDeque<(Time, u64)>,
+    fetches: Fetches,
+    /// Who waits for a file to be read.
+    borrowers: BTreeSet<(u64, NodeId)>,
+    loads: u64,
+}
+
+/// What is being done with a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FileWork {
+    /// It is written, with so many bytes.
+    Save(u32),
+    /// It is read, to stay in memory.
+    Load,
+    /// It is read, for another replica or a backup.
+    Lend,
+    /// It is read, to be written anew.
+    Thin,
+}
+
+impl PageStore {
+    /// Takes what the machine says became of pages.
+    #[inline]
+    fn hear(&mut self, news: &mut Vec<PageNews>) {
+        while let Some(it) = news.pop() {
+            self.is_used = true;
+            match it {
+                PageNews::Sealed(page, bodies) => self.hold(page, bodies, Time::ZERO),
+                PageNews::Shrunk(page) => _ = self.shrunk.insert(page),
+            }
+        }
+    }
+
+    /// A page, if it is in memory.
+    pub(super) fn get(&self, page: u64) -> Option<&BodyPage> {
+        self.resident.get(&page).map(|(bodies, _)| bodies)
+    }
+
+    /// The size of a page's file, if it has one that is not being written.
+    pub(super) fn file_bytes(&self, page: u64) -> Option<u32> {
+        self.files
+            .get(&page)
+            .copied()
+            .filter(|_| !matches!(self.busy.get(&page), Some(FileWork::Save(_))))
+    }
+
+    /// Whether a page is in memory or in a file.
+    pub(super) fn has(&self, page: u64) -> bool {
+        self.resident.contains_key(&page) || self.files.contains_key(&page)
+    }
+
+    fn hold(&mut self, page: u64, bodies: BodyPage, needed_at: Time) {
+        // Its file may be damaged.
+        let is_unsaved =
+            self.lacks(page) || self.unsaved.contains(&page) || !self.files.contains_key(&page);
+        self.evict(page);
+        self.fetches.end(page);
+        self.resident_bytes += bodies.memory();
+        if is_unsaved {
+            self.unsaved.insert(page);
+            self.unsaved_bytes += bodies.memory();
+        }
+        self.resident.insert(page, (bodies, needed_at));
+    }
+
+    fn evict(&mut self, page: u64) {
+        self.note_saved(page);
+        self.resident_bytes -= self.resident.remove(&page).map_or(0, |(it, _)| it.memory());
+    }
+
+    fn note_saved(&mut self, page: u64) {
+        if self.unsaved.remove(&page) {
+            self.unsaved_bytes -= self.resident[&page].0.memory();
+        }
+    }
+
+    /// The pages below a number are to have files.
+    pub(super) fn save_below(&mut self, page: u64) {
+        self.save_below = self.save_below.max(page);
+        self.has_more = self.is_used;
+    }
+
+    /// There is something to do at once.
+    pub(super) fn wake(&mut self) {
+        (self.is_used, self.has_more) = (true, true);
+    }
+
+    /// Whether they have, as far as they are here.
+    pub(super) fn is_saved(&self) -> bool {
+        self.unsaved.range(..self.save_below).next().is_none()
+            || mutant::on(Mutant::SnapshotBeforePages)
+    }
+
+    /// Whether the disk still has something to report.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    /// Whether the disk is so far behind that no more messages are to be taken.
+    #[inline]
+    pub(super) fn is_swamped(&self, budget: u64) -> bool {
+        self.unsaved_bytes > budget.saturating_add(PAGES_UNSAVED_BYTES_MAX)
+    }
+
+    /// When there is something to do.
+    #[inline]
+    pub(super) fn wake_at(&self) -> Time {
+        match (self.is_used, self.has_more) {
+            (false, _) => Time::MAX,
+            (true, true) => Time::ZERO,
+            (true, false) => {
+                let sparse = self.sparse.front().filter(|_| self.busy.is_empty());
+                sparse.map_or(Time::MAX, |(at, _)| *at).min(self.fetches.wake_at())
+            }
+        }
+    }
+
+    /// The state is another one than pages were kept for: looks at each of them anew.
+    pub(super) fn take_stock(&mut self, bodies: &Bodies, now: Time) {
+        self.shrunk.extend(self.files.keys().chain(self.resident.keys()));
+        self.fetches =
+            Fetches::of(bodies.pages_from(0).filter(|page| !self.has(*page)).collect(), now);
+        self.wake();
+    }
+
+    /// Has a page's file read, unless enough is being read. Whoever needs it asks again.
+    pub(super) fn read(&mut self, step: &mut Step<'_>, group: GroupId, page: u64, work: FileWork) {
+        assert!(!matches!(work, FileWork::Save(_)), "it is to be read");
+        let has_room = self.busy.len() - self.saving() < PAGES_AT_ONCE_MAX;
+        if has_room && self.files.contains_key(&page) && !self.busy.contains_key(&page) {
+            self.busy.insert(page, work);
+            self.loads += 1;
+            step.effects.pages.push(PageJob::Load { group, page });
+        }
+    }
+
+    fn write(&mut self, step: &mut Step<'_>, group: GroupId, page: u64, file: Vec<u8>) {
+        let before = self.busy.insert(page, FileWork::Save(file.len() as u32));
+        assert!(before.is_none(), "one thing at a time is done with a file");
+        step.effects.pages.push(PageJob::Save { group, page, file });
+    }
+
+    fn saving(&self) -> usize {
+        self.busy.values().filter(|work| matches!(work, FileWork::Save(_))).count()
+    }
+
+    /// The page that is to be written next: one that a snapshot names, or the newest, which is needed last.
+    fn next_to_save(&self, budget: u64) -> Option<u64> {
+        let is_idle = |page: &&u64| !self.busy.contains_key(page);
+        let newest =
+            || self.unsaved.iter().rfind(is_idle).filter(|_| self.unsaved_bytes > budget / 2);
+        let next = self.unsaved.range(..self.save_below).find(is_idle).or_else(newest);
+        next.copied().filter(|_| self.saving() < PAGES_AT_ONCE_MAX)
+    }
+
+    /// Whether less than half of a page's file is in use.
+    fn is_sparse(&self, page: u64, bodies: &Bodies) -> bool {
+        let used = bodies.usage(page).map(|usage| usage.bytes() + usage.bytes() / 8 + 32);
+        used.zip(self.files.get(&page)).is_some_and(|(used, file)| 2 * used <= *file)
+    }
+
+    /// Drops pages that have files and were not needed for longest, until the rest fits.
+    fn fit(&mut self, budget: u64, pinned: &[u64]) {
+        while self.resident_bytes > budget && self.resident.len() > self.unsaved.len() {
+            let free = self
+                .resident
+                .iter()
+                .filter(|(page, _)| !self.unsaved.contains(page) && !pinned.contains(page));
+            let Some((_, Reverse(page))) = free.map(|(page, (_, at))| (*at, Reverse(*page))).min()
+            else {
+                return;
+            };
+            assert!(self.files.contains_key(&page), "it can be read again");
+            self.evict(page);
+        }
+    }
+
+    /// Those that have a file.
+    pub(super) fn filed(&self) -> Vec<u64> {
+        self.files.keys().copied().collect()
+    }
+
+    pub(super) fn status(&self) -> PagesStatus {
+        let file_bytes = self.files.values().copied().map(u64::from).sum();
+        PagesStatus {
+            memory_bytes: self.resident_bytes,
+            file_bytes,
+            lacking: self.fetches.len() as u64,
+            loads: self.loads,
+        }
+    }
+}
+
+impl Shard {
+    /// The files that the disk has of this replica's pages when it is opened: numbers and sizes.
+    pub fn find_pages(&mut self, now: Time, files: impl Iterator<Item = (u64, u32)>) {
+        assert!(self.pages.files.is_empty(), "it was just opened");
+        self.pages.files.extend(files);
+        if let Some(bodies) = self.state.bodies() {
+            self.pages.take_stock(bodies, now);
+        }
+    }
+
+    /// Takes the pages that entries have sealed.
+    #[inline]
+    pub(super) fn hear_of_pages(&mut self) {
+        if let State::Data(machine) = &mut self.state {
+            self.pages.hear(machine.page_news());
+        }
+    }
+
+    /// Whether its pages wait for the disk so much that it takes no more messages.
+    #[inline]
+    pub fn is_swamped(&self, budget: u64) -> bool {
+        self.pages.is_swamped(budget)
+    }
+
+    /// Looks after the pages, and after whoever waits for some.
+    #[inline]
+    pub(super) fn keep_pages(&mut self, step: &mut Step<'_>) {
+        if self.pages.is_used {
+            self.tend_pages(step);
+        }
+    }
+
+    fn tend_pages(&mut self, step: &mut Step<'_>) {
+        let (budget, pinned) = (step.shared.queue_share.pages_bytes, self.serve_cold(step));
+        self.review_pages(step);
+        for _ in 0..SAVES_TURN_MAX {
+            let Some(page) = self.pages.next_to_save(budget) else { break };
+            let file = self.file_of(page, &self.pages.resident[&page].0);
+            self.pages.write(step, self.group, page, file);
+        }
+        self.pages.fit(budget, &pinned);
+        self.fetch_pages(step);
+        self.keep_saved(step);
+        self.keep_backup_pages(step);
+        let reviews = !self.pages.shrunk.is_empty() && !self.keeps_bodies();
+        let pages = &mut self.pages;
+        pages.has_more = reviews || pages.next_to_save(budget).is_some();
+        let is_idle =
+            pages.resident.is_empty() && pages.files.is_empty() && pages.fetches.len() == 0;
+        pages.is_used = !is_idle || !self.cold.is_empty() || pages.is_busy();
+    }
+
+    /// A backup needs bodies that are not in use any more.
+    fn keeps_bodies(&self) -> bool {
+        self.has_backup()
+    }
+
+    /// The file of a page, with the bodies that anybody needs.
+    fn file_of(&self, page: u64, bodies: &BodyPage) -> Vec<u8> {
+        let thins = !self.keeps_bodies() || mutant::on(Mutant::BackupLosesPages);
+        let usage = self.state.lines().bodies().usage(page).filter(|_| thins);
+        bodies.to_file(self.group, page, usage)
+    }
+
+    /// Removes what is needed no more, and has sparse files written anew, one at a time.
+    fn review_pages(&mut self, step: &mut Step<'_>) {
+        let (keeps, bodies, group) = (self.keeps_bodies(), self.state.lines().bodies(), self.group);
+        let pages = &mut self.pages;
+        if keeps {
+            return pages.shrunk.extend(pages.sparse.drain(..).map(|(_, page)| page));
+        }
+        for _ in 0..REVIEWS_TURN_MAX {
+            let Some(page) = pages.shrunk.pop_first() else { break };
+            if pages.busy.contains_key(&page) {
+                // It is looked at when the disk reports.
+            } else if is_spent(bodies, page, pages.is_sparse(page, bodies)) {
+                pages.evict(page);
+                pages.fetches.end(page);
+                step.effects
+                    .pages
+                    .extend(pages.files.remove(&page).map(|_| PageJob::Remove { group, page }));
+            } else if pages.is_sparse(page, bodies) {
+                pages.sparse.push_back((step.now + THIN_AFTER, page));
+            }
+        }
+        while pages.busy.len() < PAGES_AT_ONCE_MAX / 2
+            && let Some(&(_, page)) = pages.sparse.front().filter(|it| it.0 <= step.now)
+        {
+            pages.sparse.pop_front();
+            if pages.is_sparse(page, bodies) {
+                pages.read(step, group, page, FileWork::Thin);
+            }
+        }
+    }
+
+    /// An answer has bodies of this page: it is to be in memory, and so are the next ones, where there is room for that.
+    pub(super) fn need_page(&mut self, step: &mut Step<'_>, page: u64) {
+        let (machine, pages) = (self.state.lines(), &mut self.pages);
+        pages.is_used = true;
+        if pages.resident.get(&page).is_some_and(|(_, at)| *at == step.now) {
+            return;
+        }
+        let fit =
+            step.shared.queue_share.pages_bytes / u64::from(machine.queue_room().1.page_bytes);
+        let ahead = machine.bodies().pages_from(page + 1).take(if fit >= ANSWER_PAGES_MAX as u64 {
+            PAGES_AHEAD
+        } else {
+            0
+        });
+        if let Some((_, needed_at)) = pages.resident.get_mut(&page) {
+            *needed_at = step.now;
+        }
+        for page in [page].into_iter().chain(ahead) {
+            if !pages.resident.contains_key(&page) {
+                pages.read(step, self.group, page, FileWork::Load);
+            }
+        }
+    }
+
+    /// A page's file is on the disk.
+    pub fn on_page_saved(&mut self, page: u64) {
+        let Some(FileWork::Save(bytes)) = self.pages.busy.remove(&page) else {
+            panic!("page {page} was being written")
+        };
+        self.pages.files.insert(page, bytes);
+        self.pages.note_saved(page);
+        self.pages.shrunk.insert(page);
+    }
+
+    /// A page's file was read; none: it could not be.
+    pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
+        let (group, work) = (self.group, self.pages.busy.remove(&page));
+        assert!(!matches!(work, None | Some(FileWork::Save(_))), "the page was being read");
+        self.pages.shrunk.insert(page);
+        let read = file.and_then(BodyPage::from_file).filter(|(name, _)| *name == (group, page));
+        let (Some(file), Some((_, bodies))) = (file, read) else {
+            return self.on_page_damaged(step, page);
+        };
+        self.lend_file(step, page, file);
+        self.back_up_file(page, file);
+        self.pages.fetches.end(page);
+        if work == Some(FileWork::Load) {
+            self.pages.hold(page, bodies, step.now);
+        } else if work == Some(FileWork::Thin) && !self.keeps_bodies() {
+            let file = self.file_of(page, &bodies);
+            self.pages.write(step, group, page, file);
+        }
+    }
+
+    /// A file is not what was written. It stays until a good copy takes its place: the disk may do better next time.
+    fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
+        self.pages.borrowers.retain(|(lent, _)| *lent != page);
+        self.end_backup(step);
+        if self.pages.fetches.begin(page) {
+            step.effects.notes.push(Note::PageDamaged { group: self.group, page });
+        }
+    }
+}
+
+/// A page goes only when nothing of it is in use.
+fn is_spent(bodies: &Bodies, page: u64, is_sparse: bool) -> bool {
+    bodies.is_spent(page) || (is_sparse && mutant::on(Mutant::PageFreedEarly))
+}

@@ -1,0 +1,165 @@
+//! What a leader does for queues, since only it has a calendar and knows its memory: it says ticks of schedules, and what queues may take.
+
+mod cron;
+
+use super::desk::Hint;
+use super::{Proposal, Shard, Step};
+use crate::effects::Note;
+use crate::entry::kind;
+use crate::ids::Index;
+use crate::level::Level;
+use crate::limits::{
+    ANSWER_PAGES_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE, STRIKES_AT_ONCE_MAX,
+    TICK_LATE_MS_MAX,
+};
+use crate::machine::{QueueRoom, Strike};
+use crate::time::{Duration, Time};
+use alloc::vec::Vec;
+use cron::Ticks;
+use wire::Code;
+use wire::message::{CacheBatch, LockGuarded, QueuePush, QueueSchedule, QueueSend};
+use wire::queues::{Missed, Schedule};
+
+/// The calendar may be set: while there are schedules it is looked at so often.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// When an entry that was refused is tried again.
+const RETRY: Duration = Duration::from_millis(20);
+/// How often people are told, at most, that queues are halted or have little room.
+const TELL_EVERY: Duration = Duration::from_secs(10);
+
+/// What a leader remembers of that.
+pub(super) struct QueueDuties {
+    /// The last entry that it proposed: no other one before that is applied.
+    proposed: Index,
+    pub(super) wake_at: Time,
+    tell_at: Time,
+}
+
+impl QueueDuties {
+    pub(super) const NONE: QueueDuties =
+        QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, tell_at: Time::ZERO };
+}
+
+impl Shard {
+    /// Refuses a schedule that can't be read, and messages while the disk is far behind. False: it may be proposed.
+    #[inline]
+    pub(super) fn refuses_for_queues(&self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
+        let (code, hint) = match proposal.kind {
+            QueueSchedule::KIND if !is_readable(proposal.body) => (Code::BadSchedule, Hint::NONE),
+            QueuePush::KIND | QueueSend::KIND | CacheBatch::KIND | LockGuarded::KIND
+                if self.is_swamped(step.shared.queue_share.pages_bytes) =>
+            {
+                (Code::Busy, Hint::retry(5))
+            }
+            _ => return false,
+        };
+        step.desk().error(proposal.caller, code, hint);
+        true
+    }
+
+    /// Proposes what is due, with what was applied: the next turn sends it.
+    #[inline]
+    pub(super) fn keep_queues(&mut self, step: &mut Step<'_>) {
+        self.duties.wake_at = Time::MAX;
+        if self.leads.is_some() && self.state.has_queues() && self.duties.proposed <= self.applied {
+            self.do_duties(step);
+        }
+    }
+
+    fn do_duties(&mut self, step: &mut Step<'_>) {
+        let (machine, share) = (self.state.lines(), step.shared.queue_share);
+        let ((used, said), halted) = (machine.queue_room(), machine.queues_halted());
+        if machine.level() < Level::TOPICS {
+            return;
+        }
+        let is_short = used / QUEUE_SHARE_OF_FREE >= said.rows_bytes.saturating_sub(used);
+        if (is_short || halted > 0) && step.now >= self.duties.tell_at {
+            self.duties.tell_at = step.now + TELL_EVERY;
+            step.effects
+                .notes
+                .extend(is_short.then_some(Note::QueuesFull { group: self.group, bytes: used }));
+            step.effects.notes.extend(
+                (halted > 0)
+                    .then_some(Note::QueuesHalted { group: self.group, partitions: halted }),
+            );
+        }
+        let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
+            .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into());
+        let room = QueueRoom { rows_bytes: share.rows_bytes, page_bytes: page_bytes as u32 };
+        let mut entries = Vec::new();
+        // What is far from either limit needs no entry.
+        if room != said
+            && (room.page_bytes != said.page_bytes
+                || used > room.rows_bytes.min(said.rows_bytes) / 16)
+        {
+            entries.push((kind::QUEUE_ROOM, room.encode()));
+        }
+        for (number, schedule) in machine.next_ticks().take(STRIKES_AT_ONCE_MAX) {
+            let now_ms = step.shared.unix_ms(step.now);
+            let Some(now_ms) = now_ms.filter(|now_ms| schedule.next_ms <= *now_ms) else {
+                let left = now_ms
+                    .map_or(LOOK_EVERY, |now_ms| Duration::from_millis(schedule.next_ms - now_ms));
+                self.duties.wake_at = step.now + left.min(LOOK_EVERY);
+                break;
+            };
+            entries.push((kind::STRIKE, strike(number, &schedule, now_ms).encode()));
+        }
+        for (kind, payload) in entries {
+            match self.propose_own(step, kind, &payload) {
+                Some(index) => (self.duties.proposed, self.duties.wake_at) = (index, step.now),
+                None => self.duties.wake_at = self.duties.wake_at.min(step.now + RETRY),
+            }
+        }
+    }
+}
+
+/// Whether a request ends a schedule, or has one that ticks some day.
+#[cold]
+fn is_readable(body: &[u8]) -> bool {
+    let it = QueueSchedule::decode(body).expect("it was vetted when it came");
+    it.when.is_empty()
+        || Ticks::read(it.when, it.zone).is_some_and(|ticks| ticks.after(0).is_some())
+}
+
+/// What comes of a schedule whose tick is due, or that has none yet.
+fn strike(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> Strike {
+    let tick_ms = schedule.next_ms;
+    assert!(tick_ms <= now_ms, "no tick is said early");
+    let is_missed = now_ms - tick_ms > TICK_LATE_MS_MAX;
+    let (pushes, from_ms) = match schedule.missed {
+        _ if tick_ms == 0 => (false, now_ms),
+        Missed::Skip | Missed::Once if is_missed => (schedule.missed == Missed::Once, now_ms),
+        _ => (true, tick_ms),
+    };
+    let next_ms = Ticks::read(schedule.when, schedule.zone).and_then(|ticks| ticks.after(from_ms));
+    Strike { schedule: number, tick_ms, next_ms: next_ms.unwrap_or(u64::MAX), pushes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missed_ticks_push_nothing_one_message_or_one_each() {
+        let at = |missed, now_ms| {
+            let (label, when, zone, payload) = (&[], b"@every 1000", &[], &[]);
+            let schedule = Schedule {
+                next_ms: 5_000,
+                pushed: 0,
+                skipped: 0,
+                priority: 0,
+                missed,
+                label,
+                when,
+                zone,
+                payload,
+            };
+            let Strike { pushes, next_ms, .. } = strike(1, &schedule, now_ms);
+            (pushes, next_ms)
+        };
+        assert_eq!(at(Missed::Skip, 6_500), (true, 6_000), "it is only late");
+        assert_eq!(at(Missed::Skip, 60_500), (false, 61_000));
+        assert_eq!(at(Missed::Once, 60_500), (true, 61_000));
+        assert_eq!(at(Missed::All, 60_500), (true, 6_000));
+    }
+}
