@@ -1,16 +1,27 @@
 //! Writes that are done together, or not at all.
 
 use crate::cache::{Delete, Put, invalid, lives};
-use crate::call::{Expect, Op};
+use crate::call::{Expect, Guard, Op};
 use crate::error::Error;
 use crate::handle::Handle;
+use crate::limits::POLICY_CHANGES_MAX;
+use crate::lock::LockGuard;
 use crate::pending::Pending;
 use crate::queue::{Message, Queue};
+use crate::several::Several;
+use crate::topic::{Outgoing, Received, Routed, Topic};
 use std::future::{Future, IntoFuture};
 use std::sync::Arc;
 use std::time::Duration;
-use wire::Call;
-use wire::message::{CacheBatch, CacheCheck, CacheIncrement, CacheTouch};
+use wire::message::{
+    CacheBatch, CacheCheck, CacheDelete, CacheIncrement, CachePut, CacheTouch, QueueAck, QueuePush,
+    QueueSend,
+};
+use wire::{Call, Code, Detail, Kind};
+
+/// The writes that can be done under a lock.
+const GUARDABLE: [Kind; 5] =
+    [CachePut::KIND, CacheDelete::KIND, QueuePush::KIND, QueueAck::KIND, QueueSend::KIND];
 
 /// Up to 64 writes that are done together, or not at all. Made by [`Client::batch`](crate::Client::batch).
 ///
@@ -39,15 +50,20 @@ use wire::message::{CacheBatch, CacheCheck, CacheIncrement, CacheTouch};
 #[must_use = "it is sent when it is waited for, awaited or sent"]
 pub struct Batch {
     handle: Arc<Handle>,
-    /// The first write's name: it has the tag of all.
-    name: Option<Vec<u8>>,
-    writes: Vec<u8>,
+    writes: Vec<Write>,
+    guard: Option<Guard>,
     invalid: Option<Error>,
+}
+
+enum Write {
+    Ready(Op),
+    /// Its partition is still to be found.
+    ToTopic(Box<Routed>),
 }
 
 impl Batch {
     pub(crate) fn new(handle: Arc<Handle>) -> Batch {
-        Batch { handle, name: None, writes: Vec::new(), invalid: None }
+        Batch { handle, guard: None, writes: Vec::new(), invalid: None }
     }
 
     /// Writes a line, as its own conditions say.
@@ -97,30 +113,84 @@ impl Batch {
         self.and(Ok(message.ack_op()))
     }
 
+    /// Sends a message to a topic. One that is not unique refuses the batch. Needs feature level 12.
+    pub fn publish(mut self, topic: &Topic, message: impl Into<Outgoing>) -> Batch {
+        self.writes.push(Write::ToTopic(Box::new(Routed::new(topic, message.into()))));
+        self
+    }
+
+    /// Acknowledges a message of a topic. One that is not this delivery's any more refuses the batch.
+    pub fn ack_received(self, message: &Received) -> Batch {
+        self.and(Ok(message.ack_op()))
+    }
+
+    /// All of it is done only while a lock is held exclusively by this guard. Otherwise the code is `GuardStale`. The batch needs a
+    /// put, a delete or a write to a queue that is under no lock yet.
+    pub fn under(mut self, guard: &LockGuard) -> Batch {
+        self.guard = Some(guard.guard());
+        self
+    }
+
     fn and(mut self, write: Result<Op, Error>) -> Batch {
         match write {
-            Ok(op) => {
-                op.put_into(&mut self.writes);
-                self.name.get_or_insert_with(|| op.name().to_vec());
-            }
+            Ok(op) => self.writes.push(Write::Ready(op)),
             Err(error) => self.invalid = self.invalid.or(Some(error)),
         }
         self
     }
 
-    /// Sends it.
+    /// Sends it. One that sends to a topic may need other calls first: those are made while it is waited for or awaited.
     pub fn send(self) -> Pending<()> {
-        let name = match (self.invalid, self.name) {
-            (Some(invalid), _) => return Pending::failed(invalid),
-            (None, None) => {
-                let what = "there is nothing to write: add something, or leave it".into();
-                let subject = "write together".into();
-                return Pending::failed(Error::Invalid { subject, what });
+        match self.invalid {
+            Some(invalid) => Pending::failed(invalid),
+            None if self.writes.iter().all(|write| matches!(write, Write::Ready(_))) => self.call(),
+            None => Pending::of_steps(Several::new(self.route()).begun()),
+        }
+    }
+
+    /// Tries it until each message is at its partition. A try that is refused does nothing.
+    async fn route(mut self) -> Result<(), Error> {
+        for write in &mut self.writes {
+            if let Write::ToTopic(routed) = write {
+                routed.begin().await?;
             }
-            (None, Some(name)) => name,
+        }
+        for _ in 0..POLICY_CHANGES_MAX as usize * self.writes.len() {
+            let Err(error) = self.call().await else { return Ok(()) };
+            let Some(Detail::InBatch { place, .. }) = error.detail() else { return Err(error) };
+            match (self.writes.get_mut(usize::from(*place)), error.code()) {
+                (Some(Write::ToTopic(routed)), Some(Code::TopicChanged)) => routed.follow().await?,
+                (Some(Write::ToTopic(routed)), Some(Code::TopicBehind)) => routed.repair().await?,
+                _ => return Err(error),
+            }
+        }
+        self.call().await
+    }
+
+    fn call(&self) -> Pending<()> {
+        let (mut name, mut writes, mut guard) = (None, Vec::new(), self.guard.as_ref());
+        for write in &self.writes {
+            let op = match write {
+                Write::Ready(op) => op,
+                Write::ToTopic(routed) => &routed.op(),
+            };
+            // The first write's name has the tag of all.
+            name.get_or_insert_with(|| op.name().to_vec());
+            // All is done or nothing, so one write under the lock guards all.
+            match guard.take_if(|_| GUARDABLE.contains(&op.facts().kind())) {
+                None => op.put_into(&mut writes),
+                guard => op.clone().guarded(guard).put_into(&mut writes),
+            }
+        }
+        let what = match (name, guard) {
+            (None, _) => "there is nothing to write: add something, or leave it",
+            (_, Some(_)) => "none of its writes can be done under the lock: add a put",
+            (Some(name), None) => {
+                let op = Op::new(CacheBatch { call: Call::NONE, name: &name, writes: &writes });
+                return self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop));
+            }
         };
-        let op = Op::new(CacheBatch { call: Call::NONE, name: &name, writes: &self.writes });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(|_| ()))
+        Pending::failed(Error::Invalid { subject: "write together".into(), what: what.into() })
     }
 
     /// Sends it and waits until all is done.

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use wire::message::{
     self, CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRead, CacheRows,
     CacheState, CallCancel, LockAcquireFor, LockConvert, LockGuarded, LockPast, LockRelease,
-    LockRequest, LockResume, QueueNack, QueuePop, QueueRequest, SessionClose, Told,
+    LockRequest, LockResume, QueueNack, QueuePop, QueueReceive, QueueRequest, QueueRows,
+    QueueSettle, SessionClose, Told,
 };
+use wire::queues::{Envelope, Receipt, Row, Settlement};
 use wire::request::Facts;
 use wire::{Call, Kind, Request, batch};
 
@@ -22,6 +24,7 @@ use wire::{Call, Kind, Request, batch};
 pub(crate) struct Op {
     facts: &'static Facts,
     body: Vec<u8>,
+    awaits_level: bool,
 }
 
 /// The lock that a write is done under, and the fence under which it is held.
@@ -56,7 +59,12 @@ impl Op {
         let request = request.into();
         let mut body = Vec::new();
         request.encode(&mut body);
-        Op { facts: request.facts(), body }
+        Op { facts: request.facts(), body, awaits_level: true }
+    }
+
+    /// The same, refused at once by a cluster below its feature level.
+    pub fn at_present_level(self) -> Op {
+        Op { awaits_level: false, ..self }
     }
 
     /// The same, done only while a lock is held under a fence.
@@ -169,6 +177,10 @@ impl Ask for Errand {
             && CacheRead::decode(&self.op.body).is_ok_and(|read| read.at_least > 0)
     }
 
+    fn awaits_level(&self) -> bool {
+        self.op.awaits_level
+    }
+
     fn is_owed(&self) -> bool {
         self.op.gives_back() && self.op.facts().is_call
     }
@@ -219,6 +231,16 @@ impl Ask for Errand {
                 Request::Queue(QueueRequest::QueuePop(QueuePop { name, .. })),
                 Reply::Delivery { id, delivery, .. },
             ) => Op::new(QueueNack { call, id, delivery, delay_ms: 0, name }),
+            (
+                Request::Queue(QueueRequest::QueueReceive(QueueReceive { name, .. })),
+                Reply::Queue(QueueRows { rows, .. }),
+            ) if !rows.is_empty() => {
+                let (how, mut receipts) = (Settlement::GiveBack, Vec::new());
+                for Envelope { label, .. } in Envelope::each(rows).flatten() {
+                    Receipt { id: label.id, number: label.delivery }.write(&mut receipts);
+                }
+                Op::new(QueueSettle { call, time_ms: 0, how, name, receipts: &receipts })
+            }
             _ => return None,
         };
         Some(back.into())
@@ -259,7 +281,7 @@ pub(crate) enum Given {
         reaches_ms: u64,
         rows: Bytes,
     },
-    /// Lines, their changes or their namespaces: where the next ones begin or of which moment they are, and rows that can be read.
+    /// Of lines or of queues: where the next ones begin or of which moment they are, and rows that can be read.
     Rows {
         cursor: u64,
         rows: Bytes,
@@ -278,7 +300,7 @@ pub(crate) enum Given {
         keys: Bytes,
     },
     Line(Box<CacheState>),
-    /// The client knows where everything is.
+    /// The client knows where everything is, or a time is over.
     Ready,
 }
 
@@ -297,6 +319,7 @@ impl Given {
             }
             Reply::Lines(CacheRows { cursor, rows, .. })
             | Reply::Values(CacheLines { mark: cursor, rows })
+            | Reply::Queue(QueueRows { cursor, rows })
             | Reply::Changes(CacheChanges { cursor, rows }) => {
                 Given::Rows { cursor, rows: keep(rows) }
             }
@@ -324,6 +347,15 @@ pub(crate) struct Answer {
     pub tenure: Option<Arc<Tenure>>,
     /// The earliest that what was granted can have been granted.
     pub granted_at: Moment,
+    /// When the answer came.
+    pub came_at: Moment,
     /// How to give it back, and by which standing, if nobody takes it.
     pub undo: Option<(Op, Standing)>,
+}
+
+impl Answer {
+    /// What the client tells by itself.
+    pub fn of_news(now: Moment, given: Given) -> Answer {
+        Answer { given, tenure: None, granted_at: now, came_at: now, undo: None }
+    }
 }

@@ -13,6 +13,7 @@ use crate::pending::Pending;
 use crate::queue::Queue;
 use crate::semaphore::Semaphore;
 use crate::several::{self, Several};
+use crate::topic::{Topic, Topics};
 use crate::transaction::Transaction;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +85,7 @@ impl Client {
         locks: impl IntoIterator<Item = Lock>,
         wait: Duration,
     ) -> Several<LockGuard> {
-        let first = self.handle.shared().with(|inner, _| inner.core.new_transaction());
+        let first = self.handle.draw();
         several::any(locks.into_iter().collect(), wait, first)
     }
 
@@ -103,6 +104,16 @@ impl Client {
     /// The queue of this name.
     pub fn queue(&self, name: impl AsRef<[u8]>) -> Queue {
         Queue::new(Arc::clone(&self.handle), name.as_ref().to_vec())
+    }
+
+    /// The topic of this name. Its first send or receive makes it. Needs feature level 12.
+    pub fn topic(&self, name: impl AsRef<[u8]>) -> Topic {
+        Topic::new(Arc::clone(&self.handle), name.as_ref())
+    }
+
+    /// Lists queues and topics, and sets the quotas of their namespaces. Needs feature level 12.
+    pub fn topics(&self) -> Topics {
+        Topics::new(Arc::clone(&self.handle))
     }
 
     /// The cache.

@@ -15,6 +15,7 @@ use std::cell::Cell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use wire::message::QueueSend;
 
 thread_local! {
     /// Whether this is a thread of some client: it can't wait for its own end.
@@ -265,6 +266,18 @@ impl Handle {
         Pending::of_news(Arc::clone(&self.shared), slot, finish)
     }
 
+    /// Is done at a moment, or when the client is gone.
+    pub fn sleep(&self, until: Moment) -> Pending<()> {
+        let slot = Arc::<Slot>::default();
+        self.shared.with(|inner, _| inner.sleep(until, Arc::clone(&slot)));
+        Pending::of_news(Arc::clone(&self.shared), slot, |outcome| outcome.map(drop))
+    }
+
+    /// A number by chance.
+    pub fn draw(&self) -> u64 {
+        self.shared.with(|inner, _| inner.core.new_transaction())
+    }
+
     /// What reads go by that may be a little old.
     pub fn marks(&self) -> MutexGuard<'_, Marks> {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
@@ -335,7 +348,8 @@ fn check(op: &Op) -> Result<(), Error> {
         return invalid(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {length}"));
     }
     let payload = op.value_bytes();
-    if payload > VALUE_BYTES_MAX {
+    // Drafts are measured where they are made: the largest payload fits with all that is said of it.
+    if payload > VALUE_BYTES_MAX && op.facts().kind() != QueueSend::KIND {
         return invalid(format!(
             "a value has at most {VALUE_BYTES_MAX} bytes, not {payload}. Store it elsewhere and keep a reference"
         ));

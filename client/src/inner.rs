@@ -6,7 +6,7 @@ use crate::call::{Answer, Errand, Given, To};
 use crate::clock::Moment;
 use crate::connection::{Outbox, Target};
 use crate::core::{
-    CallId, Caller, Core, Event, Feed, Finished, LinkId, Order, Outcome as Came, SessionId,
+    CallId, Caller, Core, Event, Feed, Finished, LinkId, Order, Outcome as Came, Phase, SessionId,
     SessionKey, Settings, Standing, SubscriptionId, Trouble,
 };
 use crate::error::Error;
@@ -84,6 +84,8 @@ pub(crate) struct Inner {
     readers: Vec<(SubscriptionId, Sender<Told>)>,
     /// What guards are to be told.
     notices: Notices,
+    /// Who is to be woken, and when.
+    sleepers: BTreeMap<Moment, Vec<Arc<Slot>>>,
     todo: Todo,
 }
 
@@ -99,6 +101,7 @@ impl Inner {
             ready: Some(ready),
             readers: Vec::new(),
             notices: Notices::default(),
+            sleepers: BTreeMap::new(),
             todo: Todo::default(),
             core,
         }
@@ -146,11 +149,28 @@ impl Inner {
     pub fn tick(&mut self, now: Moment) {
         self.core.tick(now);
         self.notify(|notices, ways| notices.tick(now, ways));
+        self.wake_until(now);
+    }
+
+    /// Has somebody woken at a moment, or when the client is gone.
+    pub fn sleep(&mut self, until: Moment, slot: Arc<Slot>) {
+        self.sleepers.entry(until).or_default().push(slot);
+        if self.core.phase() == Phase::Gone {
+            self.wake_until(Moment::MAX);
+        }
+    }
+
+    fn wake_until(&mut self, until: Moment) {
+        while let Some(due) = self.sleepers.first_entry().filter(|it| *it.key() <= until) {
+            let woken = |slot| (slot, Ok(Answer::of_news(until, Given::Ready)));
+            self.todo.done.extend(due.remove().into_iter().map(woken));
+        }
     }
 
     /// When [`Inner::tick`] wants to be called next.
     pub fn wake_at(&self) -> Moment {
-        self.core.wake_at().min(self.notices.wake_at())
+        let sleeper = self.sleepers.keys().next().copied().unwrap_or(Moment::MAX);
+        self.core.wake_at().min(self.notices.wake_at()).min(sleeper)
     }
 
     /// Subscribes to a feed, of which so many pushes may be unread.
@@ -200,6 +220,7 @@ impl Inner {
     pub fn vanish(&mut self, now: Moment) {
         self.core.vanish(now);
         self.notify(Notices::vanish);
+        self.wake_until(Moment::MAX);
         if let Some(ready) = self.ready.take() {
             let closed = Error::Closed { subject: String::from("connect") };
             self.todo.done.push((ready, Err(closed)));
@@ -242,9 +263,7 @@ impl Inner {
             }
             Event::Close { link } => self.close(link),
             Event::Ready => {
-                let granted_at = Moment(0);
-                let given = Given::Ready;
-                let answer = Answer { given, tenure: None, granted_at, undo: None };
+                let answer = Answer::of_news(now, Given::Ready);
                 self.todo.done.extend(self.ready.take().map(|slot| (slot, Ok(answer))));
             }
             Event::Unreached { tried } => {
@@ -312,7 +331,7 @@ impl Inner {
                 let undo = crate::core::Ask::undo(&finished.ask, &reply);
                 let undo = undo.zip(standing).map(|(errand, standing)| (errand.op, standing));
                 let tenure = standing.map(|standing| self.tenure(&standing));
-                Ok(Answer { given: Given::of(reply, keep), tenure, granted_at, undo })
+                Ok(Answer { given: Given::of(reply, keep), tenure, granted_at, came_at: now, undo })
             }
             Came::Refused { code, by, said } => Err(Error::refused(op, code, &by, &said)),
             Came::Failed(failure) => Err(Error::failed(op, failure)),

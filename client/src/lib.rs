@@ -123,6 +123,8 @@ mod tenure;
 #[cfg(feature = "edge")]
 mod token;
 #[cfg(feature = "edge")]
+pub mod topic;
+#[cfg(feature = "edge")]
 mod transaction;
 #[cfg(feature = "edge")]
 mod watch;
@@ -156,11 +158,12 @@ pub use self::{
     transaction::Transaction,
 };
 
-/// What README.md, docs/clients.md, docs/locks.md, docs/recipes.md and docs/cache.md show compiles.
+/// What README.md, docs/clients.md, docs/locks.md, docs/recipes.md, docs/queues.md and docs/cache.md show compiles.
 #[cfg(all(doctest, feature = "edge"))]
 #[doc = include_str!("../../README.md")]
 #[doc = include_str!("../../docs/clients.md")]
 #[doc = include_str!("../../docs/locks.md")]
 #[doc = include_str!("../../docs/recipes.md")]
 #[doc = include_str!("../../docs/cache.md")]
+#[doc = include_str!("../../docs/queues.md")]
 mod pages {}

@@ -66,6 +66,16 @@ pub const NOTICES_MAX: usize = CALLS_MAX / 2;
 pub const NOTICE_WAIT: Duration = Duration::from_secs(60);
 /// How long such a request waits that no node takes, as in a cluster of an older version.
 pub const NOTICE_REST: Duration = Duration::from_secs(1);
+/// How often whoever uses a topic reads its policy again.
+pub const POLICY_READ_EVERY: Duration = Duration::from_millis(500);
+/// How often one call begins anew because its topic's policy changed.
+pub const POLICY_CHANGES_MAX: u32 = 16;
+/// How long a consumer's receive waits in its shard; then it is asked again.
+pub const RECEIVE_WAIT: Duration = Duration::from_secs(20);
+/// How long a consumer waits for one partition's answer before it turns to the others.
+pub const TAKE_PATIENCE: Duration = Duration::from_millis(250);
+/// Pages of a partition's transitions that are read in one go: more than a leader remembers.
+pub const TRANSITION_PAGES_MAX: u32 = 6;
 /// The most connections to one engine.
 pub const CONNECTIONS_MAX: u32 = 64;
 

@@ -191,7 +191,7 @@ impl Notices {
         match came {
             Came::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
                 let given = Given::Notice(Awaited::of(&notice));
-                let answer = Answer { given, tenure: None, granted_at: now, undo: None };
+                let answer = Answer::of_news(now, given);
                 self.end(key, &Ok(answer), ways);
             }
             // Nothing came up, or the lease ran out.

@@ -4,6 +4,7 @@ use crate::call::Answer;
 use crate::core::CallId;
 use crate::error::Error;
 use crate::handle::{Handle, Shared};
+use crate::several::Several;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -123,6 +124,8 @@ pub struct Pending<T> {
 
 enum Under<T> {
     Failed(Error),
+    /// One call, and others that it may need before.
+    Steps(Several<T>),
     Way {
         handle: Arc<Handle>,
         slot: Arc<Slot>,
@@ -151,6 +154,17 @@ impl<T> Pending<T> {
         Pending { stage: Some(Under::Way { handle, slot, call, finish: Box::new(finish) }) }
     }
 
+    pub(crate) fn of_steps(steps: Several<T>) -> Pending<T> {
+        Pending { stage: Some(Under::Steps(steps)) }
+    }
+
+    /// Ends the call's wait in its shard. It is still answered, perhaps with what it waited for.
+    pub(crate) fn cut_short(&self) {
+        if let Some(Under::Way { handle, call: Some(call), .. }) = &self.stage {
+            handle.shared().with(|inner, now| inner.core.cancel(now, *call));
+        }
+    }
+
     /// Of what a client tells by itself.
     pub(crate) fn of_news(
         shared: Arc<Shared>,
@@ -167,6 +181,7 @@ impl<T> Pending<T> {
     pub fn wait(mut self) -> Result<T, Error> {
         match self.stage.take().expect("a pending call is waited for once") {
             Under::Failed(error) => Err(error),
+            Under::Steps(steps) => steps.wait(),
             Under::Way { handle, slot, finish, .. } => {
                 let outcome = slot.wait();
                 finish(handle, outcome)
@@ -183,9 +198,10 @@ impl<T> Future for Pending<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let outcome = match self.stage.as_ref().expect("a future is not polled after it was ready")
+        let outcome = match self.stage.as_mut().expect("a future is not polled after it was ready")
         {
             Under::Failed(_) => None,
+            Under::Steps(steps) => return Pin::new(steps).poll(context),
             Under::Way { slot, .. } | Under::News { slot, .. } => match slot.poll(context) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(outcome) => Some(outcome),
@@ -197,7 +213,7 @@ impl<T> Future for Pending<T> {
                 Poll::Ready(finish(handle, outcome))
             }
             (Under::News { finish, .. }, Some(outcome)) => Poll::Ready(finish(outcome)),
-            (Under::Way { .. } | Under::News { .. }, None) => {
+            (Under::Way { .. } | Under::News { .. }, None) | (Under::Steps(_), _) => {
                 unreachable!("a call under way is ready with an outcome")
             }
         }
@@ -212,7 +228,7 @@ impl<T> Drop for Pending<T> {
                 handle.shared().abandon(call, unseen);
             }
             Some(Under::News { shared, slot, .. }) => shared.abandon(None, slot.abandon()),
-            Some(Under::Failed(_)) | None => {}
+            Some(Under::Failed(_) | Under::Steps(_)) | None => {}
         }
     }
 }

@@ -33,6 +33,17 @@ impl<T> Several<T> {
         Several { steps: Box::pin(steps) }
     }
 
+    /// The same, with the first calls under way.
+    pub(crate) fn begun(mut self) -> Several<T>
+    where
+        T: Send + 'static,
+    {
+        match self.steps.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => Several::new(std::future::ready(result)),
+            Poll::Pending => self,
+        }
+    }
+
     /// Waits for the result.
     ///
     /// # Errors

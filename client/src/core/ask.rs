@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 pub use wire::message::LockMode as Mode;
 use wire::message::{
     CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRows, CacheState, Delivery,
-    Done, LockNotice, LockPast, LockRows, LockState, Value,
+    Done, LockNotice, LockPast, LockRows, LockState, QueueRows, Value,
 };
 use wire::request::Facts;
 use wire::{Call, Kind, lines, locks, namespaces, past};
@@ -44,6 +44,11 @@ pub trait Ask: Clone {
     #[inline]
     fn is_for_any_replica(&self) -> bool {
         false
+    }
+
+    /// Whether it is tried again for a while when the cluster has not reached its feature level.
+    fn awaits_level(&self) -> bool {
+        true
     }
 
     /// Whether it outlives its caller and its deadline.
@@ -109,6 +114,8 @@ pub enum Reply<'f> {
     Policies(CachePolicies<'f>),
     /// How things stand with a line.
     Line(CacheState),
+    /// Rows of queues. Only the request says which, so nobody has read them yet.
+    Queue(QueueRows<'f>),
 }
 
 impl<'f> Reply<'f> {
@@ -160,6 +167,7 @@ impl<'f> Reply<'f> {
                 namespaces::read_rows(all.rows).is_ok().then_some(Reply::Policies(all))
             }
             CacheState::KIND => CacheState::decode(body).ok().map(Reply::Line),
+            QueueRows::KIND => QueueRows::decode(body).ok().map(Reply::Queue),
             _ => None,
         }
     }

@@ -16,8 +16,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Header;
-use wire::limits::WINDOW_WAITS_MAX;
-use wire::message::{Topology, Welcome};
+use wire::limits::{NAME_BYTES_MAX, WINDOW_WAITS_MAX};
+use wire::message::{QueueSettle, Topology, Welcome};
 
 /// What a connection is to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -140,7 +140,9 @@ impl Link {
 
     #[inline]
     fn has_credit(&self, ask: &impl Ask) -> bool {
-        if ask.facts().gives_back {
+        // The room past the credit is for small frames: many receipts at once are none.
+        let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
+        if ask.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
         }
         let more = ask.bytes() + CALL_FRAME_BYTES_MAX;

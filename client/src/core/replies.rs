@@ -224,7 +224,9 @@ impl<A: Ask> Core<A> {
                 self.retry(now, id, pause, why());
             }
             // A cluster that was just born goes up in a moment, and so does one whose last node was just upgraded.
-            Code::LevelTooLow if now.since(call.begun) < LEVEL_RISES_WITHIN => {
+            Code::LevelTooLow
+                if call.ask.awaits_level() && now.since(call.begun) < LEVEL_RISES_WITHIN =>
+            {
                 let pause = self.pause(id);
                 self.retry(now, id, pause, why());
             }
@@ -247,7 +249,7 @@ impl<A: Ask> Core<A> {
                 self.retry(now, id, pause, why());
             }
             Code::MessageUnknown if call.is_pop() => self.pop_anew(now, id, why()),
-            Code::LockTimeout if call.waits_on() => self.wait_on(now, id, why()),
+            Code::LockTimeout | Code::QueueEmpty if call.waits_on() => self.wait_on(now, id, why()),
             Code::SequenceStale if call.aside != Aside::No => {
                 self.retry(now, id, Duration::ZERO, why());
             }

@@ -337,6 +337,8 @@ impl Memory {
                 Value { version: *version, value }.encode(&mut out);
                 return (Value::KIND, out);
             }
+            // These nodes know plain queues only.
+            wire::message::QueueShow::KIND => return refusal(Code::LevelTooLow, 0, 0),
             _ => {}
         }
         let (session, sequence, _) = call_of(kind, body);

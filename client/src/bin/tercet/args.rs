@@ -1,6 +1,8 @@
 //! What can be said on the command line.
 
 mod cache;
+pub mod queue;
+pub mod topic;
 
 pub use cache::{Cache, EVICTIONS, Namespace, PolicyChange, Rounds, SHARINGS};
 
@@ -74,9 +76,9 @@ pub enum Command {
     /// Acquire and release locks, or run a command under one
     #[command(subcommand)]
     Lock(Lock),
-    /// Push, pop and acknowledge messages
+    /// Push, pop and work on messages; make, see and steer topics
     #[command(subcommand)]
-    Queue(Queue),
+    Queue(Box<queue::Queue>),
     /// Read and write the cache
     #[command(subcommand)]
     Cache(Cache),
@@ -324,70 +326,6 @@ pub enum OnLost {
     Kill,
     /// It goes on, and a warning says so: for what gives its fence to all that the lock protects
     Warn,
-}
-
-#[derive(Subcommand, Debug)]
-pub enum Queue {
-    /// Append a message, and print its id
-    #[command(after_help = "Examples:\n  tercet queue push mail 'hello'\n  \
-        tercet queue push images --priority 10 - < picture.png")]
-    Push {
-        /// The queue's name
-        name: OsString,
-        /// The message; `-` or nothing reads it from the standard input, byte for byte
-        #[arg(default_value = "-")]
-        payload: OsString,
-        /// 0 is delivered first, 255 last
-        #[arg(long, default_value_t = client::PRIORITY)]
-        priority: u8,
-    },
-    /// Take the first message that is ready, and print it
-    ///
-    /// The payload goes to the standard output byte for byte, the message's numbers to the standard
-    /// error. Without --ack the message stays hidden from others until its visibility runs out,
-    /// also after this process has ended: acknowledge it with `tercet queue ack` within that
-    /// time, or it is delivered again. The exit status is 3 if the queue is empty.
-    #[command(after_help = "Examples:\n  tercet queue pop mail --wait 30s --ack\n  \
-        tercet queue pop images --visibility 5m > picture.png\n  \
-        tercet queue pop mail --json | jq '{id, delivery, payload}'")]
-    Pop {
-        /// The queue's name
-        name: OsString,
-        /// How long to wait for a message, at most 10m; without it, try once
-        #[arg(long, default_value = "0", value_parser = duration)]
-        wait: Duration,
-        /// How long it stays hidden; at most 595s without --ack, 12h with it
-        #[arg(long, default_value = "30s", value_parser = duration)]
-        visibility: Duration,
-        /// Acknowledge it once it is printed
-        #[arg(long)]
-        ack: bool,
-    },
-    /// Acknowledge a delivery: the message is gone for good
-    #[command(after_help = "Example:\n  tercet queue ack mail 1042 --delivery 1")]
-    Ack {
-        /// The queue's name
-        name: OsString,
-        /// The message's id, as `pop` printed it
-        id: u64,
-        /// The number of the delivery, as `pop` printed it
-        #[arg(long)]
-        delivery: u32,
-    },
-    /// Give a delivery back: the message is ready again
-    #[command(after_help = "Example:\n  tercet queue nack mail 1042 --delivery 1 --delay 30s")]
-    Nack {
-        /// The queue's name
-        name: OsString,
-        /// The message's id, as `pop` printed it
-        id: u64,
-        /// The number of the delivery, as `pop` printed it
-        #[arg(long)]
-        delivery: u32,
-        /// How long until it is ready again
-        #[arg(long, default_value = "0", value_parser = duration)]
-        delay: Duration,
-    },
 }
 
 #[derive(Subcommand, Debug)]

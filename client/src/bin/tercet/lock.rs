@@ -3,7 +3,7 @@
 mod force;
 mod graph;
 mod past;
-mod see;
+pub mod see;
 mod why;
 
 use crate::args::{Common, Lock, Session};

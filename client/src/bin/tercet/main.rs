@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     let done = match args.command {
         Command::Status(status) => status::status(&args.common, &status, &output),
         Command::Lock(lock) => lock::lock(&args.common, lock, &output),
-        Command::Queue(queue) => queue::queue(&args.common, queue, &output),
+        Command::Queue(queue) => queue::queue(&args.common, *queue, &output),
         Command::Cluster(cluster) => cluster::cluster(&args.common, &cluster, &output),
         Command::Cache(cache) => cache::cache(&args.common, cache, &output),
     };

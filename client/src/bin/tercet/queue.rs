@@ -1,15 +1,23 @@
 //! `tercet queue`.
 
+mod work;
+mod steer;
+mod look;
+mod shown;
+
 use crate::Done;
-use crate::args::{Common, Queue};
-use crate::output::{Failure, Output, add_bytes, argument, exit, name};
+use crate::args::Common;
+use crate::args::queue::{Extras, Queue};
+use crate::output::{Failure, Output, argument, exit};
 use crate::signals;
-use client::Client;
-use serde_json::{Map, json};
+use client::topic::{Consume, Fate, MessageId, Outgoing, Sent, Side, Topic, Unique};
+use client::{Client, Pending};
+use serde_json::{Value, json};
+use shown::{about, id_of, with_payload, word};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// How much longer than the visibility a session lives that is left behind: the visibility ends the
 /// delivery, never the session's end.
@@ -20,38 +28,99 @@ const LEFT_MAX: Duration = Duration::from_secs(595);
 
 pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
     match command {
-        Queue::Push { name: queue, payload, priority } => {
-            let payload = argument(&payload)?;
-            let client = common.connect()?;
-            let id = client.queue(queue.as_bytes()).priority(priority).push(payload).wait()?;
-            client.close();
-            let document =
-                json!({ "queue": name(queue.as_bytes()), "id": id, "priority": priority });
-            output.result(&document, &id.to_string())?;
-            Ok(ExitCode::SUCCESS)
+        Queue::Push { name, payload, priority, extras } => {
+            let payload = payload_of(&payload)?;
+            connected(common, |client| push(client, &name, (payload, priority, extras), output))
         }
-        Queue::Pop { name, wait, visibility, ack } => {
+        Queue::Pop { name, wait, visibility, ack, dead } => {
             let after = if ack { After::Ack } else { After::Leave };
-            pop(common, &name, wait, visibility, after, output)
+            let side = if dead { Side::Dead } else { Side::Live };
+            pop(
+                common,
+                &name,
+                wait,
+                Consume { visibility, side, ..Consume::DEFAULT },
+                after,
+                output,
+            )
         }
-        Queue::Ack { name: queue, id, delivery } => {
-            let client = common.connect()?;
-            client.queue(queue.as_bytes()).ack(id, delivery).wait()?;
-            client.close();
-            let document =
-                json!({ "queue": name(queue.as_bytes()), "id": id, "acknowledged": true });
-            output.result(&document, &format!("{id} is acknowledged"))?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Queue::Nack { name: queue, id, delivery, delay } => {
-            let client = common.connect()?;
-            client.queue(queue.as_bytes()).nack(id, delivery, delay).wait()?;
-            client.close();
-            let document = json!({ "queue": name(queue.as_bytes()), "id": id, "given_back": true });
-            output.result(&document, &format!("{id} is given back"))?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Queue::Ack { name, id, delivery } => connected(common, |client| {
+            partition_of(client, &name, id).ack(id.id, delivery).wait()?;
+            let document = about(&name, json!({ "id": id_of(id), "acknowledged": true }));
+            output.result(&document, &format!("{id} is acknowledged"))
+        }),
+        Queue::Nack { name, id, delivery, delay } => connected(common, |client| {
+            partition_of(client, &name, id).nack(id.id, delivery, delay).wait()?;
+            let document = about(&name, json!({ "id": id_of(id), "given_back": true }));
+            output.result(&document, &format!("{id} is given back"))
+        }),
+        Queue::Work(it) => connected(common, |client| work::work(client, &it, output)),
+        Queue::Manage(it) => connected(common, |client| steer::manage(client, it, output)),
+        Queue::Change(it) => connected(common, |client| steer::change(client, it, output)),
+        Queue::Schedule(it) => connected(common, |client| steer::schedule(client, it, output)),
+        Queue::Look(it) => connected(common, |client| look::look(client, it, output)),
     }
+}
+
+fn connected(common: &Common, command: impl FnOnce(&Client) -> Result<(), Failure>) -> Done {
+    let client = common.connect()?;
+    command(&client)?;
+    client.close();
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The tool makes a topic only where it is told to.
+fn topic(client: &Client, name: &OsStr) -> Topic {
+    client.topic(name.as_bytes()).as_it_is()
+}
+
+/// As a plain queue a partition takes any session's word on a delivery.
+fn partition_of(client: &Client, name: &OsStr, id: MessageId) -> client::Queue {
+    client.queue(wire::queues::partition::name(name.as_bytes(), id.partition))
+}
+
+fn payload_of(payload: &OsStr) -> Result<Vec<u8>, Failure> {
+    if payload.is_empty() {
+        let what = "the payload is empty. If that is meant, write `- < /dev/null`";
+        return Err(Failure::Usage(what.into()));
+    }
+    argument(payload)
+}
+
+fn push(
+    client: &Client,
+    name: &OsStr,
+    (payload, priority, extras): (Vec<u8>, u8, Extras),
+    output: &Output,
+) -> Result<(), Failure> {
+    let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
+    // A plain push needs no feature level.
+    let Sent { id, fate } = if extras == Extras::default() && topic.policy().wait()?.is_none() {
+        let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
+        Sent { id: MessageId { partition: 0, id }, fate: Fate::Queued }
+    } else {
+        topic.send(with(Outgoing::new(payload).priority(priority), extras)).wait()?
+    };
+    if fate != Fate::Queued {
+        output.note(&format!("{}: an earlier message stands for it", word(fate)))?;
+    }
+    let document = json!({ "id": id_of(id), "priority": priority, "fate": word(fate) });
+    output.result(&about(name, document), &id.to_string())
+}
+
+fn with(message: Outgoing, extras: Extras) -> Outgoing {
+    let not_before = UNIX_EPOCH + Duration::from_secs(extras.not_before.unwrap_or(0).into());
+    let message = extras.header.iter().fold(message, |it, (name, value)| it.header(name, value));
+    message
+        .not_before(not_before)
+        .weight(extras.weight.unwrap_or(1))
+        .unique(extras.unique.unwrap_or(Unique::No))
+        .delay(extras.delay.unwrap_or_default())
+        .ttl(extras.ttl.unwrap_or_default())
+        .group(extras.group.unwrap_or_default())
+        .dedup(extras.dedup.unwrap_or_default())
+        .key(extras.key.unwrap_or_default())
+        .tag(extras.tag.unwrap_or_default())
 }
 
 /// What becomes of a message once it is printed.
@@ -66,10 +135,11 @@ fn pop(
     common: &Common,
     queue: &OsStr,
     wait: Duration,
-    visibility: Duration,
+    how: Consume,
     after: After,
     output: &Output,
 ) -> Done {
+    let visibility = how.visibility;
     let ttl = match after {
         After::Ack => Duration::from_secs(10),
         After::Leave if visibility > LEFT_MAX => {
@@ -81,7 +151,7 @@ fn pop(
     };
     let client = common.config(ttl).connect()?;
     signals::close_client(&client)?;
-    let done = hand_over(&client, queue, (visibility, wait), after, output);
+    let done = hand_over(&client, queue, (how, wait), after, output);
     signals::let_end();
     match (&done, after) {
         // The end of the session gives back what did not arrive.
@@ -95,28 +165,36 @@ fn pop(
 fn hand_over(
     client: &Client,
     queue: &OsStr,
-    (visibility, wait): (Duration, Duration),
+    (how, wait): (Consume, Duration),
     after: After,
     output: &Output,
 ) -> Result<(), Failure> {
-    let popped = client.queue(queue.as_bytes()).pop(visibility, wait).wait()?;
-    let Some(message) = popped else {
+    let empty = || {
         let what = format!("queue \"{}\" has no message that is ready", queue.to_string_lossy());
-        return Err(Failure::Other(exit::NOT_THERE, what));
+        Failure::Other(exit::NOT_THERE, what)
     };
-    let mut document = Map::new();
-    document.insert(String::from("queue"), name(queue.as_bytes()));
-    document.insert(String::from("id"), json!(message.id));
-    document.insert(String::from("delivery"), json!(message.delivery));
-    document.insert(String::from("priority"), json!(message.priority));
-    add_bytes(&mut document, "payload", &message.payload);
-    let note =
-        format!("id {} delivery {} priority {}", message.id, message.delivery, message.priority);
     // Printed before it is acknowledged: at least once, never lost in between.
-    output.bytes(&document.into(), &message.payload, &note)?;
-    if after == After::Ack {
-        output.settle()?;
-        message.ack().wait()?;
-    }
-    Ok(())
+    let print = |document: Value, id: MessageId, payload: &[u8]| {
+        let note =
+            format!("id {id} delivery {} priority {}", document["delivery"], document["priority"]);
+        output.bytes(&about(queue, document), payload, &note)?;
+        if after == After::Ack { output.settle() } else { Ok(()) }
+    };
+    let topic = topic(client, queue);
+    // A plain pop needs no feature level.
+    let acknowledged = if how.side == Side::Live && topic.policy().wait()?.is_none() {
+        let message =
+            client.queue(queue.as_bytes()).pop(how.visibility, wait).wait()?.ok_or_else(empty)?;
+        let client::Message { id, delivery, priority, ref payload, .. } = message;
+        let document = json!({ "id": id, "delivery": delivery, "priority": priority });
+        print(with_payload(document, payload), MessageId { partition: 0, id }, payload)?;
+        (after == After::Ack).then(|| message.ack())
+    } else {
+        let message = topic.pop(how, wait).wait()?.ok_or_else(empty)?;
+        // If it can't be given back either, the session's end does that.
+        print(shown::letter(&message).0, message.id, &message.payload)
+            .inspect_err(|_| drop(message.give_back().wait()))?;
+        (after == After::Ack).then(|| message.ack())
+    };
+    Ok(acknowledged.map_or(Ok(()), Pending::wait)?)
 }

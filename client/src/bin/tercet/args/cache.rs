@@ -216,7 +216,7 @@ impl Rounds {
     }
 }
 
-fn choice<T: Clone + Send + Sync + 'static>(
+pub fn choice<T: Clone + Send + Sync + 'static>(
     words: &'static [&'static str],
     of_number: fn(u8) -> Option<T>,
 ) -> impl TypedValueParser<Value = T> {
@@ -226,12 +226,12 @@ fn choice<T: Clone + Send + Sync + 'static>(
     })
 }
 
-fn millis(text: &str) -> Result<u32, String> {
+pub fn millis(text: &str) -> Result<u32, String> {
     let millis = duration(text)?.as_micros().div_ceil(1000);
     u32::try_from(millis).map_err(|_| format!("{text:?} is too long"))
 }
 
-fn bytes(text: &str) -> Result<u64, String> {
+pub fn bytes(text: &str) -> Result<u64, String> {
     let mut units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("", 0)].into_iter();
     let bytes = units.find_map(|(unit, shift)| {
         text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift)

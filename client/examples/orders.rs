@@ -1,0 +1,69 @@
+//! An outbox, a worker and a redrive. With a node at 127.0.0.1:7400: `cargo run -p client --example orders`.
+//!
+//! An order and its announcement are one entry of one shard. A relay carries announcements to a topic that spans all shards. A worker
+//! mails them. What it can't mail becomes a dead letter, and is redriven once the cause is gone.
+
+use client::topic::{Consume, Letter, Outgoing, Policy, Selection, Side};
+use client::{Client, Error};
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+/// It has the orders' tag.
+const OUTBOX: &str = "outbox/{shop}";
+const MAIL: &str = "shop/mail";
+/// The relay and the worker end when nothing came for so long.
+const IDLE: Duration = Duration::from_millis(300);
+
+/// Makes the topic. Doing it again does no harm.
+pub fn set_up(client: &Client) -> Result<(), Error> {
+    let policy = Policy { partitions: 4, deliveries_max: 3, backoff_ms: 10, ..Policy::DEFAULT };
+    client.topic(MAIL).create(policy).wait()
+}
+
+/// The outbox: an order is stored and announced, or neither.
+pub fn place(client: &Client, customer: &str, order: &str) -> Result<(), Error> {
+    let store = client.cache().put(format!("order/{{shop}}/{order}"), customer).if_absent();
+    let outbox = client.topic(OUTBOX).as_it_is();
+    client.batch().put(store).publish(&outbox, Outgoing::new(order).group(customer)).wait()
+}
+
+/// Empties the outbox. If it dies between send and acknowledgement, the next relay's send is a duplicate, and is not queued.
+pub fn relay(client: &Client) -> Result<(), Error> {
+    let mail = client.topic(MAIL);
+    let mut outbox = client.topic(OUTBOX).as_it_is().consumer(Consume::DEFAULT);
+    while let Some(order) = outbox.next(IDLE).wait()? {
+        let message = Outgoing::new(order.payload.clone()).group(order.group.clone());
+        mail.send(message.sequence(OUTBOX, order.id.id)).wait()?;
+        order.ack().wait()?;
+    }
+    outbox.drain().wait()
+}
+
+/// The worker. `mail` says whether it succeeded.
+pub fn work(client: &Client, mut mail: impl FnMut(&Letter) -> bool) -> Result<(), Error> {
+    let mut consumer = client.topic(MAIL).consumer(Consume { prefetch: 16, ..Consume::DEFAULT });
+    while let Some(message) = consumer.next(IDLE).wait()? {
+        let settled = if mail(&message) { message.ack() } else { message.backoff() };
+        settled.wait()?;
+    }
+    consumer.drain().wait()
+}
+
+/// The redrive: a customer's dead letters are tried again, gently. Says how many.
+pub fn redrive(client: &Client, customer: &str) -> Result<u64, Error> {
+    let theirs = Selection::of(Side::Dead).group(customer);
+    client.topic(MAIL).redrive(theirs, NonZeroU32::new(100)).wait()
+}
+
+fn main() -> Result<(), Error> {
+    let client = Client::connect(["127.0.0.1:7400"])?;
+    set_up(&client)?;
+    place(&client, "ada", &format!("order-{}", std::process::id()))?;
+    relay(&client)?;
+    work(&client, |_| false)?;
+    println!("{} redriven", redrive(&client, "ada")?);
+    work(&client, |letter| {
+        println!("mailed {}", letter.payload.escape_ascii());
+        true
+    })
+}

@@ -1,0 +1,191 @@
+//! What `tercet queue` shows.
+
+use super::shown::{self, HEAD, word};
+use super::topic;
+use crate::args::topic::Look;
+use crate::lock::see::span;
+use crate::output::{Failure, Output, exit, name};
+use client::Client;
+use client::topic::{Event, MessageId, Reader, Selection, Share, Side, Stats, Topic, Totals};
+use serde_json::{Value, json};
+use std::os::unix::ffi::OsStringExt;
+use std::time::{Duration, Instant, SystemTime};
+
+/// How often `tail` looks.
+const TAIL_EVERY: Duration = Duration::from_millis(100);
+/// The priorities, consumers or groups that `stats` shows to people.
+const SHARES_MAX: usize = 20;
+
+pub fn look(client: &Client, command: Look, output: &Output) -> Result<(), Failure> {
+    let peek = |topic: Topic, which, count| read(topic.peek(which), count, output, |_| Ok(()));
+    match command {
+        Look::Ls { prefix } => {
+            let all = client.topics().list(prefix.unwrap_or_default().into_vec()).wait()?;
+            output.note(&format!("{HEAD}QUEUE"))?;
+            output.rows(all.iter().map(summed))
+        }
+        Look::Stats { name, over } => stats(&topic(client, &name), over, output),
+        Look::Peek { name, filter, side, count } => {
+            peek(topic(client, &name), filter.of(side), count)
+        }
+        Look::Dlq { name, filter, count } => {
+            peek(topic(client, &name), filter.of(Side::Dead), count)
+        }
+        Look::Replay { name, reader, since, from, count } => {
+            let since = since.and_then(|ago| SystemTime::now().checked_sub(ago));
+            let replay = topic(client, &name).replay().named(reader.clone().unwrap_or_default());
+            let replay =
+                from.into_iter().fold(since.into_iter().fold(replay, Reader::since), Reader::from);
+            read(replay, count.unwrap_or(u32::MAX), output, |replay| {
+                if reader.is_some() {
+                    output.settle()?;
+                    replay.commit().wait()?;
+                }
+                Ok(())
+            })
+        }
+        Look::Tail { name, last, count } => tail(&topic(client, &name), last, count, output),
+        Look::Trace { name, id } => trace(&topic(client, &name), id, output),
+    }
+}
+
+fn read(
+    mut reader: Reader,
+    mut left: u32,
+    output: &Output,
+    printed: impl Fn(&Reader) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    while left > 0 {
+        let letters = reader.next(left).wait()?;
+        if letters.is_empty() {
+            break;
+        }
+        output.rows(letters.iter().map(shown::letter))?;
+        printed(&reader)?;
+        left = left.saturating_sub(letters.len() as u32);
+    }
+    Ok(())
+}
+
+fn summed(stats: &Stats) -> (Value, String) {
+    let (is_topic, partitions) = (stats.total.version > 0, stats.total.policy.partitions);
+    let mut label = stats.name.escape_ascii().to_string();
+    label.extend(is_topic.then(|| format!(", {partitions} partition(s)")));
+    let (mut document, text) = shown::standing(&stats.total, &label);
+    document["queue"] = name(&stats.name);
+    (document["topic"], document["partitions"]) = (json!(is_topic), json!(partitions));
+    (document, text)
+}
+
+fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
+    let (begun, mut stats) = (Instant::now(), topic.stats().wait()?);
+    let before = counts(&stats.total.totals);
+    if let Some(over) = over {
+        std::thread::sleep(over);
+        stats = topic.stats().wait()?;
+    }
+    let (seconds, totals) = (begun.elapsed().as_secs_f64(), stats.total.totals);
+    let (mut document, sum) = summed(&stats);
+    let parts =
+        stats.partitions.iter().enumerate().map(|(at, it)| shown::standing(it, &format!("#{at}")));
+    let (parts, lines): (Vec<_>, Vec<_>) = parts.unzip();
+    (document["by_partition"], document["policy"]) =
+        (json!(parts), shown::policy(&stats.total.policy));
+    let mut text = format!("{HEAD}PARTITION\n{}\n{sum}\n", lines.join("\n"));
+    for ((what, count), (_, before)) in counts(&totals).into_iter().zip(before) {
+        document["totals"][what] = json!(count);
+        text += &format!("\n{what:<12}{count:>10}");
+        if over.is_some() {
+            let rate = count.saturating_sub(before) as f64 / seconds;
+            document["rates"][what] = json!(rate);
+            text += &format!("{rate:>12.1}/s");
+        }
+    }
+    let dwell_us = totals.dwell_us / totals.delivered.saturating_sub(totals.redelivered).max(1);
+    document["dwell_us"] = json!(dwell_us);
+    text += &format!("\nmean dwell  {:>10.1?}", Duration::from_micros(dwell_us));
+    let priorities = topic.priorities().wait()?.into_iter().map(|(it, share)| (json!(it), share));
+    document["by_priority"] = shares("priority", priorities.collect(), &mut text);
+    let consumers = topic
+        .consumers()
+        .wait()?
+        .into_iter()
+        .map(|(it, share)| (json!(format!("{it:016x}")), share));
+    document["by_consumer"] = shares("consumer", consumers.collect(), &mut text);
+    let mut groups: Vec<_> =
+        topic.groups().wait()?.iter().map(|(it, share)| (name(it), *share)).collect();
+    groups.sort_by_key(|(_, share)| std::cmp::Reverse(share.oldest));
+    document["by_group"] = shares("group", groups, &mut text);
+    output.result(&document, &text)
+}
+
+fn counts(it: &Totals) -> [(&'static str, u64); 7] {
+    [
+        ("pushed", it.pushed),
+        ("delivered", it.delivered),
+        ("redelivered", it.redelivered),
+        ("acked", it.acked),
+        ("buried", it.buried),
+        ("expired", it.expired),
+        ("duplicates", it.duplicates),
+    ]
+}
+
+/// Appends their lines to a text, and gives their document.
+fn shares(of: &str, all: Vec<(Value, Share)>, text: &mut String) -> Value {
+    for (key, Share { messages, oldest, dwell }) in all.iter().take(SHARES_MAX) {
+        *text += &format!("\n{of} {key}: {messages} message(s)");
+        text.extend((!oldest.is_zero()).then(|| format!(", oldest {}", span(*oldest))));
+        text.extend((!dwell.is_zero()).then(|| format!(", dwell {dwell:.1?}")));
+    }
+    text.extend((all.len() > SHARES_MAX).then(|| format!("\nand {} more", all.len() - SHARES_MAX)));
+    let rows = all.into_iter().map(|(key, it)| {
+        let (oldest, dwell) = (it.oldest.as_millis(), it.dwell.as_micros());
+        json!({ of: key, "messages": it.messages, "oldest_ms": oldest, "dwell_us": dwell })
+    });
+    rows.collect()
+}
+
+fn tail(
+    topic: &Topic,
+    mut last: usize,
+    count: Option<usize>,
+    output: &Output,
+) -> Result<(), Failure> {
+    if topic.policy().wait()?.is_none_or(|policy| policy.trace_one_in == 0) {
+        let what =
+            "nothing is traced here: `tercet queue configure NAME --trace-one-in 1` begins that";
+        return Err(Failure::Other(exit::NOT_THERE, what.into()));
+    }
+    let (mut tail, mut left) = (topic.tail(), count.unwrap_or(usize::MAX));
+    loop {
+        let mut steps = tail.look().wait()?;
+        steps.sort_by_key(|(_, step)| std::cmp::Reverse(step.ago_us));
+        let steps = &steps[steps.len().saturating_sub(last)..];
+        output.rows(steps.iter().take(left).map(|(id, it)| shown::transition(id.partition, it)))?;
+        (left, last) = (left.saturating_sub(steps.len()), usize::MAX);
+        if left == 0 {
+            return Ok(());
+        }
+        std::thread::sleep(TAIL_EVERY);
+    }
+}
+
+fn trace(topic: &Topic, id: MessageId, output: &Output) -> Result<(), Failure> {
+    let steps = topic.trace(id).wait()?;
+    let mut rows: Vec<_> = steps.iter().map(|it| shown::transition(id.partition, it)).collect();
+    let moved = steps.iter().rfind(|it| it.event != Event::Delivered && it.other > 0);
+    let id = MessageId { id: moved.map_or(id.id, |it| it.other), ..id };
+    for side in Side::ALL {
+        for letter in topic.peek(Selection::of(*side).id(id)).next(1).wait()? {
+            let (mut document, text) = shown::letter(&letter);
+            document["side"] = json!(word(side));
+            rows.push((document, format!("it is {}: {text}", word(side))));
+        }
+    }
+    if rows.is_empty() {
+        let what = format!("{id} is not there, and nothing is remembered of it");
+        return Err(Failure::Other(exit::NOT_THERE, what));
+    }
+    output.rows(rows.into_iter())
+}

@@ -1,0 +1,168 @@
+//! How things of queues are printed: each as a document for scripts, and as text for people.
+
+use crate::lock::see::span;
+use crate::output::{add_bytes, name};
+use client::topic::{Event, Halt, Letter, MessageId, Policy, Scheduled, Standing, Transition};
+use serde_json::{Value, json};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// What stands above the lines of [`standing`].
+pub const HEAD: &str = "    READY IN FLIGHT   DELAYED      DEAD      KEPT       BYTES   OLDEST  ";
+/// How much of a payload a line for people shows, in bytes.
+const PAYLOAD_BYTES_MAX: usize = 200;
+
+/// A document that names its queue.
+pub fn about(queue: &OsStr, mut document: Value) -> Value {
+    document["queue"] = name(queue.as_bytes());
+    document
+}
+
+pub fn with_payload(mut document: Value, payload: &[u8]) -> Value {
+    add_bytes(document.as_object_mut().expect("a document has fields"), "payload", payload);
+    document
+}
+
+/// An id as the tool takes it: a number in partition 0, else text.
+pub fn id_of(id: MessageId) -> Value {
+    if id.partition == 0 { json!(id.id) } else { json!(id.to_string()) }
+}
+
+/// The word for a choice: `TimedOut` is `timed-out`.
+pub fn word(choice: impl std::fmt::Debug) -> String {
+    let mut word = String::new();
+    for letter in format!("{choice:?}").chars() {
+        word.extend((letter.is_ascii_uppercase() && !word.is_empty()).then_some('-'));
+        word.push(letter.to_ascii_lowercase());
+    }
+    word
+}
+
+/// A flat document, a line for each field.
+pub fn fields(document: &Value) -> String {
+    let line = |(key, value): (&String, &Value)| {
+        format!("{key:<18} {}", value.to_string().trim_matches('"'))
+    };
+    document.as_object().into_iter().flatten().map(line).collect::<Vec<_>>().join("\n")
+}
+
+pub fn policy(policy: &Policy) -> Value {
+    json!({
+        "partitions": policy.partitions,
+        "deliveries_max": policy.deliveries_max,
+        "backoff_ms": policy.backoff_ms,
+        "backoff_ms_max": policy.backoff_ms_max,
+        "ageing_ms": policy.ageing_ms,
+        "dedup_ms": policy.dedup_ms,
+        "ttl_ms": policy.ttl_ms,
+        "retain_ms": policy.retain_ms,
+        "group_flights": policy.group_flights,
+        "group_gap_us": policy.group_gap_us,
+        "on_failure": word(policy.on_failure),
+        "when_full": word(policy.when_full),
+        "messages_max": policy.messages_max,
+        "bytes_max": policy.bytes_max,
+        "dead_max": policy.dead_max,
+        "breaker_percent": policy.breaker_percent,
+        "breaker_min": policy.breaker_min,
+        "breaker_window_ms": policy.breaker_window_ms,
+        "breaker_pause_ms": policy.breaker_pause_ms,
+        "overflow_min": policy.overflow_min,
+        "trace_one_in": policy.trace_one_in,
+        "settled": policy.settled,
+        "paused": policy.paused,
+    })
+}
+
+pub fn standing(it: &Standing<'_>, label: &str) -> (Value, String) {
+    let document = json!({
+        "ready": it.ready,
+        "in_flight": it.in_flight,
+        "delayed": it.delayed,
+        "dead": it.dead,
+        "kept": it.kept,
+        "bytes": it.bytes,
+        "oldest_ms": it.oldest_ms,
+        "waiters": it.waiters,
+        "halt": (it.halt != Halt::No).then(|| word(it.halt)),
+    });
+    let Standing { ready, in_flight, delayed, dead, kept, bytes, .. } = it;
+    let oldest = span(Duration::from_millis(it.oldest_ms));
+    let mut text = format!(
+        "{ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {kept:>9} {bytes:>11} {oldest:>8}  {label}"
+    );
+    text.extend(document["halt"].as_str().map(|halt| format!(" (halted: {halt})")));
+    (document, text)
+}
+
+pub fn letter(it: &Letter) -> (Value, String) {
+    let headers = it.headers.iter().map(|(key, value)| (String::from_utf8_lossy(key), name(value)));
+    let history = it.history.iter().map(|it| {
+        let consumer = format!("{:016x}", it.consumer);
+        json!({ "event": word(it.event), "after_ms": it.after_ms, "consumer": consumer })
+    });
+    let document = json!({
+        "id": id_of(it.id),
+        "first_id": id_of(it.first),
+        "delivery": it.delivery,
+        "failures": it.failures,
+        "priority": it.priority,
+        "state": word(it.stage),
+        "age_ms": it.age.as_millis(),
+        "due_ms": it.due.as_millis(),
+        "group": name(&it.group),
+        "tag": name(&it.tag),
+        "headers": headers.collect::<Value>(),
+        "history": history.collect::<Value>(),
+    });
+    let mut text = format!("{} {}", it.id, word(it.stage));
+    text.extend((!it.due.is_zero()).then(|| format!(" for {}", span(it.due))));
+    text += &format!(", priority {}, {} old", it.priority, span(it.age));
+    for (what, label) in [("group", &it.group), ("tag", &it.tag)] {
+        text.extend((!label.is_empty()).then(|| format!(", {what} {}", label.escape_ascii())));
+    }
+    if let Some(last) = it.history.last() {
+        text += &format!(", {} failure(s), last {}", it.failures, word(last.event));
+    }
+    let (head, rest) = it.payload.split_at(it.payload.len().min(PAYLOAD_BYTES_MAX));
+    text += &format!(": {}", head.escape_ascii());
+    text.extend((!rest.is_empty()).then(|| format!("... ({} bytes)", it.payload.len())));
+    (with_payload(document, &it.payload), text)
+}
+
+pub fn transition(partition: u32, it: &Transition) -> (Value, String) {
+    let [id, next] = [it.id, it.other].map(|id| MessageId { partition, id });
+    let (event, index, ago) = (word(it.event), it.index, span(Duration::from_micros(it.ago_us)));
+    let mut document =
+        json!({ "id": id_of(id), "event": event, "index": index, "ago_us": it.ago_us });
+    let mut text = format!("{ago:>7} ago  index {index}  {id} {event}");
+    if it.event == Event::Delivered {
+        document["consumer"] = json!(format!("{:016x}", it.other));
+        text += &format!(" to {:016x}", it.other);
+    } else if it.other > 0 {
+        document["next_id"] = id_of(next);
+        text += &format!(", now {next}");
+    }
+    (document, text)
+}
+
+pub fn scheduled(it: &Scheduled) -> (Value, String) {
+    let Scheduled { label, schedule, next, pushed, skipped } = it;
+    let zone = if schedule.zone.is_empty() { "UTC" } else { &schedule.zone };
+    let after = |time| next.map(|next| next.duration_since(time).unwrap_or_default());
+    let document = json!({
+        "label": name(label),
+        "when": schedule.when,
+        "zone": zone,
+        "missed": word(schedule.missed),
+        "priority": schedule.priority,
+        "next_ms": after(UNIX_EPOCH).map(|it| it.as_millis()),
+        "pushed": pushed,
+        "skipped": skipped,
+    });
+    let (label, when) = (label.escape_ascii(), &schedule.when);
+    let mut text = format!("{label}: {when} ({zone}), {pushed} pushed, {skipped} skipped");
+    text.extend(after(SystemTime::now()).map(|left| format!(", next in {}", span(left))));
+    (with_payload(document, &schedule.payload), text)
+}

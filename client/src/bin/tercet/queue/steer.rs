@@ -1,0 +1,135 @@
+//! What `tercet queue` changes of whole topics: policies, quotas, many messages, schedules.
+
+use super::shown::{self, about, fields};
+use super::{payload_of, topic};
+use crate::args::topic::{self as args, Change, Filter, Manage};
+use crate::output::{Failure, Output, exit, name};
+use client::Client;
+use client::topic::{Policy, Quota, Schedule, Selection, Side};
+use serde_json::json;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), Failure> {
+    let tell = |name: &OsStr, policy: Policy, text: &str| {
+        output.result(&about(name, shown::policy(&policy)), &format!("{}{text}", name.display()))
+    };
+    match command {
+        Manage::Create { name, policy } => {
+            let quota = client.topics().quota(wire::name::namespace(name.as_bytes())).wait()?;
+            let (topic, policy) = (topic(client, &name), policy.of(quota.policy));
+            topic.create(policy).wait()?;
+            let policy = topic.policy().wait()?.unwrap_or(policy);
+            tell(&name, policy, &format!(" is a topic of {} partition(s)", policy.partitions))
+        }
+        Manage::Configure { name, policy } => {
+            let policy = topic(client, &name).configure(move |it| *it = policy.of(*it)).wait()?;
+            tell(&name, policy, &format!(":\n{}", fields(&shown::policy(&policy))))
+        }
+        Manage::Pause { name } => tell(&name, topic(client, &name).pause().wait()?, " is paused"),
+        Manage::Resume { name } => {
+            tell(&name, topic(client, &name).resume().wait()?, " is not paused")
+        }
+        Manage::Delete { name } => {
+            topic(client, &name).delete().wait()?;
+            output.result(
+                &about(&name, json!({ "deleted": true })),
+                &format!("{} is gone", name.display()),
+            )
+        }
+        Manage::Quota { namespace, messages, bytes, creates, reset, policy } => {
+            let (topics, namespace) = (client.topics(), namespace.as_bytes());
+            let before = if reset { Quota::NONE } else { topics.quota(namespace).wait()? };
+            let quota = Quota {
+                messages_max: messages.unwrap_or(before.messages_max),
+                bytes_max: bytes.unwrap_or(before.bytes_max),
+                creates: creates.unwrap_or(before.creates),
+                policy: policy.of(before.policy),
+            };
+            // Also what looks unchanged is set: an earlier try may have reached only some shards.
+            if reset
+                || messages.or(bytes).is_some()
+                || creates.is_some()
+                || policy != Default::default()
+            {
+                topics.set_quota(namespace, quota).wait()?;
+            }
+            let quota = topics.quota(namespace).wait()?;
+            let [messages, bytes] =
+                [quota.messages_max, quota.bytes_max].map(|it| (it < u64::MAX).then_some(it));
+            let mut document =
+                json!({ "messages": messages, "bytes": bytes, "creates": quota.creates });
+            let policy = shown::policy(&quota.policy);
+            let text = format!(
+                "{}\n\nof new topics:\n{}",
+                fields(&document).replace("null", "no limit"),
+                fields(&policy)
+            );
+            (document["namespace"], document["policy"]) = (name(namespace), policy);
+            output.result(&document, &text)
+        }
+    }
+}
+
+pub fn change(client: &Client, command: Change, output: &Output) -> Result<(), Failure> {
+    let tell = |name: &OsStr, what: &str, count: u64| {
+        output.result(&about(name, json!({ what: count })), &format!("{count} {what}"))
+    };
+    let some = |count| match count {
+        0 => Err(Failure::Other(exit::NOT_THERE, "no such message waits".into())),
+        count => Ok(count),
+    };
+    match command {
+        Change::Redrive { name, filter, rate } => tell(
+            &name,
+            "redriven",
+            topic(client, &name).redrive(filter.of(Side::Dead), rate).wait()?,
+        ),
+        Change::Purge { name, filter, side } => {
+            tell(&name, "purged", topic(client, &name).purge(filter.of(side)).wait()?)
+        }
+        Change::Cancel { name, filter } => {
+            tell(&name, "cancelled", some(topic(client, &name).cancel(certain(filter)?).wait()?)?)
+        }
+        Change::Reschedule { name, filter, delay, priority } => {
+            let (topic, which, mut count) = (topic(client, &name), certain(filter)?, 0);
+            if let Some(priority) = priority {
+                count = topic.reprioritize(which.clone(), priority).wait()?;
+            }
+            if let Some(delay) = delay {
+                count = count.max(topic.reschedule(which, delay).wait()?);
+            }
+            tell(&name, "changed", some(count)?)
+        }
+    }
+}
+
+pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Result<(), Failure> {
+    let (name, label, what) = match command {
+        args::Schedule::Set { name, label, payload, every, cron, zone, missed, priority } => {
+            let schedule = match (every, payload_of(&payload)?) {
+                (Some(interval), payload) => Schedule::every(interval, payload),
+                (None, payload) => Schedule::cron(cron.unwrap_or_default(), payload),
+            };
+            let schedule = Schedule { zone, missed, priority, ..schedule };
+            topic(client, &name).schedule(label.clone(), schedule).wait()?;
+            (name, label, "set")
+        }
+        args::Schedule::Rm { name, label } => {
+            topic(client, &name).unschedule(&label).wait()?;
+            (name, label, "removed")
+        }
+        args::Schedule::Ls { name } => {
+            let all = topic(client, &name).schedules().wait()?;
+            return output.rows(all.iter().map(shown::scheduled));
+        }
+    };
+    output
+        .result(&about(&name, json!({ "label": label, what: true })), &format!("{label} is {what}"))
+}
+
+/// Live messages, but not all of them by an oversight.
+fn certain(filter: Filter) -> Result<Selection, Failure> {
+    let which = Some(filter.of(Side::Live)).filter(|it| *it != Selection::of(Side::Live));
+    which.ok_or_else(|| Failure::Usage("say which: --id, --tag, --group or --state".into()))
+}

@@ -1,0 +1,135 @@
+//! Messages that are in a topic: which ones are meant, and how they are removed, delayed, prioritized and redriven.
+
+use super::{MessageId, Side, Stage, Topic};
+use crate::clock::{Moment, millis};
+use crate::error::Error;
+use crate::several::Several;
+use std::num::NonZeroU32;
+use std::time::Duration;
+use wire::Call;
+use wire::limits::{DELAY_MS_MAX, RECEIVE_MESSAGES_MAX};
+use wire::message::QueueChange;
+use wire::queues::{Action, Receipt};
+
+/// In how many steps a second a redrive keeps its rate.
+const STEPS_A_SECOND: u32 = 10;
+
+/// Some messages of a topic. Each condition narrows it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[must_use = "it only says which messages are meant"]
+pub struct Selection {
+    pub(super) side: Side,
+    pub(super) id: Option<MessageId>,
+    pub(super) states: u8,
+    pub(super) group: Vec<u8>,
+    pub(super) tag: Vec<u8>,
+}
+
+impl Selection {
+    /// All of a side.
+    pub fn of(side: Side) -> Selection {
+        Selection { side, id: None, states: Stage::ANY, group: Vec::new(), tag: Vec::new() }
+    }
+
+    /// Only this one.
+    pub fn id(mut self, id: MessageId) -> Self {
+        self.id = Some(id);
+        self
+    }
+
+    /// Only those that wait for this.
+    pub fn stage(mut self, stage: Stage) -> Self {
+        self.states &= stage.bit();
+        self
+    }
+
+    /// Only those of a group. An empty name selects nothing.
+    pub fn group(self, group: impl Into<Vec<u8>>) -> Self {
+        let group = group.into();
+        Selection { states: if group.is_empty() { 0 } else { self.states }, group, ..self }
+    }
+
+    /// Only those with a tag. An empty one selects nothing.
+    pub fn tag(self, tag: impl Into<Vec<u8>>) -> Self {
+        let tag = tag.into();
+        Selection { states: if tag.is_empty() { 0 } else { self.states }, tag, ..self }
+    }
+
+    /// Whether a partition may have some.
+    pub(super) fn reaches(&self, partition: u32) -> bool {
+        self.states > 0 && self.id.is_none_or(|id| id.partition == partition)
+    }
+}
+
+impl Topic {
+    /// Removes messages, also those in flight, and says how many. Like all changes it leaves alone what comes meanwhile.
+    pub fn purge(&self, which: Selection) -> Several<u64> {
+        self.steps(|topic| topic.change(which, Action::Remove, 0, None))
+    }
+
+    /// Removes messages that no consumer has, and says how many.
+    pub fn cancel(&self, which: Selection) -> Several<u64> {
+        self.purge(Selection { states: which.states & !Stage::InFlight.bit(), ..which })
+    }
+
+    /// Messages that no consumer has are ready after a delay from now on. Says how many.
+    pub fn reschedule(&self, which: Selection, delay: Duration) -> Several<u64> {
+        self.steps(|topic| topic.change(which, Action::Delay, millis(delay), None))
+    }
+
+    /// Messages that no consumer has get another priority. Says how many.
+    pub fn reprioritize(&self, which: Selection, priority: u8) -> Several<u64> {
+        self.steps(|topic| topic.change(which, Action::Prioritize, priority.into(), None))
+    }
+
+    /// Dead letters go to the end of their queue, at most `rate` a second. Says how many.
+    pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Several<u64> {
+        let which = Selection { side: Side::Dead, ..which };
+        self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
+    }
+
+    async fn change(
+        self,
+        which: Selection,
+        action: Action,
+        amount: u32,
+        rate: Option<NonZeroU32>,
+    ) -> Result<u64, Error> {
+        if amount > DELAY_MS_MAX {
+            return Err(self.invalid("change queue", "a delay is 30 days at most"));
+        }
+        let most = rate
+            .map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND)
+            .clamp(1, RECEIVE_MESSAGES_MAX);
+        let Selection { side, states, ref group, ref tag, id } = which;
+        let (call, mut count) = (Call::NONE, 0);
+        for (partition, standing) in (0..).zip(self.stats().await?.partitions) {
+            let name = &self.partition(partition);
+            let (mut from, to) = id.map_or((1, standing.mark), |it| (it.id, it.id));
+            while which.reaches(partition) && (1..=to).contains(&from) {
+                let begun = Moment::now();
+                let change = QueueChange {
+                    call,
+                    from,
+                    to,
+                    most,
+                    amount,
+                    action,
+                    side,
+                    states,
+                    group,
+                    tag,
+                    name,
+                };
+                let Receipt { id: next, number } = self.ask(change).await?.only()?;
+                (from, count) = (next, count + u64::from(number));
+                if let Some(rate) = rate {
+                    self.handle
+                        .sleep(begun + Duration::from_secs(number.into()) / rate.get())
+                        .await?;
+                }
+            }
+        }
+        Ok(count)
+    }
+}

@@ -1,0 +1,251 @@
+//! Messages as they are read or received, and how a delivery ends.
+
+use super::{Failure, Page, Stage, Topic};
+use crate::call::Op;
+use crate::clock::millis;
+use crate::error::Error;
+use crate::pending::Pending;
+use crate::several::Several;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::limits::{LEASE_MS_MAX, RECEIVE_MESSAGES_MAX};
+use wire::message::{QueueAck, QueueSettle};
+use wire::queues::{Envelope, Header, Receipt, Row, Settlement};
+use wire::{Call, Code};
+
+const SETTLE: &str = "settle in queue";
+
+/// Which message of a topic. It is written `PARTITION:ID`, and in partition 0 as the bare id.
+///
+/// ```
+/// use client::topic::MessageId;
+/// assert_eq!("3:78".parse(), Ok(MessageId { partition: 3, id: 78 }));
+/// assert_eq!(MessageId { partition: 0, id: 78 }.to_string(), "78");
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct MessageId {
+    /// Its partition.
+    pub partition: u32,
+    /// Its id there.
+    pub id: u64,
+}
+
+/// A message, and how things stood with it when it was read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Letter {
+    /// Its id on its side.
+    pub id: MessageId,
+    /// The id under which it was sent.
+    pub first: MessageId,
+    /// How many times it was delivered on its side.
+    pub delivery: u32,
+    /// How many deliveries failed.
+    pub failures: u32,
+    /// 0 is delivered first.
+    pub priority: u8,
+    /// What it waits for.
+    pub stage: Stage,
+    /// For how long it has been on its side; zero = not known.
+    pub age: Duration,
+    /// What is left of its delay or its visibility.
+    pub due: Duration,
+    /// Its group, or nothing.
+    pub group: Bytes,
+    /// Its tag, or nothing.
+    pub tag: Bytes,
+    /// Its headers, as names and values.
+    pub headers: Vec<(Bytes, Bytes)>,
+    /// Its last eight failures. The last one says why it is a dead letter.
+    pub history: Vec<Failure>,
+    /// What was sent.
+    pub payload: Bytes,
+}
+
+/// A [`Letter`] that is hidden from others until it is settled, its visibility runs out, or the client's session ends.
+///
+/// Dropping it does nothing. What settles it goes on when the pending call is dropped.
+#[derive(Clone)]
+pub struct Received {
+    pub(super) topic: Topic,
+    pub(super) letter: Letter,
+}
+
+/// What a consumer says of a delivery. A time is 12 hours at most.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// It was handled.
+    Ack,
+    /// It failed, and is ready again after a delay.
+    Nack(Duration),
+    /// It failed, and is ready again after the policy's backoff.
+    Backoff,
+    /// It was not begun: it is ready again, and has not failed.
+    GiveBack,
+    /// It stays hidden for so long from now on.
+    Extend(Duration),
+    /// It is a dead letter at once. A plain queue has none.
+    Reject,
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.partition {
+            0 => self.id.fmt(f),
+            partition => f.pad(&format!("{partition}:{}", self.id)),
+        }
+    }
+}
+
+impl std::str::FromStr for MessageId {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<MessageId, Self::Err> {
+        let (partition, id) = text.split_once(':').unwrap_or(("0", text));
+        Ok(MessageId { partition: partition.parse()?, id: id.parse()? })
+    }
+}
+
+impl Letter {
+    /// The value of its first header of this name.
+    pub fn header(&self, name: impl AsRef<[u8]>) -> Option<&[u8]> {
+        self.headers.iter().find(|(it, _)| it == name.as_ref()).map(|(_, value)| &value[..])
+    }
+
+    pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<Letter>, Error> {
+        let keep = |part: &[u8]| page.bytes.slice_ref(part);
+        let header = |Header { name, value }| (keep(name), keep(value));
+        let letters = page.rows()?.into_iter().map(|Envelope { label, body }| Letter {
+            id: MessageId { partition, id: label.id },
+            first: MessageId { partition, id: body.first },
+            delivery: label.delivery,
+            failures: label.failures,
+            priority: label.priority,
+            stage: label.stage,
+            age: Duration::from_micros(label.age_us),
+            due: Duration::from_millis(label.due_ms.into()),
+            group: keep(body.group),
+            tag: keep(label.tag),
+            headers: Header::each(body.headers).flatten().map(header).collect(),
+            history: Failure::each(label.history).flatten().collect(),
+            payload: keep(body.payload),
+        });
+        Ok(letters.collect())
+    }
+}
+
+impl std::ops::Deref for Received {
+    type Target = Letter;
+
+    fn deref(&self) -> &Letter {
+        &self.letter
+    }
+}
+
+impl fmt::Debug for Received {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.letter.fmt(f)
+    }
+}
+
+impl Received {
+    /// It was handled.
+    pub fn ack(&self) -> Pending<()> {
+        self.settle(Verdict::Ack)
+    }
+
+    /// It failed, and is ready again after a delay.
+    pub fn nack(&self, delay: Duration) -> Pending<()> {
+        self.settle(Verdict::Nack(delay))
+    }
+
+    /// It failed, and is ready again after the policy's backoff.
+    pub fn backoff(&self) -> Pending<()> {
+        self.settle(Verdict::Backoff)
+    }
+
+    /// It was not begun: it is ready again, and has not failed.
+    pub fn give_back(&self) -> Pending<()> {
+        self.settle(Verdict::GiveBack)
+    }
+
+    /// It stays hidden for so long from now on.
+    pub fn extend(&self, visibility: Duration) -> Pending<()> {
+        self.settle(Verdict::Extend(visibility))
+    }
+
+    /// It is a dead letter at once. A plain queue has none.
+    pub fn reject(&self) -> Pending<()> {
+        self.settle(Verdict::Reject)
+    }
+
+    /// Ends or extends the delivery. After its visibility the code is `StaleDelivery`.
+    pub fn settle(&self, verdict: Verdict) -> Pending<()> {
+        Received::settle_together(&[self], verdict, |mut results| results.remove(0))
+    }
+
+    /// The same for many, with one call for each partition. Says of each how it went.
+    pub fn settle_all(messages: &[Received], verdict: Verdict) -> Several<Vec<Result<(), Error>>> {
+        let mut parts = BTreeMap::<_, Vec<usize>>::new();
+        for (at, Received { topic, letter }) in messages.iter().enumerate() {
+            let part = (Arc::as_ptr(&topic.handle), topic.name(), letter.id.partition);
+            parts.entry(part).or_default().push(at);
+        }
+        let parts = parts.values().flat_map(|part| part.chunks(RECEIVE_MESSAGES_MAX as usize));
+        let calls = parts.map(|places| {
+            let part: Vec<_> = places.iter().map(|at| &messages[*at]).collect();
+            (places.to_vec(), Received::settle_together(&part, verdict, Ok))
+        });
+        let (calls, mut results) = (calls.collect::<Vec<_>>(), vec![Ok(()); messages.len()]);
+        Several::new(async move {
+            for (places, call) in calls {
+                let part = call.await.unwrap_or_else(|error| vec![Err(error); places.len()]);
+                places.into_iter().zip(part).for_each(|(at, result)| results[at] = result);
+            }
+            Ok(results)
+        })
+    }
+
+    /// What acknowledges it in a batch.
+    pub(crate) fn ack_op(&self) -> Op {
+        let name = &self.topic.partition(self.id.partition);
+        Op::new(QueueAck { call: Call::NONE, id: self.id.id, delivery: self.delivery, name })
+    }
+
+    /// Settles messages of one partition.
+    fn settle_together<T>(
+        part: &[&Received],
+        verdict: Verdict,
+        finish: impl FnOnce(Vec<Result<(), Error>>) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
+        let (topic, partition, count) = (part[0].topic.clone(), part[0].id.partition, part.len());
+        let (how, time_ms) = match verdict {
+            Verdict::Ack => (Settlement::Ack, 0),
+            Verdict::Nack(delay) => (Settlement::Nack, millis(delay)),
+            Verdict::Backoff => (Settlement::Backoff, 0),
+            Verdict::GiveBack => (Settlement::GiveBack, 0),
+            Verdict::Extend(visibility) => (Settlement::Extend, millis(visibility)),
+            Verdict::Reject => (Settlement::Reject, 0),
+        };
+        if time_ms > LEASE_MS_MAX {
+            return Pending::failed(topic.invalid(SETTLE, "the time is 12 hours at most"));
+        }
+        let (call, name, mut receipts) = (Call::NONE, &topic.partition(partition), Vec::new());
+        for message in part {
+            Receipt { id: message.id.id, number: message.delivery }.write(&mut receipts);
+        }
+        let op = Op::new(QueueSettle { call, time_ms, how, name, receipts: &receipts });
+        part[0].topic.handle.call(op, Duration::ZERO, None, move |_, outcome| {
+            let result = |Receipt { number, .. }| {
+                if number == 0 {
+                    return Ok(());
+                }
+                let code = number.try_into().ok().and_then(Code::from_number);
+                Err(topic.refused(SETTLE, partition, code.unwrap_or(Code::UnknownKind)))
+            };
+            finish(Page::of(outcome?).exactly(count)?.into_iter().map(result).collect())
+        })
+    }
+}

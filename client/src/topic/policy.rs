@@ -1,0 +1,243 @@
+//! A topic's policy: how it is read, remembered, changed, and spread over the partitions.
+
+use super::{Page, Policy, Selection, Side, Standing, Topic, all};
+use crate::call::Op;
+use crate::clock::Moment;
+use crate::error::Error;
+use crate::limits::{POLICY_CHANGES_MAX, POLICY_READ_EVERY};
+use crate::pending::Pending;
+use crate::several::Several;
+use std::pin::Pin;
+use std::sync::{MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use wire::message::{QueueConfigure, QueueShow};
+use wire::queues::{Configuring, Row, Shown};
+use wire::{Call, Code};
+
+/// A policy as it was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Known {
+    /// 0 = the name is no topic's.
+    pub version: u64,
+    pub policy: Policy,
+}
+
+/// What the clones of a topic share.
+pub(super) struct Memory {
+    pub known: Option<Known>,
+    read_at: Moment,
+    /// Nobody waits for it: a partition 0 without a leader holds no other one up.
+    reading: Option<Pending<Page>>,
+    /// Counts the sends: messages without a key go round.
+    pub turn: u64,
+}
+
+impl Known {
+    pub const PLAIN: Known = Known { version: 0, policy: Policy::PLAIN };
+
+    fn of(page: &Page) -> Result<Known, Error> {
+        let Standing { version, partition, policy, .. } = page.only()?;
+        // A later partition that is used by its own name is one queue.
+        Ok(if partition == 0 { Known { version, policy } } else { Known::PLAIN })
+    }
+}
+
+impl Memory {
+    pub fn new(turn: u64) -> Memory {
+        Memory { known: None, read_at: Moment(0), reading: None, turn }
+    }
+}
+
+impl Topic {
+    /// Its policy; none if the name is no topic's. Below feature level 12 no name is.
+    pub fn policy(&self) -> Pending<Option<Policy>> {
+        let op = Op::new(QueueShow { cursor: 0, shown: Shown::Standing, name: &self.name });
+        let topic = self.clone();
+        self.handle.call(op.at_present_level(), Duration::ZERO, None, move |_, outcome| {
+            if let Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) = outcome
+            {
+                return Ok(None);
+            }
+            let known = topic.remember(&Page::of(outcome?))?;
+            Ok((known.version > 0).then_some(known.policy))
+        })
+    }
+
+    /// Makes the topic. A plain queue of its name becomes its partition 0. If the topic is there with another policy, the code is `TopicChanged`.
+    pub fn create(&self, policy: Policy) -> Several<()> {
+        let policy = Policy { settled: policy.partitions, ..policy };
+        self.steps(|topic| async move {
+            let set = topic.set(Known { version: 0, policy }).await;
+            if !is_outdated(&set) {
+                set.clone()?;
+            }
+            let found = topic.spread().await?.policy;
+            if policy == (Policy { settled: policy.settled, ..found }) { Ok(()) } else { set }
+        })
+    }
+
+    /// Changes the policy in all partitions, and gives it. `change` is called again if somebody else was faster. `settled` is not the caller's to change.
+    pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Several<Policy> {
+        self.steps(|topic| async move {
+            for _ in 0..POLICY_CHANGES_MAX {
+                let before = topic.open().await?;
+                let mut after = before;
+                change(&mut after.policy);
+                after.policy.settled = before.policy.settled;
+                let set = if after == before { Ok(()) } else { topic.set(after).await };
+                if !is_outdated(&set) {
+                    set?;
+                    return Ok(topic.spread().await?.policy);
+                }
+            }
+            Err(topic.refused("configure topic", 0, Code::TopicChanged))
+        })
+    }
+
+    /// It has so many partitions from now on. With fewer than before the code is `PolicyUnfit`.
+    pub fn grow(&self, partitions: u32) -> Several<Policy> {
+        self.configure(move |policy| policy.partitions = partitions)
+    }
+
+    /// Nothing is delivered from now on. Messages are still taken.
+    pub fn pause(&self) -> Several<Policy> {
+        self.configure(|policy| policy.paused = true)
+    }
+
+    /// Ends a pause.
+    pub fn resume(&self) -> Several<Policy> {
+        self.configure(|policy| policy.paused = false)
+    }
+
+    /// Removes its schedules, all messages of all sides, and the topic. While somebody still sends the code may be `TopicInUse`.
+    pub fn delete(&self) -> Several<()> {
+        self.steps(|topic| async move {
+            for schedule in topic.schedules().await? {
+                topic.unschedule(schedule.label).await?;
+            }
+            for side in Side::ALL {
+                topic.purge(Selection::of(*side)).await?;
+            }
+            let known = topic.read().await?;
+            let delete = |partition| topic.order(partition, Configuring::Delete, known);
+            all((1..known.policy.partitions).map(delete)).await?;
+            delete(0).await?;
+            topic.memory().known = None;
+            Ok(())
+        })
+    }
+
+    pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The policy to send by. An old one does no harm: the partitions correct it.
+    pub(super) async fn known(&self) -> Result<Known, Error> {
+        match self.recall().filter(|known| known.version > 0 || !self.creates) {
+            Some(known) => Ok(known),
+            None => self.open().await,
+        }
+    }
+
+    fn recall(&self) -> Option<Known> {
+        let (now, mut memory) = (Moment::now(), self.memory());
+        let known = memory.known?;
+        if let Some(reading) = &mut memory.reading {
+            if let Poll::Ready(page) =
+                Pin::new(reading).poll(&mut Context::from_waker(Waker::noop()))
+            {
+                let read = page.and_then(|page| Known::of(&page)).ok();
+                memory.known = read.filter(|read| read.version > known.version).or(Some(known));
+                memory.reading = None;
+            }
+        } else if now.since(memory.read_at) >= POLICY_READ_EVERY {
+            (memory.read_at, memory.reading) = (now, Some(self.show(0, Shown::Standing, 0)));
+        }
+        memory.known
+    }
+
+    fn remember(&self, page: &Page) -> Result<Known, Error> {
+        let (known, mut memory) = (Known::of(page)?, self.memory());
+        (memory.known, memory.read_at) = (Some(known), Moment::now());
+        Ok(known)
+    }
+
+    /// The policy as partition 0 has it now.
+    pub(super) async fn read(&self) -> Result<Known, Error> {
+        self.remember(&self.show(0, Shown::Standing, 0).await?)
+    }
+
+    /// The same, after the topic was made if it is to be.
+    pub(super) async fn open(&self) -> Result<Known, Error> {
+        let known = self.read().await?;
+        if known.version > 0 || !self.creates {
+            return Ok(known);
+        }
+        self.order(0, Configuring::Open, known).await?;
+        self.spread().await
+    }
+
+    /// Some partitions lack the policy, or know a newer one than this client.
+    pub(super) async fn repair(&self, partitions: &[u32]) -> Result<Known, Error> {
+        let known = self.open().await?;
+        let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
+        all(later.map(|partition| self.order(*partition, Configuring::Adopt, known))).await?;
+        Ok(known)
+    }
+
+    async fn spread(&self) -> Result<Known, Error> {
+        let known = self.read().await?;
+        let adopt = |partition| self.order(partition, Configuring::Adopt, known);
+        all((1..known.policy.partitions).map(adopt)).await?;
+        Ok(known)
+    }
+
+    /// Spreads a policy that is half spread, and settles a topic that grew. `done` and the result: a version that needs neither.
+    pub(super) async fn tend(&self, done: u64) -> Result<u64, Error> {
+        let Known { version, policy } = self.read().await?;
+        if version == done || version == 0 {
+            return Ok(version);
+        }
+        let standings = self.standings(policy.partitions).await?;
+        if standings.iter().any(|it| it.version != version) {
+            self.spread().await?;
+        } else if policy.settled == policy.partitions {
+            return Ok(version);
+        } else if standings.iter().all(|it| !it.has_strays) {
+            let policy = Policy { settled: policy.partitions, ..policy };
+            let set = self.set(Known { version, policy }).await;
+            if !is_outdated(&set) {
+                set?;
+                self.spread().await?;
+            }
+        }
+        Ok(done)
+    }
+
+    async fn set(&self, known: Known) -> Result<(), Error> {
+        if !wire::name::is_valid(&self.partition(known.policy.partitions.saturating_sub(1))) {
+            return Err(
+                self.invalid("configure topic", "its name leaves no room for a partition's number")
+            );
+        }
+        self.order(0, Configuring::Set, known).await
+    }
+
+    fn order(&self, partition: u32, how: Configuring, known: Known) -> Pending<()> {
+        let (name, policy) = (&self.partition(partition), &known.policy.to_bytes());
+        self.tell(QueueConfigure {
+            call: Call::NONE,
+            version: known.version,
+            partition,
+            how,
+            name,
+            policy,
+        })
+    }
+}
+
+/// Whether somebody else changed the policy first.
+fn is_outdated(set: &Result<(), Error>) -> bool {
+    matches!(set, Err(Error::Refused { code: Code::TopicChanged, .. }))
+}

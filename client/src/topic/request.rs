@@ -1,0 +1,72 @@
+//! Request and reply: three headers, a plain queue for each reply, and a time to live on both ways.
+
+use super::{Consume, Letter, Outgoing, Received, Topic};
+use crate::clock::Moment;
+use crate::several::Several;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The header that names the queue for a request's reply.
+pub const REPLY_TO: &str = "reply-to";
+/// The header that a request and its reply have in common.
+pub const CORRELATION: &str = "correlation-id";
+/// The header that says how long a request's sender waits, in milliseconds from its push on.
+pub const DEADLINE: &str = "deadline-ms";
+
+impl Topic {
+    /// Sends a request and gives its first reply; none if none came within the time. The request may have been handled all the same.
+    /// It is not delivered after that time.
+    pub fn request(
+        &self,
+        request: impl Into<Outgoing>,
+        within: Duration,
+    ) -> Several<Option<Letter>> {
+        let correlation = format!("{:016x}{:016x}", self.handle.draw(), self.handle.draw());
+        let (name, within) =
+            (format!("replies/{correlation}"), within.max(Duration::from_millis(1)));
+        let request = request.into().ttl(within).header(DEADLINE, within.as_millis().to_string());
+        let sent = self.send(request.header(REPLY_TO, &name).header(CORRELATION, correlation));
+        let (replies, until) = (self.plain(name.as_bytes()), Moment::now() + within);
+        Several::new(async move {
+            sent.await?;
+            let reply = replies.pop(Consume::DEFAULT, until.since(Moment::now())).await?;
+            // Should the acknowledgement fail, the reply's time to live removes it.
+            Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.letter))
+        })
+    }
+
+    fn plain(&self, name: &[u8]) -> Topic {
+        let queue = Topic::new(Arc::clone(&self.handle), name).as_it_is();
+        queue.memory().known = Some(super::policy::Known::PLAIN);
+        queue
+    }
+}
+
+impl Letter {
+    /// Of a request: how much longer its sender was to wait when it was delivered.
+    pub fn time_left(&self) -> Option<Duration> {
+        let deadline_ms = std::str::from_utf8(self.header(DEADLINE)?).ok()?.parse().ok()?;
+        Some(Duration::from_millis(deadline_ms).saturating_sub(self.age))
+    }
+}
+
+impl Received {
+    /// Replies to a request, and then acknowledges it. A reply that nobody takes expires.
+    pub fn reply(&self, reply: impl Into<Outgoing>) -> Several<()> {
+        let (request, reply) = (self.clone(), reply.into());
+        Several::new(async move {
+            let said = (request.header(REPLY_TO), request.header(CORRELATION), request.time_left());
+            let (Some(to), Some(correlation), Some(left)) = said else {
+                return Err(request.topic.invalid("reply in queue", "the message is no request"));
+            };
+            if !left.is_zero() {
+                request
+                    .topic
+                    .plain(to)
+                    .send(reply.header(CORRELATION, correlation).ttl(left))
+                    .await?;
+            }
+            request.ack().await
+        })
+    }
+}

@@ -1,0 +1,253 @@
+//! Seeing topics: which there are, what they hold, and what happened to their messages. And the quotas of namespaces.
+
+use super::{Event, Halt, MessageId, Page, Quota, Standing, Topic, Transition, all};
+use crate::call::Op;
+use crate::error::Error;
+use crate::handle::Handle;
+use crate::paging::shards_of;
+use crate::several::Several;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use wire::Call;
+use wire::message::{QueueList, QueueQuota};
+use wire::queues::{Row, Shown, Tally, partition};
+
+/// All queues and topics. Made by [`Client::topics`](crate::Client::topics).
+pub struct Topics {
+    handle: Arc<Handle>,
+}
+
+/// How things stand with a topic or a plain queue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stats {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// The sum of its partitions, with the first one's policy, the oldest age, and why any of them halts.
+    pub total: Standing<'static>,
+    /// Each partition, without its name.
+    pub partitions: Vec<Standing<'static>>,
+}
+
+/// The messages of a priority, a consumer or a group.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Share {
+    /// How many there are.
+    pub messages: u64,
+    /// Of a consumer or a group: the age of the oldest.
+    pub oldest: Duration,
+    /// Of a group: how long its messages waited lately.
+    pub dwell: Duration,
+}
+
+/// Follows what happens to a topic's messages, as far as the leaders remember it. Made by [`Topic::tail`].
+pub struct Tail {
+    topic: Topic,
+    cursors: Arc<Mutex<Vec<u64>>>,
+}
+
+impl Topics {
+    pub(crate) fn new(handle: Arc<Handle>) -> Topics {
+        Topics { handle }
+    }
+
+    /// Those whose names begin so, by name.
+    pub fn list(&self, prefix: impl Into<Vec<u8>>) -> Several<Vec<Stats>> {
+        let (handle, prefix) = (Arc::clone(&self.handle), prefix.into());
+        Several::new(async move {
+            let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
+            let ((mut shard, last), mut cursor) = (shards_of(&handle, &prefix), 0);
+            while shard <= last {
+                let op = Op::new(QueueList { cursor, prefix: &prefix });
+                let page =
+                    handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of)).await?;
+                for row in page.rows::<Standing<'_>>()? {
+                    let topic = partition::topic(row.name, row.partition).to_vec();
+                    found.entry(topic).or_default().insert(row.partition, nameless(row));
+                }
+                (shard, cursor) = (shard + u32::from(page.cursor == 0), page.cursor);
+            }
+            Ok(found
+                .into_iter()
+                .map(|(name, parts)| Stats::of(name, parts.into_values().collect()))
+                .collect())
+        })
+    }
+
+    /// What holds for the queues of a namespace in each shard, as one shard has it.
+    pub fn quota(&self, namespace: impl AsRef<[u8]>) -> Several<Quota> {
+        let any = Topic::new(Arc::clone(&self.handle), &[namespace.as_ref(), b"/"].concat());
+        Several::new(async move { any.show(0, Shown::Quota, 0).await?.only() })
+    }
+
+    /// Sets that in all shards. [`Quota::NONE`] takes it away. After a failure some shards may have it: set it again.
+    pub fn set_quota(&self, namespace: impl Into<Vec<u8>>, mut quota: Quota) -> Several<()> {
+        let (handle, namespace) = (Arc::clone(&self.handle), namespace.into());
+        quota.policy.settled = quota.policy.partitions;
+        let quota = if quota == Quota::NONE { Vec::new() } else { quota.to_bytes() };
+        Several::new(async move {
+            let op = Op::new(QueueQuota { call: Call::NONE, namespace: &namespace, quota: &quota });
+            if namespace.contains(&b'/') {
+                let what =
+                    "a namespace is what stands before a name's first /: leave that out".into();
+                return Err(Error::Invalid { subject: op.to_string(), what });
+            }
+            let set =
+                |shard| handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
+            all((0..handle.shards()).map(set)).await.map(drop)
+        })
+    }
+}
+
+impl Stats {
+    fn of(name: Vec<u8>, partitions: Vec<Standing<'static>>) -> Stats {
+        let mut total = partitions[0];
+        for part in &partitions[1..] {
+            total.ready += part.ready;
+            total.in_flight += part.in_flight;
+            total.delayed += part.delayed;
+            total.dead += part.dead;
+            total.kept += part.kept;
+            total.bytes += part.bytes;
+            total.groups += part.groups;
+            total.waiters += part.waiters;
+            total.has_strays |= part.has_strays;
+            total.oldest_ms = total.oldest_ms.max(part.oldest_ms);
+            total.halt = if total.halt == Halt::No { part.halt } else { total.halt };
+            total.totals.add(&part.totals);
+        }
+        Stats { name, total, partitions }
+    }
+}
+
+impl Topic {
+    /// How things stand with it.
+    pub fn stats(&self) -> Several<Stats> {
+        self.steps(|topic| async move {
+            let partitions = topic.standings(topic.read().await?.policy.partitions).await?;
+            Ok(Stats::of(topic.name.to_vec(), partitions))
+        })
+    }
+
+    /// What is ready, by priority.
+    pub fn priorities(&self) -> Several<BTreeMap<u64, Share>> {
+        self.shares(Shown::Priorities, |tally| tally.number)
+    }
+
+    /// What is in flight, by a number that stands for the consumer's session.
+    pub fn consumers(&self) -> Several<BTreeMap<u64, Share>> {
+        self.shares(Shown::Consumers, |tally| tally.number)
+    }
+
+    /// The groups of the oldest messages of each partition.
+    pub fn groups(&self) -> Several<BTreeMap<Vec<u8>, Share>> {
+        self.shares(Shown::Groups, |tally| tally.name.to_vec())
+    }
+
+    /// What happened to a message, also under its later ids, as far as its shard's leader remembers it. The policy's `trace_one_in` says of which.
+    pub fn trace(&self, message: MessageId) -> Several<Vec<Transition>> {
+        self.steps(|topic| async move {
+            let (mut all, mut ids) =
+                (topic.transitions(message.partition, &mut 0).await?, vec![message.id]);
+            all.retain(|step| {
+                let is_its = ids.contains(&step.id);
+                if is_its && matches!(step.event, Event::Buried | Event::Redriven | Event::Acked) {
+                    ids.push(step.other);
+                }
+                is_its
+            });
+            Ok(all)
+        })
+    }
+
+    /// Follows what happens to its messages, from the oldest transition that is remembered.
+    pub fn tail(&self) -> Tail {
+        Tail { topic: self.clone(), cursors: Arc::default() }
+    }
+
+    pub(super) async fn standings(&self, partitions: u32) -> Result<Vec<Standing<'static>>, Error> {
+        let pages = all((0..partitions).map(|it| self.show(it, Shown::Standing, 0))).await?;
+        pages.iter().map(|page| page.only().map(nameless)).collect()
+    }
+
+    fn shares<K: Ord + 'static>(
+        &self,
+        shown: Shown,
+        key: fn(&Tally<'_>) -> K,
+    ) -> Several<BTreeMap<K, Share>> {
+        self.steps(|topic| async move {
+            let partitions = topic.read().await?.policy.partitions;
+            let pages = all((0..partitions).map(|it| topic.show(it, shown, 0))).await?;
+            let mut shares = BTreeMap::<K, Share>::new();
+            for page in &pages {
+                for tally in page.rows()? {
+                    let share = shares.entry(key(&tally)).or_default();
+                    share.messages += tally.messages;
+                    share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
+                    share.dwell = share.dwell.max(Duration::from_micros(tally.dwell_us));
+                }
+            }
+            Ok(shares)
+        })
+    }
+
+    async fn transitions(
+        &self,
+        partition: u32,
+        cursor: &mut u64,
+    ) -> Result<Vec<Transition>, Error> {
+        let mut all = Vec::new();
+        for _ in 0..crate::limits::TRANSITION_PAGES_MAX {
+            let page = self.show(partition, Shown::Transitions, *cursor).await?;
+            all.extend(page.rows::<Transition>()?);
+            *cursor = page.cursor;
+            if page.bytes.is_empty() {
+                break;
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Tail {
+    /// What happened since the last look, partition by partition. It does not wait for more.
+    pub fn look(&mut self) -> Several<Vec<(MessageId, Transition)>> {
+        let kept = Arc::clone(&self.cursors);
+        self.topic.steps(|topic| async move {
+            let lock = || kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let (mut cursors, mut all) = (lock().clone(), Vec::new());
+            cursors.resize(topic.read().await?.policy.partitions as usize, 0);
+            for (partition, cursor) in (0..).zip(&mut cursors) {
+                let steps = topic.transitions(partition, cursor).await?;
+                all.extend(steps.into_iter().map(|it| (MessageId { partition, id: it.id }, it)));
+            }
+            *lock() = cursors;
+            Ok(all)
+        })
+    }
+}
+
+fn nameless(standing: Standing<'_>) -> Standing<'static> {
+    let Standing { version, partition, policy, halt, has_strays, mark, totals, .. } = standing;
+    let Standing { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = standing;
+    let Standing { waiters, oldest_ms, .. } = standing;
+    Standing {
+        version,
+        partition,
+        policy,
+        halt,
+        has_strays,
+        mark,
+        ready,
+        in_flight,
+        delayed,
+        dead,
+        kept,
+        bytes,
+        groups,
+        waiters,
+        oldest_ms,
+        totals,
+        name: &[],
+    }
+}
