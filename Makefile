@@ -28,6 +28,7 @@ SCOPE ?=
 STATES ?=
 IMAGE ?= tercet:latest
 TABLE ?=
+MESSAGES ?= 10000000
 # The last version of feature level 2.
 OLDER ?= 78570f8
 # Where a measurement goes: under the target directory, or with KEEP=1 to a dated folder that can be committed.
@@ -58,6 +59,10 @@ pair: release ## Compare the server with that of an older version, loaded in tur
 .PHONY: crowds
 crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessions fall silent, ten million locks be held (12 GB of memory)
 	$(BENCH) crowds
+
+.PHONY: backlog
+backlog: release ## Queue ten million messages of 1 KiB in 1 GiB of memory a node, and drain them (MESSAGES=10000000; KEEP=1; 40 GB of disk)
+	$(BENCH) queue-backlog --messages $(MESSAGES) --json "$(REPORTS)/queue-backlog.json"
 
 .PHONY: run
 run: release ## Start three local nodes until Ctrl-C

@@ -23,6 +23,20 @@ pub enum Scenario {
     Deadlock,
     /// Push, pop, acknowledge.
     Queue,
+    /// Push, and nothing else.
+    QueuePush,
+    /// Send, receive and settle 64 messages at a time.
+    QueueBatch,
+    /// Send a message now and then to a consumer that waits for it.
+    QueuePushDelivery,
+    /// Send, receive and settle a few messages of mixed priorities.
+    QueuePriority,
+    /// Send a few messages to the slot's own group, and receive and settle those of any.
+    QueueGroups,
+    /// Tenants send now and then, and one of them a hundred times as much.
+    QueueFair,
+    /// The same without that one: what it is compared with.
+    QueueFairAlone,
     /// Write lines.
     CachePut,
     /// Read lines, linearizably.
@@ -45,9 +59,11 @@ pub enum Scenario {
 
 /// Names of [`Scenario::LocksContended`] and [`Scenario::LocksShared`], unless others are asked for.
 pub const CONTENDED_NAMES: usize = 16;
+/// Bytes of a payload, unless others are asked for.
+pub const PAYLOAD_BYTES: usize = 128;
 /// Connections, unless others are asked for.
 const CONNECTIONS: usize = 64;
-/// Clients that have near caches, or watch, unless others are asked for.
+/// Clients that have near caches, watch, or share a queue fairly, unless others are asked for.
 const CLIENTS: usize = 16;
 /// Shared acquires in ten of [`Scenario::LocksShared`].
 const SHARED_IN_TEN: u64 = 9;
@@ -71,6 +87,12 @@ pub enum Step {
     Pop,
     /// Acknowledge it.
     Ack,
+    /// Send messages together.
+    Send,
+    /// Receive some, waiting.
+    Receive,
+    /// Acknowledge them together.
+    Settle,
     /// Write a line.
     Put,
     /// Read a line.
@@ -79,7 +101,7 @@ pub enum Step {
 
 impl Step {
     /// All steps; a step's place here is its index in tables.
-    pub const ALL: [Step; 9] = [
+    pub const ALL: [Step; 12] = [
         Step::Acquire,
         Step::AcquireShared,
         Step::AcquirePermit,
@@ -87,6 +109,9 @@ impl Step {
         Step::Push,
         Step::Pop,
         Step::Ack,
+        Step::Send,
+        Step::Receive,
+        Step::Settle,
         Step::Put,
         Step::Get,
     ];
@@ -101,6 +126,9 @@ impl Step {
             Step::Push => "push",
             Step::Pop => "pop",
             Step::Ack => "ack",
+            Step::Send => "send",
+            Step::Receive => "receive",
+            Step::Settle => "settle",
             Step::Put => "put",
             Step::Get => "get",
         }
@@ -108,7 +136,7 @@ impl Step {
 
     /// Whether a slot that is about to take this step holds nothing: it may rest here.
     pub fn is_rest(self) -> bool {
-        !matches!(self, Step::Release | Step::Pop | Step::Ack)
+        !matches!(self, Step::Release | Step::Pop | Step::Ack | Step::Settle)
     }
 
     /// Whether the step changes something: it has a sequence, and costs a sync.
@@ -130,12 +158,23 @@ pub enum Span {
     AllRead,
     /// From a line's write until a watcher is told of it.
     Told,
+    /// From a message's send until a consumer has it.
+    Dwell,
+    /// The same, of the tenant that sends a hundred times as much.
+    DwellNoisy,
 }
 
 impl Span {
     /// All spans; a span's place here is its index in tables.
-    pub const ALL: [Span; 5] =
-        [Span::HandOver, Span::AllHeld, Span::Deadlock, Span::AllRead, Span::Told];
+    pub const ALL: [Span; 7] = [
+        Span::HandOver,
+        Span::AllHeld,
+        Span::Deadlock,
+        Span::AllRead,
+        Span::Told,
+        Span::Dwell,
+        Span::DwellNoisy,
+    ];
 
     /// The name in reports.
     pub fn name(self) -> &'static str {
@@ -145,13 +184,15 @@ impl Span {
             Span::Deadlock => "deadlock",
             Span::AllRead => "all-read",
             Span::Told => "told",
+            Span::Dwell => "dwell",
+            Span::DwellNoisy => "dwell-noisy",
         }
     }
 }
 
 impl Scenario {
     /// All scenarios, in the order of a report.
-    pub const ALL: [Scenario; 16] = [
+    pub const ALL: [Scenario; 23] = [
         Scenario::Locks,
         Scenario::LocksContended,
         Scenario::LocksShared,
@@ -159,6 +200,13 @@ impl Scenario {
         Scenario::Multilock,
         Scenario::Deadlock,
         Scenario::Queue,
+        Scenario::QueuePush,
+        Scenario::QueueBatch,
+        Scenario::QueuePushDelivery,
+        Scenario::QueuePriority,
+        Scenario::QueueGroups,
+        Scenario::QueueFair,
+        Scenario::QueueFairAlone,
         Scenario::CachePut,
         Scenario::CacheGet,
         Scenario::CacheMixed,
@@ -180,6 +228,13 @@ impl Scenario {
             Scenario::Multilock => "multilock",
             Scenario::Deadlock => "deadlock",
             Scenario::Queue => "queue",
+            Scenario::QueuePush => "queue-push",
+            Scenario::QueueBatch => "queue-batch",
+            Scenario::QueuePushDelivery => "queue-push-delivery",
+            Scenario::QueuePriority => "queue-priority",
+            Scenario::QueueGroups => "queue-groups",
+            Scenario::QueueFair => "queue-fair",
+            Scenario::QueueFairAlone => "queue-fair-alone",
             Scenario::CachePut => "cache-put",
             Scenario::CacheGet => "cache-get",
             Scenario::CacheMixed => "cache-mixed",
@@ -199,7 +254,11 @@ impl Scenario {
             Scenario::Semaphore => Step::AcquirePermit,
             Scenario::Locks | Scenario::LocksContended | Scenario::LocksShared => Step::Acquire,
             Scenario::Multilock | Scenario::Deadlock | Scenario::Mixed => Step::Acquire,
-            Scenario::Queue => Step::Push,
+            Scenario::Queue | Scenario::QueuePush => Step::Push,
+            Scenario::QueueBatch | Scenario::QueuePriority | Scenario::QueueGroups => Step::Send,
+            Scenario::QueuePushDelivery | Scenario::QueueFair | Scenario::QueueFairAlone => {
+                Step::Send
+            }
             Scenario::CachePut => Step::Put,
             Scenario::CacheGet => Step::Get,
             Scenario::CacheMixed if chance % 10 < READS_IN_TEN => Step::Get,
@@ -214,6 +273,9 @@ impl Scenario {
     pub fn next(self, done: Step, chance: u64) -> Step {
         match (self, done) {
             (_, Step::Acquire | Step::AcquireShared | Step::AcquirePermit) => Step::Release,
+            (Scenario::QueuePush, _) => Step::Push,
+            (_, Step::Send) => Step::Receive,
+            (_, Step::Receive) => Step::Settle,
             (_, Step::Push) => Step::Pop,
             (_, Step::Pop) => Step::Ack,
             (Scenario::Mixed, Step::Release) => Step::Push,
@@ -235,6 +297,8 @@ impl Scenario {
     pub fn connections_usual(self) -> usize {
         match self {
             Scenario::NearCache | Scenario::NearCacheOff | Scenario::Watch => CLIENTS,
+            Scenario::QueueFair | Scenario::QueueFairAlone => CLIENTS,
+            Scenario::QueuePushDelivery => 2,
             _ => CONNECTIONS,
         }
     }
@@ -260,7 +324,7 @@ impl Scenario {
 
     /// Whether its steps are so unlike each other that reports tell each by itself.
     pub fn is_told_by_step(self) -> bool {
-        self == Scenario::Locks || self.waits() || self.is_by_clients()
+        self == Scenario::Locks || self.waits() || self.is_by_clients() || self.sends().is_some()
     }
 
     /// Whether the lines are written once before the load begins: what is measured is the steady state.
@@ -270,7 +334,36 @@ impl Scenario {
 
     /// Whether anything is pushed.
     pub fn pushes(self) -> bool {
-        matches!(self, Scenario::Queue | Scenario::Mixed)
+        matches!(self, Scenario::Queue | Scenario::QueuePush | Scenario::Mixed)
+            || self.sends().is_some()
+    }
+
+    /// How many messages a slot sends together, if it sends.
+    pub fn sends(self) -> Option<u32> {
+        match self {
+            Scenario::QueueBatch => Some(64),
+            Scenario::QueuePriority | Scenario::QueueGroups => Some(8),
+            _ => self.is_paced().then_some(1),
+        }
+    }
+
+    /// Whether every other connection only sends, with pauses, and the others only consume. All use one queue.
+    pub fn is_paced(self) -> bool {
+        matches!(self, Scenario::QueuePushDelivery | Scenario::QueueFair | Scenario::QueueFairAlone)
+    }
+
+    /// Whether what a slot sends is a group.
+    pub fn has_groups(self) -> bool {
+        matches!(self, Scenario::QueueGroups | Scenario::QueueFair | Scenario::QueueFairAlone)
+    }
+
+    /// What it is compared with in the same run.
+    pub fn baseline(self) -> Option<Scenario> {
+        match self {
+            Scenario::NearCache => Some(Scenario::NearCacheOff),
+            Scenario::QueueFair => Some(Scenario::QueueFairAlone),
+            _ => None,
+        }
     }
 
     /// Whether every operation only reads: its floor is the echo alone.

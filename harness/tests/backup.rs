@@ -15,7 +15,7 @@ use wire::Call;
 use wire::message::{Done, QueuePush, SessionOpen};
 use wire::name::shard;
 
-const SHARDS: u32 = 4;
+pub const SHARDS: u32 = 4;
 /// How long a change may take on a busy machine.
 const CHANGED_WITHIN: Duration = Duration::from_secs(120);
 /// Messages in the queue, one of them in flight.
@@ -44,7 +44,7 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     assert!(issued > before.newest(), "fences and versions went on");
     damaged_copies_are_refused(&cluster, &file);
 
-    let mut restored = restored(&file);
+    let mut restored = restored("restored", &file);
     let client = Client::connect(servers(&restored)).expect("the new cluster answers");
     before.check(&restored, &client, issued);
     check_lines(&client, &acknowledged, issued);
@@ -255,8 +255,8 @@ fn damaged_copies_are_refused(cluster: &Cluster, file: &Path) {
 }
 
 /// A cluster of one node that was made of the backup.
-fn restored(file: &Path) -> Cluster {
-    let alone = ClusterConfig { nodes: 1, shards: Some(SHARDS), ..three_nodes("restored") };
+pub fn restored(test: &str, file: &Path) -> Cluster {
+    let alone = ClusterConfig { nodes: 1, shards: Some(SHARDS), ..three_nodes(test) };
     let mut cluster = Cluster::start(alone).expect("a node starts, which finds its ports");
     cluster.stop_node(1).expect("it stops");
     let (dir, address) = (cluster.nodes()[0].data_dir.clone(), cluster.nodes()[0].address);
@@ -287,7 +287,7 @@ fn tercet(cluster: &Cluster, arguments: &[&str]) -> Output {
     command.output().expect("the tool starts")
 }
 
-fn done(cluster: &Cluster, arguments: &[&str]) {
+pub fn done(cluster: &Cluster, arguments: &[&str]) {
     let done = tercet(cluster, arguments);
     assert!(done.status.success(), "tercet cluster {arguments:?}: {done:?}");
 }

@@ -12,6 +12,8 @@ mod locks;
 mod near;
 mod nodes;
 mod processes;
+mod queue_tool;
+mod queues;
 mod raw_client;
 mod readme;
 mod recipes;

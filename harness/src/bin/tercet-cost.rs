@@ -109,7 +109,12 @@ impl Node {
     fn new() -> Node {
         let blank = vec![0; usize::try_from(SEGMENT_BYTES).expect("it is small")];
         let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
-        let disk = Disk { segments: &segments, witness: [None; 2], snapshot: &mut |_, _, _| false };
+        let disk = Disk {
+            segments: &segments,
+            pages: &[],
+            witness: [None; 2],
+            snapshot: &mut |_, _, _| false,
+        };
         let (now, mut effects) = (Time(1_000_000_000), Box::<Effects>::default());
         let engine = Engine::open(config(), now, disk, &mut effects).expect("the disk is blank");
         let sequences = vec![0; CLIENTS as usize];
@@ -351,6 +356,7 @@ fn config() -> EngineConfig {
         heartbeat: Duration::from_millis(50),
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
+        queue_memory: engine::engine::QueueMemory::AMPLE,
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT_BYTES,

@@ -12,6 +12,7 @@
 //! - [`fenced`]: what locks protect, and processes that hold them, trust them and are stopped now and then ([`holder`]).
 //! - [`near`]: near caches that are read all the time, in processes that are stopped or killed now and then ([`agent`]).
 //!   They also own lines ([`owner`]).
+//! - [`topic`]: producers and consumers of a topic that grows, with a backlog beyond memory, and consumers that die.
 //! - [`healing`]: how long after the last fault's end the first write to each shard takes.
 //! - [`run`]: nodes, three loads (`mixed`, `locks-contended` for the exclusion, `deadlock`), the end.
 //! - [`play`]: the faults at their times, and what is watched meanwhile.
@@ -53,6 +54,7 @@ pub mod report;
 pub mod run;
 pub mod schedule;
 mod tool;
+pub mod topic;
 pub mod vanish;
 
 use crate::cluster::ClusterError;

@@ -5,6 +5,7 @@ use super::fill::Filled;
 use super::near::NearReport;
 use super::run::{LOADS, RunConfig};
 use super::schedule::Fault;
+use super::topic::TopicReport;
 use super::vanish::Vanished;
 use crate::report::machine::Origin;
 use crate::report::{ScenarioReport, grouped};
@@ -67,6 +68,8 @@ pub struct RunReport {
     pub fenced: FencedReport,
     /// What processes with near caches read.
     pub near: NearReport,
+    /// What the producers and consumers of a topic saw.
+    pub topic: TopicReport,
     /// Broken promises, all together. Anything but 0 fails the run.
     pub violations_total: u64,
     /// What else went wrong. Anything fails the run.
@@ -174,6 +177,7 @@ impl RunReport {
             loads: Vec::new(),
             fenced: FencedReport::default(),
             near: NearReport::default(),
+            topic: TopicReport::default(),
             violations_total: 0,
             failures: Vec::new(),
         }
@@ -191,6 +195,13 @@ impl RunReport {
         self.violations_total += near.violations_total();
         self.failures.extend(near.missing());
         self.near = near;
+    }
+
+    /// Takes what the producers and consumers of a topic saw.
+    pub fn take_topic(&mut self, topic: TopicReport) {
+        self.violations_total += topic.violations_total;
+        self.failures.extend(topic.failures.iter().map(|it| format!("topic: {it}")));
+        self.topic = topic;
     }
 
     /// Holds each load to have done something after everything was healed.
@@ -238,7 +249,8 @@ impl RunReport {
             self.healed_ms / 1e3,
             self.ended_full
         );
-        text += &format!("\n{}\n{}", self.fenced.lines(), self.near.lines());
+        text +=
+            &format!("\n{}\n{}\n{}", self.fenced.lines(), self.near.lines(), self.topic.lines());
         for load in self.loads.iter().filter(|load| load.circles > 0) {
             text += &format!(
                 "\n{}: {} circles were closed, {} victims refused",

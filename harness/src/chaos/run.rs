@@ -10,6 +10,7 @@ use super::near::NearCaches;
 use super::play::{self, LOOK_EVERY, Play};
 use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
+use super::topic::{QUEUE_MEMORY, Traffic};
 use crate::cluster::{Cluster, ClusterConfig, Keep};
 use crate::load::{self, Go, LoadConfig, LoadError, LoadReport, Owners, Patience, Progress};
 use crate::report::ScenarioReport;
@@ -184,6 +185,7 @@ fn stage(
     let addresses = cluster.addresses();
     let holders = Holders::start(&addresses, &config.data_dir)?;
     let near = NearCaches::start(&addresses, &config.data_dir)?;
+    let traffic = Traffic::start(&addresses, &config.data_dir, config.length)?;
     let shared = Shared {
         interrupted,
         stop: AtomicBool::new(false),
@@ -226,6 +228,7 @@ fn stage(
     report.take_fenced(holders.seen());
     drop(holders);
     report.take_near(near.end());
+    report.take_topic(traffic.end());
     report.served_after_healing(shared.ops.iter().map(|ops| ops.load(Ordering::Relaxed)));
     stop(cluster, &mut report)?;
     Ok(report)
@@ -242,7 +245,14 @@ fn stop(mut cluster: Cluster, report: &mut RunReport) -> Result<(), ChaosError> 
 }
 
 fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
-    let flags = ["--segment-size", disks::SEGMENT, "--segments-max", disks::SEGMENTS_MAX];
+    let flags = [
+        "--segment-size",
+        disks::SEGMENT,
+        "--segments-max",
+        disks::SEGMENTS_MAX,
+        "--queue-memory",
+        QUEUE_MEMORY,
+    ];
     ClusterConfig {
         nodes: config.nodes,
         cores: 1,

@@ -13,6 +13,7 @@
 //! - [`CircleCheck`]: of transactions that wait for each other the youngest is refused, and nobody else.
 //! - [`QueueCheck`]: each acknowledged push comes out, never twice under one delivery number, never
 //!   after its acknowledgement.
+//! - [`GroupCheck`]: the same for many threads, and a group is delivered in its order, to one consumer at a time.
 //! - [`CacheCheck`]: a read is never older than what was acknowledged before it began, a version has
 //!   one value, a write is applied once.
 //! - [`SeenCheck`]: the first of these, for many threads at a time.
@@ -28,6 +29,7 @@ mod cache;
 mod changes;
 mod circles;
 mod fences;
+mod groups;
 mod locks;
 mod queue;
 mod seen;
@@ -39,6 +41,7 @@ pub use cache::CacheCheck;
 pub use changes::ChangeCheck;
 pub use circles::CircleCheck;
 pub use fences::{FenceCheck, Says, Writer, Written};
+pub use groups::{GroupCheck, Handed, Outcome};
 pub use locks::{Grant, LockCheck, PERMITS};
 pub use queue::QueueCheck;
 pub use rising::{RisingCheck, UNASKED};

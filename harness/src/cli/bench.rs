@@ -172,13 +172,10 @@ impl Bench {
         self.report.idle_rss_anon_bytes = after.iter().map(|it| it.rss_anon_bytes).collect();
     }
 
-    /// Runs one load and adds it to the report. Near caches are compared with the same load without them, which runs first unless
-    /// it did.
+    /// Runs one load and adds it to the report. What it is compared with runs first, unless it did.
     pub fn load(&mut self, config: LoadConfig) -> Result<(), Failure> {
-        if config.scenario != Scenario::NearCache {
-            return self.measure(config);
-        }
-        let off = LoadConfig { scenario: Scenario::NearCacheOff, ..config.clone() };
+        let Some(scenario) = config.scenario.baseline() else { return self.measure(config) };
+        let off = LoadConfig { scenario, ..config.clone() };
         let is_off = |it: &ScenarioReport| {
             it.name == off.scenario.name()
                 && (it.connections, it.depth) == (off.connections, off.depth)

@@ -35,6 +35,11 @@ NEAR CACHES:
   numbers to them. In turn each is stopped for longer than its lease, or killed. A read that gives less than what was
   acknowledged, or read by anybody, before it began fails the run. The second half of --kills has them too.
 
+A TOPIC:
+  Producers send to 32 groups, and consumers let a backlog grow into page files and take it away again. They nack, forget
+  and die; midway the topic gets more partitions. The run fails for an acknowledged message that is lost, a wrong byte, a
+  delivery that no timeout, nack or session's end allows, a group out of order, or one in two hands.
+
 FAULTS:
   kill-leader     the leader of a shard ends with SIGKILL, and starts again later
   kill-follower   another node does

@@ -1,5 +1,6 @@
 //! The commands of `tercet-bench`.
 
+mod backlog;
 mod bench;
 mod chaos;
 mod nodes;
@@ -38,6 +39,13 @@ SCENARIOS:
   multilock        take three names by one transaction, in one order, all or nothing
   deadlock         pairs of transactions take two names in opposite order, on purpose
   queue            push, pop and acknowledge, each counted
+  queue-push       push alone; the queues are drained afterwards
+  queue-batch      send, receive and settle 64 messages at a time; `dwell` counts the messages
+  queue-priority   the same with 8 at a time, of eight priorities
+  queue-groups     the same with 8 at a time, and a group for each request under way
+  queue-push-delivery  send a message every 4 ms to a consumer that waits
+  queue-fair       tenants send every 10 ms, one of them a hundred times as much. queue-fair-alone
+                   is the same without that one, and runs first
   cache-put        write lines
   cache-get        read lines, linearizably, after all of them were written
   cache-mixed      read seven times in ten, else write
@@ -72,6 +80,10 @@ EXAMPLES:
   What near caches are good for, and a line that a thousand of them share:
       tercet-bench run --scenario near-cache
       tercet-bench run --scenario invalidation --connections 1000
+
+  All that queues have targets for:
+      tercet-bench run --queues
+      tercet-bench queue-backlog
 
   Two builds of the server against each other, measured in turns:
       tercet-bench pair --before old/tercetd --after target/release/tercetd
@@ -110,6 +122,8 @@ enum Command {
     Pair(PairArguments),
     /// Have very many wait for a lock, hold locks, or fall silent at one moment.
     Crowds(crowds::CrowdsArguments),
+    /// Fill queues with far more than the nodes have memory for, restart a node, and drain them.
+    QueueBacklog(backlog::BacklogArguments),
     /// Measure which share of reads the cache serves when room runs out, without a cluster.
     Traces(traces::TracesArguments),
     /// Start local nodes and keep them until Ctrl-C.
@@ -187,9 +201,17 @@ struct RunArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
     /// What to measure; several, separated by commas, share one cluster.
-    #[arg(long, value_delimiter = ',', required = true, value_name = "S[,S...]")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        required_unless_present = "queues",
+        value_name = "S[,S...]"
+    )]
     scenario: Vec<Scenario>,
-    /// Connections [default: 64; 16 clients with near caches, or that watch]
+    /// Measure all scenarios of queues, each at the shape of its target.
+    #[arg(long, conflicts_with_all = ["scenario", "connections", "depth", "payload", "rate"])]
+    queues: bool,
+    /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for queue-push-delivery]
     #[arg(long, value_name = "C")]
     connections: Option<usize>,
     /// Requests under way on each connection.
@@ -224,7 +246,7 @@ struct RunArguments {
 struct SuiteArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Under 40 seconds instead of under five minutes: coarser figures, and nothing of near caches and watches.
+    /// Under 40 seconds instead of under seven minutes: coarser figures, no near caches or watches, and of queues only `queue`.
     #[arg(long)]
     quick: bool,
     /// Where report.json, report.md and latency.svg are written.
@@ -361,6 +383,7 @@ pub fn main() -> ExitCode {
         Command::Suite(suite) => suite::suite(suite, words),
         Command::Pair(pair) => pair::pair(pair),
         Command::Crowds(arguments) => crowds::crowds(arguments),
+        Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
         Command::Traces(arguments) => traces::traces(arguments),
         Command::Nodes(nodes) => nodes::nodes(nodes),
         Command::Chaos(chaos) => chaos::chaos(chaos, words),

@@ -1,6 +1,7 @@
 //! `tercet-bench run`: scenarios at one shape.
 
 use super::bench::{Bench, write};
+use super::suite::QUEUES;
 use super::{Failure, RunArguments};
 use crate::load::{LoadConfig, Owners};
 use crate::report::table;
@@ -14,17 +15,26 @@ const IDLE_LENGTH: Duration = Duration::from_millis(1000);
 
 /// Runs it. Gives the number of broken promises.
 pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, Failure> {
-    let needs_cluster = arguments.scenario.iter().any(|it| *it != Scenario::Floor);
+    let cell = |it: &Scenario| {
+        let connections = arguments.connections.unwrap_or(it.connections_usual());
+        (*it, (connections, arguments.depth), arguments.payload)
+    };
+    let cells = if arguments.queues {
+        QUEUES.to_vec()
+    } else {
+        arguments.scenario.iter().map(cell).collect()
+    };
+    let needs_cluster = cells.iter().any(|it| it.0 != Scenario::Floor);
     let mut bench = Bench::start(&arguments.cluster, flags, needs_cluster, FLOOR_LENGTH)?;
     bench.idle(IDLE_LENGTH);
-    for scenario in &arguments.scenario {
+    for (scenario, (connections, depth), payload_bytes) in cells {
         bench.load(LoadConfig {
-            scenario: *scenario,
-            connections: arguments.connections.unwrap_or(scenario.connections_usual()),
-            depth: arguments.depth,
+            scenario,
+            connections,
+            depth,
             measure: Duration::from_secs_f64(arguments.seconds.clamp(0.01, 1e6)),
             warmup: Duration::from_secs_f64(arguments.warmup.clamp(0.0, 1e6)),
-            payload_bytes: arguments.payload,
+            payload_bytes,
             keys: arguments.keys,
             names: arguments.names,
             owners: Owners::Sessions,

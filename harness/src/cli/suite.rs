@@ -8,10 +8,9 @@ use super::bench::{Bench, write};
 use super::{Failure, SuiteArguments};
 use crate::load::{LoadConfig, Owners};
 use crate::report::{ScenarioReport, markdown, picture, table};
-use crate::scenario::{CONTENDED_NAMES, Scenario};
+use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
 use std::time::Duration;
 
-const PAYLOAD_BYTES: usize = 128;
 const KEYS: usize = 100_000;
 const KEYS_QUICK: usize = 20_000;
 
@@ -39,6 +38,21 @@ const BY_CLIENTS: [ByClients; 7] = [
 const WARMUP_BY_CLIENTS: Duration = Duration::from_millis(500);
 const MEASURE_BY_CLIENTS: Duration = Duration::from_millis(2_000);
 
+/// A scenario, its connections and depth, and the bytes of a payload.
+pub(super) type Cell = (Scenario, (usize, usize), usize);
+
+/// What is measured of queues. [`SHAPES`] has the first one too. What leaves the nodes most to clear away is last.
+pub(super) const QUEUES: [Cell; 8] = [
+    (Scenario::Queue, (64, 16), PAYLOAD_BYTES),
+    (Scenario::QueuePushDelivery, (2, 1), PAYLOAD_BYTES),
+    (Scenario::QueueFair, (16, 1), PAYLOAD_BYTES),
+    (Scenario::Queue, (64, 16), 1_024),
+    (Scenario::QueuePriority, (64, 16), PAYLOAD_BYTES),
+    (Scenario::QueueGroups, (64, 16), PAYLOAD_BYTES),
+    (Scenario::QueueBatch, (64, 16), PAYLOAD_BYTES),
+    (Scenario::QueuePush, (64, 16), PAYLOAD_BYTES),
+];
+
 const ALONE: [Scenario; 4] =
     [Scenario::Locks, Scenario::Queue, Scenario::CachePut, Scenario::CacheGet];
 
@@ -65,6 +79,7 @@ struct Pace {
     idle: Duration,
     keys: usize,
     by_clients: &'static [ByClients],
+    queues: &'static [Cell],
 }
 
 const FULL_PACE: Pace = Pace {
@@ -75,6 +90,7 @@ const FULL_PACE: Pace = Pace {
     idle: Duration::from_millis(3_000),
     keys: KEYS,
     by_clients: &BY_CLIENTS,
+    queues: QUEUES.split_at(1).1,
 };
 
 const QUICK_PACE: Pace = Pace {
@@ -86,6 +102,7 @@ const QUICK_PACE: Pace = Pace {
     keys: KEYS_QUICK,
     // They would take too long.
     by_clients: &[],
+    queues: &[],
 };
 
 /// Runs it. Gives the number of broken promises.
@@ -106,6 +123,9 @@ pub(super) fn suite(arguments: &SuiteArguments, flags: Vec<String>) -> Result<u6
     for (scenario, shape, rate) in pace.by_clients.iter().copied() {
         let (warmup, measure) = (WARMUP_BY_CLIENTS, MEASURE_BY_CLIENTS);
         bench.load(LoadConfig { warmup, measure, rate, ..load_config(&pace, scenario, shape) })?;
+    }
+    for (scenario, shape, payload_bytes) in pace.queues.iter().copied() {
+        bench.load(LoadConfig { payload_bytes, ..load_config(&pace, scenario, shape) })?;
     }
     bench.restart()?;
     if arguments.quick {

@@ -165,6 +165,15 @@ impl Ask {
         self.hear_whole().map(|(header, body)| (header.kind, body))
     }
 
+    /// From now on every wait lasts at most `wait_max`.
+    ///
+    /// # Errors
+    /// [`AskError::Unreachable`].
+    pub fn wait_at_most(&self, wait_max: Duration) -> Result<(), AskError> {
+        self.stream.set_read_timeout(Some(wait_max)).map_err(|why| self.unreachable(why))?;
+        self.stream.set_write_timeout(Some(wait_max)).map_err(|why| self.unreachable(why))
+    }
+
     /// The number of the last request. Each has the next one.
     pub fn last_request(&self) -> u64 {
         self.request

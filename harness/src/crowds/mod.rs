@@ -7,9 +7,11 @@
 //! | [`copies`] | a line is written of which a thousand agents have copies |
 //! | [`silence`] | ninety thousand sessions of one shard fall silent together |
 //! | [`many`] | ten million locks are held, listed, and outlive their leader |
+//! | [`backlog`] | ten million messages wait, far more than fit in memory; it has a command of its own |
 //!
 //! Each part has a cluster of its own, so that none is slower for what another one left.
 
+pub mod backlog;
 pub mod copies;
 pub mod deadlocks;
 pub mod line;
@@ -18,6 +20,7 @@ pub mod silence;
 
 use crate::cluster::ask::{Ask, AskError};
 use crate::cluster::{Cluster, ClusterError};
+use serde::Serialize;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use wire::random::Random;
@@ -46,7 +49,7 @@ pub enum CrowdError {
 }
 
 /// One figure, and how much it may be.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Figure {
     /// What was measured, with its unit.
     pub what: String,
@@ -57,7 +60,8 @@ pub struct Figure {
 }
 
 /// What a figure is to be.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Limit {
     /// Whatever it is.
     None,

@@ -32,8 +32,9 @@ use std::time::Duration;
 use wire::HEADER_BYTES;
 use wire::message::{
     CacheGet, CachePut, Delivery, Done, LockAcquire, LockAcquireFor, LockRelease, QueueAck,
-    QueuePop, QueuePush, Value,
+    QueuePop, QueuePush, QueueReceive, QueueRows, QueueSend, QueueSettle, Value,
 };
+use wire::queues::{Body, Receipt};
 
 /// Bytes of a name, about.
 const NAME_BYTES: usize = 20;
@@ -56,6 +57,9 @@ pub struct Floor {
     /// The median of one append while all nodes append, in microseconds; 0 where nothing is written.
     pub append_p50_us: f64,
 }
+
+/// The largest append, in bytes: an appender's segment.
+const APPEND_BYTES_MAX: usize = 16 << 20;
 
 /// Measures floors, each thing once.
 pub struct FloorMeter {
@@ -100,7 +104,7 @@ impl FloorMeter {
             append_p50_us: 0.0,
         };
         if !scenario.only_reads() {
-            let at_once = connections * depth;
+            let at_once = (connections * depth).min(APPEND_BYTES_MAX / sizes.0);
             let one = self.append(sizes.0)?.p50_us;
             let many = self.append(sizes.0 * at_once)?.per_s * at_once as f64;
             floor.append_ops_per_s = many;
@@ -154,11 +158,17 @@ impl Drop for FloorMeter {
 /// The mean bytes of a scenario's requests and replies, rounded up.
 pub fn frame_bytes(scenario: Scenario, payload_bytes: usize) -> (usize, usize) {
     use Step::{Ack, Acquire, AcquirePermit, AcquireShared, Get, Pop, Push, Put, Release};
+    let together = [Step::Send, Step::Receive, Step::Settle];
+    let rows = |bytes: usize| scenario.sends().unwrap_or(0) as usize * bytes;
+    let (bodies, receipts) = (rows(Body::FIXED + payload_bytes), rows(Receipt::BYTES));
     let steps: &[Step] = match scenario {
         Scenario::Locks | Scenario::LocksContended | Scenario::LocksShared => &[Acquire, Release],
         Scenario::Multilock | Scenario::Deadlock => &[Acquire, Release],
         Scenario::Semaphore => &[AcquirePermit, Release],
         Scenario::Queue => &[Push, Pop, Ack],
+        Scenario::QueuePush => &[Push],
+        Scenario::QueueBatch | Scenario::QueuePriority | Scenario::QueueGroups => &together,
+        Scenario::QueuePushDelivery | Scenario::QueueFair | Scenario::QueueFairAlone => &together,
         Scenario::CachePut | Scenario::Floor => &[Put],
         Scenario::CacheGet => &[Get],
         Scenario::CacheMixed => &[Get, Get, Get, Get, Get, Get, Get, Put, Put, Put],
@@ -173,6 +183,9 @@ pub fn frame_bytes(scenario: Scenario, payload_bytes: usize) -> (usize, usize) {
         Push => (QueuePush::FIXED + NAME_BYTES + payload_bytes, Done::FIXED),
         Pop => (QueuePop::FIXED + NAME_BYTES, Delivery::FIXED + payload_bytes),
         Ack => (QueueAck::FIXED + NAME_BYTES, Done::FIXED),
+        Step::Send => (QueueSend::FIXED + NAME_BYTES + bodies, QueueRows::FIXED + receipts),
+        Step::Receive => (QueueReceive::FIXED + NAME_BYTES, QueueRows::FIXED + bodies),
+        Step::Settle => (QueueSettle::FIXED + NAME_BYTES + receipts, QueueRows::FIXED + receipts),
         Put => (CachePut::FIXED + NAME_BYTES + payload_bytes, Done::FIXED),
         Get => (CacheGet::FIXED + NAME_BYTES, Value::FIXED + payload_bytes),
     };

@@ -4,6 +4,7 @@ use super::keys::Keys;
 use super::lines::Lines;
 use super::locks::{self, Together};
 use super::names::Names;
+use super::parcels::Parcel;
 use super::record::Record;
 use super::slot::{Material, Slot, State, encode};
 use super::{LoadConfig, Owners, SessionId};
@@ -88,6 +89,8 @@ pub(super) struct Core {
     /// When the load began, in milliseconds since 1970.
     pub epoch_ms: u64,
     pub queues: Vec<Vec<u8>>,
+    /// By slot: its messages; empty where none are sent together.
+    pub parcels: Vec<Parcel>,
     pub lines: Lines,
     pub check_locks: LockCheck,
     pub check_circles: CircleCheck,
@@ -116,7 +119,7 @@ impl Core {
     pub fn new(config: &LoadConfig, shards: u32, run: u64) -> Core {
         let scenario = config.scenario;
         let few = if scenario.has_few_names() { config.names as u32 } else { shards };
-        let used = shards.min(few);
+        let used = if scenario.is_paced() { 1 } else { shards.min(few) };
         let fill_depth = match scenario.uses_lines() {
             true => (FILL_SLOTS / config.connections).clamp(1, FILL_DEPTH_MAX),
             false => 0,
@@ -145,6 +148,7 @@ impl Core {
             released_ns: Vec::new(),
             epoch_ms: locks::since_1970_ms(),
             queues: (0..shards).map(|shard| queue(run, shards, shard)).collect(),
+            parcels: Parcel::all(config),
             check_locks: LockCheck::new(0, 0),
             check_circles: CircleCheck::new(0),
             check_queue: QueueCheck::new(if scenario.pushes() { MESSAGES_EXPECTED } else { 0 }),
@@ -251,6 +255,7 @@ impl Core {
                 self.choose_lock(index);
             }
             Step::Push => slot.message = self.check_queue.new_message(),
+            Step::Send => self.pack(index),
             Step::Put | Step::Get => {
                 let is_drawn = self.phase != Phase::Fill;
                 if is_drawn {
@@ -308,6 +313,7 @@ impl Core {
             alone: self.owners.transaction(slot.sequence, self.epoch_ms),
             together: self.together.get(index as usize),
             queue: &self.queues[conn.shard as usize],
+            parcel: self.parcels.get(index as usize),
             lines: &mut self.lines,
         };
         encode(slot, index, &mut material, &mut conn.out);
@@ -349,6 +355,7 @@ impl Core {
             Phase::WindDown if slot.step.is_rest() => {}
             _ if self.open_loop && self.phase != Phase::WindDown => self.free.push_back(index),
             _ if self.scenario == Scenario::Deadlock => self.meet(index),
+            _ if self.scenario.is_paced() => self.pace(index),
             _ => self.begin(index, self.now_ns),
         }
     }
@@ -374,7 +381,7 @@ impl Core {
                 State::Parked => {
                     self.sessions[slot.session as usize].window.has_room(WINDOW_REPLIES_MAX)
                 }
-                State::Later(at_ns) => at_ns <= self.now_ns,
+                State::Later(at_ns) | State::Pauses(at_ns) => at_ns <= self.now_ns,
                 State::Idle | State::Asked => true,
             };
             if !ready {
@@ -386,6 +393,10 @@ impl Core {
             match state {
                 State::Parked => self.take_sequence(index),
                 State::Later(_) => self.send(index),
+                State::Pauses(_) => {
+                    self.slots[index as usize].state = State::Idle;
+                    self.begin(index, self.now_ns);
+                }
                 State::Idle | State::Asked => {}
             }
         }
@@ -394,7 +405,7 @@ impl Core {
     /// When something that waits is due, in nanoseconds.
     pub fn waiting_until(&self) -> u64 {
         let due = |index: &u32| match self.slots[*index as usize].state {
-            State::Later(at_ns) => at_ns,
+            State::Later(at_ns) | State::Pauses(at_ns) => at_ns,
             _ => self.now_ns,
         };
         self.waiting.iter().map(due).min().unwrap_or(u64::MAX)

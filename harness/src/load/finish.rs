@@ -3,17 +3,22 @@
 
 use super::LoadError;
 use super::SessionId;
+use super::bulk::Bulk;
 use super::core::Core;
 use super::router::{leader, topology};
 use crate::cluster::ask::{Ask, AskError};
+use crate::scenario::Scenario;
 use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::message::{Delivery, QueueAck, QueuePop, SessionClose, SessionOpen};
+use wire::queues::Fill;
 use wire::{Call, Code};
 
 /// Calls that may be unanswered on a connection.
 const CALLS_AT_ONCE: usize = 128;
+/// Receives that are under way while much is drained.
+const RECEIVES_AT_ONCE: usize = 16;
 /// How long the whole may take.
 const FINISH_MAX: Duration = Duration::from_secs(20);
 /// Between two tries.
@@ -41,6 +46,11 @@ pub(super) fn finish(core: &mut Core, addresses: &[SocketAddr]) -> Result<u64, L
             let tried = leader_of(addresses, shard, drainer).and_then(|mut ask| {
                 close(&mut ask, shard, &sessions)?;
                 match core.scenario.pushes() {
+                    true if core.scenario == Scenario::QueuePush
+                        || core.scenario.sends().is_some() =>
+                    {
+                        drain_in_bulk(Bulk::new(addresses, shard, drainer), core, shard)
+                    }
                     true => drain(&mut ask, core, shard, drainer),
                     false => Ok(0),
                 }
@@ -128,4 +138,21 @@ fn drain(ask: &mut Ask, core: &mut Core, shard: u32, session: SessionId) -> Resu
     }
     close(ask, shard, &[session])?;
     Ok(drained)
+}
+
+/// Drains a queue in which millions may be left.
+fn drain_in_bulk(mut bulk: Bulk, core: &mut Core, shard: u32) -> Result<u64, AskError> {
+    let name = core.queues[shard as usize].clone();
+    let fill = if core.scenario.has_groups() { Fill::Group } else { Fill::Spread };
+    let mut drained = 0;
+    loop {
+        let count = bulk.consume(&name, RECEIVES_AT_ONCE, fill, |message| {
+            let number = core.lines.marks(message.body.payload).map_or(u64::MAX, |marks| marks.0);
+            core.violations.take(core.check_queue.delivered(number, message.label.delivery));
+        })?;
+        if count == 0 {
+            return Ok(drained);
+        }
+        drained += count;
+    }
 }

@@ -72,6 +72,22 @@ impl Lines {
     }
 }
 
+/// Makes a payload of which every byte follows from a number. It begins with that number.
+pub fn spell(number: u64, payload: &mut [u8]) {
+    let (mut word, step) = (number, number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+    for eight in payload.chunks_exact_mut(8) {
+        eight.copy_from_slice(&word.to_le_bytes());
+        word = word.wrapping_add(step);
+    }
+}
+
+/// The number from which all of a payload of `BYTES` follows, if it does.
+pub fn spelled<const BYTES: usize>(payload: &[u8]) -> Option<u64> {
+    let (number, mut whole) = (u64::from_le_bytes(*payload.first_chunk()?), [0; BYTES]);
+    spell(number, &mut whole);
+    (payload == whole).then_some(number)
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::names::Names;

@@ -5,7 +5,7 @@
 //! Connection i speaks to the leader of shard i modulo the shards, and all its names live in that
 //! shard. It is a client with a session of its own (where slots wait for each other's locks each slot is one, because a
 //! session that asks for what it holds is granted it again). Each connection has `depth` slots
-//! ([`slot`]), each with one request under way. `locks.rs` says which locks they take.
+//! ([`slot`]), each with one request under way. `locks.rs` says which locks they take, `parcels.rs` which messages they send.
 //!
 //! - **Closed loop**: an answer begins the slot's next step. Latency counts from the send.
 //! - **Open loop**: steps begin at a fixed rate, in the next free slot; when there is none, later.
@@ -35,6 +35,7 @@
 //!
 //! A second generator thread: one drives millions of requests a second, and the nodes need the CPUs.
 
+pub mod bulk;
 pub mod clients;
 mod core;
 mod drive;
@@ -43,6 +44,7 @@ pub mod keys;
 pub mod lines;
 mod locks;
 pub mod names;
+mod parcels;
 pub mod record;
 mod replies;
 pub mod router;
@@ -250,6 +252,15 @@ impl LoadConfig {
             && (!self.connections.is_multiple_of(2) || self.rate.is_some())
         {
             return refuse("deadlock takes an even number of --connections, and no --rate".into());
+        }
+        if self.scenario.is_paced() && (self.connections < 2 || self.rate.is_some()) {
+            return refuse(format!(
+                "{} takes two --connections or more, and no --rate",
+                self.scenario
+            ));
+        }
+        if self.scenario.sends().is_some() && self.payload_bytes > parcels::PAYLOAD_BYTES_MAX {
+            return refuse(format!("--payload is at most {} here", parcels::PAYLOAD_BYTES_MAX));
         }
         if self.rate.is_some_and(|rate| !(1.0..=1e9).contains(&rate)) {
             return refuse("--rate is 1 to 1,000,000,000 a second".into());

@@ -145,6 +145,10 @@ impl Core {
                 }
                 Ok(())
             }
+            Step::Send | Step::Receive | Step::Settle => {
+                self.on_rows(index, body)?;
+                Ok(())
+            }
             Step::Put => {
                 let done = Done::decode(body)?;
                 self.check_cache.put(slot.line, slot.floor, done.token, slot.stamp)
@@ -175,6 +179,7 @@ impl Core {
                 self.violations.take(verdict);
                 self.succeed(index);
             }
+            Some(Code::QueueEmpty) if slot.step == Step::Receive => self.end(index, Step::Receive),
             Some(Code::NotLeader | Code::Stopping) if !late => self.reroute(index),
             Some(Code::Deadlock) if !self.together.is_empty() => self.on_deadlock(index),
             Some(Code::Busy | Code::Unavailable | Code::NotReady | Code::LevelTooLow) if !late => {
@@ -267,6 +272,7 @@ impl Core {
             }
         }
         let next = match self.together.is_empty() {
+            true if !self.parcels.is_empty() => self.parcels[index as usize].next(),
             true => {
                 let (done, chance) = (slot.step, self.draw());
                 self.scenario.next(done, chance)

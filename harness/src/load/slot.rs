@@ -3,6 +3,7 @@
 use super::Lines;
 use super::locks::Together;
 use super::names::Names;
+use super::parcels::Parcel;
 use crate::checks::PERMITS;
 use crate::scenario::Step;
 use wire::message::{
@@ -31,6 +32,8 @@ pub enum State {
     Asked,
     /// The request was refused for now and is sent again at this time, in nanoseconds.
     Later(u64),
+    /// The next step begins at this time, in nanoseconds.
+    Pauses(u64),
 }
 
 /// One request at a time.
@@ -115,6 +118,7 @@ impl Slot {
         match self.step {
             Step::Pop => wire::message::Delivery::KIND,
             Step::Get => wire::message::Value::KIND,
+            Step::Send | Step::Receive | Step::Settle => wire::message::QueueRows::KIND,
             _ => wire::message::Done::KIND,
         }
     }
@@ -134,6 +138,8 @@ pub(super) struct Material<'a> {
     pub alone: Option<(u64, u64)>,
     /// What the slot takes together, if it does: its acquires are by a transaction.
     pub together: Option<&'a Together>,
+    /// What the slot sends or settles together, if it does.
+    pub parcel: Option<&'a Parcel>,
     /// The queue's name.
     pub queue: &'a [u8],
     /// The lines' names and the payload's bytes.
@@ -201,6 +207,9 @@ fn request<'a>(slot: &Slot, material: &'a mut Material<'_>) -> Request<'a> {
         Step::Ack => {
             let (_, id, delivery) = slot.popped;
             QueueAck { call, id, delivery, name: queue }.into()
+        }
+        Step::Send | Step::Receive | Step::Settle => {
+            material.parcel.expect("who sends has a parcel").request(slot.step, call, queue)
         }
         Step::Put => {
             lines.stamp(u64::from(slot.line), slot.stamp);

@@ -111,7 +111,9 @@ fn parts(report: &Report, out: &mut String) -> std::fmt::Result {
         "An acquire's latency has its wait in line. `hand-over`: from a release to the grant of who waited next. `all-held`: \
          from a transaction's first acquire to the grant of its last lock. `deadlock`: from the acquire that closes a \
          circle to the refusal of its victim. `all-read`: from a line's write until every near cache has read what was written. \
-         `told`: from a write until a watcher is told of it, for each watcher. The floor is that of one write alone: a commit, and the way there and back.\n"
+         `told`: from a write until a watcher is told of it, for each watcher. \
+         `dwell`: from a send until a consumer has the message; its rate is messages a second. `dwell-noisy`: that of the noisy tenant. \
+         The floor is that of one write alone: a commit, and the way there and back.\n"
     )?;
     writeln!(
         out,

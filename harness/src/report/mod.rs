@@ -18,7 +18,7 @@ use crate::cluster::weigh::Weight;
 use crate::floor::Floor;
 use crate::load::clients::near::{Hits, hit_rate_max};
 use crate::load::{LoadConfig, LoadReport};
-use crate::scenario::{CONTENDED_NAMES, Span, Step};
+use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario, Span, Step};
 use hdrhistogram::Histogram;
 use machine::{Disk, Origin};
 use serde::Serialize;
@@ -176,6 +176,8 @@ pub struct ScenarioReport {
     pub hit_rate_max: Option<f64>,
     /// Rate, as a multiple of that without near caches in the same run.
     pub ops_of_off: Option<f64>,
+    /// p99 of the dwell, as a multiple of that without the noisy tenant in the same run.
+    pub p99_of_alone: Option<f64>,
     /// Beside the target for this scenario and shape, if there is one.
     pub target: Option<Verdict>,
     /// CPU seconds of all nodes per 1,000 operations.
@@ -231,10 +233,13 @@ impl StepReport {
 }
 
 impl ScenarioReport {
-    /// The scenario's name, with the number of names that everybody wants where it is not the usual one.
+    /// The scenario's name, with the number of names that everybody wants, or a queue's payload, where it is not the usual one.
     pub fn label(&self) -> String {
         match self.names.filter(|names| *names != CONTENDED_NAMES) {
             Some(names) => format!("{} on {names}", self.name),
+            None if self.name == Scenario::Queue.name() && self.payload_bytes != PAYLOAD_BYTES => {
+                format!("{} on {} B", self.name, self.payload_bytes)
+            }
             None => self.name.clone(),
         }
     }
@@ -262,9 +267,13 @@ impl ScenarioReport {
         steps.chain(self.spans.iter().map(|(name, it)| (*name, it, of_floor(it)))).collect()
     }
 
-    /// Puts near caches beside the same load without them.
+    /// Puts near caches, or a noisy tenant, beside the same load without them.
     pub fn compare(&mut self, off: &ScenarioReport) {
-        self.ops_of_off = Some(self.ops_per_s / off.ops_per_s.max(1e-9));
+        let dwell = |it: &Self| Some(it.spans.get(Span::Dwell.name())?.latency_us.p99);
+        match dwell(off) {
+            Some(alone) => self.p99_of_alone = dwell(self).map(|beside| beside / alone),
+            None => self.ops_of_off = Some(self.ops_per_s / off.ops_per_s.max(1e-9)),
+        }
         self.target = targets::Targets::known().verdict(self);
     }
 
@@ -313,6 +322,7 @@ impl ScenarioReport {
             hit_rate: load.hits.map(Hits::rate),
             hit_rate_max: load.hits.map(|_| hit_rate_max(config.connections)),
             ops_of_off: None,
+            p99_of_alone: None,
             target: None,
             node_cpu_s_per_1000: per_op(sum(|w| w.cpu_seconds)) * 1000.0,
             node_switches_per_op: per_op(sum(|w| {

@@ -79,6 +79,9 @@ pub(super) fn floor(scenario: &ScenarioReport) -> String {
     if let Some(over) = scenario.ops_of_off {
         return format!("{over:.2} x without near caches");
     }
+    if let Some(over) = scenario.p99_of_alone {
+        return format!("dwell p99 {over:.2} x alone");
+    }
     let Some(floor) = &scenario.floor else { return "-".into() };
     if scenario.connections * scenario.depth == 1 {
         let over = scenario.p50_of_floor.unwrap_or_default();

@@ -43,6 +43,8 @@ pub struct Target {
     pub hit_rate: Option<f64>,
     /// Operations a second, at least, as a multiple of those without near caches.
     pub ops_of_off: Option<f64>,
+    /// p99, at most, as a multiple of that without the noisy tenant.
+    pub p99_of_alone: Option<f64>,
     /// Where it comes from.
     pub source: String,
 }
@@ -117,7 +119,9 @@ impl Targets {
         let ops_ratio = target.ops_per_s.map(|wanted| own.ops_per_s / wanted);
         let at_most = |us: f64, wanted: f64| if us > 0.0 { us / wanted } else { f64::INFINITY };
         let p99_ratio = target.p99_us.map(|wanted| at_most(own.latency_us.p99, wanted));
-        let over = report.p50_of_floor.unwrap_or(f64::INFINITY);
+        let beside = report.p99_of_alone.unwrap_or(f64::INFINITY);
+        let p99_ratio = p99_ratio.or(target.p99_of_alone.map(|wanted| beside / wanted));
+        let over = report.floor.map_or(f64::INFINITY, |it| at_most(own.latency_us.p50, it.p50_us));
         let p50_ratio = target.p50_of_floor.map(|wanted| over / wanted);
         let p50_ratio =
             p50_ratio.or(target.p50_us.map(|wanted| at_most(own.latency_us.p50, wanted)));
@@ -142,7 +146,8 @@ impl fmt::Display for Target {
         let over = self.p50_of_floor.map(|over| format!("p50 <= {over} x"));
         let hits = self.hit_rate.map(|rate| format!("hits > {:.0} %", 100.0 * rate));
         let off = self.ops_of_off.map(|over| format!("{over} x without near caches"));
-        let all = [rate, median, tail, over, hits, off].into_iter().flatten();
+        let alone = self.p99_of_alone.map(|over| format!("p99 <= {over} x alone"));
+        let all = [rate, median, tail, over, hits, off, alone].into_iter().flatten();
         let all: Vec<String> = all.collect();
         let span = self.span.as_ref().map_or(String::new(), |span| format!("{span}: "));
         write!(f, "{span}{}", all.join(", "))

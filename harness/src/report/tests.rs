@@ -168,6 +168,22 @@ fn near_caches_stand_beside_their_absence() {
 }
 
 #[test]
+fn dwell_stands_beside_the_floor_and_beside_that_without_the_noisy_tenant() {
+    let of = |scenario: Scenario, dwell_ns| {
+        let mut load = load(Step::Receive, 10, 9_000_000);
+        load.record.span(Span::Dwell, 0, dwell_ns);
+        let config = config(scenario, scenario.connections_usual(), 1);
+        ScenarioReport::of(&config, &load, &[], Some(floor()))
+    };
+    for (dwell_ns, met) in [(490_000, true), (510_000, false)] {
+        assert_eq!(of(Scenario::QueuePushDelivery, dwell_ns).target.unwrap().met, met);
+        let mut fair = of(Scenario::QueueFair, dwell_ns);
+        fair.compare(&of(Scenario::QueueFairAlone, 250_000));
+        assert_eq!(fair.target.unwrap().met, met);
+    }
+}
+
+#[test]
 fn a_violation_is_shown_in_words() {
     let mut load = load(Step::Get, 10, 1000);
     load.violations.take(crate::checks::CacheCheck::new(1).torn(0, 7));

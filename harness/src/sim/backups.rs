@@ -10,7 +10,7 @@ use super::{Event, Incoming, World};
 use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Applied, Machine, Outcome, Times};
-use engine::reborn::Rebirth;
+use engine::reborn::{Carried, Rebirth};
 use engine::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
@@ -165,12 +165,11 @@ impl World {
         }
     }
 
-    /// Makes another cluster's group of a snapshot.
-    fn restore_backup(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), String> {
-        self.backups.taken += 1;
-        let rebirth = Rebirth {
+    /// What makes a cluster of backups.
+    pub(super) fn rebirth(&self, to: ClusterId) -> Rebirth {
+        Rebirth {
             from: CLUSTER,
-            to: ClusterId([8; 16]),
+            to,
             shards: self.layout.shards,
             cache_bytes_max: self.temper.lines_bytes_max,
             times: Times { taken_us: 1, now_us: 2 },
@@ -182,9 +181,24 @@ impl World {
                 address: "other:7400".into(),
             },
             secret: self.secret(SeatId { node: 0, engine: 0 }),
-        };
-        let made = rebirth.snapshot(group, bytes);
-        let made = made.map_err(|why| format!("a backup of group {group}: {why}"))?;
+        }
+    }
+
+    /// Makes another cluster's group of pages and a snapshot.
+    fn restore_backup(&mut self, group: GroupId, mut bytes: &[u8]) -> Result<(), String> {
+        self.backups.taken += 1;
+        let (rebirth, mut carried) = (self.rebirth(ClusterId([8; 16])), Carried::default());
+        let named = |why| format!("a backup of group {group}: {why}");
+        while let Some((_, length)) = carried.take(bytes).map_err(named)? {
+            self.clients.history.cells.add("page", "backed up");
+            bytes = &bytes[length..];
+        }
+        let (made, bodiless) = rebirth.snapshot(group, bytes, &carried).map_err(named)?;
+        if bodiless > 0 {
+            return Err(format!(
+                "a backup of group {group} lacks the bodies of {bodiless} messages"
+            ));
+        }
         let (Some(shard), Some(state)) = (group.shard(), Rebirth::state(&made)) else {
             return Ok(());
         };

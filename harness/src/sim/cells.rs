@@ -112,6 +112,22 @@ const ALL: &[(&str, &[&str])] = &[
     ("close", &["done"]),
     ("cancel", &["done"]),
     ("call", &["session-unknown"]),
+    ("send to queue", &["Queued", "Duplicate", "Coalesced", "Refused", "Moved"]),
+    ("send to queue", &["queue-full", "topic-behind"]),
+    ("receive from queue", &["none", "one", "several", "queue-empty"]),
+    ("settle in queue", &["done", "not-consumer", "stale-delivery", "message-unknown"]),
+    ("change queue", &["done"]),
+    ("configure topic", &["done", "topic-changed"]),
+    ("peek into queue", &["Live", "Dead", "Kept"]),
+    ("schedule in queue", &["done", "schedule-unknown"]),
+    ("mark position in queue", &["done"]),
+    ("write together", &["done", "stale-delivery", "queue-full"]),
+    ("a message", &["Pushed", "Delivered", "Acked", "Nacked", "TimedOut", "Orphaned"]),
+    ("a message", &["GivenBack", "Extended", "Rejected", "Due", "Expired", "Followed"]),
+    ("a message", &["Buried", "Redriven", "Removed", "Changed"]),
+    ("a partition's halt", &["No", "Paused", "Breaker", "DeadFull"]),
+    ("a topic", &["ticks", "pushes back", "has grown and settled"]),
+    ("page", &["saved", "read", "unreadable", "damaged", "backed up"]),
     ("ran out", &["a session", "a lock's lease", "a wait", "a delay", "a visibility", "a line"]),
     ("ran out", &["the room for a line", "a hold", "a circle over several shards"]),
     ("ran out", &["the room that a leader keeps", "a namespace's budget", "an owner's lease"]),
@@ -175,7 +191,8 @@ impl Cells {
         self.add("ran out", what);
     }
 
-    fn add(&mut self, asked: &str, outcome: &str) {
+    /// Counts a cell.
+    pub(super) fn add(&mut self, asked: &str, outcome: &str) {
         *self.0.entry(format!("{asked} -> {outcome}")).or_default() += 1;
     }
 

@@ -31,7 +31,7 @@ use wire::random::Random;
 /// A client has one session.
 pub(super) const SESSION: SessionKey = SessionKey(0);
 /// How long a node may take to welcome a client.
-const WELCOME_MAX: Duration = Duration::from_millis(300);
+pub(super) const WELCOME_MAX: Duration = Duration::from_millis(300);
 /// A call goes to any node and not where the leader is believed to be, one time in so many.
 const STRAYS_ONE_IN: u32 = 4;
 /// A call that can't bring a lock or a message has a deadline, one time in so many.

@@ -1,6 +1,7 @@
 //! A simulated disk: what is durable, and what is on its way. A crash keeps any subset of the 4 KiB
 //! pages of the write under way, or any part of the copy of the witness under way, and any prefix of nothing else.
 
+use super::pages::Pages;
 use crc32c::crc32c;
 use engine::effects::{Effects, SnapshotPart};
 use engine::engine::{Disk as EngineDisk, Engine, EngineConfig, OpenError};
@@ -60,6 +61,7 @@ struct Attesting {
 
 /// The disk of one node.
 pub struct Disk {
+    pub(super) pages: Pages,
     segments: BTreeMap<u32, Vec<u8>>,
     snapshots: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// The checksum in each snapshot's header.
@@ -95,6 +97,7 @@ impl Disk {
             segments: (0..SEGMENTS_FIRST).map(fresh).collect(),
             snapshots: BTreeMap::new(),
             sums: BTreeMap::new(),
+            pages: Pages::default(),
             witnesses: [None, None],
             writing: None,
             attesting: None,
@@ -138,7 +141,8 @@ impl Disk {
             true
         };
         let witness = self.witnesses.each_ref().map(Option::as_deref);
-        let disk = EngineDisk { segments: &segments, witness, snapshot: &mut snapshot };
+        let pages = &self.pages.found();
+        let disk = EngineDisk { segments: &segments, pages, witness, snapshot: &mut snapshot };
         let engine = Engine::open(config, now, disk, effects)?;
         for Torn { slot, offset } in engine.torn() {
             let at = usize::try_from(*offset).expect("an offset fits memory");
@@ -350,6 +354,7 @@ impl Disk {
     /// The power fails while these bytes are on their way.
     pub fn crash(&mut self, bytes: &[u8]) {
         self.saving.clear();
+        self.pages.crash(&mut self.chance);
         if let Some(Attesting { witness, copies }) = self.attesting.take()
             && let Some(copy) = &mut self.witnesses[copies]
         {

@@ -19,6 +19,8 @@ const LOOKS_EVERY: Duration = Duration::from_millis(10);
 impl World {
     pub(super) fn is_settled(&self) -> bool {
         self.clients.are_finished()
+            && self.band.calls() == 0
+            && self.page_left().is_none()
             && !self.reader_waits()
             && self.stranger_waits().is_none()
             && self.watch.twins.iter().all(Twin::is_at_rest)
@@ -106,6 +108,8 @@ impl World {
             text.push_str(&format!("\n  request {request} of a stranger is not answered"));
         }
         text.push_str(&self.watch.mail.undelivered());
+        text.push_str(&self.undrained());
+        text.extend(self.page_left());
         for group in self.groups() {
             text.push_str(&format!("\n  group {group}: {:?}", self.watch.members(group)));
         }
@@ -261,6 +265,9 @@ impl World {
             for (id, shard) in self.replicas(group) {
                 let mut bytes = Vec::new();
                 shard.state().snapshot(&mut bytes);
+                if let Some(twin) = group.shard().map(|shard| &self.watch.twins[shard as usize]) {
+                    twin.compare_shadow(shard, &bytes).map_err(Failure::Safety)?;
+                }
                 let (other, known) = first.get_or_insert_with(|| (id, bytes.clone()));
                 if *known != bytes {
                     let (a, b) = (*other + 1, id + 1);

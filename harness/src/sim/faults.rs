@@ -104,6 +104,16 @@ impl Temper {
         let off = options.clocks_off_millionths;
         drawn.clocks_off_millionths_max = off.unwrap_or(drawn.clocks_off_millionths_max);
         match options.shape {
+            // A message takes many steps to its end: three of four seeds with topics give it the time.
+            Shape::Drawn if super::topics::are_used(options) && seeds.u32(..4) > 0 => Temper {
+                sync_micros_max: 400,
+                late_micros_max: 2_000,
+                fault_every_millis_max: 2_000,
+                aims: false,
+                save_millis_max: 50,
+                segment_bytes: 256 << 10,
+                ..drawn
+            },
             Shape::Drawn => drawn,
             // So that clients find an able cluster most of the time, and as many calls are made as are promised.
             Shape::Steady => Temper {

@@ -4,7 +4,7 @@ use super::asks::Want;
 use super::calls::Did;
 use super::client::{Open, Send, Sent};
 use super::seats::SeatId;
-use client::core::{CallId, Core, LinkId};
+use client::core::{Ask, CallId, Core, LinkId};
 use engine::ids::ConnId;
 use engine::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,6 +171,24 @@ impl Lines {
                 rest = &rest[frame.used..];
             }
             assert!(rest.is_empty(), "a core sends whole frames");
+        }
+    }
+
+    /// The same for a driver that notes its calls itself.
+    pub fn send_unnoted(&mut self, core: &mut Core<impl Ask>) {
+        while let Some(link) = core.next_to_send() {
+            let bytes = std::mem::take(core.bytes_of(link).expect("it has bytes to be sent"));
+            let to = self.of_link(link).expect("a connection is made before it is used");
+            let conn = ConnId { index: self.client, generation: self.lines[&to].generation };
+            let mut rest = &bytes[..];
+            while let Some(frame) = split(rest, FRAME_BYTES_MAX).expect("a core sends frames") {
+                let exact =
+                    Request::decode(frame.header.kind, frame.body).ok().and_then(|it| it.call());
+                let sign = exact.map(|call| call.session).or_else(|| session_of(&frame));
+                let what = Sent::Frame { frame: rest[..frame.used].to_vec(), sign, call: None };
+                self.sends.push(Send { to, conn, what });
+                rest = &rest[frame.used..];
+            }
         }
     }
 

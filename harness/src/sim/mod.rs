@@ -41,12 +41,14 @@ mod models;
 mod movers;
 mod nodes;
 mod owners;
+mod pages;
 mod reader;
 mod seats;
 mod signs;
 mod stranger;
 mod stages;
 mod together;
+mod topics;
 mod twin;
 mod wants;
 mod watch;
@@ -236,6 +238,12 @@ enum Event {
     Stray,
     /// Somebody writes mail from group to group.
     Letters,
+    /// One of those who work on topics looks what there is to do.
+    Hand { id: u32 },
+    /// A page's file is saved or removed.
+    PageWritten { seat: SeatId, life: u64 },
+    /// A page's file was read.
+    PageRead { seat: SeatId, life: u64, group: GroupId, page: u64 },
 }
 
 /// Something in a node's inbox.
@@ -255,6 +263,9 @@ enum Incoming {
     Change(GroupId, MemberChange),
     Make(GroupId, Incarnation),
     Letter(Letter),
+    PageSaved(GroupId, u64),
+    PageLoaded(GroupId, u64, Option<Vec<u8>>),
+    Calendar(u64),
 }
 
 struct Node {
@@ -326,6 +337,8 @@ pub struct World {
     stranger: Stranger,
     misdirected: Misdirected,
     stages: Stages,
+    band: topics::Band,
+    paging: pages::Paging,
     /// Decides who writes mail to whom.
     letters: Random,
     /// How many were written.
@@ -358,6 +371,8 @@ pub struct World {
 /// [`Failure`], which tells safety from liveness.
 pub fn run(options: Options) -> Result<Report, Failure> {
     let mut world = World::new(options);
+    world.all().for_each(|node| world.plan(Duration::ZERO, Event::Start { node }));
+    world.plan_visitors();
     world.plan_faults();
     world.plan_faults_of_engines();
     world.plan_floods();
@@ -381,6 +396,8 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     let mut cells = std::mem::take(&mut world.clients.history.cells);
     world.watch.twins.iter().flat_map(|twin| &twin.ran_out).for_each(|what| cells.ran_out(what));
     world.stranger.answered.iter().for_each(|(kind, how)| cells.drawn(kind, how));
+    let judges = world.watch.twins.iter().filter_map(|twin| twin.judge.as_ref());
+    judges.flat_map(|judge| &judge.cells).for_each(|(what, how)| cells.add(what, how));
     world.compare_states()?;
     world.check_empty()?;
     world.check_memory()?;
@@ -431,7 +448,7 @@ impl World {
         let mut ticks = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let off = temper.clocks_off_millionths_max;
         let (clocks, slowest) = Clock::draw(&mut ticks, count, off);
-        let mut world = World {
+        World {
             options,
             layout,
             now: Time(0),
@@ -471,6 +488,8 @@ impl World {
             stranger: Stranger::new(options.seed),
             misdirected: Misdirected::new(options.seed),
             stages: Stages::default(),
+            band: topics::Band::new(&options),
+            paging: pages::Paging::new(&options),
             letters: World::letters_of(options.seed),
             letter: 0,
             watch: Watch::new(off, lines_bytes_max, layout),
@@ -489,10 +508,7 @@ impl World {
             damaged: 0,
             lives: 0,
             dead: BTreeSet::new(),
-        };
-        (0..count).for_each(|node| world.plan(Duration::ZERO, Event::Start { node }));
-        world.plan_visitors();
-        world
+        }
     }
 
     /// Whoever is no client of the usual kind comes in some seeds.
@@ -501,7 +517,11 @@ impl World {
         if self.temper.members_change {
             self.plan(Duration::from_millis(500), Event::Move);
         }
-        if Backups::are_taken(seed) {
+        let has_topics = topics::are_used(&self.options);
+        if has_topics {
+            self.plan_band();
+        }
+        if Backups::are_taken(seed) || has_topics && seed % 2 == 1 {
             self.plan(Duration::from_millis(500), Event::BackUp);
         }
         if Reader::watches(seed) {
@@ -580,17 +600,13 @@ impl World {
             }
             Event::Request { to, conn, life, frame } => {
                 // What is on its way over a connection that breaks is lost.
-                let is_broken = conn.index < self.temper.load.clients
-                    && self.clients.connected(conn.index, to) != Some(conn.generation);
-                if self.nodes[to.node as usize].life == life && !is_broken {
-                    self.deliver(to, Incoming::Request(conn, frame));
+                let has_core = !(self.temper.load.clients..topics::BAND).contains(&conn.index);
+                if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
+                    self.arrive(to, life, Incoming::Request(conn, frame));
                 }
             }
             Event::Reply { client, generation, bytes } => {
-                let twins = &mut self.watch.twins;
-                let again = self.clients.on_bytes(self.now, client, generation, &bytes, twins);
-                again.map_err(Failure::Safety)?;
-                self.step_client(client);
+                self.on_reply(client, generation, &bytes).map_err(Failure::Safety)?;
             }
             Event::Written { seat, life, position } => self.on_written(seat, life, position),
             Event::Segment { seat, life, slot } => {
@@ -630,15 +646,33 @@ impl World {
             Event::Pushed { generation, bytes } => self.on_pushed(generation, &bytes)?,
             Event::Stray => self.stray(),
             Event::Letters => self.write_letters(),
+            Event::Hand { id } => self.on_hand(id),
+            Event::PageWritten { seat, life } => self.on_page_written(seat, life),
+            Event::PageRead { seat, life, group, page } => self.read_page(seat, life, group, page),
         }
         Ok(())
     }
 
     // ---- Clients ----
 
+    /// The generation of a client's connection to an engine, while it stands.
+    fn connected(&self, client: u32, to: SeatId) -> Option<u32> {
+        self.clients.connected(client, to).or_else(|| self.band.connected(client, to))
+    }
+
+    fn on_reply(&mut self, client: u32, generation: u32, bytes: &[u8]) -> Result<(), String> {
+        if client >= topics::BAND {
+            return self.on_band_bytes(client, generation, bytes);
+        }
+        self.clients.on_bytes(self.now, client, generation, bytes, &mut self.watch.twins)?;
+        self.step_client(client);
+        Ok(())
+    }
+
     /// A node went away, or came back: clients learn that their connections are gone.
     fn disconnect_clients(&mut self, node: u32) {
         self.clients.forget_connections(self.now, node);
+        self.disconnect_band(node);
         let soon = self.now + Duration::from_micros(1);
         for (client, at) in (0u32..).zip(&mut self.client_at) {
             *at = soon.max(self.clients.wake_at(client)).min(*at);
@@ -726,6 +760,9 @@ impl Event {
             Event::Pushed { bytes, .. } => (18, 0, size(bytes.len())),
             Event::Stray => (19, 0, 0),
             Event::Letters => (20, 0, 0),
+            Event::Hand { id } => (26, *id, 0),
+            Event::PageWritten { seat, .. } => (27, number_of(*seat), 0),
+            Event::PageRead { seat, page, .. } => (28, number_of(*seat), *page),
             Event::Flood { shard } => (16, shard.unwrap_or(u32::MAX), 0),
         }
     }

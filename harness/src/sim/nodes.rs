@@ -87,23 +87,6 @@ impl World {
                     let peer = NodeId(from + 1);
                     engine.on(now, Input::Peer { peer, header, body }, effects);
                 }
-                Incoming::Opened(conn) => {
-                    let version = PROTOCOL_MAX;
-                    engine.on(now, Input::Opened { conn: *conn, request: 0, version }, effects);
-                }
-                Incoming::Closed(conn) => engine.on(now, Input::Closed { conn: *conn }, effects),
-                Incoming::PeerUp(n) => {
-                    engine.on(now, Input::PeerUp { peer: NodeId(n + 1) }, effects);
-                }
-                Incoming::PeerDown(n) => {
-                    engine.on(now, Input::PeerDown { peer: NodeId(n + 1) }, effects);
-                }
-                Incoming::Synced(position) => {
-                    engine.on(now, Input::Synced { position: *position }, effects);
-                }
-                Incoming::Segment(slot) => {
-                    engine.on(now, Input::SegmentReady { slot: *slot }, effects);
-                }
                 Incoming::Report => engine.on(now, Input::Report { json: b"{}" }, effects),
                 Incoming::News(news) => engine.on(now, Input::of(news), effects),
                 Incoming::Across(bytes) => {
@@ -120,10 +103,7 @@ impl World {
                     engine.on(now, Input::Peer { peer, header, body: &body }, effects);
                 }
                 Incoming::Letter(letter) => self.watch.post(now, letter, engine, effects),
-                Incoming::Saved(group, index) => {
-                    let input = Input::SnapshotSaved { group: *group, index: *index };
-                    engine.on(now, input, effects);
-                }
+                plain => engine.on(now, input_of(plain), effects),
             }
             if let Incoming::Peer(_, bytes) | Incoming::Request(_, bytes) = incoming {
                 self.spare.push(bytes);
@@ -160,6 +140,7 @@ impl World {
         self.watch.on_mail(at.node, engine)?;
         self.watch.circles.on_turn(self.now, &mut self.watch.twins)?;
         self.stages.on_turn((at.node, node.life), engine)?;
+        self.check_pages(at)?;
         Ok(did)
     }
 
@@ -202,7 +183,7 @@ impl World {
             } else if index == MISDIRECTED {
                 let all = self.misdirected.on_answers(at, self.layout, bytes);
                 vouched = std::mem::replace(&mut vouched, Ok(())).and(all);
-            } else if let Some(generation) = self.clients.connected(index, at) {
+            } else if let Some(generation) = self.connected(index, at) {
                 let bytes = bytes.clone();
                 let takes = self.delay();
                 self.plan(takes, Event::Reply { client: index, generation, bytes });
@@ -233,6 +214,7 @@ impl World {
         for (group, index) in effects.drops.drain(..) {
             self.seat_mut(at).disk.drop_snapshot(group, index);
         }
+        effects.pages.drain(..).for_each(|job| self.begin_page_job(at, job));
         self.tell_node(at, &mut effects);
         let outdated = effects.outdated.take();
         self.seat_mut(at).effects = Some(effects);
@@ -377,6 +359,7 @@ impl World {
         }
         // What clients sent to a node that was down went nowhere.
         self.disconnect_clients(id);
+        self.tell_calendar(id);
         for at in seats {
             self.perform(at)?;
             self.link_up(at);
@@ -479,6 +462,7 @@ impl World {
             segment_bytes: self.temper.segment_bytes,
             segments_max: self.temper.segments_max,
             cache_bytes_max: self.temper.lines_bytes_max,
+            queue_memory: self.paging.memory,
         }
     }
 
@@ -524,6 +508,25 @@ impl World {
                 self.deliver(twin, Incoming::PeerUp(id));
             }
         }
+    }
+}
+
+/// What the engine takes as it is.
+fn input_of(incoming: &Incoming) -> Input<'_> {
+    match *incoming {
+        Incoming::Opened(conn) => Input::Opened { conn, request: 0, version: PROTOCOL_MAX },
+        Incoming::Closed(conn) => Input::Closed { conn },
+        Incoming::PeerUp(node) => Input::PeerUp { peer: NodeId(node + 1) },
+        Incoming::PeerDown(node) => Input::PeerDown { peer: NodeId(node + 1) },
+        Incoming::Synced(position) => Input::Synced { position },
+        Incoming::Segment(slot) => Input::SegmentReady { slot },
+        Incoming::Saved(group, index) => Input::SnapshotSaved { group, index },
+        Incoming::PageSaved(group, page) => Input::PageSaved { group, page },
+        Incoming::PageLoaded(group, page, ref file) => {
+            Input::PageLoaded { group, page, file: file.as_deref() }
+        }
+        Incoming::Calendar(unix_ms) => Input::Calendar { unix_ms },
+        _ => unreachable!("a turn looks at all else itself"),
     }
 }
 

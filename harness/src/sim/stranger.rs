@@ -5,7 +5,7 @@
 //! of it is in the log, and no client notices.
 
 use super::seats::SeatId;
-use super::{Event, Incoming, World};
+use super::{Event, Incoming, World, topics};
 use engine::ids::ConnId;
 use engine::time::Duration;
 use std::collections::BTreeMap;
@@ -40,6 +40,8 @@ const MILLIS_MAX: u64 = 600;
 const NO_KIND: Kind = Kind(0x7f);
 
 const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
+/// What it makes topics of: the twin knows only plain queues.
+const TOPIC_NAMES: [&[u8]; 2] = [b"stray/t", b"stray/{c}/u"];
 const NAME_TOO_LONG: &[u8] = &[b'n'; NAME_BYTES_MAX + 1];
 
 /// Whether a lock, a queue or a line is the stranger's.
@@ -272,6 +274,11 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
                 || mixed
                 || matches!(code, WeightTooLarge | Taken | NotWaiting)
         }
+        Family::Queue if facts.level == topics::LEVEL => {
+            // What it draws is no row and no schedule.
+            let loose = matches!(code, BadMessage | PolicyUnfit | BadSchedule | ScheduleUnknown);
+            led || of_calls || loose || matches!(code, QueueEmpty | TopicUnknown | TopicChanged)
+        }
         Family::Queue => {
             let of_queues = matches!(code, QueueEmpty | QueueFull | WaitersFull);
             led || of_calls || of_queues || matches!(code, MessageUnknown | StaleDelivery)
@@ -340,6 +347,9 @@ impl<'a> Draw<'a> for Whim<'_> {
         match self.chance.u32(..24) {
             0 => b"",
             1 => NAME_TOO_LONG,
+            _ if Request::facts_of(self.kind).is_some_and(|it| it.level == topics::LEVEL) => {
+                TOPIC_NAMES[self.chance.usize(..TOPIC_NAMES.len())]
+            }
             _ => NAMES[self.chance.usize(..NAMES.len())],
         }
     }

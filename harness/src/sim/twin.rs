@@ -31,6 +31,7 @@ use self::looks::LockWas;
 use self::owners::{Lease, Ownership};
 use self::past::Over;
 use super::calls::Claim;
+use super::topics::{self, Judge};
 use engine::entry::{Entry, kind};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
@@ -316,6 +317,8 @@ pub struct Twin {
     pub ran_out: BTreeSet<&'static str>,
     /// How many there are of everything, once somebody has counted.
     pub sums: Option<[u64; 7]>,
+    /// Who judges topics, in the seeds that have them.
+    pub judge: Option<Box<Judge>>,
 }
 
 impl Twin {
@@ -363,6 +366,7 @@ impl Twin {
             off_millionths,
             ran_out: BTreeSet::new(),
             sums: None,
+            judge: None,
         }
     }
 
@@ -374,6 +378,8 @@ impl Twin {
         assert!(entry.header.index == self.index.next(), "entries come in order");
         (self.index, self.now, self.tokens) = (entry.header.index, at, 0);
         self.sums = None;
+        let sessions = self.sessions.iter().filter(|_| self.judge.is_some());
+        let sessions: Vec<Id> = sessions.map(|it| it.id).collect();
         self.clock = self.clock.max(entry.header.time.0);
         while let Some(due) = self.first_due() {
             self.end_due(due)?;
@@ -381,7 +387,8 @@ impl Twin {
         self.entry(entry)?;
         self.break_circles();
         self.note_locks();
-        Ok(())
+        let Some(judge) = &mut self.judge else { return Ok(()) };
+        judge.step(entry, &sessions, |id| !self.ended.contains_key(&id))
     }
 
     fn entry(&mut self, entry: &Entry<'_>) -> Result<(), String> {
@@ -429,6 +436,10 @@ impl Twin {
     /// What a call does, and what it is answered.
     fn answer(&mut self, by: (Id, u64), request: Request<'_>) -> Answer {
         match request {
+            // Topics have a judge of their own. The stranger's never get a message.
+            _ if topics::is_of_band(&request) || request.facts().level == topics::LEVEL => {
+                Answer::Done(None)
+            }
             Request::Lock(LockRequest::LockAcquire(m)) => {
                 let LockAcquire { call, wait_ms, lease_ms, mode, name } = m;
                 let (transaction, begun_ms, ahead_max) = (0, 0, u32::MAX);

@@ -441,7 +441,7 @@ impl Watch {
             twin.step(time, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
             self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
         }
-        Ok(())
+        super::topics::no_group_is_split(&self.twins)
     }
 
     /// The clock follows from what was applied alone: whoever restarts or gets a snapshot has that of its index.
@@ -457,7 +457,11 @@ impl Watch {
     fn on_state(&mut self, at: GroupId, shard: &Shard) -> Result<(), String> {
         self.scratch.clear();
         shard.raft().log().configuration_at(shard.applied()).encode(&mut self.scratch);
+        let state_at = self.scratch.len();
         shard.state().snapshot(&mut self.scratch);
+        if let Some(number) = at.shard() {
+            self.twins[number as usize].compare_shadow(shard, &self.scratch[state_at..])?;
+        }
         let (index, hash) = (shard.applied(), crc32c(&self.scratch));
         if *self.states.entry((at, index)).or_insert(hash) != hash {
             return Err(format!("group {at}: two states at {index}"));

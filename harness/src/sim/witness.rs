@@ -9,10 +9,12 @@
 use super::calls::{Did, Record, Saw};
 use super::stranger::is_strange;
 use super::twin::{Answer, Ask, Id, Place, Span, Stood, Token, Twin};
+use engine::shard::Shard;
 use engine::status::MachineStatus;
 use engine::time::{Duration, Time};
 use std::collections::BTreeSet;
 use wire::message::{CacheNews, LockMode};
+use wire::queues::Stage;
 use wire::{Code, Detail};
 
 /// How late something may end: what an entry takes to be committed where nothing is wrong for long.
@@ -253,12 +255,29 @@ impl Twin {
         }
     }
 
+    /// Whether a replica at the same index has the state of the judge's shadow, which was never restored.
+    ///
+    /// # Errors
+    /// It has not.
+    pub fn compare_shadow(&self, shard: &Shard, state: &[u8]) -> Result<(), String> {
+        let Some(judge) = self.judge.as_ref().filter(|_| self.index == shard.applied()) else {
+            return Ok(());
+        };
+        let (mut bytes, group) = (Vec::new(), shard.group());
+        judge.shadow.snapshot(&mut bytes);
+        match bytes == state {
+            true => Ok(()),
+            false => Err(format!("group {group}: a state at {} is not the log's", self.index)),
+        }
+    }
+
     fn count(&self) -> [u64; 7] {
         let held = self.grants.iter().map(|grant| &grant.lock[..]);
         let closed = self.closed.iter().map(|closed| &closed.lock[..]);
         let locks: BTreeSet<&[u8]> =
             held.chain(closed).chain(self.values.keys().map(|name| &name[..])).collect();
         let waiters = self.waits.iter().filter(|wait| !matches!(wait.ask, Ask::Pop { .. }));
+        let of_topics = |stage| self.judge.as_ref().map_or(0, |judge| judge.count(stage));
         let placed = |places: fn(&Place) -> bool| {
             self.messages.iter().filter(|message| places(&message.place)).count()
         };
@@ -266,9 +285,9 @@ impl Twin {
             self.sessions.len(),
             locks.len(),
             waiters.count(),
-            placed(|place| matches!(place, Place::Ready)),
-            placed(|place| matches!(place, Place::InFlight { .. })),
-            placed(|place| matches!(place, Place::Delayed(_))),
+            placed(|place| matches!(place, Place::Ready)) + of_topics(Stage::Ready),
+            placed(|place| matches!(place, Place::InFlight { .. })) + of_topics(Stage::InFlight),
+            placed(|place| matches!(place, Place::Delayed(_))) + of_topics(Stage::Delayed),
             self.lines.len(),
         ]
         .map(|count| count as u64)
@@ -281,6 +300,7 @@ impl Twin {
             && self.closed.is_empty()
             && self.waits.is_empty()
             && self.leases.is_empty()
+            && self.judge.as_ref().is_none_or(|judge| judge.is_empty())
             && self.messages.iter().all(|message| is_strange(&message.queue))
             && self.messages.iter().all(|message| matches!(message.place, Place::Ready))
             && self.lines.iter().all(|line| line.span.lasts_ms == 0)

@@ -45,6 +45,10 @@ fn every_scenario_runs_and_ends_with_nothing_held() {
         if scenario == Scenario::Floor || scenario.waits() || scenario.is_by_clients() {
             continue;
         }
+        // Nor does it know batches.
+        if scenario == Scenario::QueuePush || scenario.sends().is_some() {
+            continue;
+        }
         let (report, node) = load(&config(scenario), Misdeed::None);
         assert_eq!(rules(&report), Vec::<&str>::new(), "{scenario}");
         assert_eq!(report.record.errors_total(), 0, "{scenario}: {:?}", report.record.errors);

@@ -1,0 +1,75 @@
+//! `tercet-bench queue-backlog`: far more messages than the nodes have memory for.
+
+use super::bench::{cluster_config, data_dir, interrupts, write};
+use super::{ClusterArguments, Failure};
+use crate::cluster::Cluster;
+use crate::crowds::backlog::{Size, backlog};
+use crate::crowds::{CrowdError, Figure};
+use crate::report::machine::{Disk, Origin};
+use clap::{Args, value_parser};
+use serde::Serialize;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+#[derive(Args, Debug)]
+pub(super) struct BacklogArguments {
+    #[command(flatten)]
+    cluster: ClusterArguments,
+    /// Messages of 1 KiB. Every node has all of them on its disk.
+    #[arg(long, default_value_t = 10_000_000, value_name = "N", value_parser = value_parser!(u64).range(1..=1 << 30))]
+    messages: u64,
+    /// The nodes' --queue-memory, in MiB.
+    #[arg(long, default_value_t = 1_024, value_name = "MIB")]
+    memory: u32,
+    /// How long messages come and go at full backlog.
+    #[arg(long, default_value_t = 20, value_name = "T", value_parser = value_parser!(u64).range(1..=500))]
+    seconds: u64,
+    /// Write the figures here.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct BacklogReport {
+    #[serde(flatten)]
+    origin: Origin,
+    disk: Disk,
+    figures: Vec<Figure>,
+    /// Figures that miss their limits.
+    missed: u64,
+    /// Why the run did not reach its end.
+    failure: Option<String>,
+}
+
+/// Prints each figure with its limit. Gives how many miss theirs.
+pub(super) fn queue_backlog(
+    arguments: &BacklogArguments,
+    flags: Vec<String>,
+) -> Result<u64, Failure> {
+    if arguments.cluster.nodes != 3 {
+        return Err(CrowdError::Broken("queue-backlog takes three --nodes".into()).into());
+    }
+    let (dir, interrupted) = (data_dir(&arguments.cluster)?, interrupts());
+    let (mut config, _) = cluster_config(&arguments.cluster, &dir);
+    config.flags.extend(["--queue-memory".into(), format!("{}MiB", arguments.memory)]);
+    let steady = Duration::from_secs(arguments.seconds);
+    let size = Size { messages: arguments.messages, memory_mib: arguments.memory, steady };
+    let (disk, mut figures) = (Disk::under(&dir), Vec::new());
+    let ran = backlog(&mut Cluster::start(config)?, size, &interrupted, &mut |figure| {
+        println!("{}", figure.line());
+        figures.push(figure);
+    });
+    if interrupted.load(Ordering::Relaxed) {
+        return Err(Failure::Interrupted);
+    }
+    let missed = figures.iter().filter(|figure| !figure.holds()).count() as u64;
+    if let Some(path) = &arguments.json {
+        let failure = ran.as_ref().err().map(ToString::to_string);
+        let report = BacklogReport { origin: Origin::here(flags), disk, figures, missed, failure };
+        let text = serde_json::to_string_pretty(&report).expect("all of it can be JSON");
+        write(path, &(text + "\n"))?;
+    }
+    ran?;
+    Ok(missed)
+}

@@ -1,0 +1,286 @@
+//! A backlog far larger than memory: how fast it comes and goes, and what it costs in memory, on the disk and at a restart.
+//!
+//! Every shard has as many queues, each with a thread. A queue's first message is delayed until the end: it is the oldest one,
+//! and must not keep the disk from being given back. All others come out in their order, and every byte is compared.
+
+use super::{CrowdError, Figure, name_in};
+use crate::cluster::weigh::disk_bytes;
+use crate::cluster::{Cluster, Process};
+use crate::load::bulk::Bulk;
+use crate::load::lines::{spell, spelled};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use wire::limits::{DELAY_MS_MAX, RECEIVE_MESSAGES_MAX};
+use wire::message::QueueChange;
+use wire::queues::{Action, Draft, Fill, Row, Side};
+
+const PAYLOAD_BYTES: usize = 1 << 10;
+/// Messages of one queue, at most: half of what its limit allows.
+const QUEUE_MESSAGES_MAX: u64 = 1 << 20;
+/// Messages of one send.
+const TOGETHER: u64 = RECEIVE_MESSAGES_MAX as u64;
+/// What a node may take beside the queues' budget: its log in memory, and its buffers.
+const BESIDE_MIB_MAX: f64 = 512.0;
+/// What page files may take beside their messages.
+const SLACK_MIB_MAX: f64 = 64.0;
+/// How long filling, catching up or draining may take.
+const PHASE_MAX: Duration = Duration::from_secs(600);
+/// How long the nodes may take to give the disk back.
+const GIVE_BACK_MAX: Duration = Duration::from_secs(90);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const MIB: f64 = (1 << 20) as f64;
+/// The node that is killed.
+const VICTIM: u32 = 1;
+
+/// How large it is.
+#[derive(Clone, Copy, Debug)]
+pub struct Size {
+    /// Messages of 1 KiB.
+    pub messages: u64,
+    /// The nodes' `--queue-memory`.
+    pub memory_mib: u32,
+    /// How long messages come and go at full backlog.
+    pub steady: Duration,
+}
+
+/// A queue, and who fills and drains it.
+struct Lane {
+    bulk: Bulk,
+    name: Vec<u8>,
+    /// The number of its oldest message. No other queue has numbers near it.
+    oldest: u64,
+    /// The numbers of the others.
+    queued: Range<u64>,
+}
+
+struct Backlog<'a> {
+    cluster: &'a mut Cluster,
+    interrupted: &'a AtomicBool,
+    lanes: Vec<Lane>,
+    rss_bytes_max: u64,
+    snapshots_mib_max: f64,
+}
+
+/// Measures it, and tells each figure when it is known.
+///
+/// # Errors
+/// [`CrowdError`], also for a message that is lost, damaged or out of order.
+pub fn backlog(
+    cluster: &mut Cluster,
+    size: Size,
+    interrupted: &AtomicBool,
+    tell: &mut dyn FnMut(Figure),
+) -> Result<(), CrowdError> {
+    let shards = cluster.wait_leaders()?.shards;
+    let queues = size.messages.div_ceil(QUEUE_MESSAGES_MAX).next_multiple_of(shards.into());
+    let each = size.messages.div_ceil(queues);
+    let lanes = (0..queues).map(|at| Lane::open(cluster, at, shards)).collect::<Result<_, _>>()?;
+    let mut it = Backlog { cluster, interrupted, lanes, rss_bytes_max: 0, snapshots_mib_max: 0.0 };
+    let filled = it.rate(|lane, _| lane.produce(TOGETHER.min(each - lane.len())))?;
+    tell(Figure::of(
+        &format!("{} messages in {queues} queues: filled, a second", each * queues),
+        filled,
+    ));
+    let full = it.disk_mib("/pages/");
+    tell(it.memory(size));
+    tell(Figure::of("  its page files, MiB", full));
+    tell(Figure::of("  its snapshots, MiB", it.disk_mib("/snapshots/")));
+    tell(Figure::of("  all of its disk, MiB", it.disk_mib("")));
+    tell(Figure::of("at full backlog: consumed and produced, a second", it.steady(size.steady)?));
+    tell(it.memory(size));
+    it.cluster.kill(VICTIM)?;
+    tell(Figure::of(
+        "  the same from a node's kill on, a tenth as long",
+        it.steady(size.steady / 10)?,
+    ));
+    tell(Figure::of("  it has started and caught up after, s", it.restart()?));
+    tell(it.memory(size));
+    for (left, which) in [(each / 2, "first"), (0, "second")] {
+        let rate = it.rate(|lane, _| if lane.len() > left { lane.consume() } else { Ok(0) })?;
+        tell(Figure::of(&format!("the {which} half is drained and compared: a second"), rate));
+        tell(Figure::of("  page files just then, MiB", it.disk_mib("/pages/")));
+        // A tenth more than the payloads, for what a page says of them.
+        let most = 1.1 * (left * queues * PAYLOAD_BYTES as u64) as f64 / MIB + SLACK_MIB_MAX;
+        let took = it.wait(GIVE_BACK_MAX, |it| it.disk_mib("/pages/") <= most)?;
+        tell(Figure::at_most(
+            "  without traffic, while the oldest messages stay, MiB",
+            it.disk_mib("/pages/"),
+            most,
+        ));
+        tell(Figure::of("  after, s", took.as_secs_f64()));
+        tell(it.memory(size));
+    }
+    it.lanes.iter_mut().try_for_each(Lane::take_oldest)?;
+    tell(Figure::of("all of a node's disk in the end, MiB", it.disk_mib("")));
+    tell(Figure::of("its snapshots at any time, at most, MiB", it.snapshots_mib_max));
+    let stall = it.cluster.snapshot_stalls_ms().into_iter().fold(0.0, f64::max);
+    tell(Figure::of("longest slice of a snapshot, ms", stall));
+    tell(Figure::of(
+        "requests that were sent again",
+        it.lanes.iter().map(|lane| lane.bulk.retries as f64).sum(),
+    ));
+    Ok(())
+}
+
+impl Backlog<'_> {
+    /// Has every lane take steps until one moves no message. Gives messages a second.
+    fn rate(
+        &mut self,
+        step: impl Fn(&mut Lane, Duration) -> Result<u64, CrowdError> + Sync,
+    ) -> Result<f64, CrowdError> {
+        let (mut lanes, since, over) =
+            (std::mem::take(&mut self.lanes), Instant::now(), AtomicBool::new(false));
+        let work = |lane: &mut Lane| {
+            let mut moved = 0;
+            while !over.load(Ordering::Relaxed) {
+                match step(lane, since.elapsed())? {
+                    0 => return Ok(moved),
+                    count => moved += count,
+                }
+            }
+            Err(CrowdError::Broken(format!("a queue is not done after {PHASE_MAX:?}")))
+        };
+        let moved: u64 = std::thread::scope(|scope| {
+            let threads: Vec<_> = lanes.iter_mut().map(|lane| scope.spawn(|| work(lane))).collect();
+            let waited = self.wait(PHASE_MAX, |_| threads.iter().all(|it| it.is_finished()));
+            over.store(true, Ordering::Relaxed);
+            let joined = threads.into_iter().map(|thread| thread.join());
+            waited.and(
+                joined.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).sum(),
+            )
+        })?;
+        self.lanes = lanes;
+        Ok(moved as f64 / since.elapsed().as_secs_f64())
+    }
+
+    fn steady(&mut self, length: Duration) -> Result<f64, CrowdError> {
+        self.rate(|lane, gone| match gone < length {
+            true => lane.consume().and_then(|count| lane.produce(count)),
+            false => Ok(0),
+        })
+    }
+
+    /// The most that a node had since this was asked last.
+    fn memory(&mut self, size: Size) -> Figure {
+        let mib = std::mem::take(&mut self.rss_bytes_max) as f64 / MIB;
+        Figure::at_most(
+            "  anonymous memory of a node meanwhile, MiB",
+            mib,
+            f64::from(size.memory_mib) + BESIDE_MIB_MAX,
+        )
+    }
+
+    /// Starts the node again. Gives the seconds until it has applied what the others had.
+    fn restart(&mut self) -> Result<f64, CrowdError> {
+        let mut wanted = Vec::new();
+        self.wait(PHASE_MAX, |it| {
+            wanted = it.applied(VICTIM + 1);
+            !wanted.is_empty()
+        })?;
+        self.cluster.spawn(VICTIM, &[])?;
+        let took = self.wait(PHASE_MAX, |it| {
+            let has = it.applied(VICTIM);
+            wanted
+                .iter()
+                .all(|(group, index)| has.iter().any(|it| it.0 == *group && it.1 >= *index))
+        })?;
+        if took >= PHASE_MAX {
+            return Err(CrowdError::Broken("the node does not catch up".into()));
+        }
+        Ok(took.as_secs_f64())
+    }
+
+    /// Each group of a node, with the index that it has applied.
+    fn applied(&self, node: u32) -> Vec<(u64, u64)> {
+        let status = self.cluster.status(node).unwrap_or_default();
+        let groups = status["groups"].as_array().into_iter().flatten();
+        groups.filter_map(|it| it["group"].as_u64().zip(it["applied"].as_u64())).collect()
+    }
+
+    /// Watches the nodes until something is so, or the time is over. Gives how long that took.
+    fn wait(
+        &mut self,
+        most: Duration,
+        mut is_so: impl FnMut(&Self) -> bool,
+    ) -> Result<Duration, CrowdError> {
+        let since = Instant::now();
+        while !is_so(self) && since.elapsed() < most {
+            if self.interrupted.load(Ordering::Relaxed) {
+                return Err(CrowdError::Broken("interrupted".into()));
+            }
+            for (node, weight) in (1..).zip(self.cluster.weights()) {
+                self.cluster.check(node)?;
+                self.rss_bytes_max = self.rss_bytes_max.max(weight.rss_anon_bytes);
+            }
+            let snapshots = |node: &Process| {
+                let engines = std::fs::read_dir(&node.data_dir).into_iter().flatten().flatten();
+                engines.map(|it| disk_bytes(&it.path().join("snapshots"), "") as f64 / MIB).sum()
+            };
+            self.snapshots_mib_max =
+                self.cluster.nodes().iter().map(snapshots).fold(self.snapshots_mib_max, f64::max);
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(since.elapsed())
+    }
+
+    /// What the files with this in their path take, at the node that has most.
+    fn disk_mib(&self, part: &str) -> f64 {
+        let nodes = self.cluster.nodes().iter().map(|node| disk_bytes(&node.data_dir, part));
+        nodes.max().unwrap_or(0) as f64 / MIB
+    }
+}
+
+impl Lane {
+    fn open(cluster: &Cluster, at: u64, shards: u32) -> Result<Lane, CrowdError> {
+        let (shard, oldest) = (at as u32 % shards, at << 40);
+        let name = name_in(shard, shards, &format!("backlog/{at}")).into_bytes();
+        let mut bulk = Bulk::new(&cluster.addresses(), shard, u128::from(at + 1).to_le_bytes());
+        let mut payload = [0; PAYLOAD_BYTES];
+        spell(oldest, &mut payload);
+        bulk.send(&name, &Draft { delay_ms: DELAY_MS_MAX, ..Draft::of(&payload) }.to_bytes())?;
+        Ok(Lane { bulk, name, oldest, queued: oldest + 1..oldest + 1 })
+    }
+
+    fn len(&self) -> u64 {
+        self.queued.end - self.queued.start
+    }
+
+    fn produce(&mut self, count: u64) -> Result<u64, CrowdError> {
+        let (mut drafts, mut payload) = (Vec::new(), [0; PAYLOAD_BYTES]);
+        for number in self.queued.end..self.queued.end + count {
+            spell(number, &mut payload);
+            Draft::of(&payload).write(&mut drafts);
+        }
+        if count > 0 {
+            self.bulk.send(&self.name, &drafts)?;
+        }
+        self.queued.end += count;
+        Ok(count)
+    }
+
+    /// Takes the next messages, of which there are some.
+    fn consume(&mut self) -> Result<u64, CrowdError> {
+        let mut wrong = None;
+        let count = self.bulk.consume(&self.name, 1, Fill::Spread, |message| {
+            let (due, came) = (self.queued.next(), spelled::<PAYLOAD_BYTES>(message.body.payload));
+            if came.is_none() || came != due {
+                wrong.get_or_insert(format!("message {due:?} was due, and {came:?} came"));
+            }
+        })?;
+        let lost = (count == 0).then(|| format!("messages {:?} are lost", self.queued));
+        wrong.or(lost).map_or(Ok(count), |what| Err(CrowdError::Broken(what)))
+    }
+
+    /// Ends the delay of the only message that is left, and takes it.
+    fn take_oldest(&mut self) -> Result<(), CrowdError> {
+        let (action, side, group, tag, name) = (Action::Delay, Side::Live, &[], &[], &self.name);
+        let (from, to, most, amount, states) = (0, u64::MAX, 1, 0, 7);
+        self.bulk.calls(1, |_, call| {
+            QueueChange { call, from, to, most, amount, action, side, states, group, tag, name }
+                .into()
+        })?;
+        self.queued = self.oldest..self.oldest + 1;
+        self.consume().map(drop)
+    }
+}

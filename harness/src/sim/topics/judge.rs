@@ -1,0 +1,340 @@
+//! Judges what one shard's log does to topics, entry by entry.
+//!
+//! A *shadow* machine applies each committed entry, and knows of no snapshot and no disk. Its transitions are claims: the judge
+//! follows them on lists of its own, where each must be legal. Then nothing may be owed, and both have the same messages.
+//! Replicas are compared with the shadow, and so are the answers that the band gets (`answers.rs`).
+
+use super::claims::{Claims, is_asked_for};
+use super::partition::{Partition, Receive, State, millis};
+use super::roles::Place;
+use crate::sim::twin::{Id, Twin};
+use engine::entry::{Entry, kind};
+use engine::ids::{Index, SessionId};
+use engine::machine::{Applied, Machine, MachineConfig, Outcome, Strike, View, Wake};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use wire::message::{CacheRequest, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow};
+use wire::queues::{Event, Receipt, Row, Shown, Side, Stage, Standing, Transition};
+use wire::{Code, Request, batch};
+
+/// The judge of one shard.
+pub struct Judge {
+    pub shadow: Machine,
+    /// The pages that are in use, each with the index that sealed it.
+    pub pages: BTreeMap<u64, Index>,
+    /// What was seen to happen.
+    pub cells: BTreeSet<(&'static str, String)>,
+    pub(super) partitions: BTreeMap<Place, Partition>,
+    /// What each call came to.
+    pub(super) outcomes: BTreeMap<(Id, u64), Applied>,
+    /// Of each id that ever was: since when, and its body.
+    pub(super) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
+}
+
+/// An entry that the shadow has applied.
+struct Step<'a> {
+    /// What a call of the band asks of partitions, the first time that it is done.
+    writes: Vec<(Place, QueueRequest<'a>)>,
+    strike: Option<Strike>,
+    applied: Applied,
+    /// The number that it made.
+    made: u64,
+}
+
+impl Judge {
+    pub fn new(config: MachineConfig) -> Judge {
+        let (pages, cells, partitions, outcomes, bodies) = Default::default();
+        Judge { shadow: Machine::new(config), pages, cells, partitions, outcomes, bodies }
+    }
+
+    /// How many live messages are at a stage.
+    pub fn count(&self, stage: Stage) -> usize {
+        self.partitions.values().map(|it| it.count(stage) as usize).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.partitions.values().all(Partition::is_empty)
+    }
+
+    /// Does the next entry. `sessions`: those that lived before it; `lives`: whether one does after it.
+    pub fn step(
+        &mut self,
+        entry: &Entry<'_>,
+        sessions: &[Id],
+        lives: impl Fn(Id) -> bool,
+    ) -> Result<(), String> {
+        let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
+        let ended =
+            &sessions.iter().filter(|id| !lives(**id)).map(|id| (*id, deadline(*id))).collect();
+        let (header, mut wakes) = (entry.header, Vec::new());
+        let applied = self.shadow.apply(header.time, header.kind, entry.payload, &mut wakes);
+        if !std::mem::take(self.shadow.page_news()).is_empty() {
+            let sealed = |page| (page, self.pages.get(&page).copied().unwrap_or(header.index));
+            self.pages = self.shadow.pages().map(sealed).collect();
+        }
+        let step = self.read(entry, applied);
+        let served = &self.serve(&step, wakes)?;
+        let mut is_refused = false;
+        for (place, it) in &mut self.partitions {
+            let (name, rows);
+            (name, it.now) = (place.name(), self.shadow.clock().0);
+            (it.cursor, rows) = show(&self.shadow, &name, Shown::Transitions, it.cursor);
+            let rest: &Vec<_> = &Transition::each(&rows).flatten().collect();
+            let named = |why| format!("{}: {why}", name.escape_ascii());
+            is_refused |= step.judge(it, Claims { rest, served, ended }).map_err(named)?;
+            let (_, standing) = show(&self.shadow, &name, Shown::Standing, 0);
+            it.compare(&Standing::only(&standing).map_err(|e| e.to_string())?).map_err(named)?;
+            if !rest.is_empty() {
+                compare_labels(&self.shadow, it).map_err(named)?;
+                self.cells
+                    .extend(rest.iter().map(|claim| ("a message", format!("{:?}", claim.event))));
+                self.cells.insert(("a partition's halt", format!("{:?}", it.halt())));
+                self.cells.extend(step.strike.map(|_| ("a topic", "ticks".into())));
+                self.cells.extend(
+                    (it.policy.settled > 1).then(|| ("a topic", "has grown and settled".into())),
+                );
+                for message in &it.messages {
+                    self.bodies
+                        .entry(message.id)
+                        .or_insert_with(|| (header.index, message.body.clone()));
+                }
+            }
+        }
+        hold!(
+            step.writes.is_empty() || is_refused == step.refused().is_some(),
+            "a call is refused without a reason: {:?}",
+            step.refused()
+        );
+        Ok(())
+    }
+
+    fn read<'a>(&mut self, entry: &Entry<'a>, applied: Applied) -> Step<'a> {
+        let strike = Strike::decode(entry.payload).filter(|_| entry.header.kind == kind::STRIKE);
+        let made = if let Applied::Done(Outcome::Done { token: token @ 1.. }) = applied {
+            token
+        } else {
+            self.shadow.mark()
+        };
+        let mut step = Step { writes: Vec::new(), strike, applied, made };
+        let request =
+            Request::decode(entry.header.kind, entry.payload).ok().filter(super::is_of_band);
+        let Some((request, call)) = request.and_then(|it| Some((it, it.call()?))) else {
+            return step;
+        };
+        let by = (call.session, call.sequence);
+        match step.refused() {
+            _ if self.outcomes.contains_key(&by) => return step,
+            Some(Code::SessionUnknown | Code::SequenceStale) => return step,
+            // It was not done, and comes again.
+            Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
+            _ => drop(self.outcomes.insert(by, step.applied.clone())),
+        }
+        let writes = match request {
+            Request::Cache(CacheRequest::CacheBatch(it)) => {
+                batch::read(it.writes).flatten().collect()
+            }
+            _ => vec![request],
+        };
+        for write in writes {
+            let (Request::Queue(write), Some(place)) = (write, write.name().map(Place::of)) else {
+                continue;
+            };
+            self.partitions.entry(place).or_insert_with(|| Partition::new(place));
+            step.writes.push((place, write));
+        }
+        step
+    }
+
+    /// Receives begin and end to wait: first come, first served. Gives those that got an answer with rows.
+    fn serve(
+        &mut self,
+        step: &Step<'_>,
+        wakes: Vec<Wake>,
+    ) -> Result<Vec<(Receive, Vec<Receipt>)>, String> {
+        let (mut served, now) = (Vec::new(), self.shadow.clock().0);
+        for Wake { session, sequence, outcome } in wakes {
+            for it in self.partitions.values_mut() {
+                let Some(at) =
+                    it.waiters.iter().position(|((by, _), _)| *by == (session.0, sequence))
+                else {
+                    continue;
+                };
+                let ((by, ask), until) = it.waiters.remove(at);
+                hold!(
+                    until <= now || outcome != Outcome::refused(Code::QueueEmpty),
+                    "a wait ends early"
+                );
+                if let Outcome::Deliveries(rows) = &outcome {
+                    let mut others = it.waiters.iter().map(|((_, other), _)| other).zip(0..);
+                    let passes = others.any(|(other, nth)| {
+                        other.side == ask.side && (other.overflow, nth) < (ask.overflow, at)
+                    });
+                    hold!(!passes, "a consumer is served before its turn");
+                    served.push(((by, ask), rows.to_vec()));
+                }
+                self.outcomes.insert(by, Applied::Done(outcome.clone()));
+            }
+        }
+        if let [(place, QueueRequest::QueueReceive(it))] = step.writes[..] {
+            let QueueReceive {
+                call,
+                wait_ms,
+                visibility_ms,
+                most,
+                side,
+                fill,
+                ahead,
+                overflow,
+                ..
+            } = it;
+            #[rustfmt::skip]
+            let ask = QueueReceive { call, wait_ms, visibility_ms, most, side, fill, ahead, overflow, name: b"" };
+            let receive = ((call.session, call.sequence), ask);
+            match (&step.applied, self.partitions.get_mut(&place)) {
+                (Applied::Waiting, Some(it)) => it.waiters.push((receive, now + millis(wait_ms))),
+                (Applied::Done(Outcome::Deliveries(rows)), _) => {
+                    served.push((receive, rows.to_vec()))
+                }
+                _ => {}
+            }
+        }
+        Ok(served)
+    }
+}
+
+impl Step<'_> {
+    fn refused(&self) -> Option<Code> {
+        if let Applied::Done(Outcome::Refused { code, .. }) = self.applied {
+            Some(code)
+        } else {
+            None
+        }
+    }
+
+    /// Follows a partition's claims: those of timers, then the entry's own. Says whether it has the reason for a refusal.
+    fn judge(&self, it: &mut Partition, claims: Claims<'_>) -> Result<bool, String> {
+        let is_own = |claim: &Transition| match (claim.event, &self.applied) {
+            (Event::Delivered, Applied::Done(Outcome::Deliveries(rows))) => {
+                !self.writes.is_empty() && rows.iter().any(|row| row.id == claim.id)
+            }
+            // Its session was closed, or it is one that a timer has just delivered.
+            (Event::Orphaned, _) => {
+                it.find(claim.id).is_none_or(|at| match it.messages[at].state {
+                    State::InFlight { session, .. } => {
+                        claims.ended.get(&session).is_none_or(|due| *due > it.now)
+                    }
+                    _ => true,
+                })
+            }
+            (event, _) => is_asked_for(event),
+        };
+        let timers = claims.rest.iter().position(is_own).unwrap_or(claims.rest.len());
+        if let [(_, QueueRequest::QueueConfigure(_))] = self.writes[..] {
+            // A new policy makes no claim: it may have come before any of them.
+            let fits = (0..=timers)
+                .rev()
+                .find(|timers| self.follow(&mut it.clone(), claims, *timers).is_ok());
+            return self.follow(it, claims, fits.unwrap_or(0));
+        }
+        self.follow(it, claims, timers)
+    }
+
+    fn follow(
+        &self,
+        it: &mut Partition,
+        claims: Claims<'_>,
+        timers: usize,
+    ) -> Result<bool, String> {
+        it.follow(&mut Claims { rest: &claims.rest[..timers], ..claims })?;
+        it.end_timers()?;
+        let (claims, place) = (&mut Claims { rest: &claims.rest[timers..], ..claims }, it.place);
+        let writes = self.writes.iter().filter(|(to, _)| *to == place).map(|(_, write)| write);
+        let refusal = writes.clone().find_map(|write| it.refusal(write));
+        if self.refused().is_none() {
+            hold!(refusal.is_none(), "a call is taken that is to be refused: {refusal:?}");
+            for write in writes {
+                let due = it.request(write, self.made, claims)?.map(Applied::Done);
+                if let Some(due) = due.filter(|_| self.writes.len() == 1) {
+                    hold!(due == self.applied, "a call comes to {:?}, not {due:?}", self.applied);
+                }
+                it.follow(claims)?;
+            }
+        }
+        self.strike.map_or(Ok(()), |strike| it.strike(strike, claims))?;
+        it.end_entry(claims)?;
+        Ok(refusal.is_some() && refusal == self.refused())
+    }
+}
+
+/// The cursor and the rows of what a machine shows.
+fn show(machine: &Machine, name: &[u8], shown: Shown, cursor: u64) -> (u64, Vec<u8>) {
+    let mut body = Vec::new();
+    QueueShow { cursor, shown, name }.encode(&mut body);
+    let View::Answer { body, .. } = machine.ask(QueueShow::KIND, &body) else {
+        unreachable!("any name is shown")
+    };
+    let answer = QueueRows::decode(&body).expect("a machine wrote it");
+    (answer.cursor, answer.rows.to_vec())
+}
+
+/// Things stand with each message in the machine as they do with the judge.
+fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String> {
+    let (name, now) = (&partition.place.name(), machine.clock());
+    let mut peek = QueuePeek {
+        from: 0,
+        within_ms: 0,
+        most: 1,
+        side: Side::Kept,
+        states: Stage::ANY,
+        group: b"",
+        tag: b"",
+        reader: super::roles::READER,
+        name,
+    };
+    let ((read, until), first) = (partition.position, machine.peek(&peek, now).0.pop());
+    let unread = partition.on(Side::Kept).map(|it| it.id).find(|id| *id > read);
+    hold!(
+        until <= now.0 || first.map(|it| it.label.id) == unread,
+        "a reader does not go on behind its position"
+    );
+    for it in partition.messages.iter().filter(|it| it.side != Side::Kept) {
+        (peek.from, peek.side, peek.reader) = (it.id, it.side, b"");
+        let (stage, until) = it.stage();
+        let due_ms = until.map_or(0, |until| (until - now.0) / millis(1));
+        let ours = (it.id, it.delivery, it.failures, it.priority, stage, due_ms);
+        let label = machine.peek(&peek, now).0.pop().ok_or("a message is missing")?.label;
+        let theirs = (
+            label.id,
+            label.delivery,
+            label.failures,
+            label.priority,
+            label.stage,
+            label.due_ms.into(),
+        );
+        hold!(
+            ours == theirs,
+            "id, delivery, failures, priority, stage and time are {theirs:?}, not {ours:?}"
+        );
+        hold!(
+            it.side == Side::Live || !label.history.is_empty(),
+            "dead letter {} does not say why",
+            it.id
+        );
+    }
+    Ok(())
+}
+
+/// Holds that no two partitions of a topic have one group.
+pub fn no_group_is_split(twins: &[Twin]) -> Result<(), String> {
+    let mut found = BTreeSet::new();
+    for it in super::partitions(twins) {
+        for name in it.groups.keys().filter(|name| it.of_group(name).next().is_some()) {
+            hold!(
+                found.insert((it.place.0, name)),
+                "two partitions have group {}",
+                name.escape_ascii()
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,287 @@
+//! What a request must do to a partition, and what it must be answered.
+
+use super::claims::Claims;
+use super::partition::{Breaker, Message, NEVER, Partition, Schedule, State, millis};
+use engine::machine::{Outcome, Strike};
+use wire::Code;
+use wire::message::{
+    QueueChange, QueueConfigure, QueueRequest, QueueSchedule, QueueSend, QueueSettle,
+};
+use wire::queues::{
+    Action, Configuring, Draft, Event, Fate, Policy, Receipt, Row, Settlement, Side, Unique,
+    WhenFull,
+};
+
+const DONE: Outcome = Outcome::Done { token: 0 };
+
+impl Partition {
+    /// Why a request must be refused.
+    pub fn refusal(&self, request: &QueueRequest<'_>) -> Option<Code> {
+        match request {
+            QueueRequest::QueueSend(it) if it.version > self.version => Some(Code::TopicBehind),
+            QueueRequest::QueueSend(it) => {
+                let drafts: Vec<_> = Draft::each(it.drafts)
+                    .flatten()
+                    .filter(|it| self.fate(it).0 == Fate::Queued)
+                    .collect();
+                let waits = self.policy.when_full == WhenFull::Wait;
+                (!self.has_room(&drafts)).then_some(if waits {
+                    Code::Busy
+                } else {
+                    Code::QueueFull
+                })
+            }
+            QueueRequest::QueueAck(it) => self.in_flight(it.id, it.delivery).err(),
+            QueueRequest::QueueReceive(it) if it.wait_ms == 0 && !self.serves(it) => {
+                Some(Code::QueueEmpty)
+            }
+            QueueRequest::QueueConfigure(it)
+                if it.how == Configuring::Set && it.version != self.version =>
+            {
+                Some(Code::TopicChanged)
+            }
+            QueueRequest::QueueSchedule(it) if it.when.is_empty() => {
+                self.schedule.is_none().then_some(Code::ScheduleUnknown)
+            }
+            _ => None,
+        }
+    }
+
+    /// Does a request that is not refused, and gives its outcome; none of a receive. `made`: the number that it made, if any.
+    pub fn request(
+        &mut self,
+        request: &QueueRequest<'_>,
+        made: u64,
+        claims: &mut Claims<'_>,
+    ) -> Result<Option<Outcome>, String> {
+        Ok(Some(match request {
+            QueueRequest::QueueSend(it) => Outcome::Receipts(self.send(it, claims)?.into()),
+            QueueRequest::QueueSettle(it) => Outcome::Receipts(self.settle(it, claims)?.into()),
+            QueueRequest::QueueChange(it) => {
+                Outcome::Receipts(vec![self.change(it, claims)?].into())
+            }
+            QueueRequest::QueueAck(it) => {
+                self.ack(self.find(it.id).expect("it was not refused"), claims).map(|()| DONE)?
+            }
+            QueueRequest::QueueConfigure(it) => self.configure(it, made)?,
+            QueueRequest::QueueSchedule(it) => self.set_schedule(it, made),
+            QueueRequest::QueueMark(it) => {
+                self.position = (it.id, self.now + millis(self.policy.retain_ms));
+                DONE
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    pub fn has_room(&self, drafts: &[Draft<'_>]) -> bool {
+        let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
+        let count = (self.on(Side::Live).count() + drafts.len()) as u64;
+        drafts.is_empty()
+            || count <= self.policy.messages_max && self.bytes() + bytes <= self.policy.bytes_max
+    }
+
+    /// What becomes of a message, and the one that it meets.
+    fn fate(&self, draft: &Draft<'_>) -> (Fate, Option<u64>) {
+        let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
+        let queued = last.filter(|it| it.delivery == 0).map(|it| it.id);
+        match (self.seen.get(draft.dedup), draft.unique) {
+            (Some((id, ..)), _) => (Fate::Duplicate, Some(*id)),
+            _ if self.has_moved(draft.key()) => (Fate::Moved, None),
+            (_, Unique::No) => (Fate::Queued, None),
+            (_, Unique::Refuse) if queued.is_some() => (Fate::Refused, queued),
+            (_, Unique::Coalesce) if queued.is_some() => (Fate::Coalesced, queued),
+            _ => (Fate::Queued, queued),
+        }
+    }
+
+    fn send(
+        &mut self,
+        send: &QueueSend<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Vec<Receipt>, String> {
+        let each = Draft::each(send.drafts).flatten().map(|draft| {
+            let (fate, met) = self.fate(&draft);
+            let id =
+                if fate == Fate::Queued { self.push(&draft, claims)? } else { met.unwrap_or(0) };
+            if fate == Fate::Queued && met.is_some() {
+                let replaced = claims.take(Event::Removed, met)?;
+                self.messages.retain(|it| it.id != replaced.id);
+            }
+            Ok(Receipt { id, number: fate.number().into() })
+        });
+        each.collect()
+    }
+
+    fn push(&mut self, draft: &Draft<'_>, claims: &mut Claims<'_>) -> Result<u64, String> {
+        let (id, came) = (claims.take(Event::Pushed, None)?.id, self.now);
+        let ttl_ms = [draft.ttl_ms, self.policy.ttl_ms].into_iter().find(|ms| *ms > 0);
+        self.append(Message {
+            id,
+            side: Side::Live,
+            state: self.after(draft.delay_ms),
+            priority: draft.priority,
+            came,
+            expires: ttl_ms.map_or(NEVER, |ms| came + millis(draft.delay_ms + ms)),
+            delivery: 0,
+            failures: 0,
+            is_suspect: false,
+            group: draft.group.into(),
+            tag: draft.tag.into(),
+            body: draft.body(id).to_bytes().into(),
+        })?;
+        if let Some(group) = self.groups.get_mut(draft.group) {
+            (group.last, group.weight, group.is_unique) =
+                (id, draft.weight, draft.unique != Unique::No);
+            group.flights = if group.is_unique { 1 } else { self.policy.group_flights };
+        }
+        if !draft.dedup.is_empty() {
+            self.seen.insert(
+                draft.dedup.into(),
+                (id, draft.key().into(), came + millis(self.policy.dedup_ms)),
+            );
+        }
+        Ok(id)
+    }
+
+    /// The message of which this delivery is in flight.
+    pub fn in_flight(&self, id: u64, delivery: u32) -> Result<usize, Code> {
+        let at = self.find(id).ok_or(Code::MessageUnknown)?;
+        let it = &self.messages[at];
+        if it.is_in_flight() && it.delivery == delivery { Ok(at) } else { Err(Code::StaleDelivery) }
+    }
+
+    fn settle(
+        &mut self,
+        settle: &QueueSettle<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Vec<Receipt>, String> {
+        let each = Receipt::each(settle.receipts).flatten().map(|Receipt { id, number }| {
+            let refused = match self.in_flight(id, number) {
+                Ok(at) => self.settle_one(at, settle, claims)?,
+                Err(code) => Some(code),
+            };
+            Ok(Receipt { id, number: refused.map_or(0, |code| code.number().into()) })
+        });
+        each.collect()
+    }
+
+    fn settle_one(
+        &mut self,
+        at: usize,
+        settle: &QueueSettle<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Option<Code>, String> {
+        let it = &mut self.messages[at];
+        let State::InFlight { session, until, .. } = &mut it.state else {
+            unreachable!("it is in flight")
+        };
+        let policy = if it.side == Side::Live { &self.policy } else { &Policy::PLAIN };
+        let (event, delay_ms) = match settle.how {
+            _ if *session != settle.call.session => return Ok(Some(Code::NotConsumer)),
+            Settlement::Ack => return self.ack(at, claims).map(|()| None),
+            Settlement::Extend => {
+                *until = self.now + millis(settle.time_ms);
+                return claims.take(Event::Extended, Some(it.id)).map(|_| None);
+            }
+            Settlement::Reject if it.side == Side::Dead => return Ok(Some(Code::BadMessage)),
+            Settlement::Reject => (Event::Rejected, 0),
+            Settlement::GiveBack => (Event::GivenBack, 0),
+            Settlement::Nack => (Event::Nacked, settle.time_ms),
+            Settlement::Backoff => (Event::Nacked, policy.backoff_after(it.failures + 1)),
+        };
+        claims.take(event, Some(it.id))?;
+        self.fail(at, event, delay_ms, claims).map(|()| None)
+    }
+
+    fn ack(&mut self, at: usize, claims: &mut Claims<'_>) -> Result<(), String> {
+        let acked = claims.take(Event::Acked, Some(self.messages[at].id))?;
+        if self.messages[at].side == Side::Live {
+            self.count_for_breaker(false);
+            if self.policy.retain_ms > 0 {
+                return self.shift(at, Side::Kept, acked.other);
+            }
+        }
+        self.messages.remove(at);
+        Ok(())
+    }
+
+    fn change(
+        &mut self,
+        change: &QueueChange<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Receipt, String> {
+        let meant = self.on(change.side).filter(|it| {
+            let is_free = change.action == Action::Remove || !it.is_in_flight();
+            is_free
+                && it.stage().0.bit() & change.states > 0
+                && it.matches(change.group, change.tag)
+        });
+        let ids: Vec<u64> = meant.map(|it| it.id).take(change.most as usize).collect();
+        let last = ids.get(change.most as usize - 1);
+        let next = last.and_then(|last| self.on(change.side).find(|it| it.id > *last));
+        let receipt = Receipt { id: next.map_or(0, |it| it.id), number: ids.len() as u32 };
+        let event = match change.action {
+            Action::Remove => Event::Removed,
+            Action::Redrive => Event::Redriven,
+            Action::Delay | Action::Prioritize => Event::Changed,
+        };
+        for id in ids {
+            let (at, claim) =
+                (self.find(id).expect("it was chosen"), claims.take(event, Some(id))?);
+            match change.action {
+                Action::Remove => drop(self.messages.remove(at)),
+                Action::Redrive => self.shift(at, Side::Live, claim.other)?,
+                Action::Delay => self.messages[at].state = self.after(change.amount),
+                Action::Prioritize => self.messages[at].priority = change.amount as u8,
+            }
+        }
+        Ok(receipt)
+    }
+
+    fn configure(&mut self, it: &QueueConfigure<'_>, made: u64) -> Result<Outcome, String> {
+        let version = if it.how == Configuring::Set { made } else { it.version };
+        hold!(it.how == Configuring::Adopt || version > self.version, "a version does not rise");
+        if version > self.version {
+            (self.version, self.policy) =
+                (version, Policy::only(it.policy).expect("the band wrote it"));
+            if self.policy.breaker_percent == 0 {
+                self.breaker = Breaker::default();
+            }
+        }
+        Ok(Outcome::Done { token: self.version })
+    }
+
+    fn set_schedule(&mut self, it: &QueueSchedule<'_>, number: u64) -> Outcome {
+        let next_ms =
+            self.schedule.take().filter(|was| was.when == it.when).map_or(0, |was| was.next_ms);
+        let schedule = Schedule {
+            number,
+            when: it.when.into(),
+            next_ms,
+            priority: it.priority,
+            payload: it.payload.into(),
+        };
+        self.schedule = Some(schedule).filter(|_| !it.when.is_empty());
+        DONE
+    }
+
+    /// A leader says that a tick has come: each pushes once at most.
+    pub fn strike(&mut self, strike: Strike, claims: &mut Claims<'_>) -> Result<(), String> {
+        let is_next =
+            |it: &&mut Schedule| (it.number, it.next_ms) == (strike.schedule, strike.tick_ms);
+        let Some(it) = self.schedule.as_mut().filter(is_next) else { return Ok(()) };
+        let every_ms =
+            String::from_utf8_lossy(&it.when).trim_start_matches("@every ").parse().unwrap_or(0);
+        hold!(
+            strike.next_ms > it.next_ms && strike.next_ms.is_multiple_of(every_ms),
+            "{strike:?} names no next tick"
+        );
+        it.next_ms = strike.next_ms;
+        let draft = Draft { priority: it.priority, ..Draft::of(&[]) };
+        let draft = Draft { payload: &it.payload.clone(), ..draft };
+        if strike.pushes && self.has_room(&[draft]) {
+            self.push(&draft, claims)?;
+        }
+        Ok(())
+    }
+}

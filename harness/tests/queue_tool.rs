@@ -1,0 +1,80 @@
+//! `tercet queue`, on the real nodes of `queues.rs`.
+
+use crate::common::program;
+use crate::queues::{Servers, Told};
+use serde_json::Value;
+use std::process::Command;
+
+pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> Told {
+    text(on, "create t/a --partitions 3 --deliveries-max 1 --retain 1h", 0);
+    text(on, "create t/a --partitions 4", 1);
+    let id = text(on, "push t/a hello --group g --header k=v --delay 1h --tag soon", 0);
+    text(on, "pop t/a", 3);
+    assert!(text(on, "peek t/a --state delayed", 0).ends_with("group g, tag soon: hello"));
+    assert_eq!(text(on, "reschedule t/a --tag soon --delay 0 --priority 3", 0), "1 changed");
+    text(on, "pause t/a", 0);
+    text(on, "pop t/a", 3);
+    assert!(text(on, "ls t/", 0).ends_with("t/a, 3 partition(s) (halted: paused)"));
+    text(on, "resume t/a", 0);
+    let popped = json(on, "pop t/a --wait 10s");
+    assert!(popped["headers"]["k"] == "v" && popped["priority"] == 3);
+    assert!(text(on, "stats t/a --over 1ms", 0).contains("group \"g\": 1 message(s)"));
+    text(on, &format!("nack t/a {id} --delivery 1"), 0);
+    assert_eq!(json(on, "dlq t/a")["history"][0]["event"], "nacked");
+    assert_eq!(json(on, "redrive t/a --rate 100")["redriven"], 1);
+    assert_eq!(text(on, "pop t/a --ack", 0), "hello");
+    let trace = text(on, &format!("trace t/a {id}"), 0);
+    assert!(
+        ["pushed", "buried", "redriven", "acked", "it is kept"].iter().all(|it| trace.contains(it))
+    );
+    assert_eq!(json(on, "tail t/a --last 99 --count 1")["event"], "pushed");
+    assert_eq!(json(on, "replay t/a --reader r --since 1h")["payload"], "hello");
+    assert_eq!(text(on, "replay t/a --reader r", 0), "");
+    text(on, "schedule set t/a sweep go --every 1d", 0);
+    assert_eq!(json(on, "schedule ls t/a")["label"], "sweep");
+    text(on, "delete t/a", 0);
+    assert!(!text(on, "ls t/", 0).contains("partition"));
+    Ok(())
+}
+
+pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Told {
+    text(on, "push slip", 2);
+    // The last argument is empty.
+    text(on, "push slip ", 2);
+    let id = text(on, "push slip -", 0);
+    text(on, "cancel slip", 2);
+    assert_eq!(text(on, "purge slip --tag ", 0), "0 purged");
+    assert_eq!(text(on, &format!("cancel slip --id {id}"), 0), "1 cancelled");
+    text(on, "quota strict --creates false --partitions 2", 0);
+    text(on, "push strict/typo x --topic", 3);
+    assert_eq!(json(on, "create strict/known")["partitions"], 2);
+    text(on, "push strict/known x", 0);
+    Ok(())
+}
+
+pub fn work_acknowledges_on_success_and_extends_while_its_command_runs(on: &Servers) -> Told {
+    text(on, "create work --partitions 1 --deliveries-max 1", 0);
+    on.client().topic("work").send_all(["exit 1", "sleep 2.2; echo $TERCET_QUEUE"]).wait()?;
+    text(on, "work work -- ./no-such-command", 127);
+    assert_eq!(text(on, "work work --visibility 2s --count 2 -- sh", 0), "work");
+    assert_eq!(text(on, "pop work --dead --ack", 0), "exit 1");
+    let stats = json(on, "stats work");
+    assert!(stats["dead"] == 0 && stats["bytes"] == 0);
+    text(on, "work work --idle 1ms -- sh", 0);
+    Ok(())
+}
+
+/// What `tercet queue` prints. It has to end with this status.
+fn text(on: &Servers, words: &str, status: i32) -> String {
+    let mut command = Command::new(program("tercet"));
+    command.args(["--servers", &on.0.join(","), "queue"]).args(words.split(' '));
+    let output = command.output().expect("the tool runs");
+    assert_eq!(output.status.code(), Some(status), "{words}: {output:?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    println!("$ tercet queue {words}\n{text}");
+    text.trim_end().into()
+}
+
+fn json(on: &Servers, words: &str) -> Value {
+    serde_json::from_str(&text(on, &format!("{words} --json"), 0)).expect("it is one document")
+}

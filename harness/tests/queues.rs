@@ -1,0 +1,375 @@
+//! Topics do what docs/queues.md says, through the library, on real nodes.
+
+#[allow(dead_code)] // A test has no use for an example's `main`.
+#[path = "../../client/examples/orders.rs"]
+mod orders;
+
+use crate::common::{servers, three_nodes};
+use crate::{backup, queue_tool};
+use client::topic::{
+    Consume, Event, Fate, Fill, Outgoing, Policy, Received, Schedule, Selection, Side, Topic,
+    Unique, Verdict,
+};
+use client::{Client, Code, Config, Error};
+use harness::cluster::weigh::disk_bytes;
+use harness::cluster::{Cluster, ClusterConfig};
+use std::sync::Mutex;
+use std::thread::scope;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+const SHORT: Duration = Duration::from_millis(50);
+const LONG: Duration = Duration::from_secs(60);
+const FEW: Policy = Policy { partitions: 2, ..Policy::DEFAULT };
+const ONE: Consume = Consume::DEFAULT;
+const AHEAD: Consume = Consume { prefetch: 256, ..ONE };
+/// Messages of 1 KiB in the backlog: three times `--queue-memory`.
+const BACKLOG: u32 = 24_000;
+
+pub type Told = Result<(), Error>;
+
+/// Where the nodes are.
+pub struct Servers(pub Vec<String>);
+
+#[test]
+fn topics_keep_their_promises_through_the_library_and_the_tool() {
+    let config = ClusterConfig { shards: Some(3), ..three_nodes("queues") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let on = &Servers(servers(&cluster));
+    scope(|scope| {
+        for claim in [
+            a_topic_grows_under_load_and_no_group_is_reordered,
+            each_message_of_a_send_has_its_own_fate,
+            a_topic_is_made_by_its_first_use_also_after_it_was_deleted,
+            a_poison_message_takes_no_prefetched_neighbour_with_it,
+            what_a_consumer_has_not_handed_out_goes_back_uncounted,
+            a_prefetched_message_is_not_handed_out_after_its_visibility,
+            an_effect_and_its_acknowledgement_are_one_entry_under_a_lock,
+            a_request_gets_its_own_reply_or_expires,
+            a_replay_goes_on_behind_its_committed_position,
+            schedules_tick_by_interval_and_by_cron_in_a_zone,
+            the_outbox_the_worker_and_the_redrive_mail_each_order_once,
+            queue_tool::the_tool_follows_a_message_from_its_push_to_its_replay,
+            queue_tool::the_tool_pushes_and_removes_nothing_by_an_oversight,
+            queue_tool::work_acknowledges_on_success_and_extends_while_its_command_runs,
+        ] {
+            scope.spawn(move || claim(on).expect("each call is done"));
+        }
+    });
+    cluster.stop().expect("the nodes stop");
+}
+
+#[test]
+fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back() -> Told {
+    let flags = vec!["--queue-memory".into(), (8 << 20).to_string()];
+    let config = ClusterConfig { shards: Some(backup::SHARDS), flags, ..three_nodes("backlog") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let on = Servers(servers(&cluster));
+    let topic = on.topic("backlog", Policy::DEFAULT)?;
+    topic.send(Outgoing::new("oldest").dedup("once").delay(LONG * 60)).wait()?;
+    for first in (0..BACKLOG).step_by(500) {
+        for sent in topic.send_all((first..first + 500).map(payload)).wait()? {
+            sent?;
+        }
+    }
+    let dir = cluster.data_dir().to_owned();
+    until(|| Ok(disk_bytes(&dir, "/pages/") > 3 * (12 << 20)));
+
+    // A consumer outlasts the nodes, and its own session.
+    let mortal = Config::new(on.0.clone()).session_ttl(Duration::from_secs(1)).connect()?;
+    let (session, mut idle) = (mortal.session(), mortal.topic("idle").as_it_is().consumer(AHEAD));
+    assert!(idle.next(SHORT).wait()?.is_none());
+    (1..=3).for_each(|node| cluster.kill(node).expect("it dies"));
+    until(|| Ok(mortal.session() != session));
+    (1..=3).for_each(|node| cluster.spawn(node, &[]).expect("it starts"));
+    for node in 1..=3 {
+        cluster.wait_ready(node).expect("it is ready");
+    }
+    cluster.wait_leaders().expect("they lead");
+    on.client().queue("idle").push("x").wait()?;
+    assert!(idle.next(LONG).wait()?.is_some());
+
+    let file = dir.join("tercet.backup");
+    backup::done(&cluster, &["backup", &file.to_string_lossy()]);
+    consume_backlog(&cluster)?;
+    let mut restored = backup::restored("backlog-restored", &file);
+    consume_backlog(&restored)?;
+    restored.stop().expect("the node stops");
+    until(|| Ok(disk_bytes(&dir, "/pages/") < 3 * (4 << 20)));
+    cluster.stop().expect("the nodes stop");
+    Ok(())
+}
+
+fn payload(number: u32) -> Vec<u8> {
+    format!("{number:08}").repeat(128).into_bytes()
+}
+
+/// All but its oldest message.
+fn consume_backlog(cluster: &Cluster) -> Told {
+    let topic = Servers(servers(cluster)).client().topic("backlog");
+    let (mut consumer, mut all) = (topic.consumer(Consume { prefetch: 4_096, ..ONE }), Vec::new());
+    while all.len() < BACKLOG as usize {
+        let batch = consumer.next_batch(4_096, LONG).wait()?;
+        assert!(!batch.is_empty(), "only {} came", all.len());
+        Received::settle_all(&batch, Verdict::Ack).wait()?.into_iter().collect::<Told>()?;
+        all.extend(batch.iter().map(|it| it.payload.clone()));
+    }
+    all.sort();
+    assert!(all.into_iter().eq((0..BACKLOG).map(payload)));
+    assert_eq!(topic.peek(Selection::of(Side::Live)).next(1).wait()?[0].payload, "oldest");
+    assert_eq!(topic.send(Outgoing::new("again").dedup("once")).wait()?.fate, Fate::Duplicate);
+    Ok(())
+}
+
+fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> Told {
+    const GROUPS: u8 = 24;
+    const EACH: u8 = 20;
+    let topic = on.topic("grow", FEW)?;
+    let handled = Mutex::new(vec![0; GROUPS.into()]);
+    let handled = || handled.lock().expect("nobody panics");
+    let consume = |prefetch| {
+        let mut consumer = on.client().topic("grow").consumer(Consume { prefetch, ..ONE });
+        until(|| {
+            let batch = consumer.next_batch(8, SHORT).wait()?;
+            for message in &batch {
+                let next = &mut handled()[usize::from(message.group[0])];
+                assert_eq!(message.payload[0], *next);
+                *next += 1;
+            }
+            assert!(Received::settle_all(&batch, Verdict::Ack).wait()?.iter().all(Result::is_ok));
+            Ok(handled().iter().all(|it| *it == EACH)
+                && topic.stats().wait()?.total.policy.settled == 7)
+        });
+    };
+    scope(|scope| {
+        let _consumers = [0, 32].map(|prefetch| scope.spawn(move || consume(prefetch)));
+        for round in 0..EACH {
+            if round == 5 || round == 10 {
+                on.client().topic("grow").grow(if round == 5 { 4 } else { 7 }).wait()?;
+            }
+            if round == EACH - 1 {
+                until(|| Ok(topic.stats().wait()?.total.bytes == 0));
+            }
+            let messages = (0..GROUPS).map(|group| Outgoing::new([round]).group([group]));
+            assert!(topic.send_all(messages).wait()?.iter().all(Result::is_ok));
+        }
+        assert!(topic.stats().wait()?.partitions[4..].iter().any(|it| it.totals.pushed > 0));
+        assert_eq!(code(topic.grow(3).wait()), Some(Code::PolicyUnfit));
+        Ok(())
+    })
+}
+
+fn each_message_of_a_send_has_its_own_fate(on: &Servers) -> Told {
+    let topic = on.topic("fates", Policy { messages_max: 4, ..FEW })?;
+    let [full, free] = [0, 1].map(|partition| Outgoing::new("x").group(key_of(partition, 2)));
+    let unique = |how| free.clone().unique(how);
+    let mut messages =
+        vec![free.clone().sequence("me", 1), unique(Unique::Refuse), unique(Unique::Coalesce)];
+    messages.extend(vec![full; 5]);
+    let sent = topic.send_all(messages).wait()?;
+    let fates: Vec<_> =
+        sent.iter().map(|it| it.as_ref().map(|it| it.fate).map_err(Error::code)).collect();
+    assert_eq!(fates[..3], [Ok(Fate::Queued), Err(Some(Code::NotUnique)), Ok(Fate::Coalesced)]);
+    assert_eq!(fates[3..], [Err(Some(Code::QueueFull)); 5]);
+    assert_eq!(topic.purge(Selection::of(Side::Live)).wait()?, 1);
+    let again = topic.send(free.sequence("me", 1)).wait()?;
+    assert_eq!((again.id, again.fate), (sent[0].clone()?.id, Fate::Duplicate));
+    let largest = Outgoing::new(vec![7; 1 << 20]).group([1; 128]).dedup([2; 128]).tag([3; 128]);
+    assert!(matches!(
+        topic.send(largest.clone().header("a", "b")).wait(),
+        Err(Error::Invalid { .. })
+    ));
+    topic.send(largest).wait()?;
+    assert_eq!(take(&topic)?.payload.len(), 1 << 20);
+    Ok(())
+}
+
+fn a_topic_is_made_by_its_first_use_also_after_it_was_deleted(on: &Servers) -> Told {
+    let (topic, other) = (on.client().topic("made"), on.client().topic("made"));
+    for _ in 0..2 {
+        assert_eq!(other.policy().wait()?, None);
+        topic.send(Outgoing::new("x").group(key_of(5, 16))).wait()?;
+        assert_eq!(other.policy().wait()?, Some(Policy::DEFAULT));
+        assert_eq!(take(&other)?.id.partition, 5);
+        other.delete().wait()?;
+    }
+    Ok(())
+}
+
+fn a_poison_message_takes_no_prefetched_neighbour_with_it(on: &Servers) -> Told {
+    let topic = on.topic("poison", Policy { partitions: 1, deliveries_max: 2, ..FEW })?;
+    topic.send_all(["a", "poison", "b", "c"]).wait()?;
+    let mut handled = Vec::new();
+    until(|| {
+        let client = on.client();
+        let mut consumer = client.topic("poison").consumer(AHEAD);
+        while let Some(message) = consumer.next(SHORT).wait()?.filter(|it| it.payload != "poison") {
+            message.ack().wait()?;
+            handled.push(message.payload.clone());
+        }
+        // The session ends with all that it has.
+        client.close();
+        Ok(handled.len() == 3)
+    });
+    assert_eq!(handled, ["a", "b", "c"]);
+    let dead = topic.peek(Selection::of(Side::Dead)).next(9).wait()?;
+    assert_eq!((dead.len(), dead[0].failures, dead[0].history[1].event), (1, 2, Event::Orphaned));
+    Ok(())
+}
+
+fn what_a_consumer_has_not_handed_out_goes_back_uncounted(on: &Servers) -> Told {
+    let topic = on.topic("drain", FEW)?;
+    topic.send_all(["a", "b", "c"]).wait()?;
+    for left in [2, 1] {
+        let mut consumer = topic.consumer(AHEAD);
+        consumer.next(LONG).wait()?.expect("there is one").ack().wait()?;
+        assert_eq!(topic.stats().wait()?.total.in_flight, left);
+        if left == 2 {
+            consumer.drain().wait()?
+        } else {
+            drop(consumer)
+        }
+        until(|| topic.stats().wait().map(|it| (it.total.ready, it.total.waiters) == (left, 0)));
+    }
+    assert_eq!(take(&topic)?.failures, 0);
+    Ok(())
+}
+
+fn a_prefetched_message_is_not_handed_out_after_its_visibility(on: &Servers) -> Told {
+    let topic = on.topic("stale", FEW)?;
+    topic.send_all(["a", "b"]).wait()?;
+    let mut consumer = topic.consumer(Consume { visibility: SHORT * 10, ..AHEAD });
+    let first = consumer.next(LONG).wait()?.expect("there is one");
+    until(|| Ok(topic.stats().wait()?.total.in_flight == 0));
+    assert_eq!(code(first.ack().wait()), Some(Code::StaleDelivery));
+    assert!(consumer.next(LONG).wait()?.expect("it comes again").failures > 0);
+    Ok(())
+}
+
+fn an_effect_and_its_acknowledgement_are_one_entry_under_a_lock(on: &Servers) -> Told {
+    let client = on.client();
+    let (from, to) = (on.topic("from/{t}", FEW)?, on.topic("to/{t}", FEW)?);
+    on.client().topic("to/{t}").grow(8).wait()?;
+    from.send_all(["a", "b"]).wait()?;
+    let guard = client.lock("lock/{t}").acquire().wait()?;
+    let step = |message: &Received| {
+        let next = Outgoing::new("next").group(key_of(7, 8));
+        client
+            .batch()
+            .increment("count/{t}", 1, None)
+            .publish(&to, next)
+            .ack_received(message)
+            .under(&guard)
+    };
+    let first = take(&from)?;
+    step(&first).wait()?;
+    assert!(step(&first).wait().is_err());
+    let late = step(&take(&from)?);
+    guard.release().wait()?;
+    assert_eq!(code(late.wait()), Some(Code::GuardStale));
+    assert_eq!(
+        (from.stats().wait()?.total.in_flight, to.stats().wait()?.partitions[7].ready),
+        (1, 1)
+    );
+    Ok(())
+}
+
+fn a_request_gets_its_own_reply_or_expires(on: &Servers) -> Told {
+    let (asks, serves) = (on.topic("rpc", FEW)?, on.client().topic("rpc"));
+    let asked = ["a", "b"].map(|it| (it, asks.request(it, LONG)));
+    for _ in &asked {
+        let request = take(&serves)?;
+        request.reply(request.payload.repeat(2)).wait()?;
+    }
+    for (said, reply) in asked {
+        assert_eq!(reply.wait()?.expect("it was answered").payload, said.repeat(2));
+    }
+    assert_eq!(asks.request("late", SHORT).wait()?, None);
+    until(|| Ok(asks.stats().wait()?.total.dead == 1));
+    Ok(())
+}
+
+fn a_replay_goes_on_behind_its_committed_position(on: &Servers) -> Told {
+    let topic = on.topic("kept", Policy { retain_ms: 600_000, ..FEW })?;
+    topic.send_all(["a", "b", "c"].map(|it| Outgoing::new(it).group("g"))).wait()?;
+    let batch = topic.consumer(Consume { fill: Fill::Group, ..ONE }).next_batch(9, LONG).wait()?;
+    assert_eq!(Received::settle_all(&batch, Verdict::Ack).wait()?, vec![Ok(()); 3]);
+    let mut reader = topic.replay().named("audit");
+    assert_eq!(reader.next(1).wait()?[0].payload, "a");
+    reader.commit().wait()?;
+    let rest = reader.next(9).wait()?;
+    assert!(rest.len() == 2 && reader.next(9).wait()?.is_empty());
+    assert_eq!(topic.replay().named("audit").next(9).wait()?[0].payload, "b");
+    assert_eq!(topic.replay().from(rest[1].id).next(9).wait()?[0].payload, "c");
+    Ok(())
+}
+
+fn schedules_tick_by_interval_and_by_cron_in_a_zone(on: &Servers) -> Told {
+    let topic = on.topic("ticks", FEW)?;
+    assert_eq!(
+        code(topic.schedule("bad", Schedule::cron("61 * * * *", "")).wait()),
+        Some(Code::BadSchedule)
+    );
+    let has_zones = std::path::Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists();
+    let zone = if has_zones { "Asia/Tokyo" } else { "JST-9" }.into();
+    topic.schedule("daily", Schedule { zone, ..Schedule::cron("30 9 * * *", "tick") }).wait()?;
+    topic.schedule("often", Schedule::every(Duration::from_secs(1), "tick")).wait()?;
+    assert_eq!(take(&topic)?.payload, "tick");
+    topic.unschedule("often").wait()?;
+    let next = topic.schedules().wait()?[0].next.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+    assert_eq!(next.map(|it| it.as_secs() % 86_400), Some(30 * 60));
+    topic.delete().wait()
+}
+
+fn the_outbox_the_worker_and_the_redrive_mail_each_order_once(on: &Servers) -> Told {
+    let (client, mut mailed, mut redriven) = (on.client(), Vec::new(), 0);
+    orders::set_up(&client)?;
+    orders::place(&client, "bob", "tea")?;
+    orders::place(&client, "ada", "ink")?;
+    assert!(orders::place(&client, "ada", "ink").is_err());
+    orders::relay(&client)?;
+    until(|| {
+        orders::work(&client, |letter| {
+            let works = letter.group == "ada" || redriven > 0;
+            mailed.extend(works.then(|| letter.payload.clone()));
+            works
+        })?;
+        redriven += orders::redrive(&client, "bob")?;
+        Ok(mailed.len() >= 2)
+    });
+    assert!(mailed == ["ink", "tea"] && redriven == 1, "{mailed:?} {redriven}");
+    Ok(())
+}
+
+impl Servers {
+    pub fn client(&self) -> Client {
+        Config::new(self.0.clone()).deadline(LONG / 3).connect().expect("the cluster answers")
+    }
+
+    fn topic(&self, name: &str, policy: Policy) -> Result<Topic, Error> {
+        let topic = self.client().topic(name);
+        topic.create(policy).wait().map(|()| topic)
+    }
+}
+
+fn take(topic: &Topic) -> Result<Received, Error> {
+    Ok(topic.pop(ONE, LONG).wait()?.expect("a message comes"))
+}
+
+fn code<T>(result: Result<T, Error>) -> Option<Code> {
+    result.err()?.code()
+}
+
+/// A key that belongs to a partition, of so many.
+fn key_of(partition: u32, partitions: u32) -> [u8; 1] {
+    let belongs = |key: &[u8; 1]| wire::queues::partition::of(key, partitions) == partition;
+    (0..=255).map(|it| [it]).find(belongs).expect("one of so many does")
+}
+
+#[track_caller]
+fn until(mut holds: impl FnMut() -> Result<bool, Error>) {
+    let begun = Instant::now();
+    while !holds().expect("each call is done") {
+        assert!(begun.elapsed() < LONG, "it did not come to that");
+        std::thread::sleep(SHORT / 10);
+    }
+}
