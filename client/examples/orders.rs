@@ -27,7 +27,8 @@ pub fn place(client: &Client, customer: &str, order: &str) -> Result<(), Error> 
     client.batch().put(store).publish(&outbox, Outgoing::new(order).group(customer)).wait()
 }
 
-/// Empties the outbox. If it dies between send and acknowledgement, the next relay's send is a duplicate, and is not queued.
+/// Empties the outbox. If it dies between send and acknowledgement, the next relay's send is a duplicate, and is not queued
+/// if it comes within the policy's `dedup_ms`.
 pub fn relay(client: &Client) -> Result<(), Error> {
     let mail = client.topic(MAIL);
     let mut outbox = client.topic(OUTBOX).as_it_is().consumer(Consume::DEFAULT);

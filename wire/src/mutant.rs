@@ -265,7 +265,7 @@ mutants! {
     PageThinnedTooFar "A page that is written loses a body that is still needed.",
     SnapshotBeforePages "A snapshot is recorded before the pages that it names are on the disk.",
     InstallWithoutPages "A replica takes a snapshot as installed while it lacks its pages.",
-    BackupLosesPages "Pages are thinned while a backup needs them.",
+    BackupLosesPages "A backup leaves out pages that have no file yet.",
     HintsIgnored "An engine does not hear from the others of its node who leads their groups.",
     SiblingsUnheard "An engine does not hear from the others of its node who the cluster's nodes are.",
     LinkTakesHints "A link that breaks takes with it what other engines of the node said of its peer.",

@@ -204,7 +204,7 @@ impl<A: Ask> Core<A> {
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        let (shard, attempts) = (call.shard, call.attempts);
+        let (shard, attempts, waited) = (call.shard, call.attempts, now.since(call.begun));
         match code {
             Code::NotLeader => {
                 self.believe(now, shard, refusal.node);
@@ -224,9 +224,7 @@ impl<A: Ask> Core<A> {
                 self.retry(now, id, pause, why());
             }
             // A cluster that was just born goes up in a moment, and so does one whose last node was just upgraded.
-            Code::LevelTooLow
-                if call.ask.awaits_level() && now.since(call.begun) < LEVEL_RISES_WITHIN =>
-            {
+            Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 let pause = self.pause(id);
                 self.retry(now, id, pause, why());
             }
@@ -239,7 +237,6 @@ impl<A: Ask> Core<A> {
                 self.retry(now, id, pause, why());
             }
             Code::DeadlineExceeded if !call.ambiguous => {
-                let waited = now.since(call.begun);
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
             }
             Code::DeadlineExceeded => {

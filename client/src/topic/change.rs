@@ -1,6 +1,6 @@
 //! Messages that are in a topic: which ones are meant, and how they are removed, delayed, prioritized and redriven.
 
-use super::{MessageId, Side, Stage, Topic};
+use super::{MessageId, Side, Stage, Topic, partly};
 use crate::clock::{Moment, millis};
 use crate::error::Error;
 use crate::several::Several;
@@ -102,7 +102,7 @@ impl Topic {
             .map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND)
             .clamp(1, RECEIVE_MESSAGES_MAX);
         let Selection { side, states, ref group, ref tag, id } = which;
-        let (call, mut count) = (Call::NONE, 0);
+        let (call, mut count) = (Call::NONE, 0_u64);
         for (partition, standing) in (0..).zip(self.stats().await?.partitions) {
             let name = &self.partition(partition);
             let (mut from, to) = id.map_or((1, standing.mark), |it| (it.id, it.id));
@@ -121,7 +121,11 @@ impl Topic {
                     tag,
                     name,
                 };
-                let Receipt { id: next, number } = self.ask(change).await?.only()?;
+                let page = self.ask(change).await.map_err(|error| match count {
+                    0 => error,
+                    _ => partly(self.subject("change queue"), &format!("{count} changed"), &error),
+                })?;
+                let Receipt { id: next, number } = page.only()?;
                 (from, count) = (next, count + u64::from(number));
                 if let Some(rate) = rate {
                     self.handle

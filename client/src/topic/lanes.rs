@@ -253,6 +253,8 @@ impl Lanes {
             let letters = Letter::all_of(&Page::of(answer), partition)?;
             // An answer that was repeated has less left than was asked for.
             let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
+            // With a very short visibility nothing would ever be handed out.
+            let left = if ahead == 0 && visibility < TAKE_PATIENCE { TAKE_PATIENCE } else { left };
             let messages =
                 letters.into_iter().map(|letter| Received { topic: topic.clone(), letter });
             Ok(Stock { messages: messages.collect(), fresh_until: came_at + left / 2, tenure })

@@ -9,7 +9,7 @@
 //! - A message goes to another partition only after one said that it did not take it.
 //!
 //! # Left out
-//! - What is done to all partitions is not done at one moment. After a failure, do it again.
+//! - What is done to all partitions is not done at one moment. After any failure a part may be done: do it again.
 
 mod policy;
 mod outgoing;
@@ -147,6 +147,11 @@ impl Page {
 fn unreadable() -> Error {
     let why = "the rows of its answer can't be read".into();
     Error::OutcomeUnknown { subject: "a call to a queue".into(), why }
+}
+
+/// A failure after something was done must not say that nothing was.
+fn partly(subject: String, done: &str, error: &Error) -> Error {
+    Error::OutcomeUnknown { subject, why: format!("{done}; then {error}") }
 }
 
 /// Makes all calls at once, and gives what each gave.

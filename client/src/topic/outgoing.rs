@@ -101,6 +101,7 @@ impl Outgoing {
     }
 
     /// Another message of this id and group is not queued within the policy's `dedup_ms`.
+    /// Use an id for one group only: the groups of a partition share their ids.
     pub fn dedup(mut self, id: impl Into<Vec<u8>>) -> Self {
         self.dedup = id.into();
         self

@@ -1,6 +1,6 @@
 //! A topic's policy: how it is read, remembered, changed, and spread over the partitions.
 
-use super::{Page, Policy, Selection, Side, Standing, Topic, all};
+use super::{Page, Policy, Selection, Side, Standing, Topic, all, partly};
 use crate::call::Op;
 use crate::clock::Moment;
 use crate::error::Error;
@@ -72,7 +72,7 @@ impl Topic {
             if !is_outdated(&set) {
                 set.clone()?;
             }
-            let found = topic.spread().await?.policy;
+            let found = topic.publish().await?;
             if policy == (Policy { settled: policy.settled, ..found }) { Ok(()) } else { set }
         })
     }
@@ -88,7 +88,7 @@ impl Topic {
                 let set = if after == before { Ok(()) } else { topic.set(after).await };
                 if !is_outdated(&set) {
                     set?;
-                    return Ok(topic.spread().await?.policy);
+                    return topic.publish().await;
                 }
             }
             Err(topic.refused("configure topic", 0, Code::TopicChanged))
@@ -111,6 +111,7 @@ impl Topic {
     }
 
     /// Removes its schedules, all messages of all sides, and the topic. While somebody still sends the code may be `TopicInUse`.
+    /// After any failure messages and schedules may be gone.
     pub fn delete(&self) -> Several<()> {
         self.steps(|topic| async move {
             for schedule in topic.schedules().await? {
@@ -148,7 +149,12 @@ impl Topic {
                 Pin::new(reading).poll(&mut Context::from_waker(Waker::noop()))
             {
                 let read = page.and_then(|page| Known::of(&page)).ok();
-                memory.known = read.filter(|read| read.version > known.version).or(Some(known));
+                memory.known = match read {
+                    Some(read) if read.version > known.version => Some(read),
+                    // It was deleted, or the answer is old.
+                    Some(read) if read.version == 0 && known.version > 0 => None,
+                    _ => Some(known),
+                };
                 memory.reading = None;
             }
         } else if now.since(memory.read_at) >= POLICY_READ_EVERY {
@@ -184,6 +190,14 @@ impl Topic {
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.order(*partition, Configuring::Adopt, known))).await?;
         Ok(known)
+    }
+
+    /// Spreads a policy that was just set.
+    async fn publish(&self) -> Result<Policy, Error> {
+        let half = |error: Error| {
+            partly(self.subject("configure topic"), "partition 0 has its policy", &error)
+        };
+        Ok(self.spread().await.map_err(half)?.policy)
     }
 
     async fn spread(&self) -> Result<Known, Error> {

@@ -1,6 +1,6 @@
 //! Request and reply: three headers, a plain queue for each reply, and a time to live on both ways.
 
-use super::{Consume, Letter, Outgoing, Received, Topic};
+use super::{Consume, Letter, Outgoing, Received, Topic, partly};
 use crate::clock::Moment;
 use crate::several::Several;
 use std::sync::Arc;
@@ -26,10 +26,12 @@ impl Topic {
             (format!("replies/{correlation}"), within.max(Duration::from_millis(1)));
         let request = request.into().ttl(within).header(DEADLINE, within.as_millis().to_string());
         let sent = self.send(request.header(REPLY_TO, &name).header(CORRELATION, correlation));
+        let subject = self.subject("request of queue");
         let (replies, until) = (self.plain(name.as_bytes()), Moment::now() + within);
         Several::new(async move {
             sent.await?;
-            let reply = replies.pop(Consume::DEFAULT, until.since(Moment::now())).await?;
+            let reply = replies.pop(Consume::DEFAULT, until.since(Moment::now())).await;
+            let reply = reply.map_err(|error| partly(subject, "the request was sent", &error))?;
             // Should the acknowledgement fail, the reply's time to live removes it.
             Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.letter))
         })
@@ -52,6 +54,7 @@ impl Letter {
 
 impl Received {
     /// Replies to a request, and then acknowledges it. A reply that nobody takes expires.
+    /// If the acknowledgement fails, the reply was sent all the same.
     pub fn reply(&self, reply: impl Into<Outgoing>) -> Several<()> {
         let (request, reply) = (self.clone(), reply.into());
         Several::new(async move {

@@ -16,10 +16,11 @@ use crate::level::Level;
 use crate::limits::BATCH_WRITES_MAX;
 use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use wire::limits::SEND_MESSAGES_MAX;
 use wire::message::{CacheBatch, CacheRequest, LockRequest, QueueRequest};
+use wire::queues::{Draft, Row, Unique};
 use wire::{Code, Detail, Kind, Request, batch, name};
 
 impl Machine {
@@ -60,7 +61,7 @@ impl Machine {
         of: &CacheBatch<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Outcome> {
-        let (mut lines, mut messages) = (Vec::new(), Vec::new());
+        let (mut lines, mut messages, mut groups) = (Vec::new(), Vec::new(), BTreeSet::new());
         let (mut line_bytes, mut pushed) = (Vec::new(), BTreeMap::new());
         for (place, write) in batch::split(of.writes).enumerate() {
             let refused = match self.write_of(asked, of, write) {
@@ -82,6 +83,7 @@ impl Machine {
                         true => self.vet_in_queue(write, &mut pushed, turn),
                         false => Err(Code::BadMessage),
                     }
+                    .and_then(|()| vet_unique(write, &mut groups))
                     .map_err(Outcome::refused)
                 }
                 Ok(_) => unreachable!("it takes nothing else"),
@@ -167,4 +169,17 @@ fn in_batch(refused: Outcome, place: usize) -> Outcome {
 /// None is done where one is refused.
 fn does_half() -> bool {
     mutant::on(Mutant::BatchHalfDone)
+}
+
+/// A message that would be refused for an earlier one of the same batch refuses the batch. `groups` has their queues and groups.
+fn vet_unique<'a>(
+    write: QueueRequest<'a>,
+    groups: &mut BTreeSet<[&'a [u8]; 2]>,
+) -> Result<(), Code> {
+    let QueueRequest::QueueSend(send) = write else { return Ok(()) };
+    let mut drafts = Draft::each(send.drafts).flatten();
+    let meets =
+        drafts.any(|it| !groups.insert([send.name, it.group]) && it.unique == Unique::Refuse);
+    assert!(groups.len() <= SEND_MESSAGES_MAX, "the batch's messages were counted");
+    if meets { Err(Code::NotUnique) } else { Ok(()) }
 }

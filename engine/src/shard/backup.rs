@@ -225,6 +225,7 @@ impl Shard {
             for &page in &pages[files.ends.len()..] {
                 match self.pages.file_bytes(page) {
                     Some(bytes) => files.ends.push((page, files.total() + u64::from(bytes))),
+                    None if !awaits_files() => break,
                     None if self.pages.has(page) => return,
                     None => return self.end_backup(step),
                 }
@@ -243,6 +244,7 @@ impl Shard {
             return self.pages.read(step, self.group, page, FileWork::Lend);
         };
         let Some(from) = file.len().checked_sub(left) else { return self.end_backup(step) };
+        assert!(left > 0, "a backup goes on with each piece");
         let piece =
             BackupPiece { offset, bytes: &file[from..][..left.min(SNAPSHOT_PIECE_BYTES_MAX)] };
         step.desk().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
@@ -309,4 +311,9 @@ fn ready(
     let total = files.total() + snapshot.total();
     let ready = BackupReady { index, term, total, cache_bytes_max };
     step.desk().reply(caller, BackupReady::KIND, |b| ready.encode(b));
+}
+
+/// A backup is ready only when each of its pages has a file.
+fn awaits_files() -> bool {
+    !mutant::on(Mutant::BackupLosesPages)
 }

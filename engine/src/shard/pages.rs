@@ -16,7 +16,7 @@
 //! - A copy of a page lacks only bodies that committed entries have ended.
 //! - A snapshot is recorded only once the pages that it names are on the disk, as far as they are still in use.
 //! - One thing at a time is done with a page's file.
-//! - While a backup is under way no file goes, and none loses a body.
+//! - While a backup is under way none of its pages goes or loses a body.
 
 mod fetch;
 
@@ -58,6 +58,8 @@ pub(super) struct PageStore {
     unsaved_bytes: u64,
     /// Pages below this number are to have one.
     save_below: u64,
+    /// Pages below this number are the last backup's.
+    pub(super) backup_below: u64,
     /// The size of each file.
     files: BTreeMap<u64, u32>,
     busy: BTreeMap<u64, FileWork>,
@@ -91,7 +93,11 @@ impl PageStore {
         while let Some(it) = news.pop() {
             self.is_used = true;
             match it {
-                PageNews::Sealed(page, bodies) => self.hold(page, bodies, Time::ZERO),
+                PageNews::Sealed(page, bodies) => {
+                    self.hold(page, bodies, Time::ZERO);
+                    // A file from before a restart was never read: the journal's copy is the better one.
+                    self.note_unsaved(page);
+                }
                 PageNews::Shrunk(page) => _ = self.shrunk.insert(page),
             }
         }
@@ -107,6 +113,7 @@ impl PageStore {
         self.files
             .get(&page)
             .copied()
+            .filter(|_| !self.unsaved.contains(&page))
             .filter(|_| !matches!(self.busy.get(&page), Some(FileWork::Save(_))))
     }
 
@@ -122,11 +129,17 @@ impl PageStore {
         self.evict(page);
         self.fetches.end(page);
         self.resident_bytes += bodies.memory();
-        if is_unsaved {
-            self.unsaved.insert(page);
-            self.unsaved_bytes += bodies.memory();
-        }
         self.resident.insert(page, (bodies, needed_at));
+        if is_unsaved {
+            self.note_unsaved(page);
+        }
+    }
+
+    fn note_unsaved(&mut self, page: u64) {
+        if self.unsaved.insert(page) {
+            self.unsaved_bytes += self.resident[&page].0.memory();
+        }
+        assert!(self.unsaved_bytes <= self.resident_bytes, "what has no file is in memory");
     }
 
     fn evict(&mut self, page: u64) {
@@ -184,8 +197,8 @@ impl PageStore {
     /// The state is another one than pages were kept for: looks at each of them anew.
     pub(super) fn take_stock(&mut self, bodies: &Bodies, now: Time) {
         self.shrunk.extend(self.files.keys().chain(self.resident.keys()));
-        self.fetches =
-            Fetches::of(bodies.pages_from(0).filter(|page| !self.has(*page)).collect(), now);
+        let lacking = bodies.pages_from(0).filter(|page| !self.has(*page) || self.lacks(*page));
+        self.fetches = Fetches::of(lacking.collect(), now);
         self.wake();
     }
 
@@ -301,7 +314,7 @@ impl Shard {
         self.fetch_pages(step);
         self.keep_saved(step);
         self.keep_backup_pages(step);
-        let reviews = !self.pages.shrunk.is_empty() && !self.keeps_bodies();
+        let reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
         let pages = &mut self.pages;
         pages.has_more = reviews || pages.next_to_save(budget).is_some();
         let is_idle =
@@ -309,27 +322,26 @@ impl Shard {
         pages.is_used = !is_idle || !self.cold.is_empty() || pages.is_busy();
     }
 
-    /// A backup needs bodies that are not in use any more.
-    fn keeps_bodies(&self) -> bool {
-        self.has_backup()
+    /// A backup needs bodies that are not in use any more: those of the pages below this number.
+    fn kept_below(&self) -> u64 {
+        if self.has_backup() { self.pages.backup_below } else { 0 }
     }
 
     /// The file of a page, with the bodies that anybody needs.
     fn file_of(&self, page: u64, bodies: &BodyPage) -> Vec<u8> {
-        let thins = !self.keeps_bodies() || mutant::on(Mutant::BackupLosesPages);
+        let thins = page >= self.kept_below();
         let usage = self.state.lines().bodies().usage(page).filter(|_| thins);
         bodies.to_file(self.group, page, usage)
     }
 
     /// Removes what is needed no more, and has sparse files written anew, one at a time.
     fn review_pages(&mut self, step: &mut Step<'_>) {
-        let (keeps, bodies, group) = (self.keeps_bodies(), self.state.lines().bodies(), self.group);
+        let (kept, bodies, group) = (self.kept_below(), self.state.lines().bodies(), self.group);
         let pages = &mut self.pages;
-        if keeps {
-            return pages.shrunk.extend(pages.sparse.drain(..).map(|(_, page)| page));
-        }
+
         for _ in 0..REVIEWS_TURN_MAX {
-            let Some(page) = pages.shrunk.pop_first() else { break };
+            let Some(&page) = pages.shrunk.range(kept..).next() else { break };
+            pages.shrunk.remove(&page);
             if pages.busy.contains_key(&page) {
                 // It is looked at when the disk reports.
             } else if is_spent(bodies, page, pages.is_sparse(page, bodies)) {
@@ -346,7 +358,9 @@ impl Shard {
             && let Some(&(_, page)) = pages.sparse.front().filter(|it| it.0 <= step.now)
         {
             pages.sparse.pop_front();
-            if pages.is_sparse(page, bodies) {
+            if page < kept {
+                pages.shrunk.insert(page);
+            } else if pages.is_sparse(page, bodies) {
                 pages.read(step, group, page, FileWork::Thin);
             }
         }
@@ -381,6 +395,7 @@ impl Shard {
         let Some(FileWork::Save(bytes)) = self.pages.busy.remove(&page) else {
             panic!("page {page} was being written")
         };
+        assert!(bytes > 0, "a file has a head");
         self.pages.files.insert(page, bytes);
         self.pages.note_saved(page);
         self.pages.shrunk.insert(page);
@@ -400,7 +415,7 @@ impl Shard {
         self.pages.fetches.end(page);
         if work == Some(FileWork::Load) {
             self.pages.hold(page, bodies, step.now);
-        } else if work == Some(FileWork::Thin) && !self.keeps_bodies() {
+        } else if work == Some(FileWork::Thin) && page >= self.kept_below() {
             let file = self.file_of(page, &bodies);
             self.pages.write(step, group, page, file);
         }
@@ -410,7 +425,12 @@ impl Shard {
     fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
         self.end_backup(step);
-        if self.pages.fetches.begin(page) {
+        let is_resident = self.pages.resident.contains_key(&page);
+        if is_resident {
+            self.pages.note_unsaved(page);
+            self.pages.save_below(page + 1);
+        }
+        if is_resident || self.pages.fetches.begin(page) {
             step.effects.notes.push(Note::PageDamaged { group: self.group, page });
         }
     }

@@ -312,6 +312,7 @@ impl Shard {
                     self.pages.save_below(bodies.open_page());
                     if making.goal == Goal::Backup {
                         making.pages = bodies.pages_from(0).collect();
+                        self.pages.backup_below = bodies.open_page();
                     }
                 }
                 // The members first, then the state.
@@ -373,18 +374,28 @@ impl Shard {
 
     /// Whether a snapshot is on its way to the disk.
     pub fn is_snapshotting(&self) -> bool {
-        self.snapshots.is_busy()
+        self.snapshots.is_busy() && !self.awaits_pages()
+    }
+
+    /// Whether the leader's snapshot is on the disk, and its pages are being fetched. That may take minutes.
+    fn awaits_pages(&self) -> bool {
+        let saving = self.snapshots.saving.as_ref();
+        saving.is_some_and(|it| it.is_written && it.installs.is_some()) && !self.pages.is_whole()
     }
 
     /// Whether the disk has nothing of this replica's to report any more.
     pub fn is_off_disk(&self) -> bool {
-        !self.is_snapshotting() && !self.pages.is_busy()
+        !self.snapshots.is_busy() && !self.pages.is_busy()
     }
 
     /// Frees what pins the oldest segment: by a snapshot when it is applied, else by saying it again
     /// at the journal's end. True: a snapshot is on its way.
     pub fn unpin(&mut self, step: &mut Step<'_>, first: Index, last: Index) -> bool {
         if first <= self.applied {
+            // All groups share the journal: it can't wait for a backlog to be fetched.
+            if self.awaits_pages() {
+                self.give_up_install(step);
+            }
             return self.make_snapshot();
         }
         // What is not applied is in memory.
@@ -419,15 +430,22 @@ impl Shard {
     /// 1. Node 1 sends a snapshot to node 2, and falls. Node 3 has the entries, but does not know that they are committed.
     /// 2. Node 3 has not sealed the pages yet. It commits nothing without node 2, which takes no entries while it installs.
     pub(super) fn keep_saved(&mut self, step: &mut Step<'_>) {
-        let Some(saving) = self.snapshots.saving.as_ref().filter(|it| it.is_written) else {
-            return;
-        };
-        let lacks = saving.installs.is_some() && !self.pages.is_whole();
-        let is_over = if lacks { self.pages.is_starved(step.now) } else { self.pages.is_saved() };
-        let Some(saving) = self.snapshots.saving.take_if(|_| is_over) else { return };
-        if !lacks {
-            return self.record(step, saving);
+        if self.awaits_pages() {
+            if self.pages.is_starved(step.now) {
+                self.give_up_install(step);
+            }
+        } else if let Some(saving) =
+            self.snapshots.saving.take_if(|it| it.is_written && self.pages.is_saved())
+        {
+            self.record(step, saving);
         }
+    }
+
+    /// The leader will send its snapshot again. The pages that came stay.
+    fn give_up_install(&mut self, step: &mut Step<'_>) {
+        let saving = self.snapshots.saving.take().expect("it awaits its pages");
+        assert!(saving.is_written, "the disk has nothing of it to report");
+        assert!(saving.installs.is_some(), "a replica's own snapshot is never given up");
         step.effects.drops.push((self.group, saving.point.0));
         self.snapshots.replaced.extend(saving.installs.map(|(_, state)| state));
         self.raft.on_snapshot_refused();

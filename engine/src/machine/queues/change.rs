@@ -2,11 +2,13 @@
 
 use super::Queues;
 use super::bodies::BodyAt;
-use super::messages::{MessageHandle, QueueMessage, Rare};
+use super::messages::{MessageHandle, MessageState, QueueMessage, Rare};
+use super::produce::expires;
 use crate::limits::MESSAGES_LOOKED_MAX;
 use crate::machine::ledger::Ledger;
 use crate::machine::slab::NIL;
 use crate::machine::{Outcome, Turn};
+use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::Code;
@@ -70,8 +72,8 @@ impl Queues {
         }
         let mut receipt = Receipt { id: 0, number: 0 };
         if let Some(queue) = self.find(name, side) {
-            if action == Action::Delay {
-                self.vet_memory(None)?;
+            if action == Action::Delay && (amount > 0 || states & Stage::Ready.bit() != 0) {
+                self.vet_memory(Some(queue))?;
             }
             let (chosen, next) =
                 self.choose(queue, &Choice { ids: (from, to), most, states, group, tag });
@@ -92,10 +94,7 @@ impl Queues {
         match action {
             Action::Remove => return self.remove(ledger, &message),
             Action::Redrive => return self.redrive(ledger, &message),
-            Action::Delay => {
-                self.unlink(ledger, &message);
-                self.come_back(ledger, &mut message, amount);
-            }
+            Action::Delay => self.reschedule(ledger, &mut message, amount),
             Action::Prioritize => {
                 self.unlink(ledger, &message);
                 self.prioritize(&mut message, amount as u8);
@@ -103,6 +102,21 @@ impl Queues {
             }
         }
         self.note(ledger, &message, Event::Changed, 0);
+    }
+
+    /// What is left of a time to live begins when the new delay ends.
+    fn reschedule(&mut self, ledger: &mut Ledger, message: &mut QueueMessage, delay_ms: u32) {
+        let (now, state) = (ledger.clock(), self.state(message));
+        assert!(!matches!(state, MessageState::InFlight { .. }), "a delivery is its consumer's");
+        let ready = match state {
+            MessageState::Delayed { deadline, .. } => deadline.max(now),
+            _ => now,
+        };
+        self.unlink(ledger, message);
+        if let Some(at) = self.dossier(message).rare.as_mut().and_then(|it| it.expires.as_mut()) {
+            *at = Elapsed(now.0 + at.0.saturating_sub(ready.0)) + millis(delay_ms);
+        }
+        self.come_back(ledger, message, delay_ms);
     }
 
     /// Every message of every queue.
@@ -144,8 +158,9 @@ impl Queues {
         // A group that has moved away is another partition's.
         let joins = !name.is_empty() && (!self.is_stray(live, &name) || self.holds(live, &name));
         let group = if joins { self.group(ledger, live, &name) } else { NIL };
-        let is_rare = !tag.is_empty() || message.handle.body == BodyAt::INLINE;
-        let rare = is_rare.then(|| Box::new(Rare { tag, inline, ..Rare::default() }));
+        let expires = expires(ledger.clock(), self.queues[live].policy().ttl_ms);
+        let is_rare = expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
+        let rare = is_rare.then(|| Box::new(Rare { expires, tag, inline, ..Rare::default() }));
         let id = self.append(ledger, live, MessageHandle { group, ..message.handle }, rare);
         if joins {
             self.note_key(ledger, live, &name);

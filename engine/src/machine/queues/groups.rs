@@ -202,6 +202,13 @@ impl Queues {
         }
     }
 
+    /// A message that was away when its group was buried follows when it comes back.
+    pub(super) fn doom_again(&mut self, ledger: &mut Ledger, group: u32, id: u64) {
+        if group != NIL && id <= self.groups[group].pace.doomed {
+            self.rest(ledger, group, ledger.clock());
+        }
+    }
+
     fn rest(&mut self, ledger: &mut Ledger, group: u32, until: Elapsed) {
         let pace = self.pace(group);
         ledger.disarm(core::mem::replace(&mut pace.rests_until, until), pace.number);
@@ -220,7 +227,6 @@ impl Queues {
             self.record(ledger, &mut message, Event::Followed);
             self.bury(ledger, &message);
         } else {
-            self.pace(group).doomed = 0;
             self.rest(ledger, group, Elapsed::MAX);
             self.review_group(group);
         }

@@ -70,7 +70,7 @@ impl Queues {
             return Err(Code::BadMessage);
         }
         if self.recall(ledger.clock(), queue, MemoKind::Position, mark.reader).is_none() {
-            self.vet_memory(None)?;
+            self.vet_memory(Some(queue))?;
         }
         let for_ms = self.queues[queue].policy().retain_ms + POSITION_SLACK_MS;
         self.remember(ledger, queue, (MemoKind::Position, mark.reader), mark.id, for_ms);

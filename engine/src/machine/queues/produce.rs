@@ -161,12 +161,13 @@ impl Queues {
         has && !mutant::on(Mutant::GroupLeftBehind)
     }
 
-    /// Of a unique message: the last one of its group, if that was never delivered.
+    /// Of a unique message: the last one of its group, if that still waits for its first delivery.
     fn queued_beside(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
         if draft.unique == Unique::No || mutant::on(Mutant::UniqueTwice) {
             return None;
         }
-        let last = self.groups[self.find_group(queue, draft.group)?].pace.last;
+        let pace = &self.groups[self.find_group(queue, draft.group)?].pace;
+        let last = Some(pace.last).filter(|last| *last > pace.doomed)?;
         self.queues[queue].backlog.get(last)?;
         self.dossiers.find(&last).is_none_or(|it| self.dossiers[it].delivery == 0).then_some(last)
     }
@@ -267,6 +268,6 @@ fn is_delayed(draft: &Draft<'_>) -> bool {
 }
 
 /// A time to live ends.
-fn expires(from: Elapsed, ttl_ms: u32) -> Option<Elapsed> {
+pub(super) fn expires(from: Elapsed, ttl_ms: u32) -> Option<Elapsed> {
     (ttl_ms > 0 && !mutant::on(Mutant::MessageLivesOn)).then(|| from + millis(ttl_ms))
 }

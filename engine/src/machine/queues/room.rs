@@ -109,11 +109,15 @@ impl Queues {
                 return full(Code::NamespaceFull);
             }
         }
-        match row.map(|row| &row.counts) {
+        // Dead letters and kept messages take their room on the disk, too.
+        let bytes_of =
+            |sides: [u32; 3]| sides.iter().map(|it| self.queues[*it].counts.bytes).sum::<u64>();
+        match row {
             None => self.vet_queues(1)?,
-            Some(has)
-                if has.messages() + count > policy.messages_max
-                    || has.bytes + pushed.bytes > policy.bytes_max =>
+            Some(row)
+                if row.counts.messages() + count > policy.messages_max
+                    || row.sides.map_or(row.counts.bytes, bytes_of) + pushed.bytes
+                        > policy.bytes_max =>
             {
                 return full(Code::QueueFull);
             }

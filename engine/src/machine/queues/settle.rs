@@ -263,6 +263,7 @@ impl Queues {
         }
         let dossier = self.dossier(message);
         (dossier.state, dossier.delivery) = (state, returns_after(dossier.delivery));
+        self.doom_again(ledger, message.handle.group, message.handle.id);
         self.link(ledger, message);
     }
 

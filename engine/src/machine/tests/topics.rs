@@ -442,3 +442,48 @@ fn a_full_queue_says_which_limit_it_met_and_stops_no_other() {
     assert_eq!(fill("hog"), Some((176, Code::QueueMemory)));
     assert_eq!(fill("neighbour"), Some((20, Code::QueueMemory)));
 }
+
+#[test]
+fn what_was_in_flight_when_its_group_was_buried_follows_when_it_comes_back() {
+    let mut kit = Kit::topic(Policy { on_failure: OnFailure::Bury, ..ONE }, "a1 a2 a3");
+    let taken = rows(kit.asks(1, QueueReceive { most: 2, fill: Fill::Group, ..RECEIVE }));
+    kit.settles(1, Settlement::Reject, 0, &taken[..1]);
+    kit.tick(1);
+    kit.restored();
+    kit.settles(1, Settlement::GiveBack, 0, &taken[1..]);
+    assert_eq!([kit.drained(), kit.peeked(PEEK)], ["", "a1 a3 a2"]);
+}
+
+#[test]
+fn a_message_that_is_rescheduled_keeps_its_time_to_live() {
+    let mut kit = Kit::topic(ONE, "");
+    kit.sent(Draft { delay_ms: 100, ttl_ms: 10, ..draft("-1") });
+    kit.asks(1, QueueChange { action: Action::Delay, amount: 200, ..PURGE });
+    kit.tick(209);
+    assert_eq!(kit.peeked(PEEK), "");
+    kit.tick(1);
+    assert_eq!(kit.peeked(PEEK), "-1");
+}
+
+#[test]
+fn dead_letters_count_among_the_bytes_of_their_partition() {
+    let bytes_max = draft("-1").body(0).bytes() as u64;
+    let mut kit = Kit::topic(Policy { bytes_max, ttl_ms: 1, ..ONE }, "-1");
+    kit.tick(1);
+    let sent = kit.send(NAME, &[draft("-2")]);
+    assert!(matches!(sent, Applied::Done(Outcome::Refused { code: Code::QueueFull, .. })));
+}
+
+#[test]
+fn a_batch_is_refused_whose_unique_message_meets_another_of_it() {
+    let mut kit = Kit::topic(ONE, "");
+    let both = [draft("a1"), Draft { unique: Unique::Refuse, ..draft("a2") }];
+    let (drafts, mut writes) = (&both.map(|it| it.to_bytes()).concat(), Vec::new());
+    let (send, mut body) =
+        (QueueSend { call: Call::NONE, version: 0, name: NAME, drafts }, Vec::new());
+    send.encode(&mut body);
+    wire::batch::put(QueueSend::KIND, &body, &mut writes);
+    let done = kit.asks(1, CacheBatch { call: Call::NONE, name: NAME, writes: &writes });
+    assert!(format!("{done:?}").contains("NotUnique"), "{done:?}");
+    assert_eq!(kit.drained(), "");
+}

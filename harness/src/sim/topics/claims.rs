@@ -56,9 +56,7 @@ impl Partition {
         let is_doomed = self.groups.get(&it.group).is_some_and(|group| it.id <= group.doomed);
         match (claim.event, it.state) {
             (Event::Delivered, _) => self.deliver(at, claim, claims)?,
-            (Event::Due, State::Delayed { until, .. }) if until <= now => {
-                self.messages[at].state = State::Ready
-            }
+            (Event::Due, State::Delayed { until, .. }) if until <= now => self.come_back(at, 0),
             (Event::TimedOut, State::InFlight { until, .. }) if until <= now => {
                 self.shut_breaker(until);
                 self.fail(at, claim.event, 0, claims)?;
@@ -165,12 +163,12 @@ impl Partition {
         claims: &mut Claims<'_>,
     ) -> Result<(), String> {
         let was_alone = matches!(self.messages[at].state, State::InFlight { is_alone: true, .. });
-        self.messages[at].state = self.after(delay_ms);
         let is_rejected = event == Event::Rejected;
         if event == Event::GivenBack
             || self.messages[at].side == Side::Dead
             || !is_rejected && self.count_for_breaker(true)
         {
+            self.come_back(at, delay_ms);
             return Ok(());
         }
         let (it, is_lost) =
@@ -184,8 +182,9 @@ impl Partition {
             {
                 (group.doomed, group.rests_until) = (self.last_id, Some(self.now));
             }
-            self.bury(at, claims)?;
+            return self.bury(at, claims);
         }
+        self.come_back(at, delay_ms);
         Ok(())
     }
 

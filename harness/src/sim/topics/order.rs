@@ -123,7 +123,7 @@ impl Partition {
                 first.is_none_or(|id| id > group.doomed),
                 "message {first:?} does not follow its dead letter"
             );
-            (group.rests_until, group.doomed) = (None, 0);
+            group.rests_until = None;
         }
         Ok(())
     }

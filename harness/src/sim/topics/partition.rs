@@ -194,6 +194,18 @@ impl Partition {
         }
     }
 
+    /// A message takes its place again. If its group was buried meanwhile, it is to follow.
+    pub fn come_back(&mut self, at: usize, delay_ms: u32) {
+        self.messages[at].state = self.after(delay_ms);
+        let it = &self.messages[at];
+        if let Some(group) = self.groups.get_mut(&it.group)
+            && it.side == Side::Live
+            && it.id <= group.doomed
+        {
+            group.rests_until = Some(self.now);
+        }
+    }
+
     /// Appends a message. A new group begins at the end.
     pub fn append(&mut self, message: Message) -> Result<(), String> {
         hold!(message.id > self.last_id, "id {} does not rise", message.id);
@@ -226,7 +238,10 @@ impl Partition {
             side,
             state: State::Ready,
             came: self.now,
-            expires: NEVER,
+            expires: match self.policy.ttl_ms {
+                ms @ 1.. if side == Side::Live => self.now + millis(ms),
+                _ => NEVER,
+            },
             delivery: 0,
             is_suspect: false,
             ..was

@@ -75,15 +75,18 @@ impl Partition {
 
     pub fn has_room(&self, drafts: &[Draft<'_>]) -> bool {
         let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
+        let has: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
         let count = (self.on(Side::Live).count() + drafts.len()) as u64;
         drafts.is_empty()
-            || count <= self.policy.messages_max && self.bytes() + bytes <= self.policy.bytes_max
+            || count <= self.policy.messages_max && has + bytes <= self.policy.bytes_max
     }
 
     /// What becomes of a message, and the one that it meets.
     fn fate(&self, draft: &Draft<'_>) -> (Fate, Option<u64>) {
         let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
-        let queued = last.filter(|it| it.delivery == 0).map(|it| it.id);
+        let queued = last
+            .filter(|it| it.delivery == 0 && it.id > self.groups[draft.group].doomed)
+            .map(|it| it.id);
         match (self.seen.get(draft.dedup), draft.unique) {
             (Some((id, ..)), _) => (Fate::Duplicate, Some(*id)),
             _ if self.has_moved(draft.key()) => (Fate::Moved, None),
@@ -231,11 +234,21 @@ impl Partition {
             match change.action {
                 Action::Remove => drop(self.messages.remove(at)),
                 Action::Redrive => self.shift(at, Side::Live, claim.other)?,
-                Action::Delay => self.messages[at].state = self.after(change.amount),
+                Action::Delay => self.reschedule(at, change.amount),
                 Action::Prioritize => self.messages[at].priority = change.amount as u8,
             }
         }
         Ok(receipt)
+    }
+
+    /// What is left of its time to live begins when the new delay ends.
+    fn reschedule(&mut self, at: usize, delay_ms: u32) {
+        let it = &mut self.messages[at];
+        if it.expires != NEVER {
+            let left = it.expires.saturating_sub(it.stage().1.unwrap_or(0).max(self.now));
+            it.expires = self.now + millis(delay_ms) + left;
+        }
+        self.come_back(at, delay_ms);
     }
 
     fn configure(&mut self, it: &QueueConfigure<'_>, made: u64) -> Result<Outcome, String> {

@@ -3,6 +3,7 @@
 use super::cache::choice;
 use super::duration;
 use super::topic::{Change, Look, Manage, Schedule};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as Group, Subcommand};
 use client::topic::{MessageId, Unique};
 use std::ffi::OsString;
@@ -62,7 +63,7 @@ pub enum Queue {
         #[arg(long)]
         delivery: u32,
     },
-    /// Give a delivery back: the message is ready again
+    /// Give a delivery back as failed: the message is ready again, or a dead letter at its limit
     #[command(after_help = "Example:\n  tercet queue nack mail 1042 --delivery 1 --delay 30s")]
     Nack {
         /// The queue's name
@@ -114,7 +115,7 @@ pub struct Extras {
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
     pub header: Vec<(String, String)>,
     /// Messages of a group are delivered in their order; groups take turns
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub group: Option<String>,
     /// The deliveries of its group in each turn
     #[arg(long, requires = "group")]
@@ -123,13 +124,13 @@ pub struct Extras {
     #[arg(long, requires = "group", value_parser = choice(&UNIQUES, Unique::from_number))]
     pub unique: Option<Unique>,
     /// It is not queued if this id was seen within the policy's window
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     pub dedup: Option<String>,
     /// What picks its partition
     #[arg(long, conflicts_with_all = ["group", "dedup"])]
     pub key: Option<String>,
     /// By this `cancel` and `reschedule` find it
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub tag: Option<String>,
 }
 

@@ -44,6 +44,10 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
             trouble = Some(error);
         }
         if let Some(message) = message {
+            if stops.count() > 0 {
+                message.give_back().wait()?;
+                break;
+            }
             handle(work, &message, &mut stops, output)?;
             (left, busy_at, trouble) = (left - 1, Instant::now(), None);
         } else if work.idle.is_some_and(|idle| busy_at.elapsed() >= idle) {
