@@ -26,7 +26,7 @@ const GUARDABLE: [Kind; 5] =
 /// Up to 64 writes that are done together, or not at all. Made by [`Client::batch`](crate::Client::batch).
 ///
 /// All names have one `{tag}`: they live in one shard. All values together may take a megabyte. No two writes are of one line or of one message. If one is refused, nothing is
-/// done, and the error's detail says which it was ([`Detail::InBatch`](wire::Detail::InBatch)).
+/// done, and the error's detail says which it was ([`Detail::InBatch`]).
 ///
 /// ```no_run
 /// # use std::time::Duration;

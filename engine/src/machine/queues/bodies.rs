@@ -75,7 +75,7 @@ impl BodyPage {
         (0..self.starts.len()).filter_map(|place| Some((place, self.body(place)?)))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, body: &Body<'_>) {
         self.starts.push(u32::try_from(self.bytes.len()).expect("a page is far below 4 GiB"));
         body.write(&mut self.bytes);

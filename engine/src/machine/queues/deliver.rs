@@ -42,7 +42,7 @@ impl AnswerLoad {
 
 impl Queues {
     /// Gives a call what it asks for, now or when it is its turn.
-    #[inline]
+    #[inline(always)]
     pub(super) fn receive(
         &mut self,
         ledger: &mut Ledger,
@@ -152,7 +152,7 @@ impl Queues {
     }
 
     /// The message that is to be delivered next.
-    #[inline]
+    #[inline(always)]
     fn next(&self, queue: u32) -> Option<QueueMessage> {
         let row = &self.queues[queue];
         if row.turns.is_empty() && !ages(row) {

@@ -160,7 +160,7 @@ impl Queue {
 
 impl Queues {
     /// A message that is there.
-    #[inline]
+    #[inline(always)]
     pub(super) fn message(&self, queue: u32, id: u64) -> QueueMessage {
         let handle = self.queues[queue].backlog.get(id).expect("a message is in its backlog");
         self.message_of(queue, handle)
@@ -228,7 +228,7 @@ impl Queues {
     }
 
     /// A message that is not linked is gone for good.
-    #[inline]
+    #[inline(always)]
     pub(super) fn discard(&mut self, message: &QueueMessage) {
         self.take(message);
         self.bodies.release(message.handle.body, message.handle.bytes());

@@ -87,7 +87,7 @@ impl Queues {
     }
 
     /// Whether a queue takes so much more.
-    #[inline]
+    #[inline(always)]
     pub(super) fn vet_room(
         &self,
         name: &[u8],

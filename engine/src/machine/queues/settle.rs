@@ -113,7 +113,7 @@ impl Queues {
 
     /// The message whose delivery in flight is `delivery`. One whose visibility, or whose session, ran out without its timer having
     /// fired fails here, and is refused.
-    #[inline]
+    #[inline(always)]
     pub(super) fn delivered(
         &mut self,
         ledger: &mut Ledger,

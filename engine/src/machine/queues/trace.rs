@@ -112,7 +112,7 @@ impl Queues {
     }
 
     /// A message is delivered for the so manieth time.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_dwell(&mut self, ledger: &Ledger, message: &QueueMessage, delivery: u32) {
         if delivery > 1 {
             return self.total(message.queue, |it| it.redelivered += 1);
