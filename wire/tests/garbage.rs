@@ -29,9 +29,9 @@ fn seal(frame: &mut [u8]) {
 
 /// Some message with random values.
 fn any_message() -> impl Strategy<Value = (usize, Fields)> {
-    (0..examples().len(), any::<u64>(), proptest::collection::vec(any::<Vec<u8>>(), 3)).prop_map(
+    (0..examples().len(), any::<u64>(), proptest::collection::vec(any::<Vec<u8>>(), 5)).prop_map(
         |(which, number, strings)| {
-            let mut strings = strings.into_iter();
+            let mut strings = strings.into_iter().cycle();
             let mut number = number;
             let mut next = || {
                 number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
