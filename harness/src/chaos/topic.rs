@@ -30,8 +30,8 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::random::Random;
 
-/// The nodes' `--queue-memory`. A quarter of it is for bodies.
-pub const QUEUE_MEMORY: &str = "16MiB";
+/// The nodes' `--queue-memory`. A quarter of it is for bodies. The rest holds a whole window of deduplication ids.
+pub const QUEUE_MEMORY: &str = "48MiB";
 const TOPIC: &str = "chaos/topic";
 const PARTITIONS_FIRST: u32 = 3;
 const PARTITIONS_LATER: u32 = 8;
