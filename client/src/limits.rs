@@ -74,6 +74,8 @@ pub const POLICY_CHANGES_MAX: u32 = 16;
 pub const RECEIVE_WAIT: Duration = Duration::from_secs(20);
 /// How long a consumer waits for one partition's answer before it turns to the others.
 pub const TAKE_PATIENCE: Duration = Duration::from_millis(250);
+/// How long an overflow consumer leaves a message that just came to others.
+pub const OVERFLOW_GRACE: Duration = Duration::from_millis(250);
 /// Pages of a partition's transitions that are read in one go: more than a leader remembers.
 pub const TRANSITION_PAGES_MAX: u32 = 6;
 /// The most connections to one engine.

@@ -21,7 +21,7 @@ pub struct Consume {
     pub prefetch: u32,
     /// With `Group` a batch is of one group, in its order. If one of it fails, give the later ones back. Nothing is prefetched.
     pub fill: Fill,
-    /// It gets only what other consumers leave.
+    /// It gets only what other consumers leave. Nothing is prefetched.
     pub overflow: bool,
     /// `Live`, or `Dead` for the dead letters.
     pub side: Side,
@@ -77,7 +77,8 @@ impl Consumer {
         Several::new(poll_fn(move |context| lock(&lanes).poll(context, wish)))
     }
 
-    /// The last failure that it went on from, if there was one since this was asked: a partition without a leader, a session's end.
+    /// The last failure that it went on from, if there was one since this was asked: a partition without a leader, a session's end,
+    /// a queue without memory for more deliveries.
     pub fn take_trouble(&mut self) -> Option<Error> {
         lock(&self.lanes).trouble.take()
     }

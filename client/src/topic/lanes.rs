@@ -13,10 +13,10 @@ use super::{Consume, Fill, Letter, Page, Received, Side, Topic, Verdict};
 use crate::call::Op;
 use crate::clock::{Moment, millis};
 use crate::error::Error;
-use crate::limits::{BACKOFF_MAX, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_PATIENCE};
+use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_PATIENCE};
 use crate::pending::Pending;
 use crate::several::Several;
-use crate::tenure::Tenure;
+
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -71,7 +71,6 @@ enum Asked {
 struct Stock {
     messages: VecDeque<Received>,
     fresh_until: Moment,
-    tenure: Option<Arc<Tenure>>,
 }
 
 impl Lanes {
@@ -184,9 +183,10 @@ impl Lanes {
     /// Goes on from a failure that passes.
     fn bear(&mut self, error: Error) -> Result<(), Error> {
         match error {
-            Error::Deadline { .. } | Error::OutcomeUnknown { .. } | Error::SessionLost { .. } => {
-                self.trouble = Some(error)
-            }
+            Error::Deadline { .. }
+            | Error::OutcomeUnknown { .. }
+            | Error::SessionLost { .. }
+            | Error::Refused { code: Code::QueueMemory, .. } => self.trouble = Some(error),
             _ => return Err(error),
         }
         Ok(())
@@ -207,6 +207,10 @@ impl Lanes {
                 (asked, Poll::Ready(Ok(stock))) if !stock.messages.is_empty() => {
                     self.lanes[at] = Lane::Holding(asked, stock)
                 }
+                // Others rang too, and are about to take.
+                (Asked::Stand, Poll::Ready(Ok(_))) if self.how.overflow => {
+                    self.lanes[at] = Lane::Resting(now + OVERFLOW_GRACE)
+                }
                 (Asked::Look | Asked::Stand, Poll::Ready(Ok(_))) => self.lanes[at] = Lane::Rung,
                 (_, Poll::Ready(Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. }))) => {
                     self.ask(at, Asked::Stand)
@@ -223,7 +227,11 @@ impl Lanes {
 
     /// Each lane's share of the prefetch.
     fn share(&self) -> usize {
-        if self.how.fill == Fill::Group { 0 } else { self.how.prefetch as usize / self.lanes.len() }
+        if self.how.fill == Fill::Group || self.how.overflow {
+            0
+        } else {
+            self.how.prefetch as usize / self.lanes.len()
+        }
     }
 
     fn ask(&mut self, at: usize, asked: Asked) {
@@ -249,15 +257,19 @@ impl Lanes {
         });
         let call = self.topic.handle.call(op, wait, None, move |_, outcome| {
             let answer = outcome?;
-            let (came_at, tenure) = (answer.came_at, answer.tenure.clone());
+            let (came_at, tenure) =
+                (answer.came_at, answer.tenure.clone().expect("a grant is stamped"));
             let letters = Letter::all_of(&Page::of(answer), partition)?;
             // An answer that was repeated has less left than was asked for.
             let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
             // With a very short visibility nothing would ever be handed out.
             let left = if ahead == 0 && visibility < TAKE_PATIENCE { TAKE_PATIENCE } else { left };
-            let messages =
-                letters.into_iter().map(|letter| Received { topic: topic.clone(), letter });
-            Ok(Stock { messages: messages.collect(), fresh_until: came_at + left / 2, tenure })
+            let messages = letters.into_iter().map(|letter| Received {
+                topic: topic.clone(),
+                letter,
+                tenure: Arc::clone(&tenure),
+            });
+            Ok(Stock { messages: messages.collect(), fresh_until: came_at + left / 2 })
         });
         self.lanes[at] = Lane::Asking(asked, call);
     }
@@ -338,7 +350,8 @@ impl Lanes {
 
 impl Stock {
     fn is_fresh(&self, now: Moment) -> bool {
-        now < self.fresh_until && self.tenure.as_ref().is_none_or(|it| it.lost(now).is_none())
+        now < self.fresh_until
+            && self.messages.front().is_none_or(|it| it.tenure.lost(now).is_none())
     }
 }
 

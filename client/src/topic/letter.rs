@@ -2,10 +2,11 @@
 
 use super::{Failure, Page, Stage, Topic};
 use crate::call::Op;
-use crate::clock::millis;
+use crate::clock::{Moment, millis};
 use crate::error::Error;
 use crate::pending::Pending;
 use crate::several::Several;
+use crate::tenure::Tenure;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -71,6 +72,7 @@ pub struct Letter {
 pub struct Received {
     pub(super) topic: Topic,
     pub(super) letter: Letter,
+    pub(super) tenure: Arc<Tenure>,
 }
 
 /// What a consumer says of a delivery. A time is 12 hours at most.
@@ -151,6 +153,17 @@ impl fmt::Debug for Received {
 }
 
 impl Received {
+    /// How long the session that received it surely lives if no further heartbeat is confirmed. At zero another consumer may have the
+    /// message, whatever is left of its visibility: a session that ends in one shard is closed in all.
+    pub fn session_remaining(&self) -> Duration {
+        let now = Moment::now();
+        if self.tenure.lost(now).is_some() {
+            Duration::ZERO
+        } else {
+            self.tenure.until().since(now)
+        }
+    }
+
     /// It was handled.
     pub fn ack(&self) -> Pending<()> {
         self.settle(Verdict::Ack)
@@ -181,7 +194,7 @@ impl Received {
         self.settle(Verdict::Reject)
     }
 
-    /// Ends or extends the delivery. After its visibility the code is `StaleDelivery`.
+    /// Ends or extends the delivery. After its visibility the code is `StaleDelivery`, or `MessageUnknown` once the message is gone.
     pub fn settle(&self, verdict: Verdict) -> Pending<()> {
         Received::settle_together(&[self], verdict, |mut results| results.remove(0))
     }
@@ -189,7 +202,7 @@ impl Received {
     /// The same for many, with one call for each partition. Says of each how it went.
     pub fn settle_all(messages: &[Received], verdict: Verdict) -> Several<Vec<Result<(), Error>>> {
         let mut parts = BTreeMap::<_, Vec<usize>>::new();
-        for (at, Received { topic, letter }) in messages.iter().enumerate() {
+        for (at, Received { topic, letter, .. }) in messages.iter().enumerate() {
             let part = (Arc::as_ptr(&topic.handle), topic.name(), letter.id.partition);
             parts.entry(part).or_default().push(at);
         }

@@ -78,10 +78,14 @@ impl Topic {
     }
 
     /// Changes the policy in all partitions, and gives it. `change` is called again if somebody else was faster. `settled` is not the caller's to change.
+    /// With [`Topic::as_it_is`] a plain queue becomes a topic, and a name without messages or consumers is `TopicUnknown`.
     pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Several<Policy> {
         self.steps(|topic| async move {
             for _ in 0..POLICY_CHANGES_MAX {
                 let before = topic.open().await?;
+                if before.version == 0 && topic.is_unused().await? {
+                    return Err(topic.refused("configure topic", 0, Code::TopicUnknown));
+                }
                 let mut after = before;
                 change(&mut after.policy);
                 after.policy.settled = before.policy.settled;
@@ -125,8 +129,29 @@ impl Topic {
             all((1..known.policy.partitions).map(delete)).await?;
             delete(0).await?;
             topic.memory().known = None;
-            Ok(())
+            // A producer may have made a partition again until now. What it sent there needs its topic.
+            let swept = all((1..known.policy.partitions).map(delete)).await;
+            if swept.is_err() {
+                topic.revive(known.policy).await?;
+            }
+            swept.map(drop)
         })
+    }
+
+    /// Whether a plain queue has neither messages nor consumers that wait.
+    async fn is_unused(&self) -> Result<bool, Error> {
+        let page = self.show(0, Shown::Standing, 0).await?;
+        let Standing { bytes, waiters, .. } = page.only()?;
+        Ok(bytes == 0 && waiters == 0)
+    }
+
+    /// Makes a topic again that was just deleted, unless somebody else has.
+    async fn revive(&self, policy: Policy) -> Result<(), Error> {
+        let set = self.set(Known { version: 0, policy }).await;
+        if !is_outdated(&set) {
+            set?;
+        }
+        self.spread().await.map(drop)
     }
 
     pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
@@ -189,7 +214,8 @@ impl Topic {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.order(*partition, Configuring::Adopt, known))).await?;
-        Ok(known)
+        // If it was deleted before they adopted it, nobody would read them.
+        self.open().await
     }
 
     /// Spreads a policy that was just set.

@@ -13,6 +13,9 @@ pub const CORRELATION: &str = "correlation-id";
 /// The header that says how long a request's sender waits, in milliseconds from its push on.
 pub const DEADLINE: &str = "deadline-ms";
 
+/// Where replies go, and nowhere else: a request does not make its consumer push to any queue.
+const REPLIES: &str = "replies/";
+
 impl Topic {
     /// Sends a request and gives its first reply; none if none came within the time. The request may have been handled all the same.
     /// It is not delivered after that time.
@@ -23,7 +26,7 @@ impl Topic {
     ) -> Several<Option<Letter>> {
         let correlation = format!("{:016x}{:016x}", self.handle.draw(), self.handle.draw());
         let (name, within) =
-            (format!("replies/{correlation}"), within.max(Duration::from_millis(1)));
+            (format!("{REPLIES}{correlation}"), within.max(Duration::from_millis(1)));
         let request = request.into().ttl(within).header(DEADLINE, within.as_millis().to_string());
         let sent = self.send(request.header(REPLY_TO, &name).header(CORRELATION, correlation));
         let subject = self.subject("request of queue");
@@ -58,9 +61,13 @@ impl Received {
     pub fn reply(&self, reply: impl Into<Outgoing>) -> Several<()> {
         let (request, reply) = (self.clone(), reply.into());
         Several::new(async move {
-            let said = (request.header(REPLY_TO), request.header(CORRELATION), request.time_left());
+            let to = request.header(REPLY_TO).filter(|to| to.starts_with(REPLIES.as_bytes()));
+            let said = (to, request.header(CORRELATION), request.time_left());
             let (Some(to), Some(correlation), Some(left)) = said else {
-                return Err(request.topic.invalid("reply in queue", "the message is no request"));
+                return Err(request.topic.invalid(
+                    "reply in queue",
+                    "the message is no request, or wants its reply outside of replies/",
+                ));
             };
             if !left.is_zero() {
                 request

@@ -80,9 +80,10 @@ pub enum Queue {
     /// Run a command for each message: acknowledge on status 0, else nack with the policy's backoff
     ///
     /// The command reads the payload on its standard input. It sees TERCET_QUEUE, TERCET_MESSAGE_ID, TERCET_MESSAGE_DELIVERY and
-    /// TERCET_MESSAGE_GROUP. The message stays hidden while it runs. If the delivery is lost all the same, the command is killed.
+    /// TERCET_MESSAGE_GROUP. The message stays hidden while it runs. If the delivery is lost all the same, the command is killed
+    /// with the processes below it.
     /// A signal lets the command finish, and ends the work; a second one kills it.
-    /// How each message went is told on the standard error.
+    /// How each message went is told on the standard error. The status is not 0 if one could not be settled.
     #[command(after_help = "Examples:\n  tercet queue work mail -- ./send.sh\n  \
         tercet queue work images --idle 5s -- convert - out.jpg")]
     Work(Work),
