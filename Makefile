@@ -28,6 +28,7 @@ SCOPE ?=
 STATES ?=
 IMAGE ?= tercet:latest
 TABLE ?=
+TOPICS ?=
 MESSAGES ?= 10000000
 # The last version of feature level 2.
 OLDER ?= 78570f8
@@ -128,8 +129,8 @@ sim: ## Replay one seed of the simulator (SEED=1)
 	$(CARGO) run --release -p harness --no-default-features --bin tercet-sim -- --seed $(SEED)
 
 .PHONY: sims
-sims: ## Run many seeds of the simulator (N=200)
-	$(CARGO) run --release -p harness --no-default-features --bin tercet-sim -- --count $(N) --cells
+sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics)
+	$(CARGO) run --release -p harness --no-default-features --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics)
 
 .PHONY: sim-speed
 sim-speed: ## How much faster than real time three simulated nodes run, at about 100 calls a second

@@ -235,6 +235,13 @@ pub enum Note {
         /// What their rows take.
         bytes: u64,
     },
+    /// They have nearly all of their share of the disk.
+    QueuesFillDisk {
+        /// The group.
+        group: GroupId,
+        /// What their bodies take.
+        bytes: u64,
+    },
     /// Partitions deliver nothing, for their breaker or their dead letters.
     QueuesHalted {
         /// The group.

@@ -32,7 +32,7 @@ use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 
-pub use crate::shard::step::QueueMemory;
+pub use crate::shard::step::QueueBudget;
 pub use pushes::LOOK_EVERY;
 use pushes::Pushes;
 use replicas::Ending;
@@ -91,8 +91,8 @@ pub struct EngineConfig {
     pub segments_max: u32,
     /// What the cache lines of one shard may take, in bytes.
     pub cache_bytes_max: u64,
-    /// What the queues of all its shards may take of memory.
-    pub queue_memory: QueueMemory,
+    /// What the queues of all its shards may take.
+    pub queue_budget: QueueBudget,
 }
 
 /// A founder of the cluster.

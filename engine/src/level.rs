@@ -24,6 +24,7 @@
 //! | 10 | leaders choose the lines that are evicted; writes that are done together |
 //! | 11 | policies of namespaces, lines that agents own, reads from any replica, the roll of agents, snapshots of version 9 |
 //! | 12 | topics, groups, dead letters, schedules; pages of bodies; snapshots of version 10 |
+//! | 13 | queues are held to a share of the disk, and deliveries to the memory; snapshots of version 11 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -53,7 +54,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(12);
+    pub const NEWEST: Level = Level(13);
     /// Before it neither snapshots nor manifests say their level.
     pub(crate) const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -86,6 +87,8 @@ impl Level {
     pub(crate) const OWNED: Level = Level(11);
     /// From it on there are topics, and the bodies of messages lie in pages.
     pub(crate) const TOPICS: Level = Level(12);
+    /// From it on a backlog is held to the disk and its deliveries to the memory, and snapshots have it in runs.
+    pub(crate) const BACKLOGS: Level = Level(13);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

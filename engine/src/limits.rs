@@ -177,6 +177,10 @@ pub const INLINE_BYTES_MAX: u64 = 2 << 30;
 pub const QUEUES_SPARE_MAX: usize = 256;
 /// A queue may take so many times the memory that is still free for its group's queues.
 pub const QUEUE_SHARE_OF_FREE: u64 = 8;
+/// A queue delivers new messages while it has less than so many times the memory that is free.
+pub const DELIVERY_SHARE_OF_FREE: u64 = 4 * QUEUE_SHARE_OF_FREE;
+/// It does so too while fewer of its messages are in flight, or delayed after a delivery.
+pub const QUEUE_FLIGHTS_MIN: u64 = 256;
 /// Messages and grants that a session has in one group, past which it receives no more.
 pub const SESSION_FLIGHTS_MAX: usize = 16_384;
 /// Failures that a message's history has: the last.

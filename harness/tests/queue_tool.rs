@@ -38,6 +38,7 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
 }
 
 pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Told {
+    text(on, "pause slip", 3);
     text(on, "push slip", 2);
     // The last argument is empty.
     text(on, "push slip ", 2);
@@ -61,6 +62,24 @@ pub fn work_acknowledges_on_success_and_extends_while_its_command_runs(on: &Serv
     let stats = json(on, "stats work");
     assert!(stats["dead"] == 0 && stats["bytes"] == 0);
     text(on, "work work --idle 1ms -- sh", 0);
+    Ok(())
+}
+
+pub fn work_kills_all_of_a_command_whose_message_is_gone_and_fails(on: &Servers) -> Told {
+    let (tool, servers) = (program("tercet"), on.0.join(","));
+    let script = format!(
+        "(sleep 40; echo survived) & {tool:?} --servers {servers} queue purge gone >&2; wait"
+    );
+    on.client().queue("gone").push(script).wait()?;
+    assert_eq!(text(on, "work gone --visibility 6s --count 1 -- sh", 3), "");
+    Ok(())
+}
+
+pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> Told {
+    let topic = on.client().topic("ended").as_it_is();
+    topic.send_all(["kill $PPID; sleep 0.3; echo finished", "echo begun"]).wait()?;
+    assert_eq!(text(on, "work ended -- sh", 0), "finished");
+    assert_eq!(json(on, "peek ended")["payload"], "echo begun");
     Ok(())
 }
 

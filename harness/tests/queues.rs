@@ -15,7 +15,7 @@ use harness::cluster::weigh::disk_bytes;
 use harness::cluster::{Cluster, ClusterConfig};
 use std::sync::Mutex;
 use std::thread::scope;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const SHORT: Duration = Duration::from_millis(50);
 const LONG: Duration = Duration::from_secs(60);
@@ -45,6 +45,13 @@ fn topics_keep_their_promises_through_the_library_and_the_tool() {
             a_prefetched_message_is_not_handed_out_after_its_visibility,
             an_effect_and_its_acknowledgement_are_one_entry_under_a_lock,
             a_request_gets_its_own_reply_or_expires,
+            a_request_makes_its_consumer_push_to_no_other_queue,
+            a_message_waits_for_its_time_in_the_partition_of_its_key_and_may_be_rejected,
+            an_overflow_consumer_leaves_a_new_message_to_others_first,
+            a_consumer_knows_that_its_session_is_over_before_another_has_its_message,
+            a_delete_beside_a_producer_leaves_no_message_without_its_topic,
+            queue_tool::work_kills_all_of_a_command_whose_message_is_gone_and_fails,
+            queue_tool::work_lets_its_command_finish_after_a_signal,
             a_replay_goes_on_behind_its_committed_position,
             schedules_tick_by_interval_and_by_cron_in_a_zone,
             the_outbox_the_worker_and_the_redrive_mail_each_order_once,
@@ -95,6 +102,30 @@ fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back
     consume_backlog(&restored)?;
     restored.stop().expect("the node stops");
     until(|| Ok(disk_bytes(&dir, "/pages/") < 3 * (4 << 20)));
+    cluster.stop().expect("the nodes stop");
+    Ok(())
+}
+
+#[test]
+fn a_backlog_ends_at_its_share_of_the_disk_and_rot_is_mended_that_nobody_reads() -> Told {
+    let flags = ["--queue-memory", "1MiB", "--queue-disk", "6MiB"].map(String::from).into();
+    let config = ClusterConfig { shards: Some(1), flags, ..three_nodes("rot") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let on = Servers(servers(&cluster));
+    let topic = on.topic("hog", Policy { partitions: 1, ..FEW })?;
+    let send = || topic.send_all((0..900).map(payload)).wait()?.remove(0);
+    assert_eq!((0..8).find_map(|_| code(send())), Some(Code::QueueDisk));
+    on.client().queue("neighbour").push("x").wait()?;
+    assert!(cluster.log_tail(cluster.leader_of(0).expect("one leads")).contains("--queue-disk"));
+
+    let dir = cluster.nodes()[0].data_dir.join("engine-00/pages");
+    until(|| Ok(disk_bytes(&dir, "") > 4 << 20));
+    let files = std::fs::read_dir(dir).expect("it is there").flatten().map(|it| it.path());
+    let read = |file: &std::path::Path| std::fs::read(file).expect("it is there");
+    let pages = files.filter(|it| it.extension().is_some_and(|it| it == "page"));
+    let pages: Vec<_> = pages.map(|file| (read(&file), file)).collect();
+    pages.iter().for_each(|(_, file)| std::fs::write(file, "rot").expect("it is written"));
+    until(|| Ok(pages.iter().any(|(good, file)| read(file) == *good)));
     cluster.stop().expect("the nodes stop");
     Ok(())
 }
@@ -285,6 +316,69 @@ fn a_request_gets_its_own_reply_or_expires(on: &Servers) -> Told {
     }
     assert_eq!(asks.request("late", SHORT).wait()?, None);
     until(|| Ok(asks.stats().wait()?.total.dead == 1));
+    Ok(())
+}
+
+fn a_request_makes_its_consumer_push_to_no_other_queue(on: &Servers) -> Told {
+    let topic = on.topic("forged", FEW)?;
+    let forged = Outgoing::new("x").header("reply-to", "payments").header("correlation-id", "1");
+    topic.send(forged.header("deadline-ms", "60000")).wait()?;
+    assert!(matches!(take(&topic)?.reply("pay").wait(), Err(Error::Invalid { .. })));
+    Ok(())
+}
+
+fn a_message_waits_for_its_time_in_the_partition_of_its_key_and_may_be_rejected(
+    on: &Servers,
+) -> Told {
+    let (topic, now) = (on.topic("keyed", FEW)?, SystemTime::now());
+    for (payload, time) in [("later", now + LONG * 60), ("due", now - LONG)] {
+        let sent = topic.send(Outgoing::new(payload).key(key_of(1, 2)).not_before(time)).wait()?;
+        assert_eq!(sent.id.partition, 1);
+    }
+    take(&topic)?.reject().wait()?;
+    let first = |side| topic.peek(Selection::of(side)).next(1).wait().map(|mut it| it.remove(0));
+    assert_eq!(first(Side::Dead)?.payload, "due");
+    assert!((LONG * 59..=LONG * 60).contains(&first(Side::Live)?.due));
+    Ok(())
+}
+
+fn an_overflow_consumer_leaves_a_new_message_to_others_first(on: &Servers) -> Told {
+    let topic = on.topic("spare", Policy { partitions: 1, ..FEW })?;
+    let mut spare = topic.consumer(Consume { overflow: true, ..AHEAD });
+    until(|| Ok(spare.next(SHORT).wait()?.is_none() && topic.stats().wait()?.total.waiters == 1));
+    topic.send("x").wait()?;
+    let age = spare.next(LONG).wait()?.expect("nobody else took it").age;
+    assert!(age > Duration::from_millis(200), "{age:?}");
+    Ok(())
+}
+
+fn a_consumer_knows_that_its_session_is_over_before_another_has_its_message(on: &Servers) -> Told {
+    let (topic, client) = (on.topic("orphan", FEW)?, on.client());
+    topic.send("x").wait()?;
+    let held = take(&client.topic("orphan"))?;
+    assert!(!held.session_remaining().is_zero());
+    client.close();
+    assert_eq!(take(&topic)?.history[0].event, Event::Orphaned);
+    assert!(held.session_remaining().is_zero());
+    Ok(())
+}
+
+fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) -> Told {
+    let (topic, client) = (on.client().topic("raced"), on.client());
+    let send = || topic.send(Outgoing::new("x").key(key_of(5, 16))).wait();
+    for _ in 0..5 {
+        send()?;
+        scope(|scope| {
+            let deletes = scope.spawn(|| client.topic("raced").delete().wait());
+            until(|| {
+                Ok(deletes.is_finished()
+                    || client.topic("raced#5").stats().wait()?.total.version == 0)
+            });
+            send()
+        })?;
+        let left = client.topic("raced#5").stats().wait()?.total.ready;
+        assert_eq!(client.topic("raced").stats().wait()?.total.ready, left);
+    }
     Ok(())
 }
 

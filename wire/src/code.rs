@@ -152,7 +152,7 @@ codes! {
     /// The namespace is at its quota.
     85 NamespaceFull "namespace-full" "the queues of this namespace are at their quota together. Consume messages, or raise the quota",
     /// The queue has its share of the memory.
-    86 QueueMemory "queue-memory" "the queue has its whole share of the nodes' memory for queues. Consume messages, or raise --queue-memory",
+    86 QueueMemory "queue-memory" "the queue has its whole share of the nodes' memory for queues. Acknowledge or purge messages, or raise --queue-memory",
     /// Another session has the delivery.
     87 NotConsumer "not-consumer" "the message was delivered to another session. Only that one settles it",
     /// The session has too much in flight.
@@ -163,4 +163,6 @@ codes! {
     90 ScheduleUnknown "schedule-unknown" "the queue has no schedule of this label. List its schedules",
     /// A unique message is queued already.
     91 NotUnique "not-unique" "a message of this key is queued already, and this one was not. Wait until that one is delivered, or replace it",
+    /// The queue has its share of the disk.
+    92 QueueDisk "queue-disk" "the queue has its whole share of the nodes' disks. Consume messages, or raise --queue-disk",
 }

@@ -475,6 +475,12 @@ fn seats(
 
 fn make_config(config: &Config, manifest: &Manifest) -> Box<data::MakeConfig> {
     let (config, manifest) = (config.clone(), manifest.clone());
+    let journals_bytes =
+        u64::from(manifest.engines) * u64::from(config.segments_max) * manifest.segment_bytes;
+    let queues = engine::engine::QueueBudget::of(
+        config.queue_bytes(),
+        config.queue_disk_bytes(journals_bytes),
+    );
     Box::new(move |engine| EngineConfig {
         cluster: manifest.cluster,
         node: manifest.node,
@@ -497,8 +503,7 @@ fn make_config(config: &Config, manifest: &Manifest) -> Box<data::MakeConfig> {
         segment_bytes: manifest.segment_bytes,
         segments_max: config.segments_max,
         cache_bytes_max: manifest.cache_bytes_max,
-        queue_memory: engine::engine::QueueMemory::of(config.queue_bytes())
-            .among(manifest.engines as usize),
+        queue_budget: queues.among(manifest.engines as usize),
     })
 }
 

@@ -37,6 +37,8 @@ pub const CACHE_BYTES_MAX: u64 = 1 << 40;
 pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
 /// The most: so a shard has far fewer than 2^32 messages.
 pub const QUEUE_MEMORY_MAX: u64 = 128 << 30;
+/// Least of the disk for queues.
+pub const QUEUE_DISK_MIN: u64 = 1 << 20;
 /// Shards of a cluster for each of a node's engines, if nothing else is said at its birth and not more nodes found
 /// it: each engine of three nodes leads one. Twelve cost a fifth more CPU time an operation (ARCHITECTURE.md).
 pub const SHARDS_PER_ENGINE: u32 = 3;
@@ -255,6 +257,10 @@ settings! {
     /// rest is for their bodies; past that those lie in files [default: a quarter of the machine's or the container's memory]
     #[arg(long, env = "TERCET_QUEUE_MEMORY", value_name = "BYTES", help_heading = "Machine")]
     queue_memory: Bytes,
+    /// What the bodies of messages may take of the disk; past that pushes are refused. Their files may take twice as much
+    /// [default: a third of what the journals leave of the file system]
+    #[arg(long, env = "TERCET_QUEUE_DISK", value_name = "BYTES", help_heading = "Machine")]
+    queue_disk: Bytes,
     /// Shortest silence of a leader after which a node campaigns [default: 150]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MIN_MS", value_name = "MS", help_heading = "Consensus")]
     election_timeout_min_ms: u32,
@@ -317,6 +323,8 @@ pub struct Config {
     pub cache_bytes_max: Option<u64>,
     /// Bytes of memory for queues; `None` follows the machine.
     pub queue_memory: Option<u64>,
+    /// Bytes of the disk for queues; `None` follows the file system.
+    pub queue_disk: Option<u64>,
     /// Shortest election timeout.
     pub election_timeout_min: Duration,
     /// Longest election timeout.
@@ -412,6 +420,7 @@ impl Config {
             segments_max: s.segments_max.unwrap_or(SEGMENTS_MAX_DEFAULT),
             cache_bytes_max: s.cache_size.map(|b| b.0),
             queue_memory: s.queue_memory.map(|b| b.0),
+            queue_disk: s.queue_disk.map(|b| b.0),
             election_timeout_min: ms(s.election_timeout_min_ms, 150),
             election_timeout_max: ms(s.election_timeout_max_ms, 300),
             heartbeat: ms(s.heartbeat_ms, 50),
@@ -428,6 +437,15 @@ impl Config {
     pub fn queue_bytes(&self) -> u64 {
         self.queue_memory
             .unwrap_or_else(|| (super::environment::memory_max() / 4).min(QUEUE_MEMORY_MAX))
+    }
+
+    /// What queues may take of the disk, beside journals that may grow to so many bytes.
+    pub fn queue_disk_bytes(&self, journals_bytes: u64) -> u64 {
+        self.queue_disk.unwrap_or_else(|| {
+            let disk = super::environment::disk_bytes(&self.data_dir);
+            // Journals that do not fit may never grow so far.
+            disk.saturating_sub(journals_bytes).max(disk / 4) / 3
+        })
     }
 
     /// How others reach this node, once it is bound to `bound`.
@@ -463,6 +481,7 @@ impl Config {
             segments_max: Some(self.segments_max),
             cache_size: self.cache_bytes_max.map(Bytes),
             queue_memory: self.queue_memory.map(Bytes),
+            queue_disk: self.queue_disk.map(Bytes),
             level_max: Some(self.level_max.0),
             election_timeout_min_ms: ms(self.election_timeout_min),
             election_timeout_max_ms: ms(self.election_timeout_max),
@@ -494,6 +513,7 @@ impl Config {
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
         let cache_bytes = self.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT);
         within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
+        within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
         within("cache-size", cache_bytes, CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
         let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
         within("heartbeat-ms", millis(self.heartbeat), 1, 60_000)?;

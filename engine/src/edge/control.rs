@@ -53,7 +53,8 @@ const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
 const FULL_REST: Duration = Duration::from_millis(1);
 
 const PAGE_DAMAGED: &str = "a page of messages is missing or damaged, and is fetched from another node. Check the disk. Where no node has it, its messages can only be purged";
-const QUEUES_FULL: &str = "queues have nearly all of their memory, and the largest refuse pushes. Consume messages, or raise --queue-memory";
+const QUEUES_FULL: &str = "queues have nearly all of their memory, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
+const QUEUES_FILL_DISK: &str = "queues have nearly all of their share of the disk, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
 const HALTED: &str = "partitions deliver nothing: a breaker is open, or dead letters are at their limit. tercet queue ls says which";
 
 /// Whether the node is to stop. The signals set it; the control plane obeys.
@@ -400,6 +401,7 @@ impl State {
             Note::ReplicaRemoved { group } => info!(%group, engine, "the group's replica is gone"),
             Note::PageDamaged { group, page } => error!(%group, page, engine, "{PAGE_DAMAGED}"),
             Note::QueuesFull { group, bytes } => warn!(%group, bytes, "{QUEUES_FULL}"),
+            Note::QueuesFillDisk { group, bytes } => warn!(%group, bytes, "{QUEUES_FILL_DISK}"),
             Note::QueuesHalted { group, partitions } => warn!(%group, partitions, "{HALTED}"),
             Note::JournalFull { segments } => {
                 counts.journal_full += 1;

@@ -131,6 +131,12 @@ pub fn memory_max() -> u64 {
         .min(machine.totalram * u64::from(machine.mem_unit))
 }
 
+/// The size of a directory's file system, in bytes. One that does not say it counts as endless.
+pub fn disk_bytes(dir: &Path) -> u64 {
+    let size = rustix::fs::statvfs(dir).map(|it| it.f_blocks.saturating_mul(it.f_frsize));
+    size.ok().filter(|size| *size > 0).unwrap_or(u64::MAX)
+}
+
 /// The lowest limit of some control groups and of those above them, of either version.
 fn memory_limit(root: &Path, groups: &str) -> u64 {
     let groups = groups
@@ -152,6 +158,23 @@ fn memory_limit(root: &Path, groups: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_a_control_group_and_of_those_above_it_counts() {
+        let root = crate::edge::testing::TempDir::new();
+        for (file, limit) in [
+            ("pod/memory.max", "512\n"),
+            ("pod/box/memory.max", "max\n"),
+            ("memory/old/memory.limit_in_bytes", "256\n"),
+        ] {
+            let file = root.path().join(file);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, limit).unwrap();
+        }
+        let limits = ["0::/pod/box", "4:memory:/old", "0::/"]
+            .map(|groups| memory_limit(root.path(), groups));
+        assert_eq!(limits, [512, 256, u64::MAX]);
+    }
 
     #[test]
     fn connections_get_what_files_leave_and_peers_their_share_first() {

@@ -76,10 +76,10 @@ impl Engine {
         }
     }
 
-    /// Gives each shard that is kept here an equal share of the memory for queues.
+    /// Gives each shard that is kept here an equal share of what queues may take.
     pub(super) fn share_memory(&mut self) {
         let shards = self.shards.iter().filter(|shard| shard.group() != GroupId::META).count();
-        self.shared.queue_share = self.config.queue_memory.among(shards);
+        self.shared.queue_share = self.config.queue_budget.among(shards);
     }
 
     /// Whether the group's replica here is to end, or has and that is not durable.
@@ -93,6 +93,11 @@ impl Engine {
             let Ending { group, incarnation, gone, .. } = self.endings[ending];
             let Some(at) = self.place_of(group).filter(|_| gone.is_none()) else { continue };
             if !self.shards[at].is_off_disk() {
+                self.shards.touch(at).give_up_install(&mut Step {
+                    now,
+                    shared: &mut self.shared,
+                    effects,
+                });
                 continue;
             }
             let shard = self.shards.remove(at);

@@ -215,7 +215,7 @@ fn config() -> EngineConfig {
         heartbeat: Duration::from_millis(50),
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
-        queue_memory: crate::engine::QueueMemory::AMPLE,
+        queue_budget: crate::engine::QueueBudget::AMPLE,
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT,

@@ -40,6 +40,12 @@ impl Machine {
         self.queues.room()
     }
 
+    /// What the bodies of all messages take, in bytes.
+    #[inline]
+    pub fn bodies_bytes(&self) -> u64 {
+        self.queues.bodies_bytes()
+    }
+
     /// How many partitions deliver nothing for their breaker or their dead letters.
     #[inline]
     pub fn queues_halted(&self) -> u64 {

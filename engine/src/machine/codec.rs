@@ -55,6 +55,15 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put(bytes);
 }
 
+/// LEB128: seven bits in each byte, the lowest first.
+pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.put_u8(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.put_u8(number as u8);
+}
+
 /// Reads a row: what of it is left.
 pub(super) struct RowReader<'a> {
     from: Reader<'a>,
@@ -92,6 +101,18 @@ impl<'a> RowReader<'a> {
 
     pub(super) fn u64(&mut self) -> Result<u64, Corrupt> {
         Ok(self.from.u64()?)
+    }
+
+    pub(super) fn varint(&mut self) -> Result<u64, Corrupt> {
+        let mut number = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.u8()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(number);
+            }
+        }
+        Err(Corrupt::Malformed)
     }
 
     pub(super) fn time(&mut self) -> Result<Elapsed, Corrupt> {

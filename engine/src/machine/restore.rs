@@ -125,6 +125,8 @@ enum RestoreStep {
 pub(super) enum Part {
     /// All of it.
     Last,
+    /// All of it, and it counts as so many more rows.
+    LastWith(u32),
     /// A part, and the rest may be read later.
     More,
 }
@@ -347,8 +349,13 @@ impl Restore {
         self.at += bytes - left;
         self.next = match part {
             Part::More => RestoreStep::Rest { section, bytes: left },
-            Part::Last if left > 0 => return Err(Corrupt::Malformed),
+            Part::Last | Part::LastWith(_) if left > 0 => return Err(Corrupt::Malformed),
             Part::Last => RestoreStep::Row { section },
+            Part::LastWith(more) => {
+                self.left[section] =
+                    self.left[section].checked_sub(more).ok_or(Corrupt::Malformed)?;
+                RestoreStep::Row { section }
+            }
         };
         Ok(bytes - left)
     }

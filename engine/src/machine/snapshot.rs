@@ -69,8 +69,10 @@ pub(super) const VERSION_COPIES: u32 = 8;
 pub(super) const VERSION_OWNED: u32 = 9;
 /// Of snapshots with topics, which name pages of bodies.
 pub(super) const VERSION_TOPICS: u32 = 10;
+/// Of snapshots with runs of messages.
+const VERSION_RUNS: u32 = 11;
 /// Of the newest level's snapshots.
-pub(super) const VERSION: u32 = VERSION_TOPICS;
+pub(super) const VERSION: u32 = VERSION_RUNS;
 /// Size of the checksum at the end.
 pub const TAIL_BYTES: usize = 4;
 /// Slots that are passed over at the cost of one row.
@@ -309,6 +311,7 @@ pub(super) fn skipped(slots: usize) -> usize {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::BACKLOGS => VERSION_RUNS,
         level if level >= Level::TOPICS => VERSION_TOPICS,
         level if level >= Level::OWNED => VERSION_OWNED,
         level if level >= Level::COPIES => VERSION_COPIES,

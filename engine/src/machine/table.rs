@@ -27,6 +27,8 @@ use hashbrown::HashTable;
 /// Buckets of a table. A power of two; a million rows give buckets of about a thousand.
 const BUCKETS: usize = 1 << BUCKETS_BITS;
 const BUCKETS_BITS: u32 = 10;
+/// Numbers in a row that share a bucket.
+const NEIGHBOURS: u64 = 64;
 /// Spreads the 32 bits that a bucket keeps over the 64 that hashbrown looks at (2^64 / phi).
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -47,10 +49,11 @@ impl Key for SessionId {
     }
 }
 
-/// A number that the machine issued: nobody chooses it, and so it needs no secret.
+/// A number that the machine issued: nobody chooses it, and so it needs no secret. Neighbours come and go together, so they
+/// share a bucket: that is one wait for memory, and not one for each.
 impl Key for u64 {
     fn hash(&self, _: &Secret) -> u64 {
-        self.wrapping_mul(SPREAD)
+        (self / NEIGHBOURS).wrapping_mul(SPREAD) ^ (self % NEIGHBOURS)
     }
 }
 

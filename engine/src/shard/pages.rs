@@ -6,6 +6,7 @@
 //!   messages are handled in time is never written.
 //! - It is read when an answer needs it (`messages.rs`), and the next ones ahead of that.
 //! - Its file goes as soon as the applied state uses nothing of it. One of which less than half is in use is written anew.
+//! - All files are *scrubbed*: read slowly, one after the other, so that rot is found while other replicas have good copies.
 //! - A page that is missing or damaged, or that an installed snapshot names, is fetched from another replica (`pages/fetch.rs`).
 //!
 //! A restart goes back to a snapshot that may name files which are gone. That does no harm: no entry reads a body, and a replica
@@ -36,6 +37,10 @@ use fetch::Fetches;
 
 /// How long a file stays as it is of which little is in use: mostly the rest goes too.
 const THIN_AFTER: Duration = Duration::from_secs(3);
+/// From one file that is scrubbed to the next.
+const SCRUB_EVERY: Duration = Duration::from_secs(1);
+/// From the last one to the first one again.
+const SCRUB_REST: Duration = Duration::from_secs(3_600);
 /// Pages that are read ahead of one that is needed.
 const PAGES_AHEAD: usize = 2;
 /// Files that are made in one turn: each is a copy and a checksum.
@@ -71,6 +76,8 @@ pub(super) struct PageStore {
     /// Who waits for a file to be read.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
+    /// When a file is scrubbed, and below which page it is looked for; none while there are no files.
+    scrub: Option<(Time, u64)>,
 }
 
 /// What is being done with a file.
@@ -80,7 +87,7 @@ pub(super) enum FileWork {
     Save(u32),
     /// It is read, to stay in memory.
     Load,
-    /// It is read, for another replica or a backup.
+    /// It is read, for another replica, a backup, or only to be checked.
     Lend,
     /// It is read, to be written anew.
     Thin,
@@ -189,7 +196,10 @@ impl PageStore {
             (true, true) => Time::ZERO,
             (true, false) => {
                 let sparse = self.sparse.front().filter(|_| self.busy.is_empty());
-                sparse.map_or(Time::MAX, |(at, _)| *at).min(self.fetches.wake_at())
+                sparse
+                    .map_or(Time::MAX, |(at, _)| *at)
+                    .min(self.fetches.wake_at())
+                    .min(self.scrub.map_or(Time::MAX, |(at, _)| at))
             }
         }
     }
@@ -211,6 +221,25 @@ impl PageStore {
             self.loads += 1;
             step.effects.pages.push(PageJob::Load { group, page });
         }
+    }
+
+    /// Has the next file checked when that is due, unless the disk has enough to do. The newest is first: so a pass ends however many come.
+    fn scrub(&mut self, step: &mut Step<'_>, group: GroupId) {
+        let soon = step.now + SCRUB_EVERY;
+        self.scrub = match self.scrub {
+            _ if self.files.is_empty() => None,
+            None => Some((soon, u64::MAX)),
+            Some((at, _)) if at > step.now => return,
+            Some((_, below)) if self.busy.len() >= PAGES_AT_ONCE_MAX => Some((soon, below)),
+            Some((_, below)) => match self.files.range(..below).next_back() {
+                None => Some((step.now + SCRUB_REST, u64::MAX)),
+                Some((&page, _)) => {
+                    self.read(step, group, page, FileWork::Lend);
+                    assert!(self.busy.contains_key(&page), "it is being read, or written anew");
+                    Some((soon, page))
+                }
+            },
+        };
     }
 
     fn write(&mut self, step: &mut Step<'_>, group: GroupId, page: u64, file: Vec<u8>) {
@@ -311,6 +340,7 @@ impl Shard {
             self.pages.write(step, self.group, page, file);
         }
         self.pages.fit(budget, &pinned);
+        self.pages.scrub(step, self.group);
         self.fetch_pages(step);
         self.keep_saved(step);
         self.keep_backup_pages(step);

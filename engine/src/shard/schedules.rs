@@ -3,6 +3,7 @@
 mod cron;
 
 use super::desk::Hint;
+use super::step::QueueBudget;
 use super::{Proposal, Shard, Step};
 use crate::effects::Note;
 use crate::entry::kind;
@@ -12,11 +13,12 @@ use crate::limits::{
     ANSWER_PAGES_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE, STRIKES_AT_ONCE_MAX,
     TICK_LATE_MS_MAX,
 };
-use crate::machine::{QueueRoom, Strike};
+use crate::machine::{Machine, QueueRoom, Strike};
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use cron::Ticks;
 use wire::Code;
+use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CacheBatch, LockGuarded, QueuePush, QueueSchedule, QueueSend};
 use wire::queues::{Missed, Schedule};
 
@@ -66,32 +68,38 @@ impl Shard {
         }
     }
 
+    /// Tells people of queues that are halted or have little room.
+    fn tell_of_queues(&mut self, step: &mut Step<'_>) {
+        let (machine, group) = (self.state.lines(), self.group);
+        let ((rows, room), bodies, partitions) =
+            (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
+        // Some time before the first push is refused.
+        let is_short =
+            |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
+        let mut tell = |note| {
+            step.effects.notes.push(note);
+            self.duties.tell_at = step.now + TELL_EVERY;
+        };
+        if is_short(rows, room.rows_bytes) {
+            tell(Note::QueuesFull { group, bytes: rows });
+        }
+        if is_short(bodies, room.bodies_bytes) {
+            tell(Note::QueuesFillDisk { group, bytes: bodies });
+        }
+        if partitions > 0 {
+            tell(Note::QueuesHalted { group, partitions });
+        }
+    }
+
     fn do_duties(&mut self, step: &mut Step<'_>) {
-        let (machine, share) = (self.state.lines(), step.shared.queue_share);
-        let ((used, said), halted) = (machine.queue_room(), machine.queues_halted());
-        if machine.level() < Level::TOPICS {
+        if self.state.level() < Level::TOPICS {
             return;
         }
-        let is_short = used / QUEUE_SHARE_OF_FREE >= said.rows_bytes.saturating_sub(used);
-        if (is_short || halted > 0) && step.now >= self.duties.tell_at {
-            self.duties.tell_at = step.now + TELL_EVERY;
-            step.effects
-                .notes
-                .extend(is_short.then_some(Note::QueuesFull { group: self.group, bytes: used }));
-            step.effects.notes.extend(
-                (halted > 0)
-                    .then_some(Note::QueuesHalted { group: self.group, partitions: halted }),
-            );
+        if step.now >= self.duties.tell_at {
+            self.tell_of_queues(step);
         }
-        let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
-            .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into());
-        let room = QueueRoom { rows_bytes: share.rows_bytes, page_bytes: page_bytes as u32 };
-        let mut entries = Vec::new();
-        // What is far from either limit needs no entry.
-        if room != said
-            && (room.page_bytes != said.page_bytes
-                || used > room.rows_bytes.min(said.rows_bytes) / 16)
-        {
+        let (machine, mut entries) = (self.state.lines(), Vec::new());
+        if let Some(room) = room_to_say(machine, step.shared.queue_share) {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
         for (number, schedule) in machine.next_ticks().take(STRIKES_AT_ONCE_MAX) {
@@ -111,6 +119,23 @@ impl Shard {
             }
         }
     }
+}
+
+/// The room that a leader with this share is to give its queues. What is far from the old and the new limits needs no entry.
+fn room_to_say(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
+    let (rows, said) = machine.queue_room();
+    let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
+        .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
+    let bodies_bytes = if machine.level() >= Level::BACKLOGS { share.disk_bytes } else { u64::MAX };
+    let matters = |used: u64, new: u64, old: u64| new != old && used > new.min(old) / 16;
+    let is_due = page_bytes != said.page_bytes
+        || matters(rows, share.rows_bytes, said.rows_bytes)
+        || matters(
+            machine.bodies_bytes() + VALUE_BYTES_MAX as u64,
+            bodies_bytes,
+            said.bodies_bytes,
+        );
+    is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }
 
 /// Whether a request ends a schedule, or has one that ticks some day.

@@ -393,9 +393,7 @@ impl Shard {
     pub fn unpin(&mut self, step: &mut Step<'_>, first: Index, last: Index) -> bool {
         if first <= self.applied {
             // All groups share the journal: it can't wait for a backlog to be fetched.
-            if self.awaits_pages() {
-                self.give_up_install(step);
-            }
+            self.give_up_install(step);
             return self.make_snapshot();
         }
         // What is not applied is in memory.
@@ -441,8 +439,11 @@ impl Shard {
         }
     }
 
-    /// The leader will send its snapshot again. The pages that came stay.
-    fn give_up_install(&mut self, step: &mut Step<'_>) {
+    /// Gives up the leader's snapshot if its pages are being fetched. The leader will send it again; the pages that came stay.
+    pub fn give_up_install(&mut self, step: &mut Step<'_>) {
+        if !self.awaits_pages() {
+            return;
+        }
         let saving = self.snapshots.saving.take().expect("it awaits its pages");
         assert!(saving.is_written, "the disk has nothing of it to report");
         assert!(saving.installs.is_some(), "a replica's own snapshot is never given up");

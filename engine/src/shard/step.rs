@@ -60,34 +60,40 @@ pub struct Shared {
     /// Whether a learner may be added in this turn: one at a time catches up.
     pub may_add: bool,
     /// What the queues of each shard may take of memory.
-    pub queue_share: QueueMemory,
+    pub queue_share: QueueBudget,
     /// What the calendar showed at some moment, in milliseconds since 1970.
     pub calendar: Option<(Time, u64)>,
 }
 
-/// What queues may take of memory, in bytes.
+/// What queues may take of memory and of the disk, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct QueueMemory {
+pub struct QueueBudget {
     /// For handles of messages and other rows. Past it pushes are refused.
     pub rows_bytes: u64,
     /// For pages of bodies. Past it they lie in files.
     pub pages_bytes: u64,
+    /// For bodies on the disk. Past it pushes are refused.
+    pub disk_bytes: u64,
 }
 
-impl QueueMemory {
+impl QueueBudget {
     /// More than any test needs.
-    pub const AMPLE: QueueMemory = QueueMemory::of(1 << 40);
+    pub const AMPLE: QueueBudget = QueueBudget::of(1 << 40, 1 << 50);
 
-    /// So much in all.
-    pub const fn of(bytes: u64) -> QueueMemory {
-        QueueMemory { rows_bytes: bytes - bytes / 4, pages_bytes: bytes / 4 }
+    /// So much memory in all, and so much of the disk.
+    pub const fn of(bytes: u64, disk_bytes: u64) -> QueueBudget {
+        QueueBudget { rows_bytes: bytes - bytes / 4, pages_bytes: bytes / 4, disk_bytes }
     }
 
     /// The share of one among so many.
     #[must_use]
-    pub fn among(self, count: usize) -> QueueMemory {
+    pub fn among(self, count: usize) -> QueueBudget {
         let count = count.max(1) as u64;
-        QueueMemory { rows_bytes: self.rows_bytes / count, pages_bytes: self.pages_bytes / count }
+        QueueBudget {
+            rows_bytes: self.rows_bytes / count,
+            pages_bytes: self.pages_bytes / count,
+            disk_bytes: self.disk_bytes / count,
+        }
     }
 }
 
@@ -109,7 +115,7 @@ impl Shared {
             scratch: Vec::new(),
             proposed: 0,
             may_add: false,
-            queue_share: QueueMemory::AMPLE,
+            queue_share: QueueBudget::AMPLE,
             calendar: None,
         }
     }

@@ -34,6 +34,9 @@ struct Args {
     /// Print how often each request was made with each option, and what came of it.
     #[arg(long)]
     cells: bool,
+    /// Run and count only the seeds that have topics: one in five has.
+    #[arg(long, conflicts_with_all = ["seed", "speed"])]
+    topics: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -67,10 +70,10 @@ fn main() -> ExitCode {
     };
     #[cfg(not(tercet_mutants))]
     let stops = false;
-    let seeds = match args.seed {
-        Some(seed) => seed..seed + 1,
-        None => args.from..args.from + args.count,
-    };
+    let (first, count) = args.seed.map_or((args.from, args.count), |seed| (seed, 1));
+    let seeds = (first..)
+        .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
+        .take(count as usize);
     let (mut failed, mut worst) = (0, 0);
     let (began, mut simulated, mut operations) = (Instant::now(), Duration::ZERO, 0);
     let mut cells = Cells::default();
@@ -108,7 +111,7 @@ fn main() -> ExitCode {
     if args.cells {
         cells.table().iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
     }
-    if args.seed.is_none() && !args.speed && !stops && args.count >= CELLS_AFTER {
+    if args.seed.is_none() && !args.speed && !args.topics && !stops && args.count >= CELLS_AFTER {
         let missing = cells.missing();
         missing.iter().for_each(|cell| println!("no client ever saw: {cell}"));
         failed += missing.len();

@@ -252,6 +252,9 @@ fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
         disks::SEGMENTS_MAX,
         "--queue-memory",
         QUEUE_MEMORY,
+        // Its disks are filled on purpose, and its backlog may lie in one shard.
+        "--queue-disk",
+        "1GiB",
     ];
     ClusterConfig {
         nodes: config.nodes,

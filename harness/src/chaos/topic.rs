@@ -22,6 +22,7 @@ use crate::load::lines::{spell, spelled};
 use client::topic::{Consume, Fate, Outgoing, Policy, Received, Topic, Verdict};
 use client::{Client, Config, Error};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -71,6 +72,8 @@ pub struct TopicReport {
     pub delivered: u64,
     /// Those that were not the first of their message.
     pub redelivered: u64,
+    /// Those that came within the visibility before, whose living consumer knew by then that its session was over.
+    pub orphaned: u64,
     /// Consumers that died with messages in their hands.
     pub deaths: u64,
     /// Partitions in the end.
@@ -91,10 +94,10 @@ impl TopicReport {
     /// A few lines for people.
     pub fn lines(&self) -> String {
         let TopicReport { sent, deduplicated, moved, lost, delivered, redelivered, .. } = self;
-        let TopicReport { deaths, backlog_max, violations_total, .. } = self;
+        let TopicReport { orphaned, deaths, backlog_max, violations_total, .. } = self;
         let text = format!(
             "topic: {sent} messages acknowledged, {lost} lost, {deduplicated} deduplicated, {moved} in added partitions; \
-             {delivered} deliveries, {redelivered} of them again; {deaths} consumers died; at most {backlog_max} messages \
+             {delivered} deliveries, {redelivered} of them again, {orphaned} for a lost session; {deaths} consumers died; at most {backlog_max} messages \
              waited, with {} MiB of page files; {violations_total} violations",
             self.page_bytes_max >> 20
         );
@@ -121,6 +124,8 @@ struct Shared {
 struct Book {
     tide: Tide,
     groups: Vec<GroupCheck>,
+    /// By group: its last delivery, and the consumer that got it, while that one lives.
+    held: BTreeMap<usize, (usize, Handed, Received)>,
     violations: Violations,
     report: TopicReport,
 }
@@ -281,24 +286,25 @@ impl Shared {
         let mut chance = Random::new(at as u64);
         while self.book().tide < Tide::Over {
             match self.config.clone().connect() {
-                Ok(client) => self.live(client, CONSUMERS[at], &mut chance),
+                Ok(client) => self.live(client, at, &mut chance),
                 Err(_) => sleep(PAUSE),
             }
         }
     }
 
-    fn live(&self, client: Client, (prefetch, visibility_ms): (u32, u32), chance: &mut Random) {
+    fn live(&self, client: Client, at: usize, chance: &mut Random) {
+        let (prefetch, visibility_ms) = CONSUMERS[at];
         let visibility = Duration::from_millis(visibility_ms.into());
         let mut consumer =
             client.topic(TOPIC).consumer(Consume { prefetch, visibility, ..Consume::DEFAULT });
         // A tenth less, for the clocks.
-        let safe_ms = if prefetch > 0 { 0 } else { visibility_ms.min(SESSION_TTL_MS) * 9 / 10 };
+        let safe_ms = if prefetch > 0 { 0 } else { visibility_ms * 9 / 10 };
         let dies_ms = self.now_ms() + chance.u64(LIFE_MS);
         while self.book().tide < Tide::Over {
             let safe_until_ms = self.now_ms() + u64::from(safe_ms);
             let batch = consumer.next_batch(BATCH_MAX, PAUSE).wait();
             let batch = self.book().bear(batch).unwrap_or_default();
-            let judge = |it| self.book().delivered(self.now_ms(), it, safe_until_ms);
+            let judge = |it| self.book().delivered(self.now_ms(), at, it, safe_until_ms);
             let handed: Vec<_> = batch.iter().map(judge).collect();
             let tide = self.book().tide;
             if tide == Tide::Rising {
@@ -306,14 +312,14 @@ impl Shared {
             }
             let is_rough = tide < Tide::Draining && !batch.is_empty();
             if is_rough && self.now_ms() > dies_ms {
-                self.book().report.deaths += 1;
+                self.book().dies(self.now_ms(), at);
                 return client.detach();
             }
             if is_rough && chance.below(NACKED_ONE_IN) == 0 {
                 handed
                     .iter()
                     .flatten()
-                    .for_each(|(group, it)| self.book().groups[*group].nacking(*it));
+                    .for_each(|(group, it)| self.book().groups[*group].may_end(*it, 0));
                 drop(Received::settle_all(&batch, Verdict::Nack(PAUSE)));
             } else if !is_rough || chance.below(FORGOTTEN_ONE_IN) > 0 {
                 self.ack(&batch, &handed);
@@ -330,6 +336,7 @@ impl Shared {
                 Err(Error::Refused { code: Code::StaleDelivery | Code::NotConsumer, .. }) => {
                     Some(Outcome::Stale)
                 }
+                Err(Error::Refused { code: Code::MessageUnknown, .. }) => Some(Outcome::Unknown),
                 other => book.bear(other).map(|()| Outcome::Done),
             };
             if let Some(((group, it), outcome)) = handed.zip(outcome) {
@@ -358,10 +365,21 @@ impl Book {
         result.ok()
     }
 
+    /// A consumer dies. What it has stays its own for as long as its session was confirmed.
+    fn dies(&mut self, now_ms: u64, consumer: usize) {
+        self.report.deaths += 1;
+        for (group, (_, handed, message)) in self.held.iter().filter(|(_, it)| it.0 == consumer) {
+            self.groups[*group]
+                .may_end(*handed, now_ms + message.session_remaining().as_millis() as u64);
+        }
+        self.held.retain(|_, it| it.0 != consumer);
+    }
+
     /// Judges a delivery. Gives its group with it, unless nobody sent such a message.
     fn delivered(
         &mut self,
         now_ms: u64,
+        consumer: usize,
         message: &Received,
         safe_until_ms: u64,
     ) -> Option<(usize, Handed)> {
@@ -380,6 +398,19 @@ impl Book {
         };
         let (id, delivery) = ((message.id.partition, message.id.id), message.delivery);
         let handed = Handed { place, id, delivery, safe_until_ms };
+        let is_last = self
+            .held
+            .get(&group)
+            .is_none_or(|(_, it, _)| (it.place, it.delivery) < (place, delivery));
+        if is_last
+            && let Some((_, before, theirs)) =
+                self.held.insert(group, (consumer, handed, message.clone()))
+            && before.place == place
+            && theirs.session_remaining().is_zero()
+        {
+            self.report.orphaned += u64::from(now_ms < before.safe_until_ms);
+            check.may_end(before, 0);
+        }
         self.violations.take(check.delivered(now_ms, handed));
         Some((group, handed))
     }

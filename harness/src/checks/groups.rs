@@ -13,7 +13,7 @@ pub struct Handed {
     pub id: (u32, u64),
     /// Which delivery of it this is.
     pub delivery: u32,
-    /// Neither its visibility nor its session ends before this, in milliseconds.
+    /// It does not end before this, unless [`GroupCheck::may_end`] says so, in milliseconds.
     pub safe_until_ms: u64,
 }
 
@@ -24,6 +24,8 @@ pub enum Outcome {
     Done,
     /// The delivery had ended.
     Stale,
+    /// The message was not there.
+    Unknown,
 }
 
 /// Watches one group, which has one message in flight at most.
@@ -83,11 +85,11 @@ impl GroupCheck {
         Violation::new(rule, format!("{it:?} at {now_ms} ms, after {last:?}"))
     }
 
-    /// A nack is about to leave.
-    pub fn nacking(&mut self, it: Handed) {
+    /// A delivery may end from some moment on: a nack is about to leave, or its session is not sure to last longer.
+    pub fn may_end(&mut self, it: Handed, at_ms: u64) {
         let last = self.messages[it.place].last.as_mut();
         if let Some(last) = last.filter(|last| last.delivery == it.delivery) {
-            last.safe_until_ms = 0;
+            last.safe_until_ms = last.safe_until_ms.min(at_ms);
         }
     }
 
@@ -100,14 +102,16 @@ impl GroupCheck {
     ///
     /// # Errors
     /// `message-after-ack` when it was done, and there is a later delivery. `group-in-two-hands` when none was, and the group went on.
+    /// `message-lost` when it is not there, and nobody else acknowledged it.
     pub fn acked(&mut self, it: Handed, outcome: Outcome) -> Result<(), Violation> {
         let went_on = self.messages.get(it.place + 1).is_some_and(|next| next.last.is_some());
         let message = &mut self.messages[it.place];
         message.is_gone |= outcome == Outcome::Done;
-        message.acks -= u32::from(outcome == Outcome::Stale);
+        message.acks -= u32::from(outcome != Outcome::Done);
         let came_again = message.last.is_some_and(|last| last.delivery > it.delivery);
         let rule = match outcome {
             Outcome::Done if came_again => "message-after-ack",
+            Outcome::Unknown if message.acks == 0 => "message-lost",
             Outcome::Stale if went_on && message.acks == 0 => "group-in-two-hands",
             _ => return Ok(()),
         };
@@ -139,7 +143,7 @@ mod tests {
         for word in story.split(' ') {
             let verdict = match word {
                 "nack" => {
-                    check.nacking(FIRST);
+                    check.may_end(FIRST, 0);
                     continue;
                 }
                 "ack" => {
@@ -148,6 +152,7 @@ mod tests {
                 }
                 "done" => check.acked(FIRST, Outcome::Done),
                 "stale" => check.acked(FIRST, Outcome::Stale),
+                "unknown" => check.acked(FIRST, Outcome::Unknown),
                 "first" => check.delivered(100, FIRST),
                 "early" => check.delivered(99, AGAIN),
                 "again" => check.delivered(100, AGAIN),
@@ -167,6 +172,8 @@ mod tests {
             ("ack next done", Ok(2)),
             ("nack early", Ok(3)),
             ("again ack stale", Ok(3)),
+            ("again ack ack unknown", Ok(2)),
+            ("ack unknown", Err("message-lost")),
             ("early", Err("message-again-early")),
             ("first", Err("message-twice")),
             ("twin", Err("message-doubled")),

@@ -113,7 +113,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("cancel", &["done"]),
     ("call", &["session-unknown"]),
     ("send to queue", &["Queued", "Duplicate", "Coalesced", "Refused", "Moved"]),
-    ("send to queue", &["queue-full", "topic-behind"]),
+    ("send to queue", &["queue-full", "namespace-full", "topic-behind"]),
     ("receive from queue", &["none", "one", "several", "queue-empty"]),
     ("settle in queue", &["done", "not-consumer", "stale-delivery", "message-unknown"]),
     ("change queue", &["done"]),

@@ -75,6 +75,7 @@ use stages::Stages;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use stranger::Stranger;
+pub use topics::are_used as has_topics;
 
 use watch::Watch;
 use wire::random::Random;

@@ -462,7 +462,7 @@ impl World {
             segment_bytes: self.temper.segment_bytes,
             segments_max: self.temper.segments_max,
             cache_bytes_max: self.temper.lines_bytes_max,
-            queue_memory: self.paging.memory,
+            queue_budget: self.paging.memory,
         }
     }
 

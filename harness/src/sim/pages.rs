@@ -6,7 +6,7 @@
 use super::seats::SeatId;
 use super::{Event, FOUNDERS, Incoming, Options, World, topics};
 use engine::effects::PageJob;
-use engine::engine::{PageFile, QueueMemory};
+use engine::engine::{PageFile, QueueBudget};
 use engine::ids::GroupId;
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +31,7 @@ pub(super) struct Pages {
 
 /// How pages fare in one seed.
 pub(super) struct Paging {
-    pub(super) memory: QueueMemory,
+    pub(super) memory: QueueBudget,
     slow_micros_max: u64,
     reads_badly: u32,
     chance: Random,
@@ -40,7 +40,7 @@ pub(super) struct Paging {
 impl Paging {
     pub(super) fn new(options: &Options) -> Paging {
         let mut chance = Random::new(options.seed ^ 0x7061_6765_7300_0000);
-        let mut memory = QueueMemory::AMPLE;
+        let mut memory = QueueBudget::AMPLE;
         if topics::are_used(options) {
             memory.pages_bytes = [0, 2 << 10, 8 << 10, 24 << 10][chance.usize(..4)];
         }

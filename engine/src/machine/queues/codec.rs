@@ -16,6 +16,7 @@
 //! ```
 //!
 //! A row names its queue by its place among the queues. Sealed pages are named, and not carried.
+//! From version 11 on most messages stand in runs (`runs.rs`).
 
 use super::bodies::BodyAt;
 use super::groups::{MessageGroup, Pace};
@@ -192,19 +193,34 @@ impl Queues {
             let ((queue, from), upto) = (self.walk.at, self.walk.upto);
             let kept = self.walk.kept.keys().next().filter(|at| at.0 == queue).map(|at| at.1);
             let still = self.queues.get(queue).into_iter().flat_map(|row| row.backlog.from(from));
-            for (nth, handle) in still.take_while(|it| it.id < kept.unwrap_or(upto + 1)).enumerate()
-            {
+            let still = still.take_while(|it| it.id < kept.unwrap_or(upto + 1));
+            let (mut still, mut written) =
+                (still.map(|it| self.message_of(queue, it)).peekable(), 0_usize);
+            while let Some(first) = still.next() {
                 let at = begin_row(out);
-                self.put_message(out, &self.message_of(queue, handle), ledger, self.walk.level);
+                let (count, last) = if first.dossier.is_none() && self.walk.level >= Level::BACKLOGS
+                {
+                    self.put_run(
+                        out,
+                        first,
+                        core::iter::from_fn(|| still.next_if(|it| it.dossier.is_none())),
+                    )
+                } else {
+                    self.put_message(out, &first, ledger, self.walk.level);
+                    (1, first.handle.id)
+                };
                 end_row(out, at);
                 self.walk.places.rename(&mut out[at..]);
-                if !slice
-                    .spend(usize::from(nth % MESSAGES_A_ROW == 0), out.len() - at + LENGTH_BYTES)
-                {
-                    self.walk.at.1 = handle.id + 1;
+                let rows =
+                    (written + count).div_ceil(MESSAGES_A_ROW) - written.div_ceil(MESSAGES_A_ROW);
+                written += count;
+                if !slice.spend(rows, out.len() - at + LENGTH_BYTES) {
+                    drop(still);
+                    self.walk.at.1 = last + 1;
                     return SliceProgress::More;
                 }
             }
+            drop(still);
             let before = out.len();
             self.walk.at = kept.map_or((queue + 1, 0), |id| (queue, id + 1));
             if let Some(mut row) = kept.and_then(|id| self.walk.kept.remove(&(queue, id))) {
@@ -373,7 +389,19 @@ impl Queues {
             QueueTable::Common => self.read_common(from)?,
             QueueTable::Queues => self.read_queue(ledger, from)?,
             QueueTable::Groups => self.read_group(ledger, from)?,
-            QueueTable::Messages => self.read_message(ledger, from)?,
+            QueueTable::Messages => {
+                let (id, queue) = self.read_head(from)?;
+                let part = match id {
+                    0 => self.read_run(ledger, queue, from)?,
+                    _ => self.read_message(ledger, (id, queue), from)?,
+                };
+                if let Some(live) =
+                    self.queues[queue].side(Side::Live).filter(|live| *live != queue)
+                {
+                    self.review_partition(ledger, live);
+                }
+                return Ok(part);
+            }
             QueueTable::Memos => {
                 let (number, queue) = self.read_head(from)?;
                 let (kind, label) = from.bytes()?.split_first().ok_or(Corrupt::Malformed)?;
@@ -466,19 +494,29 @@ impl Queues {
         Ok(())
     }
 
+    /// The slot of the group that is named, or [`NIL`].
+    pub(super) fn read_group_name(
+        &self,
+        queue: u32,
+        from: &mut RowReader<'_>,
+    ) -> Result<u32, Corrupt> {
+        match from.bytes()? {
+            [] => Ok(NIL),
+            name => self.find_group(queue, name).ok_or(Corrupt::Malformed),
+        }
+    }
+
     fn read_message(
         &mut self,
         ledger: &mut Ledger,
+        (id, queue): (u64, u32),
         from: &mut RowReader<'_>,
-    ) -> Result<(), Corrupt> {
-        let ((id, queue), priority) = (self.read_head(from)?, from.u8()?);
+    ) -> Result<Part, Corrupt> {
+        let priority = from.u8()?;
         let mut handle = None;
         if from.version >= VERSION_TOPICS {
             let (body, bytes, pushed) = (BodyAt(from.u64()?), from.u32()?, from.time()?);
-            let group = match from.bytes()? {
-                [] => NIL,
-                name => self.find_group(queue, name).ok_or(Corrupt::Malformed)?,
-            };
+            let group = self.read_group_name(queue, from)?;
             if body != BodyAt::INLINE {
                 self.bodies.hold(body, bytes);
             }
@@ -503,10 +541,7 @@ impl Queues {
         if let MessageState::InFlight { session, .. } = self.state(&message) {
             ledger.note_if_ended(session);
         }
-        if let Some(live) = self.queues[queue].side(Side::Live).filter(|live| *live != queue) {
-            self.review_partition(ledger, live);
-        }
-        Ok(())
+        Ok(Part::Last)
     }
 
     /// Puts a wait for a message, which was read, in line.

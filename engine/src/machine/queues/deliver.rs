@@ -2,6 +2,7 @@
 
 use super::messages::{ID_BITS, MessageState, QueueMessage};
 use super::{Queue, Queues};
+use crate::level::Level;
 use crate::limits::{ANSWER_PAGES_MAX, SESSION_FLIGHTS_MAX, WAITERS_MAX};
 use crate::machine::ledger::{Ask, Ledger, Resource, Wait, Waiter, Want};
 use crate::machine::request::SessionCall;
@@ -233,6 +234,9 @@ impl Queues {
         turn: &mut Turn<'_>,
     ) -> Outcome {
         let first = self.next(queue).expect("the caller saw a message");
+        if !self.has_room_for(ledger, &first) {
+            return Outcome::refused(Code::QueueMemory);
+        }
         let deadline = hidden_until(ask.want().visibility_ms, turn.now);
         if let Ask::Receive(want) = ask {
             return self.deliver_several(ledger, first, (session, deadline), want, turn);
@@ -273,7 +277,11 @@ impl Queues {
                     self.group_head(group).filter(|_| !self.groups[group].pace.is_unique)
                 }
             };
-            next = next.filter(|it| !self.is_suspect(it) && !self.is_expired(it, turn.now));
+            next = next.filter(|it| {
+                !self.is_suspect(it)
+                    && !self.is_expired(it, turn.now)
+                    && self.has_room_for(ledger, it)
+            });
         }
         assert!(most == 0 || !rows.is_empty(), "the first one fits");
         if rows.len() == 1 && !want.is_ahead {
@@ -281,6 +289,14 @@ impl Queues {
             self.dossiers.rows_mut()[slot].state = state(true);
         }
         Outcome::Deliveries(rows.into())
+    }
+
+    /// A message in flight has a row, and keeps it if it fails.
+    #[inline]
+    fn has_room_for(&self, ledger: &Ledger, message: &QueueMessage) -> bool {
+        self.affords_delivery(message.queue)
+            || message.dossier.is_some()
+            || ledger.level() < Level::BACKLOGS
     }
 
     /// A message that was lost with a consumer is delivered alone.

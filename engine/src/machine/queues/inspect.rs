@@ -100,6 +100,13 @@ impl Queues {
                 assert_eq!(self.groups[handle.group].line.get(handle.id).is_some(), stands);
             }
         }
+        let tried = self.dossiers.iter().filter(|(_, it)| it.queue == slot && it.delivery > 0);
+        let retries = tried.filter(|(_, it)| matches!(it.state, MessageState::Delayed { .. }));
+        assert_eq!(
+            if counts.delayed > 0 { retries.count() as u64 } else { 0 },
+            queue.retries,
+            "retries are counted"
+        );
         loose.sort_unstable();
         assert!(queue.loose.from(0).eq(loose), "a ready message is in its queue's order");
         assert_eq!(counts, queue.counts, "messages are counted where they are");

@@ -334,6 +334,10 @@ impl Queues {
         }
         if state == MessageState::Ready {
             row.deepen(handle.priority(), by);
+        } else if matches!(state, MessageState::Delayed { .. })
+            && message.dossier.is_some_and(|slot| self.dossiers[slot].delivery > 0)
+        {
+            add(&mut row.retries, by);
         }
         let (line, rank) = match (handle.group, state) {
             (NIL, MessageState::Ready) => (&mut row.loose, handle.order()),

@@ -43,6 +43,7 @@ pub(super) mod show;
 mod trace;
 mod sorted;
 mod codec;
+mod runs;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 
@@ -137,6 +138,8 @@ struct Queue {
     /// How many are ready, by priority.
     depths: Vec<(u8, u64)>,
     counts: Counts,
+    /// How many are delayed after a delivery.
+    retries: u64,
     groups: u64,
     /// What all its rows take, in bytes: 0 = it has none.
     memory: u64,
@@ -173,6 +176,7 @@ impl Queue {
             loose_turns: BTreeMap::new(),
             depths: Vec::new(),
             counts: Counts::default(),
+            retries: 0,
             groups: 0,
             memory: 0,
             waitlist: Waitlist::EMPTY,

@@ -1,15 +1,19 @@
-//! What queues may take: each by its policy, a namespace by its quota, and all of a shard of the nodes' memory.
+//! What queues may take: each by its policy, a namespace by its quota, and all of a shard of the nodes' memory and disks.
 //!
-//! A queue grows only while it has less than [`QUEUE_SHARE_OF_FREE`] times the memory that is free. So however many queues are
-//! full, there is room for a small one.
+//! A queue grows only while it has less than [`QUEUE_SHARE_OF_FREE`] times what is free. So however many queues are
+//! full, there is room for a small one. Deliveries need memory too, and may take some more of it.
 
-use super::Queues;
-use crate::limits::{INLINE_BYTES_MAX, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_SHARE_OF_FREE};
+use super::{Queue, Queues};
+use crate::limits::{
+    DELIVERY_SHARE_OF_FREE, INLINE_BYTES_MAX, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_FLIGHTS_MIN,
+    QUEUE_SHARE_OF_FREE,
+};
+use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 use wire::message::QueueQuota;
-use wire::queues::{Body, Draft, Policy, Quota, Row, WhenFull};
+use wire::queues::{Body, Draft, Policy, Quota, Row, Side, WhenFull};
 use wire::{Code, name};
 
 /// What rows are counted as, in bytes, with their places in tables, orders and timers.
@@ -21,7 +25,7 @@ pub(super) const SCHEDULE_BYTES: i64 = 5 << 10;
 /// What a message is counted as beside its payload where there are no pages.
 const INLINE_OVERHEAD_BYTES: u64 = 128;
 
-/// A shard's share of the memory for queues, as its leader said: the payload of a
+/// A shard's share of the memory and the disk for queues, as its leader said: the payload of a
 /// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueRoom {
@@ -29,17 +33,23 @@ pub struct QueueRoom {
     pub rows_bytes: u64,
     /// The size of a page of bodies.
     pub page_bytes: u32,
+    /// What the bodies of all queues may take, in bytes. Level 12 knows no such limit, and none is not written.
+    pub bodies_bytes: u64,
 }
 
 impl QueueRoom {
     /// Before a leader said anything.
-    pub const UNSAID: QueueRoom = QueueRoom { rows_bytes: u64::MAX, page_bytes: PAGE_BYTES_MAX };
+    pub const UNSAID: QueueRoom =
+        QueueRoom { rows_bytes: u64::MAX, page_bytes: PAGE_BYTES_MAX, bodies_bytes: u64::MAX };
 
     /// Its bytes.
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u64(self.rows_bytes);
         out.put_u32(self.page_bytes);
+        if self.bodies_bytes < u64::MAX {
+            out.put_u64(self.bodies_bytes);
+        }
         out
     }
 
@@ -48,6 +58,7 @@ impl QueueRoom {
         Some(QueueRoom {
             rows_bytes: from.u64().ok()?,
             page_bytes: from.u32().ok()?.min(PAGE_BYTES_MAX),
+            bodies_bytes: from.u64().unwrap_or(u64::MAX),
         })
     }
 }
@@ -82,6 +93,21 @@ impl Queues {
         (self.memory, self.room)
     }
 
+    /// What the bodies of all queues take, in bytes.
+    #[inline]
+    pub(in crate::machine) fn bodies_bytes(&self) -> u64 {
+        self.counts.iter().map(|side| side.bytes).sum()
+    }
+
+    /// What all sides of a queue have of something.
+    #[inline]
+    fn of_sides(&self, queue: Option<u32>, has: impl Fn(&Queue) -> u64) -> u64 {
+        queue.map_or(0, |queue| match self.queues[queue].sides {
+            Some(sides) => sides.iter().map(|side| has(&self.queues[*side])).sum(),
+            None => has(&self.queues[queue]),
+        })
+    }
+
     pub(in crate::machine) fn set_room(&mut self, payload: &[u8]) {
         self.room = QueueRoom::decode(payload).unwrap_or(self.room);
     }
@@ -105,23 +131,27 @@ impl Queues {
             if !quota.creates && self.version(queue) == 0 {
                 return Err(Code::TopicUnknown);
             }
-            if messages + count > quota.messages_max || bytes + pushed.bytes > quota.bytes_max {
+            if messages + for_quota(count) > quota.messages_max
+                || bytes + pushed.bytes > quota.bytes_max
+            {
                 return full(Code::NamespaceFull);
             }
         }
         // Dead letters and kept messages take their room on the disk, too.
-        let bytes_of =
-            |sides: [u32; 3]| sides.iter().map(|it| self.queues[*it].counts.bytes).sum::<u64>();
+        let bytes = self.of_sides(queue, |side| side.counts.bytes);
         match row {
             None => self.vet_queues(1)?,
             Some(row)
                 if row.counts.messages() + count > policy.messages_max
-                    || row.sides.map_or(row.counts.bytes, bytes_of) + pushed.bytes
-                        > policy.bytes_max =>
+                    || bytes + pushed.bytes > policy.bytes_max =>
             {
                 return full(Code::QueueFull);
             }
             Some(_) => {}
+        }
+        let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
+        if bytes / QUEUE_SHARE_OF_FREE >= free {
+            return full(Code::QueueDisk);
         }
         self.vet_memory(queue).or_else(full)
     }
@@ -129,16 +159,24 @@ impl Queues {
     /// Whether a queue may have more rows. One call may take it past its share.
     #[inline]
     pub(super) fn vet_memory(&self, queue: Option<u32>) -> Result<(), Code> {
-        let has = queue.map_or(0, |queue| match self.queues[queue].sides {
-            Some(sides) => sides.iter().map(|side| self.queues[*side].memory).sum(),
-            None => self.queues[queue].memory,
-        });
+        let has = self.of_sides(queue, |side| side.memory);
         assert!(has <= self.memory, "a queue's rows are among those of all");
         let free = self.room.rows_bytes.saturating_sub(self.memory);
         if has / QUEUE_SHARE_OF_FREE < free { Ok(()) } else { Err(Code::QueueMemory) }
     }
 
-    /// The same where there are no pages: all queues share one limit.
+    /// Whether a queue may deliver messages that have no row yet. It may always have a few: else a full one would stay full.
+    /// Only those count that come back by themselves: so no refusal lasts.
+    #[inline]
+    pub(super) fn affords_delivery(&self, queue: u32) -> bool {
+        let free = self.room.rows_bytes.saturating_sub(self.memory);
+
+        let row = &self.queues[queue];
+        row.counts.in_flight + row.retries < QUEUE_FLIGHTS_MIN
+            || self.of_sides(Some(queue), |side| side.memory) / DELIVERY_SHARE_OF_FREE < free
+    }
+
+    /// Whether a queue takes so much more where there are no pages: all queues share one limit.
     #[cold]
     pub(super) fn vet_room_inline(&self, queue: Option<u32>, pushed: &Pushed) -> Result<(), Code> {
         let ([all, ..], count) = (&self.counts, pushed.count as u64);
@@ -198,11 +236,21 @@ impl Queues {
         for slot in 0..self.queues.slots() {
             let Some(row) = self.queues.get(slot) else { continue };
             let quota = self.quota_of(&row.name);
-            if let Some(at) = quota {
+            if let Some(at) = quota.filter(|_| is_in_quota(row.side)) {
                 self.quotas[at].messages += row.counts.messages();
                 self.quotas[at].bytes += row.counts.bytes;
             }
             self.queues.rows_mut()[slot].quota = quota;
         }
     }
+}
+
+/// All messages of a send must fit a quota.
+fn for_quota(count: u64) -> u64 {
+    if mutant::on(Mutant::QuotaPassed) { 1 } else { count }
+}
+
+/// All sides count for a quota.
+fn is_in_quota(side: Side) -> bool {
+    side == Side::Live || !mutant::on(Mutant::QuotaForgetsDead)
 }

@@ -45,8 +45,12 @@ impl<T: Ranked> Sorted<T> {
 
     #[inline]
     pub(super) fn get(&self, rank: u64) -> Option<T> {
-        let first = self.first().filter(|it| it.rank() == rank);
-        first.or_else(|| self.from(rank).next().filter(|it| it.rank() == rank))
+        let run = match self.runs.first_key_value() {
+            None => &self.last,
+            Some((highest, first)) if rank <= *highest => first,
+            Some(_) => self.runs.range(rank..).next().map_or(&self.last, |(_, run)| run),
+        };
+        run.get(place(run, rank)).copied().filter(|it| it.rank() == rank)
     }
 
     /// Those of this rank or a higher one.
@@ -90,9 +94,15 @@ impl<T: Ranked> Sorted<T> {
     }
 
     fn remove_within(&mut self, rank: u64) {
-        let found = self.runs.range_mut(rank..).next();
-        let (key, run) = found.map_or((None, &mut self.last), |(key, run)| (Some(*key), run));
-        let gone = run.remove(place(run, rank));
+        let found = match self.runs.first_entry().filter(|first| rank <= *first.key()) {
+            Some(first) => Some((*first.key(), first.into_mut())),
+            None => self.runs.range_mut(rank..).next().map(|(key, run)| (*key, run)),
+        };
+        let (key, run) = found.map_or((None, &mut self.last), |(key, run)| (Some(key), run));
+        let gone = match place(run, rank) {
+            0 => run.pop_front(),
+            at => run.remove(at),
+        };
         assert!(gone.is_some_and(|it| it.rank() == rank), "what is removed is there");
         match key {
             Some(key) if run.is_empty() => drop(self.runs.remove(&key)),
@@ -108,6 +118,7 @@ impl<T: Ranked> Sorted<T> {
 }
 
 /// Where a rank stands in a run, or would.
+#[inline]
 fn place<T: Ranked>(run: &VecDeque<T>, rank: u64) -> usize {
     match run.front() {
         Some(first) if first.rank() < rank => run.partition_point(|it| it.rank() < rank),

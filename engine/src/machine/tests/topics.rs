@@ -64,7 +64,7 @@ fn rows(applied: Applied) -> Vec<Receipt> {
 impl Kit {
     fn topic(policy: Policy, messages: &str) -> Kit {
         let mut kit = Kit::open_to(4);
-        kit.raise(Level::TOPICS);
+        kit.raise(Level::BACKLOGS);
         kit.pass(1);
         token(kit.set(policy));
         messages.split_whitespace().for_each(|text| _ = kit.sent(draft(text)));
@@ -105,6 +105,14 @@ impl Kit {
     fn send(&mut self, name: &[u8], drafts: &[Draft<'_>]) -> Applied {
         let drafts: Vec<u8> = drafts.iter().flat_map(Row::to_bytes).collect();
         self.asks(1, QueueSend { call: Call::NONE, version: 0, name, drafts: &drafts })
+    }
+
+    /// How many messages a queue takes one by one, and why no more.
+    fn fill(&mut self, name: &str) -> Option<(usize, Code)> {
+        (0..200).find_map(|taken| match self.send(name.as_bytes(), &[draft("-")]) {
+            Applied::Done(Outcome::Refused { code, .. }) => Some((taken, code)),
+            _ => None,
+        })
     }
 
     fn sent(&mut self, draft: Draft<'_>) -> (Fate, u64) {
@@ -430,12 +438,7 @@ fn a_full_queue_says_which_limit_it_met_and_stops_no_other() {
     kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"ns", quota: &quota(true) });
     kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"closed", quota: &quota(false) });
     kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 9_600, ..QueueRoom::UNSAID }.encode());
-    let mut fill = |name: &str| {
-        (0..200).find_map(|taken| match kit.send(name.as_bytes(), &[draft("-")]) {
-            Applied::Done(Outcome::Refused { code, .. }) => Some((taken, code)),
-            _ => None,
-        })
-    };
+    let mut fill = |name| kit.fill(name);
     assert_eq!(fill("ns/t"), Some((0, Code::Busy)));
     assert_eq!(fill("ns/other"), Some((1, Code::NamespaceFull)));
     assert_eq!(fill("closed/new"), Some((0, Code::TopicUnknown)));
@@ -486,4 +489,67 @@ fn a_batch_is_refused_whose_unique_message_meets_another_of_it() {
     let done = kit.asks(1, CacheBatch { call: Call::NONE, name: NAME, writes: &writes });
     assert!(format!("{done:?}").contains("NotUnique"), "{done:?}");
     assert_eq!(kit.drained(), "");
+}
+
+#[test]
+fn a_queue_that_has_its_share_of_the_disk_stops_no_other_and_goes_on_once_it_is_consumed() {
+    let (mut kit, bodies_bytes) = (Kit::topic(ONE, ""), 100 * draft("-").body(0).bytes() as u64);
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { bodies_bytes, ..QueueRoom::UNSAID }.encode());
+    kit.restored();
+    assert_eq!(kit.fill("ns/t"), Some((88, Code::QueueDisk)));
+    assert_eq!(kit.fill("neighbour"), Some((10, Code::QueueDisk)));
+    kit.drained();
+    assert_eq!(kit.fill("ns/t"), Some((80, Code::QueueDisk)));
+}
+
+#[test]
+fn messages_that_all_fail_leave_memory_to_neighbours_and_are_all_delivered_in_the_end() {
+    const SENT: usize = 4_000;
+    let (mut kit, rows_bytes) = (Kit::topic(ONE, ""), 400_000);
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes, ..QueueRoom::UNSAID }.encode());
+    (0..4).for_each(|_| _ = rows(kit.send(NAME, &vec![draft("-"); SENT / 4])));
+    let last = loop {
+        match kit.asks(1, QueueReceive { most: 200, ..RECEIVE }) {
+            Applied::Done(Outcome::Deliveries(all)) => kit.settles(1, Settlement::Nack, 50, &all),
+            last => break last,
+        };
+    };
+    assert_eq!(last, refused(Code::QueueMemory));
+    assert!(kit.machine.queue_room().0 < rows_bytes);
+    assert_eq!(kit.fill("neighbour"), None);
+    // Even with no room at all.
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 0, ..QueueRoom::UNSAID }.encode());
+    while kit.standing().delayed > 0 {
+        kit.tick(50);
+    }
+    let mut handled = 0;
+    while let taken @ [_, ..] = &kit.takes(1, 256)[..] {
+        assert_eq!(kit.settles(1, Settlement::Ack, 0, taken), None);
+        handled += taken.len();
+    }
+    assert_eq!(handled, SENT);
+}
+
+#[test]
+fn a_snapshot_has_three_bytes_for_a_message_that_came_with_its_like() {
+    let (mut kit, mut bytes) = (Kit::topic(ONE, ""), Vec::new());
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 2_000, ..QueueRoom::UNSAID }.encode());
+    (0..10).for_each(|_| _ = rows(kit.send(NAME, &vec![draft("-"); 1_000])));
+    // Their receipts are forgotten.
+    kit.close(1);
+    kit.machine.snapshot_whole(&mut bytes);
+    assert!(bytes.len() < 3 * 10_000, "{}", bytes.len());
+    assert!(kit.sorted(&bytes) == kit.snapshot());
+}
+
+#[test]
+fn dead_letters_and_messages_for_later_keep_no_full_queue_from_delivering() {
+    let mut kit = Kit::topic(ONE, "-1");
+    rows(kit.send(NAME, &vec![Draft { delay_ms: 9_000, ..draft("-") }; 300]));
+    rows(kit.send(NAME, &vec![Draft { ttl_ms: 1, ..draft("-") }; 300]));
+    while kit.standing().dead < 300 {
+        kit.tick(1);
+    }
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 0, ..QueueRoom::UNSAID }.encode());
+    assert_eq!(kit.drained(), "-1");
 }

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use wire::Header;
 use wire::peer::{PageAsk, PageGive};
 
-/// When another replica is asked.
+/// After which silence another replica is asked.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 /// The pages that a replica lacks.
@@ -51,6 +51,13 @@ impl Fetches {
 
     pub(super) fn wake_at(&self) -> Time {
         self.asked.values().copied().min().unwrap_or(Time::MAX)
+    }
+
+    /// A page came: those that were asked for with it may be behind it on the link.
+    fn on_arrival(&mut self, page: u64, now: Time) {
+        self.end(page);
+        self.asked.values_mut().for_each(|until| *until = now + ASK_AGAIN);
+        self.moved_at = Some(now);
     }
 
     fn ask_next(&mut self, now: Time) -> Option<u64> {
@@ -156,8 +163,7 @@ impl Shard {
             pages.hold(page, bodies, Time::ZERO);
             pages.save_below(page + 1);
         }
-        pages.fetches.end(page);
-        pages.fetches.moved_at = Some(step.now);
+        pages.fetches.on_arrival(page, step.now);
         // That one may have gone further than the backup's moment.
         self.end_backup(step);
     }

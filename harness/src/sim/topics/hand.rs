@@ -104,10 +104,15 @@ impl Hand {
     }
 
     pub fn ask<'a>(&mut self, request: impl Into<Request<'a>>) {
+        self.ask_in(None, request);
+    }
+
+    /// The same of a certain shard.
+    pub fn ask_in<'a>(&mut self, shard: Option<u32>, request: impl Into<Request<'a>>) {
         if self.is_ready {
             let (ask, caller) = (Encoded::of(request), Caller::Waits);
             let order =
-                Order { ask, session: SESSION, shard: None, limit: CALL_MAX, bound: None, caller };
+                Order { ask, session: SESSION, shard, limit: CALL_MAX, bound: None, caller };
             self.open.push(self.core.submit(moment(self.now), order));
         }
     }

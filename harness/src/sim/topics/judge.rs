@@ -14,7 +14,7 @@ use engine::machine::{Applied, Machine, MachineConfig, Outcome, Strike, View, Wa
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use wire::message::{CacheRequest, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow};
-use wire::queues::{Event, Receipt, Row, Shown, Side, Stage, Standing, Transition};
+use wire::queues::{Event, Quota, Receipt, Row, Shown, Side, Stage, Standing, Transition};
 use wire::{Code, Request, batch};
 
 /// The judge of one shard.
@@ -74,6 +74,7 @@ impl Judge {
         }
         let step = self.read(entry, applied);
         let served = &self.serve(&step, wakes)?;
+        self.share_quota();
         let mut is_refused = false;
         for (place, it) in &mut self.partitions {
             let (name, rows);
@@ -106,6 +107,27 @@ impl Judge {
             step.refused()
         );
         Ok(())
+    }
+
+    /// Tells each partition what the others leave of the quota. Their counts are the shadow's, and are compared afterwards.
+    fn share_quota(&mut self) {
+        let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
+        let quota = Quota::only(&shown(&Place(0, 0), Shown::Quota))
+            .expect("a machine wrote it")
+            .messages_max;
+        let count = |it: Standing<'_>| it.ready + it.in_flight + it.delayed + it.dead + it.kept;
+        let has = |place| {
+            if quota == u64::MAX {
+                0
+            } else {
+                Standing::only(&shown(place, Shown::Standing)).map_or(0, count)
+            }
+        };
+        let counts: Vec<u64> = self.partitions.keys().map(has).collect();
+        let all: u64 = counts.iter().sum();
+        for (it, own) in self.partitions.values_mut().zip(counts) {
+            it.quota = quota.saturating_sub(all - own);
+        }
     }
 
     fn read<'a>(&mut self, entry: &Entry<'a>, applied: Applied) -> Step<'a> {

@@ -52,7 +52,7 @@ const FIRST_UNIX_MS: u64 = 1_800_000_000_000;
 const CALENDAR_SKEW_MS: u64 = 700;
 
 /// Whether the band comes. Its place among five seeds moves, so that it meets every other kind of seed.
-pub(super) fn are_used(Options { seed, shape, .. }: &Options) -> bool {
+pub fn are_used(Options { seed, shape, .. }: &Options) -> bool {
     *shape == Shape::Drawn && seed % TOPICS_ONE_IN == (seed / TOPICS_ONE_IN * 2 + 3) % TOPICS_ONE_IN
 }
 
@@ -111,7 +111,7 @@ impl World {
         let left: Vec<_> = partitions(&self.watch.twins).filter(|it| !it.is_empty()).collect();
         if (works || is_busy || !left.is_empty()) && hand.tick(self.now, works) {
             if works {
-                hand.work()
+                hand.work(self.watch.twins.len() as u32)
             } else {
                 hand.drain(&left)
             }

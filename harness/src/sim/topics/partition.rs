@@ -94,6 +94,8 @@ pub(super) struct Partition {
     pub schedule: Option<Schedule>,
     /// The reader's position, and until when it surely is known.
     pub position: (u64, u64),
+    /// How many messages the namespace's quota leaves it, beside the other partitions of its shard.
+    pub quota: u64,
     /// Where the transitions go on.
     pub cursor: u64,
 }
@@ -139,6 +141,7 @@ impl Partition {
             waiters: Vec::new(),
             schedule: None,
             position: (0, 0),
+            quota: u64::MAX,
             cursor: 0,
         }
     }

@@ -25,11 +25,7 @@ impl Partition {
                     .filter(|it| self.fate(it).0 == Fate::Queued)
                     .collect();
                 let waits = self.policy.when_full == WhenFull::Wait;
-                (!self.has_room(&drafts)).then_some(if waits {
-                    Code::Busy
-                } else {
-                    Code::QueueFull
-                })
+                self.limit_met(&drafts).map(|code| if waits { Code::Busy } else { code })
             }
             QueueRequest::QueueAck(it) => self.in_flight(it.id, it.delivery).err(),
             QueueRequest::QueueReceive(it) if it.wait_ms == 0 && !self.serves(it) => {
@@ -73,12 +69,18 @@ impl Partition {
         }))
     }
 
-    pub fn has_room(&self, drafts: &[Draft<'_>]) -> bool {
+    fn limit_met(&self, drafts: &[Draft<'_>]) -> Option<Code> {
         let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
         let has: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
         let count = (self.on(Side::Live).count() + drafts.len()) as u64;
-        drafts.is_empty()
-            || count <= self.policy.messages_max && has + bytes <= self.policy.bytes_max
+        match () {
+            () if drafts.is_empty() => None,
+            () if (self.messages.len() + drafts.len()) as u64 > self.quota => {
+                Some(Code::NamespaceFull)
+            }
+            () => (count > self.policy.messages_max || has + bytes > self.policy.bytes_max)
+                .then_some(Code::QueueFull),
+        }
     }
 
     /// What becomes of a message, and the one that it meets.
@@ -292,7 +294,7 @@ impl Partition {
         it.next_ms = strike.next_ms;
         let draft = Draft { priority: it.priority, ..Draft::of(&[]) };
         let draft = Draft { payload: &it.payload.clone(), ..draft };
-        if strike.pushes && self.has_room(&[draft]) {
+        if strike.pushes && self.limit_met(&[draft]).is_none() {
             self.push(&draft, claims)?;
         }
         Ok(())

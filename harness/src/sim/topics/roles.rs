@@ -9,12 +9,12 @@ use client::core::{Ask, Finished, Outcome, Reply};
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::message::{
-    CacheBatch, QueueAck, QueueChange, QueueConfigure, QueueMark, QueuePeek, QueueReceive,
-    QueueRequest, QueueSchedule, QueueSend, QueueSettle, QueueShow,
+    CacheBatch, QueueAck, QueueChange, QueueConfigure, QueueMark, QueuePeek, QueueQuota,
+    QueueReceive, QueueRequest, QueueSchedule, QueueSend, QueueSettle, QueueShow,
 };
 use wire::queues::{
-    Action, Configuring, Draft, Envelope, Fate, Fill, Missed, Policy, Receipt, Row, Settlement,
-    Shown, Side, Stage, Standing, partition,
+    Action, Configuring, Draft, Envelope, Fate, Fill, Missed, Policy, Quota, Receipt, Row,
+    Settlement, Shown, Side, Stage, Standing, partition,
 };
 use wire::{Call, Code, Request, batch};
 
@@ -70,7 +70,7 @@ impl Place {
 
 impl Hand {
     /// Begins the next thing.
-    pub fn work(&mut self) {
+    pub fn work(&mut self, shards: u32) {
         while let Some(due) = self.mind.held.iter().position(|(at, ..)| *at <= self.now) {
             let (_, place, receipts) = self.mind.held.remove(due);
             self.handle(place, receipts);
@@ -86,6 +86,7 @@ impl Hand {
         match (self.role, self.now.0 / 1_000_000 / self.habits.tide_millis % 4) {
             (Role::Producer, 0..=2) if self.chance.bool() => self.produce(place, known),
             (Role::Consumer, 1..) => self.consume(place),
+            (Role::Operator, _) if self.chance.u32(..30) == 0 => self.set_quota(shards),
             (Role::Operator, _) => self.operate(place, known),
             _ => {}
         }
@@ -237,6 +238,14 @@ impl Hand {
         self.set(place.0, version, changed);
     }
 
+    /// Gives the band's namespace a quota in some shard, or takes it away.
+    fn set_quota(&mut self, shards: u32) {
+        let most = self.one_of(&[None, None, Some(12), Some(30)]);
+        let quota = &rows(most.map(|messages_max| Quota { messages_max, ..Quota::NONE }));
+        let shard = Some(self.chance.u32(..shards));
+        self.ask_in(shard, QueueQuota { call: CALL, namespace: b"topic", quota });
+    }
+
     fn show(&mut self, place: Place) {
         self.ask(QueueShow { cursor: 0, shown: Shown::Standing, name: &place.name() });
     }
@@ -321,6 +330,9 @@ impl Hand {
     pub fn on_finished(&mut self, finished: &Finished<'_, Encoded>) {
         self.open.retain(|call| *call != finished.call);
         let Request::Queue(request) = finished.ask.request() else { return };
+        if let QueueRequest::QueueQuota(_) = request {
+            return;
+        }
         let (name, place) = (finished.ask.name(), Place::of(finished.ask.name()));
         let rows = match finished.outcome {
             Outcome::Done { reply: Reply::Queue(got), .. } => got.rows,

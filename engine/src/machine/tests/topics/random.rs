@@ -127,12 +127,19 @@ fn a_replica_that_is_restored_does_the_same_and_slices_show_one_moment() {
         let mut kits = [Kit::open_to(8), Kit::open_to(8)];
         let (mut moment, mut sliced) = (Vec::new(), Vec::new());
         for nth in 0..300 {
-            for kit in kits.iter_mut().filter(|_| nth == 0 || nth == 40) {
-                kit.raise(if nth == 0 { Level::OWNED } else { Level::TOPICS });
-                kit.apply(
-                    kind::QUEUE_ROOM,
-                    &QueueRoom { page_bytes: 2_000, ..QueueRoom::UNSAID }.encode(),
-                );
+            let roomy = QueueRoom { page_bytes: 2_000, ..QueueRoom::UNSAID };
+            let tight =
+                QueueRoom { rows_bytes: 50_000 << (seed % 4), bodies_bytes: 16_000, ..roomy };
+            let raises = [
+                (0, Level::OWNED, roomy),
+                (40, Level::TOPICS, roomy),
+                (120, Level::BACKLOGS, tight),
+            ];
+            if let Some((_, level, room)) = raises.into_iter().find(|it| it.0 == nth) {
+                for kit in &mut kits {
+                    kit.raise(level);
+                    kit.apply(kind::QUEUE_ROOM, &room.encode());
+                }
             }
             let [kit, other] = &mut kits;
             let drawn = seed << 16 | nth;
