@@ -148,10 +148,13 @@ impl World {
         Ok(())
     }
 
-    /// A file that is still there.
+    /// A file that is still there, of a page that is not in use. One may be: a plain queue can end with a message.
     pub(super) fn page_left(&self) -> Option<String> {
         self.engines().find_map(|(at, _)| {
-            let (group, page) = self.seat(at).disk.pages.files.keys().next()?;
+            let is_spent = |(group, page): &&(GroupId, u64)| {
+                self.pages_of(*group).is_none_or(|used| !used.contains_key(page))
+            };
+            let (group, page) = self.seat(at).disk.pages.files.keys().find(is_spent)?;
             Some(format!("\n  group {group}: node {} keeps page {page}", at.node + 1))
         })
     }
