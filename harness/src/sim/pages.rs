@@ -148,7 +148,7 @@ impl World {
         Ok(())
     }
 
-    /// A file that is still there, of a page that is not in use. One may be: a plain queue can end with a message.
+    /// A file that is still there, of a page that is not in use. One may be: nobody drains the stranger's queues.
     pub(super) fn page_left(&self) -> Option<String> {
         self.engines().find_map(|(at, _)| {
             let is_spent = |(group, page): &&(GroupId, u64)| {
