@@ -65,6 +65,10 @@ crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessi
 backlog: release ## Queue ten million messages of 1 KiB in 1 GiB of memory a node, and drain them (MESSAGES=10000000; KEEP=1; 40 GB of disk)
 	$(BENCH) queue-backlog --messages $(MESSAGES) --json "$(REPORTS)/queue-backlog.json"
 
+.PHONY: restarts
+restarts: release ## Restart three nodes one after the other under load; fails at a gap in writes over 50 ms
+	$(BENCH) restarts
+
 .PHONY: run
 run: release ## Start three local nodes until Ctrl-C
 	$(BENCH) nodes

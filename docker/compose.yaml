@@ -8,6 +8,8 @@
 # to the nodes' own addresses: so these are numbers of a network of their own, which a Linux machine reaches too. (A machine
 # that runs Docker inside a virtual one does not: there, run clients in a container of this network.) If
 # the network is taken, name another: TERCET_NET=10.99.0.
+#
+# With --profile monitoring there are Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3000, too.
 version: "3.8"
 
 x-node: &node
@@ -60,6 +62,27 @@ services:
     volumes: ["tercet3:/var/lib/tercet"]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.13" } }
 
+  prometheus:
+    profiles: [monitoring]
+    image: ${PROMETHEUS_IMAGE:-prom/prometheus:v2.53.0}
+    restart: unless-stopped
+    cap_drop: [ALL]
+    ports: ["127.0.0.1:9090:9090"]
+    volumes: ["./monitoring:/etc/prometheus:ro", "prometheus:/prometheus"]
+    networks: [tercet]
+  grafana:
+    profiles: [monitoring]
+    image: ${GRAFANA_IMAGE:-grafana/grafana:11.1.0}
+    restart: unless-stopped
+    cap_drop: [ALL]
+    environment:
+      # Anybody on this machine may look.
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/provisioning/dashboards/tercet.json
+    ports: ["127.0.0.1:3000:3000"]
+    volumes: ["./monitoring/grafana:/etc/grafana/provisioning:ro"]
+    networks: [tercet]
+
 networks:
   tercet:
     ipam:
@@ -70,3 +93,4 @@ volumes:
   tercet1:
   tercet2:
   tercet3:
+  prometheus:

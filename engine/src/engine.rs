@@ -259,6 +259,8 @@ pub enum Input<'a> {
         /// The frame's body.
         body: &'a [u8],
     },
+    /// The node is about to stop: each group that is led here is handed over, where somebody can take it.
+    Resign,
     /// Time passed: at the latest at [`Engine::wake_at`].
     Tick,
 }
@@ -475,6 +477,7 @@ impl Engine {
 
     /// Takes one input, seen at `now`. `now` never goes back.
     pub fn on(&mut self, now: Time, input: Input<'_>, effects: &mut Effects) {
+        self.shared.conns.latencies.now = now;
         match input {
             Input::Opened { conn, request, version } => {
                 self.on_opened(conn, request, version, effects);
@@ -519,6 +522,7 @@ impl Engine {
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
             Input::Nodes { nodes } => self.on_siblings_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),
+            Input::Resign => self.shards.touch_all().for_each(Shard::resign),
             Input::Tick => {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch_due(now).for_each(|shard| shard.on_tick(step));
@@ -529,6 +533,7 @@ impl Engine {
     /// Ends a turn: everything that came in since the last one becomes one batch, one message per
     /// peer, and at most one write.
     pub fn end_turn(&mut self, now: Time, effects: &mut Effects) {
+        self.shared.conns.latencies.now = now;
         self.shared.may_add = !self.shards.anyone_teaches();
         for at in 0..self.shards.len() {
             if !self.shards.is_due(at, now) {
@@ -615,6 +620,7 @@ impl Engine {
             connections: self.shared.conns.open_count(),
             peers: self.shared.peers.status(now).collect(),
             reads: self.shared.reads(now),
+            latencies: self.shared.conns.latencies.status(),
         }
     }
 

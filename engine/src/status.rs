@@ -23,6 +23,17 @@ pub struct EngineStatus {
     pub peers: Vec<TwinStatus>,
     /// How reads are made just now: by index while clocks drift, whatever is configured.
     pub reads: ReadMode,
+    /// Of each kind of request that was answered: how long that took.
+    pub latencies: Vec<(wire::Kind, Latency)>,
+}
+
+/// How long requests took from the turn that brought them to the one that answered them, in microseconds.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Latency {
+    /// Step `i` counts those below `2^i` and not below `2^(i-1)`; the last one is open.
+    pub steps: [u64; 32],
+    /// All together.
+    pub sum: u64,
 }
 
 /// An engine's twin on another node.
@@ -58,6 +69,10 @@ pub struct GroupStatus {
     pub confirmed: Option<Duration>,
     /// How long a majority may be silent before its leader gives up.
     pub patience: Duration,
+    /// Whether it has once had all that its group had committed, since it was opened.
+    pub has_caught_up: bool,
+    /// Whether it is to hand over, does, or has and knows no new leader yet.
+    pub awaits_heir: bool,
     /// The highest index known to be committed.
     pub commit: Index,
     /// The highest index applied.

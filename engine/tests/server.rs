@@ -76,16 +76,29 @@ impl Node {
 
     /// Asks until a path is answered with 200, and gives the body.
     fn wait_for(&mut self, path: &str) -> String {
+        self.wait_until(path, 200, "")
+    }
+
+    fn wait_unready(&mut self, why: &str) {
+        self.wait_until("/readyz", 503, why);
+    }
+
+    fn wait_until(&mut self, path: &str, status: u16, says: &str) -> String {
         let until = Instant::now() + PATIENCE;
         loop {
             if let Ok(answer) = get(self.http, path)
-                && answer.starts_with("HTTP/1.1 200 ")
+                && answer.starts_with(&format!("HTTP/1.1 {status} "))
+                && answer.contains(says)
             {
                 return answer.split_once("\r\n\r\n").unwrap().1.to_owned();
             }
             let log = || std::fs::read_to_string(&self.log).unwrap();
             assert_eq!(self.child.try_wait().unwrap(), None, "the node ended: {}", log());
-            assert!(Instant::now() < until, "{path} was never answered with 200: {}", log());
+            assert!(
+                Instant::now() < until,
+                "{path} was never answered with {status} {says}: {}",
+                log()
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -180,7 +193,7 @@ fn a_node_serves_refuses_a_second_owner_stops_in_order_and_starts_again_with_few
     assert_eq!(groups.len(), 5);
     assert!(groups.iter().all(|g| g["role"] == "leader" && g["leader"] == 1), "{groups:?}");
     let metrics = node.wait_for("/metrics");
-    assert!(metrics.contains("\ntercet_node_ready 1.0\n") && metrics.ends_with("# EOF\n"));
+    assert!(metrics.contains("\ntercet_node_ready 1.0\n"));
 
     let at = other.to_string();
     let (line, code) = refusal(&["--data-dir", dir.to_str().unwrap(), "--listen", &at]);
@@ -237,7 +250,11 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
         let more = ["--node", &id, "--peers", &peers, "--cores", "1", "--shards", "3"];
         Node::start(&place.0.join(&id), listens[at], https[at], &more)
     };
-    let mut nodes: Vec<Node> = (0..3).map(start).collect();
+    // As an ordered StatefulSet starts them: the next once this one lives.
+    let mut nodes = vec![start(0)];
+    nodes[0].wait_for("/livez");
+    nodes[0].wait_unready(&format!("waits for node 2 at {}, node 3", listens[1]));
+    nodes.extend([1, 2].map(start));
     let clusters: Vec<_> = nodes
         .iter_mut()
         .map(|node| {
@@ -252,6 +269,12 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
     nodes.push(start(2));
     nodes[2].wait_for("/readyz");
     assert_eq!(nodes[2].status()["cluster"], clusters[0]);
+
+    drop(nodes.pop());
+    std::fs::remove_dir_all(place.0.join("3")).unwrap();
+    nodes.push(start(2));
+    nodes[2].wait_for("/livez");
+    nodes[2].wait_unready("tercet cluster replace-node 3");
     for node in nodes {
         assert_eq!(node.stop(), Some(0));
     }

@@ -7,7 +7,7 @@ use engine::edge::bridge::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, m
 use engine::edge::config::{
     Arguments, CACHE_BYTES_DEFAULT, Command, Config, ConfigError, Pin, REPLICATION, Wal,
 };
-use engine::edge::control::{self, Setup, Stop};
+use engine::edge::control::{self, ControlPlane, Setup, Stop};
 use engine::edge::data::{self, DataPlane, Plan, StartError};
 use engine::edge::manifest::{DataDir, DirError, Manifest, new_incarnation};
 use engine::edge::net::Seats;
@@ -16,6 +16,7 @@ use engine::edge::repair::Repair;
 use engine::edge::report::Facts;
 use engine::edge::restore::{Backup, RestoreError};
 use engine::edge::ring::RingError;
+use engine::edge::startup::Startup;
 use engine::edge::wal::{Writer, segments, trial};
 use engine::edge::{environment, logs, memory, snapshots};
 use engine::engine::EngineConfig;
@@ -170,7 +171,8 @@ struct Node {
     dir: Arc<DataDir>,
     manifest: Manifest,
     listener: TcpListener,
-    http: TcpListener,
+    control: ControlPlane,
+    http: SocketAddr,
     bound: SocketAddr,
     advertised: String,
     post: Post<ToControl>,
@@ -189,7 +191,10 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
     };
     tell_what_is_kept(&config, &manifest);
     let listener = bind("the data plane", "listen", config.listen)?;
-    let http = bind("HTTP", "http", config.http)?;
+    let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
+    let http = asked.local_addr().unwrap_or(config.http);
+    startup.say("it asks its peers for their cluster");
+    let control = control::start(asked, startup.clone()).map_err(Failure::System)?;
     let (post, inbox) =
         mailbox(CONTROL_MAILBOX_MAX).map_err(|e| Failure::System(format!("no mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
@@ -197,6 +202,14 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
         .map_err(|e| Failure::System(format!("signals can't be watched: {e}")))?;
     let bound = listener.local_addr().map_err(|e| Failure::Birth(BirthError::Listen(e)))?;
     let advertised = config.advertised(bound);
+    if bound.ip().is_unspecified()
+        && config.advertise.is_none()
+        && config.peers.address(config.node).is_none()
+    {
+        warn!(
+            "this node listens on every address, and tells clients to go to {advertised}: only those on this machine can. For others give --advertise HOST:PORT"
+        );
+    }
     let founder = Newborn {
         listener: &listener,
         dir: Arc::clone(&dir),
@@ -207,17 +220,20 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
         engines_asked: config.engines_asked,
         level_max: config.level_max,
         stop: stop.flag(),
+        startup: startup.clone(),
     };
     let manifest = match birth::join_cluster(founder) {
         Err(BirthError::Stopped) => return Ok(None),
         joined => joined.map_err(Failure::Birth)?,
     };
+    startup.say("it reads its journals and snapshots");
     Ok(Some(Node {
         config,
         started,
         dir,
         manifest,
         listener,
+        control,
         http,
         bound,
         advertised,
@@ -272,17 +288,17 @@ fn serve(mut node: Node) -> Result<(), Failure> {
     facts.renewed = manifest.renewed.clone();
     facts.startup = node.started.elapsed();
     tell_ready(&facts);
-    let control = control::start(Setup {
+    let ended = node.control.run(Setup {
         inbox: node.inbox,
-        http: node.http,
         facts,
         plane: Arc::downgrade(&plane),
         dir: Arc::clone(&node.dir),
         manifest,
         nodes,
         stop: node.stop,
+        // One for the hand-over, and one for an election if that fails.
+        resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
-    let ended = control.and_then(control::ControlPlane::join);
     plane.stop();
     finish(ended, plane)?;
     info!("stopped");
@@ -538,7 +554,7 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>) -> Facts {
         writer_why: manifest.writer_why.clone(),
         listen: node.bound.to_string(),
         advertise: node.advertised.clone(),
-        http: node.http.local_addr().unwrap_or(config.http).to_string(),
+        http: node.http.to_string(),
         started: node.started,
         startup: node.started.elapsed(),
         settings: Config { cache_bytes_max: Some(manifest.cache_bytes_max), ..config.clone() }

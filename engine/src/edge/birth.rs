@@ -37,6 +37,7 @@ mod tests;
 
 use super::config::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, FOUNDERS_MAX, Peers, SHARDS_MAX};
 use super::manifest::{DataDir, DirError, Manifest, new_cluster};
+use super::startup::Startup;
 use crate::effects::Outdated;
 use crate::engine::Founder;
 use crate::ids::{ClusterId, Incarnation, NodeId};
@@ -108,6 +109,8 @@ pub struct Newborn<'a> {
     pub level_max: Level,
     /// Set when the node is to stop.
     pub stop: &'a AtomicBool,
+    /// Where it says for whom it waits.
+    pub startup: Startup,
 }
 
 /// Waits until the node belongs to a cluster, and gives its manifest with the founders' present
@@ -117,7 +120,7 @@ pub struct Newborn<'a> {
 /// [`BirthError`].
 pub fn join_cluster(newborn: Newborn<'_>) -> Result<Manifest, BirthError> {
     let Newborn { listener, dir, manifest, peers, advertised, level_max, stop, .. } = newborn;
-    let Newborn { cache_bytes_asked, engines_asked, .. } = newborn;
+    let Newborn { cache_bytes_asked, engines_asked, startup, .. } = newborn;
     let was_born = manifest.is_born();
     if was_born {
         check_cache_size(dir.path(), manifest.cache_bytes_max, cache_bytes_asked)?;
@@ -136,6 +139,7 @@ pub fn join_cluster(newborn: Newborn<'_>) -> Result<Manifest, BirthError> {
         cache_bytes_asked,
         engines_asked,
         level_max,
+        startup,
         over: AtomicBool::new(false),
         talks: AtomicUsize::new(0),
     });
@@ -187,6 +191,7 @@ struct Shared {
     cache_bytes_asked: Option<u64>,
     engines_asked: Option<u32>,
     level_max: Level,
+    startup: Startup,
     /// Set when there is nothing left to wait for.
     over: AtomicBool,
     talks: AtomicUsize,
@@ -425,6 +430,9 @@ impl Shared {
         } else {
             info!("waiting for {says}");
         }
+        if !state.told_left_out {
+            self.startup.say(format!("it waits for {says}"));
+        }
         state.waits = says;
     }
 
@@ -468,9 +476,11 @@ impl Shared {
 
     fn tell_left_out(&self, cluster: &str, node: NodeId) {
         let at = &self.advertised;
-        warn!(
+        let says = format!(
             "{cluster} exists and does not know this data directory: waiting to be added to it (`tercet cluster add-node {at}`) or, if node {node} has lost its own, to take its place (`tercet cluster replace-node {node} {at}`)"
         );
+        warn!("{says}");
+        self.startup.say(says);
     }
 
     fn found_and_tell(&self, present: &[Present]) {

@@ -204,6 +204,11 @@ pub enum ToCore {
         /// Comes back with the answer.
         ticket: u64,
     },
+    /// The node is about to stop: the engine hands its groups over.
+    Resign {
+        /// The engine.
+        engine: u32,
+    },
     /// A socket whose first frame names an engine of this thread, with the bytes read so far.
     Socket {
         /// The socket.

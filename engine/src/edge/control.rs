@@ -5,7 +5,8 @@
 //! A glommio executor of its own, pinned nowhere. Its main task empties the mailbox that the engines
 //! fill and waits for the doorbell. Beside it run: a task that writes snapshots part by part, a
 //! thread that makes segments (64 MiB of zeros each, which must delay nothing here), one that keeps the
-//! manifest, two for pages of messages, and HTTP.
+//! manifest, two for pages of messages, and HTTP. That answers from the first moment on. A stop that is asked for hands
+//! every group over first.
 //!
 //! # Invariants
 //!
@@ -21,17 +22,20 @@ mod works;
 use super::bridge::{Fatal, Inbox, Post, ToControl, ToCore};
 use super::counters::Counters;
 use super::data::DataPlane;
-use super::http::{self, Site};
+use super::http::{self, Serving, Site};
 use super::manifest::{DataDir, Manifest};
 use super::report::{Facts, Gathered, NoteCounts, Phase, Report};
+use super::startup::Startup;
 use crate::effects::Note;
 use crate::ids::NodeId;
 use crate::machine::meta::{Meta, Node, Standing};
+use crate::status::EngineStatus;
+use crossbeam::channel::{Receiver, Sender, TryRecvError};
 use glommio::io::BufferedFile;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use pages::Pagers;
 use questions::Questions;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
@@ -51,6 +55,8 @@ const RING_DEPTH: usize = 64;
 const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
 /// How long a message for a core rests when the core's mailbox is full.
 const FULL_REST: Duration = Duration::from_millis(1);
+/// How often it looks whether the node has started, or has handed its groups over.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 const PAGE_DAMAGED: &str = "a page of messages is missing or damaged, and is fetched from another node. Check the disk. Where no node has it, its messages can only be purged";
 const QUEUES_FULL: &str = "queues have nearly all of their memory, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
@@ -90,8 +96,7 @@ impl Stop {
 pub struct Setup {
     /// Where the engines' messages come out.
     pub inbox: Inbox<ToControl>,
-    /// Where HTTP is served.
-    pub http: TcpListener,
+
     /// What does not change.
     pub facts: Facts,
     /// The data plane. Whoever owns it can join it once the control plane has ended.
@@ -104,40 +109,60 @@ pub struct Setup {
     pub nodes: Meta,
     /// Whether the node is to stop.
     pub stop: Stop,
+    /// How long a stop waits for groups to be handed over.
+    pub resign_within: Duration,
 }
 
 /// The running control plane.
 pub struct ControlPlane {
     thread: ExecutorJoinHandle<Option<Fatal>>,
+    setup: Sender<Setup>,
 }
 
 impl ControlPlane {
-    /// Waits until the node is to stop: on request (`None`), or because it can't go on. The data plane
+    /// Serves a data plane until the node is to stop: on request (`None`), or because it can't go on. The data plane
     /// has then been asked to end.
     ///
     /// # Errors
     /// When the executor itself failed.
-    pub fn join(self) -> Result<Option<Fatal>, String> {
+    pub fn run(self, setup: Setup) -> Result<Option<Fatal>, String> {
+        // If its thread is gone, joining it says why.
+        let _ = self.setup.send(setup);
         self.thread.join().map_err(|e| e.to_string())
     }
 }
 
-/// Starts the control plane.
+/// Starts the control plane. Until it is given a data plane it only answers HTTP, by what `startup` says.
 ///
 /// # Errors
 /// When there is no thread or no executor for it.
-pub fn start(setup: Setup) -> Result<ControlPlane, String> {
+pub fn start(http: TcpListener, startup: Startup) -> Result<ControlPlane, String> {
+    let (setup, given) = crossbeam::channel::bounded(1);
     let thread = LocalExecutorBuilder::new(Placement::Unbound)
         .name("tercet-control")
         .io_memory(IO_BYTES)
         .ring_depth(RING_DEPTH)
-        .spawn(move || run(setup))
+        .spawn(move || attend(http, startup, given))
         .map_err(|e| e.to_string())?;
-    Ok(ControlPlane { thread })
+    Ok(ControlPlane { thread, setup })
 }
 
-async fn run(setup: Setup) -> Option<Fatal> {
-    let Setup { inbox, http, facts, plane, dir, manifest, nodes, stop } = setup;
+async fn attend(http: TcpListener, startup: Startup, given: Receiver<Setup>) -> Option<Fatal> {
+    let site = Rc::new(Site { startup, serving: OnceCell::new() });
+    let answering = glommio::spawn_local(http::serve(http, Rc::clone(&site)));
+    let ended = loop {
+        match given.try_recv() {
+            Ok(setup) => break run(setup, &site).await,
+            Err(TryRecvError::Disconnected) => break None,
+            Err(TryRecvError::Empty) => glommio::timer::sleep(LOOK_EVERY).await,
+        }
+    };
+    answering.cancel().await;
+    ended
+}
+
+async fn run(setup: Setup, site: &Site) -> Option<Fatal> {
+    let Setup { inbox, facts, plane, dir, manifest, nodes, stop, resign_within } = setup;
     let node = facts.node;
     let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes));
@@ -159,16 +184,17 @@ async fn run(setup: Setup) -> Option<Fatal> {
         Err(e) => return Some(Fatal::PageWrite(format!("no thread for it: {e}"))),
     };
     let (jobs, snapshots) = works.start_snapshots(Rc::clone(&state));
-    let site = Site { facts: Rc::clone(&state.facts), gather: gather(&state) };
-    let serving = glommio::spawn_local(http::serve(http, Rc::new(site)));
+    site.serving.get_or_init(|| Serving { facts: Rc::clone(&state.facts), gather: gather(&state) });
 
-    let bell = match inbox.bell().try_clone_to_owned() {
-        // SAFETY: the descriptor was just duplicated, and `into_raw_fd` gave it up: it is owned once.
-        Ok(bell) => unsafe { BufferedFile::from_raw_fd(bell.into_raw_fd()) },
-        Err(e) => return Some(Fatal::Ring(format!("no descriptor for the doorbell: {e}"))),
+    let bell = match doorbell(&inbox) {
+        Ok(bell) => bell,
+        Err(fatal) => return Some(fatal),
     };
     let mut leaders = Leaders::default();
-    while !stop.is_asked() && state.fatal.borrow().is_none() {
+    while state.leave.get() != Leave::Done && state.fatal.borrow().is_none() {
+        if stop.is_asked() && state.leave.replace(Leave::Resigning) == Leave::Stays {
+            glommio::spawn_local(resign(Rc::clone(&state), stop.clone(), resign_within)).detach();
+        }
         while let Some(message) = inbox.take() {
             match message {
                 ToControl::MakeSegment { engine, slot } => deliver(&segments, (engine, slot)).await,
@@ -200,11 +226,9 @@ async fn run(setup: Setup) -> Option<Fatal> {
             state.fail(0, Fatal::Ring(format!("waiting for the doorbell: {e}")));
         }
     }
-    if stop.is_asked() {
-        info!("stopping");
-    }
+
     cores.stop();
-    serving.cancel().await;
+
     snapshots.cancel().await;
     drop((segments, manifests));
     // They end after the file that they are at; their panics have been told.
@@ -212,6 +236,45 @@ async fn run(setup: Setup) -> Option<Fatal> {
     let _ = keeper.join();
     pagers.join();
     state.fatal.take()
+}
+
+fn doorbell(inbox: &Inbox<ToControl>) -> Result<BufferedFile, Fatal> {
+    let bell = inbox.bell().try_clone_to_owned();
+    let bell = bell.map_err(|e| Fatal::Ring(format!("no descriptor for the doorbell: {e}")))?;
+    // SAFETY: the descriptor was just duplicated, and `into_raw_fd` gave it up: it is owned once.
+    Ok(unsafe { BufferedFile::from_raw_fd(bell.into_raw_fd()) })
+}
+
+/// How far a stop has come that was asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leave {
+    Stays,
+    Resigning,
+    Done,
+}
+
+/// Has every group handed over, and lets the node stop once others lead them, or the time is over.
+async fn resign(state: Rc<State>, stop: Stop, within: Duration) {
+    info!("stopping");
+    let handed_over = async {
+        for engine in 0..state.facts.engines {
+            state.tell_engine(engine, ToCore::Resign { engine }).await;
+        }
+        loop {
+            // What was gathered before says nothing.
+            let engines = state.questions.ask_anew(&state.cores, state.facts.engines).await;
+            let is_done = |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_heir);
+            if engines.iter().filter(is_done).count() == state.facts.engines as usize {
+                return Ok(());
+            }
+            glommio::timer::sleep(LOOK_EVERY).await;
+        }
+    };
+    if glommio::timer::timeout(within, handed_over).await.is_err() {
+        warn!("not every group found a new leader within {within:?}: stopping all the same");
+    }
+    state.leave.set(Leave::Done);
+    stop.bell.ring();
 }
 
 /// Groups with their terms, "group@term", by their new leader.
@@ -230,7 +293,7 @@ fn tell_leaders(me: NodeId, leaders: &mut Leaders) {
 }
 
 /// Sends to a bounded channel of another thread without blocking this one.
-async fn deliver<T>(to: &crossbeam::channel::Sender<T>, mut message: T) {
+async fn deliver<T>(to: &Sender<T>, mut message: T) {
     use crossbeam::channel::TrySendError::{Disconnected, Full};
     loop {
         match to.try_send(message) {
@@ -303,6 +366,7 @@ struct State {
     long_way_told: Cell<Option<Instant>>,
     /// Whether all groups that are to be here were here once.
     was_whole: Cell<bool>,
+    leave: Cell<Leave>,
     /// The cluster's nodes.
     nodes: RefCell<Meta>,
 }
@@ -317,6 +381,7 @@ impl State {
             questions: Questions::default(),
             long_way_told: Cell::default(),
             was_whole: Cell::default(),
+            leave: Cell::new(Leave::Stays),
             nodes: RefCell::new(nodes),
         }
     }
@@ -436,7 +501,9 @@ impl State {
     async fn gathered(&self) -> Gathered {
         let engines = self.questions.ask(&self.cores, self.facts.engines).await;
         let fatal = self.fatal.borrow().clone();
-        let lacking = engines.iter().map(|engine| engine.lacking).sum();
+        let behind =
+            |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();
+        let lacking = engines.iter().map(|engine| engine.lacking.max(behind(engine))).sum();
         if lacking == 0 && engines.len() == self.facts.engines as usize {
             self.was_whole.set(true);
         }
@@ -446,7 +513,11 @@ impl State {
             engines,
             counters: self.cores.counters(),
             notes: self.notes.get(),
-            phase: if fatal.is_some() { Phase::Stopping } else { Phase::Running },
+            phase: if fatal.is_some() || self.leave.get() != Leave::Stays {
+                Phase::Stopping
+            } else {
+                Phase::Running
+            },
             fatal,
             nodes: self.nodes.borrow().clone(),
         }

@@ -292,6 +292,7 @@ impl Core {
                 ToCore::Report { engine, json } => {
                     self.seat(engine).on(now, Input::Report { json: &json });
                 }
+                ToCore::Resign { engine } => self.seat(engine).on(now, Input::Resign),
                 ToCore::Status { ticket } => {
                     for seat in &self.seats {
                         let status = seat.engine.status(now);

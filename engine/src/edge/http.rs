@@ -6,11 +6,11 @@
 //! | path | answer |
 //! |---|---|
 //! | `/status` | the node's state, JSON ([`super::report`]) |
-//! | `/metrics` | OpenMetrics text ([`super::metrics`]) |
+//! | `/metrics` | Prometheus text, or OpenMetrics where that is accepted ([`super::metrics`]) |
 //! | `/livez` | 200 while the process answers |
-//! | `/readyz` | 200 when every group that the node keeps knows a leader, else 503 and why |
+//! | `/readyz` | 200 when every group that the node keeps knows a leader and has caught up, else 503 and why |
 //!
-//! Errors are RFC 9457 problem documents.
+//! Errors are RFC 9457 problem documents. While the node starts, all but `/livez` is 503, and says what it waits for.
 //!
 //! # Left out
 //!
@@ -19,15 +19,16 @@
 
 mod io;
 
-use super::metrics;
+use super::metrics::{self, Exposition};
 use super::report::{Facts, Gathered, Report};
+use super::startup::Startup;
 use glommio::net::{TcpListener, TcpStream};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::convert::Infallible;
 use std::future::Future;
 use std::os::fd::{FromRawFd, IntoRawFd};
@@ -55,6 +56,14 @@ pub type Gather = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Gathered>>>>;
 
 /// What is served.
 pub struct Site {
+    /// What the node waits for.
+    pub startup: Startup,
+    /// Set once it has started.
+    pub serving: OnceCell<Serving>,
+}
+
+/// What there is to see of a node that has started.
+pub struct Serving {
     /// What does not change.
     pub facts: Rc<Facts>,
     /// Where the rest comes from.
@@ -98,7 +107,7 @@ async fn converse(stream: TcpStream, site: Rc<Site>, open: &Cell<usize>) {
     let service = service_fn(move |request: Request<Incoming>| {
         hears.set(Instant::now());
         let site = Rc::clone(&site);
-        async move { Ok::<_, Infallible>(answer(&site, request.method(), request.uri().path()).await) }
+        async move { Ok::<_, Infallible>(answer(&site, &request).await) }
     });
     let mut http = hyper::server::conn::http1::Builder::new();
     http.max_buf_size(HEAD_BYTES_MAX);
@@ -123,7 +132,8 @@ async fn converse(stream: TcpStream, site: Rc<Site>, open: &Cell<usize>) {
 
 type Answer = Response<Full<Bytes>>;
 
-async fn answer(site: &Site, method: &Method, path: &str) -> Answer {
+async fn answer(site: &Site, request: &Request<Incoming>) -> Answer {
+    let (method, path) = (request.method(), request.uri().path());
     let known = ["/status", "/metrics", "/livez", "/readyz"];
     if !known.contains(&path) {
         let detail = format!("there is no {path}; there are {}", known.join(", "));
@@ -138,6 +148,9 @@ async fn answer(site: &Site, method: &Method, path: &str) -> Answer {
     if path == "/livez" {
         return respond(StatusCode::OK, "text/plain; charset=utf-8", "live\n".into());
     }
+    let Some(site) = site.serving.get() else {
+        return problem(StatusCode::SERVICE_UNAVAILABLE, &site.startup.why());
+    };
     let gathered = (site.gather)().await;
     match path {
         "/status" => {
@@ -145,8 +158,11 @@ async fn answer(site: &Site, method: &Method, path: &str) -> Answer {
             respond(StatusCode::OK, "application/json", json.into())
         }
         "/metrics" => {
-            let text = metrics::text(&site.facts, &gathered);
-            respond(StatusCode::OK, metrics::MEDIA_TYPE, text.into())
+            let accepted =
+                request.headers().get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+            let format = Exposition::accepted(accepted);
+            let text = format.of(metrics::text(&site.facts, &gathered));
+            respond(StatusCode::OK, format.media_type(), text.into())
         }
         _ => match gathered.unready(&site.facts) {
             None => respond(StatusCode::OK, "text/plain; charset=utf-8", "ready\n".into()),

@@ -1,8 +1,12 @@
-//! `GET /metrics`: what a node counts, as Prometheus reads it (OpenMetrics text, version 1.0).
+//! `GET /metrics`: what a node counts, as Prometheus reads it.
 //!
 //! Names are `tercet_<area>_<what>_<unit>`. Labels are numbers of the node's own parts (`core`,
 //! `engine`, `group`, `peer`) and words of a fixed set; a user's name is never one, since that would
 //! make a time series for each.
+
+mod exposition;
+
+pub use exposition::Exposition;
 
 use super::counters::{Count, Counters, FAMILIES, Histogram, STEPS};
 use super::report::{Facts, Gathered, Phase};
@@ -12,12 +16,10 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
 use std::fmt;
 
-/// The media type of what [`text`] gives.
-pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-/// All metrics as text.
+/// All metrics, as OpenMetrics.
 pub fn text(facts: &Facts, gathered: &Gathered) -> String {
     let mut registry = Registry::with_prefix("tercet");
     registry.register_collector(Box::new(Scrape {
@@ -42,6 +44,7 @@ impl Collector for Scrape {
         let mut families = Families(encoder);
         self.node(&mut families)?;
         self.cores(&mut families)?;
+        self.requests(&mut families)?;
         self.journals(&mut families)?;
         self.groups(&mut families)
     }
@@ -135,7 +138,7 @@ const CORE_COUNTERS: [CoreCount; 16] = [
 
 type GroupNumber = (&'static str, &'static str, fn(&GroupStatus) -> u64);
 
-const GROUP_GAUGES: [GroupNumber; 29] = [
+const GROUP_GAUGES: [GroupNumber; 25] = [
     ("raft_leader", "1 where this node leads the group", |g| u64::from(g.role == "leader")),
     ("raft_serves", "1 where this node leads the group and a majority follows it", |g| {
         u64::from(g.serves())
@@ -151,23 +154,9 @@ const GROUP_GAUGES: [GroupNumber; 29] = [
     ("lock_live", "Locks that are held, or keep a value or a time", |g| g.machine.locks),
     ("lock_grants", "Grants of locks: one for each holder", |g| g.machine.lock_grants),
     ("lock_waiters", "Callers that wait for a lock", |g| g.machine.lock_waiters),
-    (
-        "lock_leases_expired_since_start",
-        "Grants that ended with their lease since the start",
-        |g| g.machine.lock_leases_expired,
-    ),
-    ("lock_probes_since_start", "Probes for deadlocks over several shards since the start", |g| {
-        g.circles.probes
-    }),
-    (
-        "lock_deadlocks_since_start",
-        "Waits for locks that ended as a deadlock since the start",
-        |g| g.machine.lock_deadlocks,
-    ),
     ("queue_live", "Queues", |g| g.machine.queues),
     ("cache_lines", "Cache lines", |g| g.machine.lines),
     ("cache_lines_bytes", "What the cache lines take", |g| g.machine.line_bytes),
-    ("cache_evictions_since_start", "Lines evicted since the start", |g| g.machine.evictions),
     ("cache_agents", "Near caches that follow their copies, where the shard is led", |g| {
         g.copies.agents
     }),
@@ -186,7 +175,15 @@ const GROUP_GAUGES: [GroupNumber; 29] = [
 type GroupCount = (&'static str, &'static str, fn(&GroupStatus) -> f64);
 
 /// What every replica counts, whoever leads.
-const GROUP_COUNTERS: [GroupCount; 26] = [
+const GROUP_COUNTERS: [GroupCount; 30] = [
+    ("lock_leases_expired", "Grants that ended with their lease, by replica", |g| {
+        g.machine.lock_leases_expired as f64
+    }),
+    ("lock_probes", "Probes for deadlocks over several shards", |g| g.circles.probes as f64),
+    ("lock_deadlocks", "Waits for locks that ended as a deadlock, by replica", |g| {
+        g.machine.lock_deadlocks as f64
+    }),
+    ("cache_evictions", "Lines that were evicted, by replica", |g| g.machine.evictions as f64),
     ("lock_holds", "Grants of locks that are over, by replica", |g| {
         g.machine.lock_holds.count as f64
     }),
@@ -274,7 +271,7 @@ impl Scrape {
         let startup = facts.startup.as_secs_f64();
         out.number("node_startup_seconds", "From its begin until it served", startup)?;
         let ready = gathered.unready(facts).is_none();
-        out.number("node_ready", "1 when every group knows a leader", f64::from(u8::from(ready)))?;
+        out.number("node_ready", "1 when /readyz says so", f64::from(u8::from(ready)))?;
         let stopping = gathered.phase == Phase::Stopping;
         out.number("node_stopping", "1 while the node stops", f64::from(u8::from(stopping)))?;
         let anon = self.process.anon_bytes as f64;
@@ -329,6 +326,25 @@ impl Scrape {
         out.histogram("core_snapshot_slice_seconds", what, 1e6, slices)?;
         let batches = cores().map(|(n, c)| (label(n), &c.batch_frames));
         out.histogram("core_batch_frames", "Frames that one turn brought", 1.0, batches)
+    }
+
+    fn requests(&self, out: &mut Families<'_>) -> fmt::Result {
+        let mut kinds = BTreeMap::<_, Histogram>::new();
+        for (kind, latency) in self.gathered.engines.iter().flat_map(|engine| &engine.latencies) {
+            let Some(facts) = wire::Request::facts_of(*kind) else { continue };
+            let all = kinds
+                .entry([("family", facts.family.slug()), ("kind", facts.message.name)])
+                .or_default();
+            all.steps.iter().zip(latency.steps).for_each(|(step, count)| step.add(count));
+            all.sum.add(latency.sum);
+        }
+        let what = "From the turn that brought a request to the one that answered or refused it, with its wait";
+        out.histogram(
+            "request_duration_seconds",
+            what,
+            1e6,
+            kinds.iter().map(|(labels, it)| (*labels, it)),
+        )
     }
 
     fn journals(&self, out: &mut Families<'_>) -> fmt::Result {

@@ -51,5 +51,6 @@ pub mod repair;
 pub mod report;
 pub mod restore;
 pub mod snapshots;
+pub mod startup;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -79,7 +79,7 @@ pub struct Gathered {
     pub fatal: Option<Fatal>,
     /// The cluster's nodes, as this one knows them.
     pub nodes: Meta,
-    /// How many groups the node is to keep and does not yet; none once it has kept all of them since its start.
+    /// How many groups the node is to keep and does not yet, or not all of; none once it has had all of them since its start.
     pub lacking: usize,
 }
 
@@ -108,7 +108,7 @@ pub struct NoteCounts {
 
 impl Gathered {
     /// Why the node is not ready, or `None` when it is: each engine answered, each group that the node keeps knows its
-    /// leader, and since its start it has once kept all groups that it is to keep.
+    /// leader, and since its start it has once kept all groups that it is to keep, with all that they had committed.
     pub fn unready(&self, facts: &Facts) -> Option<String> {
         if self.phase == Phase::Stopping {
             return Some("the node is stopping".into());
@@ -120,11 +120,24 @@ impl Gathered {
         let groups = self.engines.iter().flat_map(|e| &e.groups);
         let leaderless = groups.filter(|g| g.leader.is_none()).count();
         if leaderless > 0 {
-            return Some(format!("{leaderless} groups know no leader"));
+            return Some(format!("{leaderless} groups know no leader{}", self.unheard(facts.node)));
         }
         // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
         let lacking = self.lacking;
-        (lacking > 0).then(|| format!("{lacking} groups that belong here are on their way"))
+        (lacking > 0)
+            .then(|| format!("{lacking} groups that belong here are on their way, or catch up"))
+    }
+
+    /// The other nodes to which no engine has a link, or that are taken for dead, in words.
+    fn unheard(&self, own: NodeId) -> String {
+        let twins = || self.engines.iter().flat_map(|engine| &engine.peers);
+        let is_heard = |node| {
+            node == own
+                || twins()
+                    .any(|it| it.node == node && it.linked && it.phi < crate::peers::SUSPECTED)
+        };
+        let unheard = self.nodes.nodes().filter(|it| !is_heard(it.node));
+        unheard.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
     }
 }
 

@@ -59,7 +59,7 @@ impl Engine {
             credit_bytes: CREDIT_BYTES,
             version,
         };
-        let caller = Caller { conn, request, bytes: 0, apart: false };
+        let caller = Caller::of(conn, request);
         self.shared.conns.admit(caller, None);
         self.shared.desk(effects).reply(caller, Welcome::KIND, |b| welcome.encode(b));
     }
@@ -107,7 +107,8 @@ impl Engine {
         let bytes = u32::try_from(bytes).expect("a client's frame is far below 4 GiB");
         let facts = wire::Request::facts_of(header.kind);
         let apart = facts.is_some_and(|facts| facts.apart);
-        let caller = Caller { conn, request: header.request, bytes, apart };
+        let caller =
+            Caller { conn, request: header.request, bytes, apart, kind: header.kind, since };
         let admitted = self.shared.conns.admit(caller, facts);
         let mut desk = self.shared.desk(effects);
         // A heartbeat is answered past any credit: a client that asks for too much does not lose its locks.

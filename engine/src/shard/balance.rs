@@ -112,6 +112,30 @@ impl Balance {
         able.any(|it| it.node == node && !suspected.contains(&node))
     }
 
+    /// Who is to lead after a leader that stops: the preferred one if it could at once, else each able one for some groups.
+    /// One with whom it `failed` comes last.
+    pub fn heir(
+        &self,
+        now: Time,
+        raft: &Raft,
+        failed: Option<NodeId>,
+        suspected: &BTreeSet<NodeId>,
+    ) -> Option<NodeId> {
+        let heard =
+            raft.successors(now, u64::MAX).map(|it| it.node).filter(|it| !suspected.contains(it));
+        let lot = |node: NodeId| {
+            xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(node.0), raft.group().0.into())
+        };
+        heard.max_by_key(|it| {
+            (
+                Some(*it) != failed,
+                self.is_able(now, raft, *it, suspected),
+                *it == self.preferred,
+                lot(*it),
+            )
+        })
+    }
+
     fn clear(&mut self) {
         self.kept_up = None;
         self.durable = (Index::ZERO, Time::ZERO);

@@ -3,8 +3,10 @@
 
 use crate::ids::{ConnId, Index, SessionId};
 use crate::secret::Secret;
+use crate::time::Time;
 use alloc::collections::VecDeque;
 use hashbrown::HashTable;
+use wire::Kind;
 use wire::bytes::put_u64_at;
 
 /// Where an answer goes.
@@ -18,6 +20,17 @@ pub struct Caller {
     pub bytes: u32,
     /// Whether that is the credit of requests that may wait for long.
     pub apart: bool,
+    /// The request's kind.
+    pub kind: Kind,
+    /// When it came.
+    pub since: Time,
+}
+
+impl Caller {
+    /// One that has taken no credit, and whose answer is in no metric.
+    pub fn of(conn: ConnId, request: u64) -> Caller {
+        Caller { conn, request, bytes: 0, apart: false, kind: Kind(u16::MAX), since: Time::ZERO }
+    }
 }
 
 /// A call's name within its group.

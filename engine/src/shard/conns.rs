@@ -1,6 +1,7 @@
 //! The clients' connections as the engine sees them: what each may still ask for, and what it may be given.
 
 use super::calls::Caller;
+use super::latencies::Latencies;
 use crate::ids::{ConnId, GroupId, SessionId};
 use crate::limits::{ANSWER_SMALL_BYTES_MAX, ANSWERS_CLIENT_BYTES_MAX, ANSWERS_TURN_BYTES_MAX};
 use crate::limits::{CREDIT_BYTES, CREDIT_BYTES_RESERVED, CREDIT_FRAMES, CREDIT_FRAMES_RESERVED};
@@ -87,6 +88,8 @@ pub struct Conns {
     crowded: bool,
     /// What was answered in this turn that is larger than small, in bytes.
     answered: usize,
+    /// How long answers took.
+    pub(crate) latencies: Latencies,
 }
 
 impl Conns {
@@ -244,7 +247,7 @@ mod tests {
         conns.close(first);
         conns.open(ConnId { index: 0, generation: 2 }, VERSION);
         let mut desk = Desk::new(&mut conns, &mut outbox);
-        desk.done(Caller { conn: first, request: 7, bytes: 60, apart: false }, 1, Index(1));
+        desk.done(Caller { bytes: 60, ..Caller::of(first, 7) }, 1, Index(1));
         assert!(outbox.is_empty());
     }
 
@@ -252,12 +255,7 @@ mod tests {
     fn only_who_speaks_version_2_is_told_how_things_stood() {
         let (mut conns, mut outbox) = (Conns::default(), Outbox::default());
         for (index, version, kind) in [(0, 1, Error::KIND), (1, 2, DetailedError::KIND)] {
-            let caller = Caller {
-                conn: ConnId { index, generation: 0 },
-                request: 7,
-                bytes: 60,
-                apart: false,
-            };
+            let caller = Caller { bytes: 60, ..Caller::of(ConnId { index, generation: 0 }, 7) };
             conns.open(caller.conn, version);
             conns.admit(caller, Some(CachePut::FACTS));
             let mut desk = Desk::new(&mut conns, &mut outbox);
@@ -276,7 +274,7 @@ mod tests {
     fn use_up(full: u32, bytes: u32) {
         let (mut conns, mut outbox) = (Conns::default(), Outbox::default());
         let conn = ConnId { index: 3, generation: 0 };
-        let caller = |request| Caller { conn, request, bytes, apart: false };
+        let caller = |request| Caller { bytes, ..Caller::of(conn, request) };
         conns.open(conn, VERSION);
         (0..full).for_each(|at| assert!(conns.admit(caller(u64::from(at)), Some(CachePut::FACTS))));
         assert!(!conns.admit(caller(5000), Some(CachePut::FACTS)));
@@ -306,8 +304,7 @@ mod tests {
     fn a_release_is_admitted_when_acquires_used_the_credit_up_but_not_without_bound() {
         let mut conns = Conns::default();
         let conn = ConnId { index: 0, generation: 0 };
-        let caller =
-            |request: u32| Caller { conn, request: request.into(), bytes: 100, apart: false };
+        let caller = |request: u32| Caller { bytes: 100, ..Caller::of(conn, request.into()) };
         conns.open(conn, VERSION);
         (0..CREDIT_FRAMES).for_each(|n| assert!(conns.admit(caller(n), Some(LockAcquire::FACTS))));
         for n in 0..CREDIT_FRAMES_RESERVED {

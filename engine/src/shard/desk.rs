@@ -59,6 +59,7 @@ impl<'a> Desk<'a> {
         if !self.conns.settle(to) {
             return;
         }
+        self.conns.latencies.count(&to);
         wire::frame(self.outbox.to(to.conn.index), &Header::new(kind, to.request), body);
     }
 

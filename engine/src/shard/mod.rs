@@ -33,6 +33,7 @@ mod evictions;
 pub(crate) mod held;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
+mod latencies;
 mod levels;
 mod liveness;
 pub mod mail;
@@ -146,6 +147,10 @@ pub struct Shard {
     leads: Option<Term>,
     /// To whom this replica last handed over.
     heir: Option<NodeId>,
+    /// Once its node is about to stop: how often it has handed over for that.
+    resignations: Option<u8>,
+    /// Whether it has once had all that its group had committed, since it was opened.
+    has_caught_up: bool,
     /// The last entry proposed that evicts lines.
     evicted: Index,
     /// None is chosen before this moment: nobody was to go, or it was refused.
@@ -208,6 +213,8 @@ impl Shard {
             backup: None,
             leads: None,
             heir: None,
+            resignations: None,
+            has_caught_up: false,
             evicted: Index::ZERO,
             room_at: now,
             ticked: Index::ZERO,
@@ -325,6 +332,15 @@ impl Shard {
     /// A peer's message came.
     pub fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
         self.raft.on_message(step.now, from, message, &mut step.shared.out);
+        if !self.has_caught_up
+            && let Message::Append(append) = message
+        {
+            // A leader knows what is committed only once an entry of its own term is.
+            let commit = self.raft.commit();
+            self.has_caught_up = commit.0 >= append.commit
+                && append.term == self.raft.term().0
+                && self.raft.log().term_at(commit) == Some(self.raft.term());
+        }
         if let (Some(install), Message::Snapshot(piece)) = (step.shared.out.install.take(), message)
         {
             self.on_piece(&install, piece.bytes);
@@ -393,11 +409,12 @@ impl Shard {
     /// What can go on beside this shard while it is left alone.
     pub fn quiet(&self) -> Option<Quiet> {
         // Who is to hand over looks for the moment.
-        let hands_over = self.raft.is_leader() && self.preferred() != self.node;
+        let hands_over =
+            self.is_to_resign() || (self.raft.is_leader() && self.preferred() != self.node);
         let carries = self.raft.is_leader() && self.state.has_mail();
         // So does who waits for leadership to be confirmed.
         let asks = !self.reads.is_empty() || self.is_backup_asked() || self.has_aside();
-        let asks = asks || self.circles.is_asked();
+        let asks = asks || self.circles.is_asked() || !self.has_caught_up;
         if hands_over || asks || carries { None } else { self.raft.quiet() }
     }
 
@@ -596,6 +613,7 @@ impl Shard {
             self.send_callers_away(step);
         }
         if leads.is_some() {
+            self.has_caught_up = true;
             self.begin_copies(step.now);
             self.state.begin_leading();
         }
@@ -708,6 +726,8 @@ impl Shard {
             preferred: self.preferred(),
             confirmed: self.raft.confirmed_ago(now, None),
             patience: self.raft.patience(),
+            has_caught_up: self.has_caught_up,
+            awaits_heir: self.awaits_heir(),
             commit: self.raft.commit(),
             applied: self.applied,
             first_index: self.raft.first_index(),

@@ -337,10 +337,8 @@ mod tests {
     #[test]
     fn bodies_follow_their_reads_while_others_come_and_go() {
         let caller = |request| Caller {
-            conn: ConnId { index: 0, generation: 0 },
-            request,
             bytes: 60,
-            apart: false,
+            ..Caller::of(ConnId { index: 0, generation: 0 }, request)
         };
         let body = |n: u64| alloc::vec![n as u8; (n % 5) as usize];
         let kind = |n: u64| Kind(n as u16 % 3);

@@ -252,7 +252,7 @@ mod tests {
 
     fn request(sequence: u64, deadline: Time, kind: Kind, body: &[u8]) -> Proposal<'_> {
         let conn = ConnId { index: 0, generation: 1 };
-        let caller = Caller { conn, request: sequence, bytes: 60, apart: false };
+        let caller = Caller { bytes: 60, ..Caller::of(conn, sequence) };
         let call = CallId { session: SessionId([1; 16]), sequence };
         Proposal { caller, kind, level: Level::OLDEST, call, deadline, body }
     }

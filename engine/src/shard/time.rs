@@ -15,6 +15,8 @@ use wire::Kind;
 const OWN_RETRY: Duration = Duration::from_millis(5);
 /// How often a leader tells what the clock shows, while something is due some day and nothing else is proposed.
 pub(super) const TIME_TOLD_EVERY: Duration = Duration::from_secs(10);
+/// How often a replica hands over because its node stops: nodes that all stop do not pass a group round for long.
+const RESIGNATIONS_MAX: u8 = 2;
 /// Ended sessions that a leader's memory may hold beside as many as live.
 const SESSIONS_FORGOTTEN_LATE: usize = 1024;
 
@@ -95,9 +97,41 @@ impl Shard {
         self.raft.transfer(step.now, to, &mut step.shared.out);
     }
 
+    /// The node is about to stop: from now on this replica hands over whenever it leads.
+    pub fn resign(&mut self) {
+        self.resignations.get_or_insert(0);
+    }
+
+    /// Whether it leads, and is to hand over for that.
+    pub(super) fn is_to_resign(&self) -> bool {
+        self.resignations.is_some_and(|tried| tried < RESIGNATIONS_MAX) && self.raft.is_leader()
+    }
+
+    #[cold]
+    fn try_to_resign(&mut self, step: &mut Step<'_>) {
+        let tried = self.resignations.expect("the node stops");
+        assert!(tried < RESIGNATIONS_MAX, "it tries a few times");
+        let (failed, suspected) = (self.heir.filter(|_| tried > 0), &step.shared.peers.suspected);
+        if !self.raft.is_handing_over()
+            && let Some(to) = self.balance.heir(step.now, &self.raft, failed, suspected)
+        {
+            self.resignations = Some(tried + 1);
+            self.hand_over(step, to);
+        }
+    }
+
+    /// Whether a stop is to wait: somebody is still to take over, or may need this replica's vote for it.
+    pub(super) fn awaits_heir(&self) -> bool {
+        let has_others = self.raft.configuration().voters().any(|it| it.node != self.node);
+        let is_between = self.resignations > Some(0) && self.raft.leader().is_none();
+        (self.is_to_resign() && has_others) || self.raft.is_handing_over() || is_between
+    }
+
     /// Hands leadership over, if another is to have it.
     pub(super) fn keep_balance(&mut self, step: &mut Step<'_>) {
-        if self.leads.is_some()
+        if self.is_to_resign() {
+            self.try_to_resign(step);
+        } else if self.leads.is_some()
             && let Some(to) = self.balance.successor(
                 step.now,
                 self.node,

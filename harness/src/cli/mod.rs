@@ -7,6 +7,7 @@ mod nodes;
 mod crowds;
 mod pair;
 mod run;
+mod restarts;
 mod suite;
 mod traces;
 
@@ -124,6 +125,8 @@ enum Command {
     Crowds(crowds::CrowdsArguments),
     /// Fill queues with far more than the nodes have memory for, restart a node, and drain them.
     QueueBacklog(backlog::BacklogArguments),
+    /// Restart the nodes one after the other under a thousand writes a second, and measure the longest gap.
+    Restarts(ClusterArguments),
     /// Measure which share of reads the cache serves when room runs out, without a cluster.
     Traces(traces::TracesArguments),
     /// Start local nodes and keep them until Ctrl-C.
@@ -384,6 +387,7 @@ pub fn main() -> ExitCode {
         Command::Pair(pair) => pair::pair(pair),
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
+        Command::Restarts(arguments) => restarts::restarts(arguments),
         Command::Traces(arguments) => traces::traces(arguments),
         Command::Nodes(nodes) => nodes::nodes(nodes),
         Command::Chaos(chaos) => chaos::chaos(chaos, words),

@@ -157,8 +157,8 @@ impl Cluster {
 
     /// What a node says of itself, if it answers: the document of `GET /status`.
     pub fn status(&self, node: u32) -> Option<serde_json::Value> {
-        let (_, body) = ask::http_get(self.process(node).http, "/status", ASK_MAX).ok()?;
-        serde_json::from_slice(&body).ok()
+        let (status, body) = ask::http_get(self.process(node).http, "/status", ASK_MAX).ok()?;
+        serde_json::from_slice(&body).ok().filter(|_| status == 200)
     }
 
     /// From now on nodes are started with another server.

@@ -8,6 +8,7 @@
 //! | [`silence`] | ninety thousand sessions of one shard fall silent together |
 //! | [`many`] | ten million locks are held, listed, and outlive their leader |
 //! | [`backlog`] | ten million messages wait, far more than fit in memory; it has a command of its own |
+//! | [`restarts`] | all nodes are restarted under a client that writes; so has this |
 //!
 //! Each part has a cluster of its own, so that none is slower for what another one left.
 
@@ -16,6 +17,7 @@ pub mod copies;
 pub mod deadlocks;
 pub mod line;
 pub mod many;
+pub mod restarts;
 pub mod silence;
 
 use crate::cluster::ask::{Ask, AskError};

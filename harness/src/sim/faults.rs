@@ -5,7 +5,7 @@ use super::models::Room;
 use super::seats::SeatId;
 use super::twin::LINE_OVERHEAD_BYTES;
 use super::watch::Did;
-use super::{Event, Options, Shape, World};
+use super::{Event, Incoming, Options, Shape, World};
 use engine::ids::GroupId;
 use engine::machine::Slice;
 use engine::time::{Duration, Time};
@@ -224,8 +224,12 @@ impl World {
         while at < end {
             let lasts = Duration::from_millis(self.faults.u64(20..1800));
             match self.faults.u32(..18) {
-                0..=3 => {
+                kind @ 0..=3 => {
                     let node = self.faults.u32(..nodes);
+                    // A planned stop: it may be cut short at any step.
+                    if kind == 0 {
+                        self.plan(at - lasts / 100, Event::Resign { node });
+                    }
                     self.plan(at, Event::Crash { node });
                     self.plan(at + lasts, Event::Start { node });
                 }
@@ -365,6 +369,10 @@ impl World {
         let blocked = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
         self.plan(echoed, Event::Cut { blocked, stands: false });
         self.plan(sent + lasts + HEARTBEAT, WHOLE);
+    }
+
+    pub(super) fn resign(&mut self, node: u32) {
+        self.layout.seats_of(node).for_each(|seat| self.deliver(seat, Incoming::Resign));
     }
 
     fn fell(&mut self, node: u32) {

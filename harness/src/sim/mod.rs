@@ -219,6 +219,8 @@ enum Event {
     Move,
     /// A node loses its disk for good.
     Lose { node: u32 },
+    /// A node is told to stop, and hands its groups over.
+    Resign { node: u32 },
     /// The next sync of a node's journal fails: the node stops, and only what was synced before is sure.
     SyncFails { node: u32 },
     /// A node's disk is full for a while: the node stops whenever it makes a file.
@@ -267,6 +269,7 @@ enum Incoming {
     PageSaved(GroupId, u64),
     PageLoaded(GroupId, u64, Option<Vec<u8>>),
     Calendar(u64),
+    Resign,
 }
 
 struct Node {
@@ -635,6 +638,7 @@ impl World {
             Event::Cut { blocked, stands } => self.set_links(blocked, stands),
             Event::Move => self.move_one(),
             Event::Lose { node } => self.lose(node),
+            Event::Resign { node } => self.resign(node),
             Event::SyncFails { node } => self.nodes[node as usize].sync_fails = true,
             Event::Full { node, until } => self.nodes[node as usize].full_until = until,
             Event::Flood { shard } => self.flood(shard),
@@ -752,6 +756,7 @@ impl Event {
             Event::Pause { node, .. } => (9, *node, 0),
             Event::Move => (10, 0, 0),
             Event::Lose { node } => (11, *node, 0),
+            Event::Resign { node } => (11, *node, 1),
             Event::SyncFails { node } => (12, *node, 0),
             Event::Full { node, .. } => (13, *node, 0),
             Event::BackUp => (14, 0, 0),

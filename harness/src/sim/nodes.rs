@@ -526,6 +526,7 @@ fn input_of(incoming: &Incoming) -> Input<'_> {
             Input::PageLoaded { group, page, file: file.as_deref() }
         }
         Incoming::Calendar(unix_ms) => Input::Calendar { unix_ms },
+        Incoming::Resign => Input::Resign,
         _ => unreachable!("a turn looks at all else itself"),
     }
 }

@@ -276,7 +276,12 @@ fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
     let line = head.lines().next().unwrap_or_default();
     match line.split(' ').nth(1) {
         Some("200") => Ok(String::from(body)),
-        _ => Err(format!("the answer is {line}")),
+        _ => {
+            let problem: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
+            Err(problem["detail"]
+                .as_str()
+                .map_or_else(|| format!("the answer is {line}"), String::from))
+        }
     }
 }
 

@@ -85,6 +85,7 @@ impl Machine {
                 engines_asked,
                 level_max: Level::NEWEST,
                 stop,
+                startup: Startup::default(),
             };
             join_cluster(newborn)
         })
@@ -136,6 +137,7 @@ impl Answering {
         let (manifest, waits) = (manifest.clone(), String::new());
         let state = State { dir: None, manifest, failed: None, told_left_out: false, waits };
         let shared = Arc::new(Shared {
+            startup: Startup::default(),
             state: Mutex::new(state),
             peers: Peers::default(),
             advertised: at.address(),

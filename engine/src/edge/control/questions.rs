@@ -41,6 +41,11 @@ impl Questions {
         {
             return answers.clone();
         }
+        self.ask_anew(cores, engines).await
+    }
+
+    /// The same, as they are after all that they were told so far.
+    pub async fn ask_anew(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
         let (sender, receiver) = local_channel::new_bounded(engines as usize);
         self.open.borrow_mut().insert(ticket, sender);

@@ -45,6 +45,8 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
         preferred: NodeId(1),
         confirmed: Some(Duration::from_millis(20)),
         patience: Duration::from_millis(300),
+        has_caught_up: true,
+        awaits_heir: false,
         commit: Index(10),
         applied: Index(9),
         first_index: Index(1),
@@ -91,6 +93,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
             drift_ppm: Some(-3),
         }],
         reads: ReadMode::Lease,
+        latencies: vec![],
     };
     let counters = Counters::default();
     counters.sync_us.record(100);
@@ -113,7 +116,8 @@ fn site(leader: Option<u32>) -> SocketAddr {
     let serving = LocalExecutorBuilder::new(Placement::Unbound).io_memory(1 << 16).spawn(
         move || async move {
             let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
-            serve(listener, Rc::new(Site { facts: facts().into(), gather })).await;
+            let serving = Serving { facts: facts().into(), gather }.into();
+            serve(listener, Rc::new(Site { startup: Startup::default(), serving })).await;
         },
     );
     drop(serving.unwrap());
@@ -193,8 +197,8 @@ fn a_node_is_not_ready_before_it_has_what_it_is_to_keep() {
 fn the_metrics_follow_the_format_and_the_names() {
     let answer = get(site(Some(1)), "/metrics");
     let text = body(&answer);
-    assert!(answer.contains("content-type: application/openmetrics-text"), "{answer}");
-    assert!(text.ends_with("# EOF\n"));
+    assert!(answer.contains("content-type: text/plain; version=0.0.4"), "{answer}");
+    assert!(!text.contains("# EOF"));
     for line in [
         "tercet_raft_commit_index{group=\"1\"} 10.0",
         "tercet_queue_messages{group=\"0\",state=\"ready\"} 6.0",
@@ -203,6 +207,7 @@ fn the_metrics_follow_the_format_and_the_names() {
         "tercet_journal_sync_seconds_bucket{le=\"+Inf\",core=\"0\"} 2",
         "tercet_node_events_total{event=\"leader_changed\"} 2.0",
         "tercet_node_ready 1.0",
+        "# TYPE tercet_node_events_total counter",
     ] {
         assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
     }
@@ -218,7 +223,10 @@ fn a_node_is_ready_when_every_group_knows_a_leader() {
     let unready = get(site(None), "/readyz");
     assert!(unready.starts_with("HTTP/1.1 503 "), "{unready}");
     assert!(unready.contains("application/problem+json"), "{unready}");
-    assert!(body(&unready).contains("1 groups know no leader"), "{unready}");
+    assert!(
+        body(&unready).contains("1 groups know no leader; node 1 at n1:7400 is not heard"),
+        "{unready}"
+    );
     assert!(get(site(None), "/livez").starts_with("HTTP/1.1 200 "));
 }
 
@@ -263,4 +271,28 @@ fn connections_that_ask_nothing_make_room_for_one_that_asks() {
     assert!(get(to, "/livez").starts_with("HTTP/1.1 200"));
     assert!(since.elapsed() < REQUEST_WITHIN / 2, "long before idle ones end by themselves");
     drop(held);
+}
+
+#[test]
+fn open_metrics_are_for_who_likes_them_best() {
+    let to = site(Some(1));
+    for (accept, is_open) in [
+        ("*/*", false),
+        ("application/openmetrics-text;version=1.0.0;q=0.6,text/plain;q=0.4", true),
+        ("text/plain, application/openmetrics-text; q=0.5", false),
+        ("application/openmetrics-text;q=0", false),
+    ] {
+        let request = format!(
+            "GET /metrics HTTP/1.1\r\nhost: x\r\naccept: {accept}\r\nconnection: close\r\n\r\n"
+        );
+        let answer = exchange(to, request.as_bytes());
+        assert_eq!(
+            [
+                answer.contains("content-type: application/openmetrics-text"),
+                answer.ends_with("# EOF\n")
+            ],
+            [is_open; 2],
+            "{accept}"
+        );
+    }
 }

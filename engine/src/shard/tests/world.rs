@@ -97,7 +97,7 @@ impl World {
 
     fn caller(&mut self) -> Caller {
         self.request += 1;
-        let caller = Caller { conn: CONN, request: self.request, bytes: FRAME_BYTES, apart: false };
+        let caller = Caller { bytes: FRAME_BYTES, ..Caller::of(CONN, self.request) };
         assert!(self.shared.conns.admit(caller, None), "a script stays within its credit");
         caller
     }

@@ -358,7 +358,7 @@ impl Leader {
         let wait = if waits { millis(COPIES_WAIT_MS_MAX) } else { Duration::ZERO };
         let conn = ConnId { index: 0, generation: 1 };
         let request = u64::from(epoch) << 8 | u64::from(sent);
-        let caller = Caller { conn, request, bytes: 60, apart: true };
+        let caller = Caller { bytes: 60, apart: true, ..Caller::of(conn, request) };
         agent.asks = Some(Asks { caller, answer_at: now + wait });
         if !(agent.news.is_empty() && agent.recalls.is_empty()) || self.copies.roll.calls(id) {
             self.copies.fresh.push_back(id);

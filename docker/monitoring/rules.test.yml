@@ -1,0 +1,62 @@
+# promtool test rules: all is well for ten minutes, and then wrong for ten. Each alert is silent first, and then fires.
+rule_files: [rules.yml]
+evaluation_interval: 15s
+tests:
+  - interval: 15s
+    input_series:
+      - { series: 'up{job="tercet"}', values: '1x40 0x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetNodeDown, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetNodeDown", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_node_ready', values: '1x40 0x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetNodeNotReady, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetNodeNotReady", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_raft_serves{group="1"}', values: '1x40 0x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetGroupNotServed, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetGroupNotServed", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_peer_suspicion_phi{peer="2"}', values: '1x40 99x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetPeerSuspected, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetPeerSuspected", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_raft_term{group="1"}', values: '1x30 4x9 5+1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetLeadersUnsteady, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetLeadersUnsteady", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_node_events_total{event="journal_full"}', values: '0x40 1+1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetJournalFull, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetJournalFull", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_journal_sync_seconds_bucket{le="0.01"}', values: '0+9x40 360x40' }
+      - { series: 'tercet_journal_sync_seconds_bucket{le="1"}', values: '0+9x81' }
+      - { series: 'tercet_journal_sync_seconds_bucket{le="+Inf"}', values: '0+9x81' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetDiskSlow, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetDiskSlow", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_core_connections_refused_total', values: '0x40 1+1x40' }
+      - { series: 'tercet_core_accepts_failed_total', values: '0x81' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetConnectionsRefused, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetConnectionsRefused", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_queue_halted{group="1"}', values: '0x40 1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetQueueHalted, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetQueueHalted", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_queue_pages_lacking', values: '40-1x40 1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetPagesLacking, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetPagesLacking", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_cache_lines_lost_total{group="1"}', values: '0x40 1+1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetOwnedLinesLost, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetOwnedLinesLost", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

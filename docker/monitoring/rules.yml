@@ -1,0 +1,100 @@
+# Recording rules and alerts. rules.test.yml has a test for each alert.
+groups:
+  - name: tercet
+    rules:
+      - record: kind:tercet_requests:rate1m
+        expr: sum by (family, kind) (rate(tercet_request_duration_seconds_count[1m]))
+      - record: kind:tercet_request_duration_seconds:p50_1m
+        expr: histogram_quantile(0.50, sum by (family, kind, le) (rate(tercet_request_duration_seconds_bucket[1m])))
+      - record: kind:tercet_request_duration_seconds:p99_1m
+        expr: histogram_quantile(0.99, sum by (family, kind, le) (rate(tercet_request_duration_seconds_bucket[1m])))
+      - record: instance:tercet_journal_sync_seconds:p99_1m
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(tercet_journal_sync_seconds_bucket[1m])))
+      - record: state:tercet_queue_messages:sum
+        expr: sum by (state) (max by (group, state) (tercet_queue_messages))
+
+      - alert: TercetNodeDown
+        expr: up{job="tercet"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer, or is still starting."
+          description: Ask its /readyz, or read the last line of its log.
+
+      - alert: TercetNodeNotReady
+        expr: tercet_node_ready == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not ready."
+          description: Its /readyz says why. Restart no other node meanwhile.
+
+      - alert: TercetGroupNotServed
+        expr: sum by (group) (tercet_raft_serves) == 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} has no leader that can commit."
+          description: Run tercet status, and bring a majority back.
+
+      - alert: TercetPeerSuspected
+        expr: max by (instance, peer) (tercet_peer_suspicion_phi) > 8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes node {{ $labels.peer }} for dead."
+          description: If that node runs, check the network between them.
+
+      - alert: TercetLeadersUnsteady
+        expr: max by (group) (delta(tercet_raft_term[5m])) > 10
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} keeps changing its leader."
+          description: Look for a warning about round trips in the logs, and at the syncs.
+
+      - alert: TercetJournalFull
+        expr: increase(tercet_node_events_total{event="journal_full"}[5m]) > 0 or max_over_time(tercet_journal_free_segments[1m]) == 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The journal of {{ $labels.instance }} was full, and took no writes."
+          description: Use a faster disk, or raise --segments-max.
+
+      - alert: TercetDiskSlow
+        expr: instance:tercet_journal_sync_seconds:p99_1m > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Syncs of {{ $labels.instance }} take over 100 ms."
+          description: Check its disk, and who else writes there.
+
+      - alert: TercetConnectionsRefused
+        expr: rate(tercet_core_connections_refused_total[5m]) + rate(tercet_core_accepts_failed_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} turns clients away."
+          description: Raise its limit of open files, or find who leaks connections.
+
+      - alert: TercetQueueHalted
+        expr: max by (group) (tercet_queue_halted) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A partition of group {{ $labels.group }} delivers nothing."
+          description: tercet queue ls says which. Mend its consumers, then redrive its dead letters.
+
+      - alert: TercetPagesLacking
+        expr: tercet_queue_pages_lacking > 0 and delta(tercet_queue_pages_lacking[2m]) >= 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} lacks messages that no node gives it."
+          description: Check its disk, and bring the other nodes back.
+
+      - alert: TercetOwnedLinesLost
+        # By the replica that counts least: one that is restarted counts again what it replays.
+        expr: min by (group) (increase(tercet_cache_lines_lost_total[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Lines of group {{ $labels.group }} are gone with their owner."
+          description: A client died or was cut off. What it had not written back is lost.

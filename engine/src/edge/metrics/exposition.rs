@@ -1,0 +1,59 @@
+//! The two formats in which metrics are told, and which one a request gets.
+
+use std::collections::BTreeSet;
+
+/// A format of metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exposition {
+    /// Prometheus' text, version 0.0.4: every collector reads it.
+    Text,
+    /// OpenMetrics, version 1.0.
+    OpenMetrics,
+}
+
+impl Exposition {
+    /// By the values of `Accept`: OpenMetrics where that is named, and plain text is not liked better.
+    pub fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Exposition {
+        let (mut open, mut plain) = (0.0_f32, 0.0_f32);
+        for range in values.flat_map(|value| value.split(',')).map(str::to_ascii_lowercase) {
+            let mut parts = range.split(';').map(str::trim);
+            let liked = match parts.next() {
+                Some("application/openmetrics-text") => &mut open,
+                Some("text/plain") => &mut plain,
+                _ => continue,
+            };
+            *liked =
+                liked.max(parts.find_map(|it| it.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0));
+        }
+        if open > 0.0 && open >= plain { Exposition::OpenMetrics } else { Exposition::Text }
+    }
+
+    /// Its `Content-Type`.
+    pub fn media_type(self) -> &'static str {
+        match self {
+            Exposition::Text => "text/plain; version=0.0.4; charset=utf-8",
+            Exposition::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+
+    /// Our OpenMetrics in this format. The older one has no mark at its end, and calls a family of counters as it calls its samples.
+    pub fn of(self, open: String) -> String {
+        if self == Exposition::OpenMetrics {
+            return open;
+        }
+        let counters: BTreeSet<&str> = open
+            .lines()
+            .filter_map(|it| it.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
+            .collect();
+        let mut out = String::with_capacity(open.len());
+        for line in open.split_inclusive('\n').filter(|line| *line != "# EOF\n") {
+            match line.strip_prefix("# ").and_then(|it| it.split(' ').nth(1)) {
+                Some(name) if counters.contains(name) => {
+                    out += &line.replacen(name, &format!("{name}_total"), 1)
+                }
+                _ => out += line,
+            }
+        }
+        out
+    }
+}

@@ -1,0 +1,23 @@
+//! What a node that does not serve yet is waiting for: whoever starts it says so here, and HTTP tells who asks.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// That, in words.
+#[derive(Clone, Default, Debug)]
+pub struct Startup(Arc<Mutex<String>>);
+
+impl Startup {
+    /// It is something else now: a sentence about the node, such as "it reads its journals".
+    pub fn say(&self, what: impl Into<String>) {
+        *self.words() = what.into();
+    }
+
+    /// Why the node is not ready.
+    pub fn why(&self) -> String {
+        format!("the node is starting: {}", self.words())
+    }
+
+    fn words(&self) -> MutexGuard<'_, String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

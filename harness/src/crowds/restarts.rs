@@ -1,0 +1,119 @@
+//! A rolling restart, as a client sees it that writes at a steady rate whatever comes back, and holds a lock in each shard.
+//!
+//! Each node is stopped with SIGTERM and started again. The next one follows as soon as `/readyz` allows it.
+
+use super::{CrowdError, Figure, ms_since, name_in};
+use crate::cluster::Cluster;
+use client::{Client, Config};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+/// From one write to the next, over all shards.
+const WRITE_EVERY: Duration = Duration::from_millis(1);
+/// How long it writes before the first restart, and after the last.
+const QUIET: Duration = Duration::from_millis(500);
+
+/// What a restart is held to.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// Of each write.
+    pub deadline: Duration,
+    /// From one acknowledged write of a shard to its next, in milliseconds.
+    pub gap_ms: f64,
+}
+
+/// What came of one shard's writes.
+#[derive(Default)]
+struct Writes {
+    done: u32,
+    failed: u32,
+    gap_ms: f64,
+}
+
+/// Restarts each node once.
+///
+/// # Errors
+/// [`CrowdError`].
+pub fn restarts(cluster: &mut Cluster, patience: Patience) -> Result<Vec<Figure>, CrowdError> {
+    let shards = cluster.wait_leaders()?.shards;
+    let client = Config::new(cluster.addresses().iter().map(ToString::to_string))
+        .deadline(patience.deadline)
+        .connect()?;
+    let names: Vec<_> = (0..shards).map(|shard| name_in(shard, shards, "restarts")).collect();
+    let guards: Vec<_> =
+        names.iter().map(|it| client.lock(it).acquire().wait()).collect::<Result<_, _>>()?;
+    let over = AtomicBool::new(false);
+    let (took_ms, writes) = scope(|scope| {
+        let writers: Vec<_> = names
+            .iter()
+            .map(|it| scope.spawn(|| write(&client, it, WRITE_EVERY * shards, &over)))
+            .collect();
+        sleep(QUIET);
+        let took_ms = roll(cluster);
+        sleep(QUIET);
+        over.store(true, Ordering::Relaxed);
+        (
+            took_ms,
+            Vec::from_iter(
+                writers.into_iter().map(|it| it.join().expect("a writer does not panic")),
+            ),
+        )
+    });
+    let lost =
+        guards.into_iter().filter_map(|it| it.lost().or_else(|| it.release().wait().err())).count();
+    Ok(vec![
+        Figure::of("all nodes are restarted after, ms", took_ms?),
+        Figure::at_least("  writes", writes.iter().map(|it| f64::from(it.done)).sum(), 1.0),
+        Figure::at_most(
+            "  writes that failed",
+            writes.iter().map(|it| f64::from(it.failed)).sum(),
+            0.0,
+        ),
+        Figure::at_most(
+            "  longest gap in a shard's writes, ms",
+            writes.iter().map(|it| it.gap_ms).fold(0.0, f64::max),
+            patience.gap_ms,
+        ),
+        Figure::at_most("  locks that were lost", lost as f64, 0.0),
+    ])
+}
+
+/// Gives the milliseconds that it took.
+fn roll(cluster: &mut Cluster) -> Result<f64, CrowdError> {
+    let begun = Instant::now();
+    for node in (1..).take(cluster.nodes().len()) {
+        if !cluster.stop_node(node)?.is_some_and(|status| status.success()) {
+            return Err(CrowdError::Broken(format!("node {node} did not stop in order")));
+        }
+        cluster.restart(node, &[])?;
+    }
+    Ok(ms_since(begun))
+}
+
+/// Answers are taken in the order of their writes: one that is passed by others counts as a gap too.
+fn write(client: &Client, key: &str, every: Duration, over: &AtomicBool) -> Writes {
+    let ((begun, calls), mut last, mut writes) =
+        (std::sync::mpsc::channel(), Instant::now(), Writes::default());
+    scope(|scope| {
+        scope.spawn(move || {
+            let mut due = Instant::now();
+            while !over.load(Ordering::Relaxed)
+                && begun.send(client.cache().put(key, "x").send()).is_ok()
+            {
+                due += every;
+                sleep(due.saturating_duration_since(Instant::now()));
+            }
+        });
+        for call in calls {
+            if call.wait().is_ok() {
+                writes.gap_ms =
+                    writes.gap_ms.max(ms_since(std::mem::replace(&mut last, Instant::now())));
+                writes.done += 1;
+            } else {
+                writes.failed += 1;
+            }
+        }
+    });
+    writes
+}
