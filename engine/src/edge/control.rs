@@ -55,6 +55,8 @@ const RING_DEPTH: usize = 64;
 const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
 /// How long a message for a core rests when the core's mailbox is full.
 const FULL_REST: Duration = Duration::from_millis(1);
+/// How long a node that stops stays at least, and sends clients to the new leaders.
+const REDIRECTS_FOR: Duration = Duration::from_millis(100);
 /// How often it looks whether the node has started, or has handed its groups over.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -256,6 +258,7 @@ enum Leave {
 /// Has every group handed over, and lets the node stop once others lead them, or the time is over.
 async fn resign(state: Rc<State>, stop: Stop, within: Duration) {
     info!("stopping");
+    let stays_until = Instant::now() + REDIRECTS_FOR;
     let handed_over = async {
         for engine in 0..state.facts.engines {
             state.tell_engine(engine, ToCore::Resign { engine }).await;
@@ -264,13 +267,15 @@ async fn resign(state: Rc<State>, stop: Stop, within: Duration) {
             // What was gathered before says nothing.
             let engines = state.questions.ask_anew(&state.cores, state.facts.engines).await;
             let is_done = |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_heir);
-            if engines.iter().filter(is_done).count() == state.facts.engines as usize {
+            if engines.iter().filter(is_done).count() == state.facts.engines as usize
+                && Instant::now() >= stays_until
+            {
                 return Ok(());
             }
             glommio::timer::sleep(LOOK_EVERY).await;
         }
     };
-    if glommio::timer::timeout(within, handed_over).await.is_err() {
+    if glommio::timer::timeout(REDIRECTS_FOR + within, handed_over).await.is_err() {
         warn!("not every group found a new leader within {within:?}: stopping all the same");
     }
     state.leave.set(Leave::Done);

@@ -92,6 +92,7 @@ impl Shard {
     }
 
     pub(super) fn hand_over(&mut self, step: &mut Step<'_>, to: NodeId) {
+        assert!(to != self.node, "nobody hands over to itself");
         self.tell_time(step);
         self.heir = Some(to);
         self.raft.transfer(step.now, to, &mut step.shared.out);

@@ -37,10 +37,12 @@ struct Writes {
 /// [`CrowdError`].
 pub fn restarts(cluster: &mut Cluster, patience: Patience) -> Result<Vec<Figure>, CrowdError> {
     let shards = cluster.wait_leaders()?.shards;
-    let client = Config::new(cluster.addresses().iter().map(ToString::to_string))
-        .deadline(patience.deadline)
-        .connect()?;
+    let config = Config::new(cluster.addresses().iter().map(ToString::to_string));
+    let (patient, client) =
+        (config.clone().connect()?, config.deadline(patience.deadline).connect()?);
     let names: Vec<_> = (0..shards).map(|shard| name_in(shard, shards, "restarts")).collect();
+    // A cluster that was just born takes a moment to reach its level.
+    names.iter().try_for_each(|it| patient.lock(it).acquire().wait()?.release().wait())?;
     let guards: Vec<_> =
         names.iter().map(|it| client.lock(it).acquire().wait()).collect::<Result<_, _>>()?;
     let over = AtomicBool::new(false);
