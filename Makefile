@@ -205,7 +205,7 @@ fix: ## Write what can be written: formatting, clippy's own fixes, and what foll
 .PHONY: docs
 docs: ## Write what follows from the code: the documents' tables, the Python client's, golden vectors of new messages
 	TERCET_WRITE=1 $(CARGO) test --quiet -p wire --features archive --test main -- vectors:: protocol_doc::
-	TERCET_WRITE=1 $(CARGO) test --quiet -p engine --features edge --test main docs::
+	TERCET_WRITE=1 $(CARGO) test --quiet -p server --test main docs::
 
 .PHONY: tools
 tools: ## Install the developers' tools (cargo-deny, inferno) under the target directory

@@ -14,7 +14,7 @@ COPY . .
 # they are: so the build needs no git.
 RUN cargo fetch --locked \
     && export GLOMMIO_LIBURING_DIR=$(echo "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/glommio-*/liburing) \
-    && cargo build --release --locked -p engine -p client --features engine/edge --bins \
+    && cargo build --release --locked -p server -p client --bins \
     && mkdir -p /out/bin /out/data \
     && for bin in tercetd tercet; do strip --strip-debug -o "/out/bin/$bin" "target/release/$bin"; done \
     && rm -rf target

@@ -42,7 +42,7 @@ fn the_pure_part_has_no_std_outside_its_tests() {
     assert_eq!(finds(pure, "engine/src/shard/mod.rs", "use std::time::Instant;"), 1);
     assert_eq!(finds(pure, "engine/src/shard/mod.rs", "use ::std::time::Instant;"), 1);
     assert_eq!(finds(pure, "engine/src/shard/mod.rs", "use core::time::Duration; // std::"), 0);
-    assert_eq!(finds(pure, "engine/src/bin/tercetd.rs", "use std::time::Instant;"), 0);
+    assert_eq!(finds(pure, "server/src/main.rs", "use std::time::Instant;"), 0);
     let tested = "fn a() {}\n#[cfg(test)]\nmod tests { fn b() { std::fs::read(\"x\"); } }\n";
     assert_eq!(finds(pure, "engine/src/shard/mod.rs", tested), 0);
     let after = format!("{tested}fn c() {{ std::process::exit(1) }}");
@@ -239,11 +239,11 @@ fn a_file_that_nothing_compiles_is_found() {
         let sources: Vec<Source> = files.iter().map(source).collect();
         not_compiled(&sources, &manifests).len()
     };
-    let main = ("engine/tests/main.rs", "mod docs;\nmod server; // mod left;");
-    let named = [("engine/tests/docs/mod.rs", "mod links;"), ("engine/tests/docs/links.rs", "")];
-    assert_eq!(found(&[main, named[0], named[1], ("engine/tests/server.rs", "")]), 0);
+    let main = ("server/tests/main.rs", "mod docs;\nmod server; // mod left;");
+    let named = [("server/tests/docs/mod.rs", "mod links;"), ("server/tests/docs/links.rs", "")];
+    assert_eq!(found(&[main, named[0], named[1], ("server/tests/server.rs", "")]), 0);
     assert_eq!(found(&[main, ("engine/tests/left.rs", "#[test] fn a() {}")]), 1);
-    assert_eq!(found(&[main, ("engine/tests/docs/left.rs", ""), named[0]]), 1);
+    assert_eq!(found(&[main, ("server/tests/docs/left.rs", ""), named[0]]), 1);
     assert_eq!(found(&[("client/tests/main.rs", "")]), 1, "its manifest does not name it");
     let alone =
         [("engine/src/lib.rs", ""), ("engine/src/bin/a.rs", ""), ("engine/benches/b.rs", "")];

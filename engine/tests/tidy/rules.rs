@@ -81,10 +81,7 @@ pub const RULES: &[Rule] = &[
 
 /// Whether the file is in the engine's pure part.
 fn is_pure(path: &str) -> bool {
-    path.starts_with("engine/src/")
-        && !path.starts_with("engine/src/edge/")
-        && !path.starts_with("engine/src/bin/")
-        && path != "engine/src/main.rs"
+    path.starts_with("engine/src/") && !path.starts_with("engine/src/edge/")
 }
 
 fn at(source: &Source, byte: usize, what: &str) -> String {

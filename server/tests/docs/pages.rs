@@ -21,8 +21,8 @@ const ALSO: &[&str] = &[
 ];
 
 pub fn workspace() -> PathBuf {
-    let engine = Path::new(env!("CARGO_MANIFEST_DIR"));
-    engine.parent().expect("the engine lies in the workspace").to_path_buf()
+    let server = Path::new(env!("CARGO_MANIFEST_DIR"));
+    server.parent().expect("the server lies in the workspace").to_path_buf()
 }
 
 pub fn read(path: &str) -> Page {

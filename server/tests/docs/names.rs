@@ -9,6 +9,7 @@ const ROOTS: &[&str] = &[
     "wire/",
     "client/",
     "engine/",
+    "server/",
     "harness/",
     "fuzz/",
     "docker/",
@@ -17,7 +18,7 @@ const ROOTS: &[&str] = &[
     ".ci/",
 ];
 /// Where sources lie.
-const SOURCES: &[&str] = &["wire", "client", "engine", "harness", "fuzz/targets"];
+const SOURCES: &[&str] = &["wire", "client", "engine", "server", "harness", "fuzz/targets"];
 /// A name with so many words is a test's: a sentence.
 const WORDS_MIN: usize = 5;
 

@@ -18,7 +18,8 @@ fn numbers(text: &str) -> BTreeSet<String> {
 
 /// Those that the engine's code can give: what its tests and comments say does not count.
 fn given() -> BTreeSet<String> {
-    let sources = files("engine/src").into_iter().filter(|path| path.ends_with(".rs"));
+    let sources = ["engine/src", "server/src"].into_iter().flat_map(files);
+    let sources = sources.filter(|path| path.ends_with(".rs"));
     let sources = sources.filter(|path| !path.contains("/tests/") && !path.ends_with("tests.rs"));
     let code = |path: String| {
         let text = read(&path).text;
