@@ -148,6 +148,19 @@ impl fmt::Debug for Op {
 pub(crate) struct Errand {
     pub op: Op,
     pub to: To,
+    trace: [u8; 16],
+}
+
+impl Errand {
+    /// One that this thread asks for: it belongs to the thread's [trace](crate::traced).
+    pub fn new(op: Op, to: To) -> Errand {
+        Errand { op, to, trace: crate::trace::current() }
+    }
+
+    /// One that the client makes by itself, on whatever thread: it belongs to no trace.
+    pub fn own(op: Op, to: To) -> Errand {
+        Errand { op, to, trace: [0; 16] }
+    }
 }
 
 /// Who is told what a call came to.
@@ -163,7 +176,7 @@ pub(crate) enum To {
 impl From<Op> for Errand {
     /// One that nobody waits for.
     fn from(op: Op) -> Errand {
-        Errand { op, to: To::Nobody }
+        Errand::own(op, To::Nobody)
     }
 }
 
@@ -175,6 +188,10 @@ impl Ask for Errand {
     fn is_for_any_replica(&self) -> bool {
         self.kind() == CacheRead::KIND
             && CacheRead::decode(&self.op.body).is_ok_and(|read| read.at_least > 0)
+    }
+
+    fn trace(&self) -> [u8; 16] {
+        self.trace
     }
 
     fn awaits_level(&self) -> bool {

@@ -186,7 +186,7 @@ impl Shared {
         finish: impl FnOnce(Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let slot = Arc::<Slot>::default();
-        let errand = Errand { op, to: To::Caller(Arc::clone(&slot)) };
+        let errand = Errand::own(op, To::Caller(Arc::clone(&slot)));
         let limit = self.config.deadline + wait;
         self.with(|inner, now| inner.submit(now, errand, Some(shard), limit, None));
         Pending::of_news(Arc::clone(self), slot, finish)
@@ -203,7 +203,7 @@ impl Shared {
             return Pending::failed(error);
         }
         let slot = Arc::<Slot>::default();
-        let errand = Errand { op, to: To::Caller(Arc::clone(&slot)) };
+        let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
         self.with(|inner, now| inner.submit_near(now, errand, self.config.deadline + wait));
         Pending::of_news(Arc::clone(self), slot, finish)
     }
@@ -248,7 +248,7 @@ impl Handle {
             return Pending::failed(error);
         }
         let slot = Arc::<Slot>::default();
-        let errand = Errand { op, to: To::Caller(Arc::clone(&slot)) };
+        let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
         let limit = self.shared.config.deadline + wait;
         let call = self.shared.with(|inner, now| inner.submit(now, errand, shard, limit, bound));
         Pending::new(Arc::clone(self), slot, Some(call), finish)
@@ -301,7 +301,7 @@ impl Handle {
     /// Gives something back, and goes on trying until that is done or the session has ended.
     pub fn send_off(&self, op: Op, bound: SessionId) {
         self.shared.with(|inner, now| {
-            inner.submit(now, op.into(), None, Duration::MAX, Some(bound));
+            inner.submit(now, Errand::new(op, To::Nobody), None, Duration::MAX, Some(bound));
         });
     }
 

@@ -315,7 +315,7 @@ impl Inner {
         finished: Finished<'_, Errand>,
         keep: impl Fn(&[u8]) -> Bytes,
     ) {
-        let Errand { op, to } = &finished.ask;
+        let Errand { op, to, .. } = &finished.ask;
         let slot = match to {
             To::Caller(slot) => slot,
             To::Nobody => return,

@@ -125,6 +125,8 @@ mod token;
 #[cfg(feature = "edge")]
 pub mod topic;
 #[cfg(feature = "edge")]
+mod trace;
+#[cfg(feature = "edge")]
 mod transaction;
 #[cfg(feature = "edge")]
 mod watch;
@@ -155,6 +157,7 @@ pub use self::{
     semaphore::Semaphore,
     several::Several,
     tally::NearStats,
+    trace::traced,
     transaction::Transaction,
 };
 

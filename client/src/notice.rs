@@ -173,7 +173,7 @@ impl Notices {
             name: &held.name,
         });
         let limit = held.until.since(now).min(2 * NOTICE_WAIT);
-        let (ask, session) = (Errand { op, to: To::Watch(key) }, ways.session);
+        let (ask, session) = (Errand::own(op, To::Watch(key)), ways.session);
         let (shard, bound, caller) = (None, None, Caller::Waits);
         ways.core.submit(now, Order { ask, session, shard, limit, bound, caller });
     }

@@ -46,6 +46,12 @@ pub trait Ask: Clone {
         false
     }
 
+    /// The trace that it belongs to; all zero = none.
+    #[inline]
+    fn trace(&self) -> [u8; 16] {
+        [0; 16]
+    }
+
     /// Whether it is tried again for a while when the cluster has not reached its feature level.
     fn awaits_level(&self) -> bool {
         true

@@ -522,7 +522,7 @@ impl<A: Ask> Call<A> {
         let place = id.0.index() as u64;
         assert!(place < NO_PLACE, "limits keep open calls far under 16 M");
         let request = number << PLACE_BITS | place;
-        let header = Header { shard, deadline_ms, epoch, ..Header::new(kind, request) };
+        let header = Header { kind, request, shard, deadline_ms, epoch, trace: self.ask.trace() };
         let (ask, prompt) = (&self.ask, self.ask.wait_ms() == 0);
         let sent = (now, prompt, ask.facts().apart);
         self.sent = Some(link.send(&header, sent, |out| ask.encode(exact, out)));

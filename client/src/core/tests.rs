@@ -161,7 +161,7 @@ impl World {
 
     fn ask(&mut self, session: SessionKey, shard: u32, op: Op) -> CallId {
         let (limit, caller) = (Duration::from_secs(5), Caller::Waits);
-        let ask = Errand { op, to: To::Caller(Arc::<Slot>::default()) };
+        let ask = Errand::new(op, To::Caller(Arc::<Slot>::default()));
         let order = Order { ask, session, shard: Some(shard), limit, bound: None, caller };
         self.core.submit(self.now, order)
     }

@@ -1,0 +1,54 @@
+//! The trace that this thread's calls belong to.
+
+use std::cell::Cell;
+
+thread_local! {
+    /// All zero: none.
+    static CURRENT: Cell<[u8; 16]> = const { Cell::new([0; 16]) };
+}
+
+/// Runs `calls`. Each call that it makes on this thread, by any client, carries `trace_id` in all its tries. A node that
+/// exports spans puts them into that trace (docs/monitoring.md).
+///
+/// The id is a W3C trace id; all zero is none. It is taken when a call is made, not when it is waited for. Some operations make
+/// further calls while they are waited for, so wrap the wait too, or each poll of a future.
+///
+/// ```no_run
+/// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+/// let trace_id = 0x4bf92f3577b34da6a3ce929d0e0e4736_u128.to_be_bytes();
+/// client::traced(trace_id, || client.cache().put("invoice/42", "paid").wait())?;
+/// # Ok::<(), client::Error>(())
+/// ```
+pub fn traced<T>(trace_id: [u8; 16], calls: impl FnOnce() -> T) -> T {
+    let _outer = Outer(CURRENT.replace(trace_id));
+    calls()
+}
+
+/// The trace of a call that is made now.
+pub(crate) fn current() -> [u8; 16] {
+    CURRENT.get()
+}
+
+/// The trace of before. It comes back after a panic too.
+struct Outer([u8; 16]);
+
+impl Drop for Outer {
+    fn drop(&mut self) {
+        CURRENT.set(self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_outer_trace_comes_back_also_after_a_panic() {
+        traced([1; 16], || {
+            assert_eq!(traced([2; 16], current), [2; 16]);
+            assert!(std::panic::catch_unwind(|| traced([3; 16], || panic!("planted"))).is_err());
+            assert_eq!(current(), [1; 16]);
+        });
+        assert_eq!(current(), [0; 16]);
+    }
+}
