@@ -116,6 +116,8 @@ mod semaphore;
 mod several;
 #[cfg(feature = "edge")]
 pub mod shelf;
+#[cfg(feature = "survey")]
+pub mod survey;
 #[cfg(feature = "edge")]
 mod tally;
 #[cfg(feature = "edge")]
@@ -130,6 +132,8 @@ mod trace;
 mod transaction;
 #[cfg(feature = "edge")]
 mod watch;
+#[cfg(feature = "edge")]
+pub mod words;
 
 #[cfg(test)]
 #[cfg(feature = "edge")]

@@ -16,9 +16,13 @@
 //! # }
 //! ```
 
+mod graph;
 mod journal;
+mod why;
 
+pub use self::graph::{Graph, Who};
 pub use self::journal::{Busy, Deadlock, Forced, Journal, Stay};
+pub use self::why::{Circle, Found, Hop, Step, Why};
 pub use wire::past::Ended;
 
 use crate::call::{Given, Op};
@@ -26,6 +30,7 @@ use crate::error::Error;
 use crate::handle::Handle;
 use crate::paging::{self, Pages};
 use crate::pending::Pending;
+use crate::several::Several;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Call;
@@ -229,6 +234,20 @@ impl List {
         })
     }
 
+    /// The first so many of what it has, or all if there are fewer.
+    pub fn first(self, count: usize) -> Several<Vec<Listed>> {
+        Several::new(async move {
+            let (mut locks, mut rest) = (Vec::new(), Some(self));
+            while let Some(list) = rest.filter(|_| locks.len() < count) {
+                let page = list.page().await?;
+                locks.extend(page.locks);
+                rest = page.rest;
+            }
+            locks.truncate(count);
+            Ok(locks)
+        })
+    }
+
     /// All that it has, one after the other, waiting for each page.
     pub fn each(self) -> impl Iterator<Item = Result<Listed, Error>> {
         paging::each(self, |list: List| list.page().wait().map(|page| (page.locks, page.rest)))
@@ -260,6 +279,11 @@ impl Seen {
 }
 
 impl Party {
+    /// Who it is.
+    pub fn who(&self) -> Who {
+        (self.owner, self.transaction)
+    }
+
     fn of(party: &wire::locks::Party<'_>) -> Party {
         let known = |ms: u64| (ms > 0).then(|| Duration::from_millis(ms));
         Party {

@@ -6,18 +6,17 @@
 
 mod backup;
 pub mod table;
-pub mod view;
 
 use crate::Done;
 use crate::args::{Cluster, Common};
 use crate::output::{Failure, Output, exit, hex};
-use crate::status::{look, ranges};
 use client::admin::{self, Joiner, Joins, Present, Topology};
+use client::survey::{self, Group, State, View, Vote, look};
+use client::words::ranges;
 use client::{Code, Error};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use view::{Group, State, View, Vote};
 
 /// How often the cluster is looked at while something is waited for.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -106,7 +105,7 @@ impl Tool<'_> {
     fn status(&mut self) -> Done {
         let view = self.view()?;
         self.output.result(&table::document(&view), &table::table(&view, self.output))?;
-        Ok(ExitCode::from(view.state().exit()))
+        Ok(ExitCode::from(exit::of_state(view.state())))
     }
 
     fn add(&mut self, address: &str, wait: Wait) -> Result<Outcome, Failure> {
@@ -252,7 +251,7 @@ impl Tool<'_> {
         let shards = view.groups.iter().skip(1);
         let replicas = shards.map(|g| g.those(Vote::Voters).len()).max().unwrap_or(0);
         let stays =
-            |node: &&view::Node| node.id != gone && node.standing.as_deref() != Some("drained");
+            |node: &&survey::Node| node.id != gone && node.standing.as_deref() != Some("drained");
         let left = view.nodes.iter().filter(stays).count();
         if left == 0 {
             // Refused by the cluster.
@@ -378,7 +377,7 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
     let silent = |error| {
         let text = format!(
             "the node that is to join does not answer at {}. Start it first, and check the address",
-            view::why(&error)
+            survey::why(&error)
         );
         Failure::Other(exit::UNAVAILABLE, text)
     };

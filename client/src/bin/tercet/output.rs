@@ -37,6 +37,16 @@ pub mod exit {
     pub const CANNOT_RUN: u8 = 126;
     /// The command was not found.
     pub const NOT_FOUND: u8 = 127;
+
+    /// What a command that only looks at the cluster ends with.
+    pub fn of_state(state: client::survey::State) -> u8 {
+        use client::survey::State;
+        match state {
+            State::Settled | State::Moving => 0,
+            State::Degraded => DEGRADED,
+            State::NoLeader | State::NoMajority => UNAVAILABLE,
+        }
+    }
 }
 
 /// Why a command failed.

@@ -3,9 +3,10 @@
 use crate::Done;
 use crate::args::{Common, Status};
 use crate::cluster::table;
-use crate::cluster::view::{Group, View};
 use crate::output::{Failure, Output, exit};
 use client::admin::{self, Change, Watch};
+use client::survey::{Group, View, look, statuses};
+use client::words::ranges;
 use client::{Node, Placement, Probe};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -40,7 +41,7 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     let view = View::new(&topology, &probes);
     let document = document(&topology.nodes, &view, &probes);
     output.result(&document, &table(&topology.nodes, &view, &probes, status, output))?;
-    Ok(ExitCode::from(view.state().exit()))
+    Ok(ExitCode::from(exit::of_state(view.state())))
 }
 
 /// Tells what changes, until interrupted.
@@ -125,18 +126,6 @@ fn told(change: &Change) -> String {
     }
 }
 
-/// Looks at all nodes at once.
-pub fn look(nodes: &[Node]) -> Vec<Result<Probe, client::Error>> {
-    std::thread::scope(|scope| {
-        let start = |node: &Node| {
-            let address = node.address.clone();
-            scope.spawn(move || client::probe(&address))
-        };
-        let looks: Vec<_> = nodes.iter().map(start).collect();
-        looks.into_iter().map(|l| l.join().expect("a probe does not panic")).collect()
-    })
-}
-
 fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, client::Error>]) -> Value {
     let statuses = statuses(probes);
     let node = |((node, probe), status): ((&Node, &Result<Probe, client::Error>), _)| {
@@ -217,19 +206,6 @@ fn table(
     out
 }
 
-/// What each node tells of itself, if it does.
-pub fn statuses(probes: &[Result<Probe, client::Error>]) -> Vec<Option<Value>> {
-    let told = probes.iter().map(|probe| probe.as_ref().ok()?.status.as_ref());
-    told.map(|status| serde_json::from_str(status?).ok()).collect()
-}
-
-/// How surely a node is dead, by the node that says so most: the detector's phi.
-pub fn phi(statuses: &[Option<Value>], node: u32) -> Option<f64> {
-    let twins = statuses.iter().flatten().filter_map(|status| status["twins"].as_array());
-    let of_node = twins.flatten().filter(|twin| twin["node"] == node);
-    of_node.filter_map(|twin| twin["phi"].as_f64()).reduce(f64::max)
-}
-
 /// For a table.
 pub fn show_phi(phi: Option<f64>) -> String {
     phi.map_or(String::from("-"), |phi| format!("{phi:.1}"))
@@ -238,25 +214,6 @@ pub fn show_phi(phi: Option<f64>) -> String {
 fn led_by(node: u32, view: &View) -> Vec<u32> {
     let led = view.groups(|group| group.group > 0 && group.leader == Some(node));
     led.into_iter().map(|group| group - 1).collect()
-}
-
-/// Numbers in order, as "0-3, 7".
-pub fn ranges(numbers: &[u32]) -> String {
-    let mut runs: Vec<(u32, u32)> = Vec::new();
-    for n in numbers {
-        match runs.last_mut() {
-            Some((_, last)) if *last + 1 == *n => *last = *n,
-            _ => runs.push((*n, *n)),
-        }
-    }
-    let run = |(from, to): (u32, u32)| match from == to {
-        true => from.to_string(),
-        false => format!("{from}-{to}"),
-    };
-    match runs.is_empty() {
-        true => String::from("-"),
-        false => runs.into_iter().map(run).collect::<Vec<_>>().join(", "),
-    }
 }
 
 /// Fetches /status from a node's HTTP address: one plain GET, the connection closed after it.
@@ -282,17 +239,5 @@ fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
                 .as_str()
                 .map_or_else(|| format!("the answer is {line}"), String::from))
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ranges;
-
-    #[test]
-    fn numbers_in_a_row_are_a_range() {
-        assert_eq!(ranges(&[]), "-");
-        assert_eq!(ranges(&[0, 1, 2, 3, 7]), "0-3, 7");
-        assert_eq!(ranges(&[5]), "5");
     }
 }

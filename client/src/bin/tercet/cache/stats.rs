@@ -5,8 +5,8 @@
 use crate::Done;
 use crate::args::{Common, Rounds};
 use crate::output::{Failure, Output, exit, name};
-use crate::status::{look, statuses};
 use client::namespaces::Namespace;
+use client::survey::{look, statuses};
 use client::{Client, Node};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! What `tercet cluster status` prints.
 
-use super::view::{Group, Node, State, View, Vote, sorted};
 use crate::output::Output;
-use crate::status::ranges;
+use client::survey::{Group, Node, State, View, Vote, sorted};
+use client::words::ranges;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 

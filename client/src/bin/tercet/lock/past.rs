@@ -1,10 +1,11 @@
 //! `tercet lock journal` and `tercet lock top`: what happened to locks lately.
 
-use super::see::{GREY, mode, span, state};
+use super::see::{GREY, mode};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, document_of, name};
-use client::locks::{Busy, Deadlock, Ended, Forced, Stay};
+use client::locks::{Busy, Deadlock, Forced, Stay};
+use client::words::{ended, span, state};
 use client::{Client, Error, Pending};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
@@ -39,7 +40,7 @@ pub fn journal(common: &Common, lock: &OsStr, output: &Output) -> Done {
 }
 
 fn line(stay: &Stay, output: &Output) -> String {
-    let (who, how) = (format!("{:016x}/{}", stay.owner, stay.transaction), how(stay.end));
+    let (who, how) = (format!("{:016x}/{}", stay.owner, stay.transaction), ended(stay.end));
     let did = if stay.end.is_of_wait() { "waited" } else { "held it" };
     let lasted = stay.lasted.map_or(String::new(), |lasted| format!(" for {}", span(lasted)));
     let fence = match stay.end.is_of_wait() {
@@ -48,26 +49,6 @@ fn line(stay: &Stay, output: &Output) -> String {
     };
     let note = String::from_utf8_lossy(&stay.note).escape_debug().to_string();
     format!("{who} {did}{lasted}{fence}: {how}  {}", output.paint(&note, GREY))
-}
-
-/// How a grant or a wait ended, for people.
-fn how(end: Ended) -> &'static str {
-    match end {
-        Ended::Released => "released",
-        Ended::Lapsed => "its lease ran out",
-        Ended::Orphaned => "its session ended",
-        Ended::Taken => "it was taken away",
-        Ended::Upgraded => "goes on alone, under another fence",
-        Ended::Resumed => "its owner went on with it",
-        Ended::HandedOver => "handed over",
-        Ended::Granted => "and got it",
-        Ended::TimedOut => "its time to wait was over",
-        Ended::GivenUp => "gave up",
-        Ended::LeftLine => "its session ended",
-        Ended::Deadlocked => "refused to break a deadlock",
-        Ended::Refused => "refused",
-        Ended::Other => "ended in a way that this version does not know",
-    }
 }
 
 fn document(stay: &Stay) -> Value {
@@ -128,7 +109,7 @@ pub fn deadlocks(common: &Common, output: &Output) -> Done {
 }
 
 /// The deadlocks of all shards, the last one first.
-pub fn broken(client: &Client) -> Result<Vec<Deadlock>, Error> {
+fn broken(client: &Client) -> Result<Vec<Deadlock>, Error> {
     let mut broken = all(client.locks().deadlocks())?;
     broken.sort_by_key(|it| it.ended);
     Ok(broken)

@@ -5,6 +5,7 @@ use crate::args::Common;
 use crate::output::{Output, exit, name};
 use client::LockMode;
 use client::locks::{Listed, Party, Seen};
+use client::words::{how, span, state, who};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::fmt::Write;
@@ -121,19 +122,6 @@ fn text(lock: &[u8], seen: &Seen, pace: Option<Duration>, output: &Output) -> St
     text
 }
 
-/// Whether a lock is held, or why nobody gets it all the same.
-pub fn state(seen: &Seen) -> String {
-    match seen.holders {
-        0 if seen.is_free() => String::from("free"),
-        0 => format!("closed after its last grant, and opens in {}", span(seen.closed)),
-        _ if seen.permits > 0 => {
-            format!("a semaphore, and {} of its {} permits are taken", seen.taken, seen.permits)
-        }
-        1 => String::from("held"),
-        holders => format!("held by {holders}"),
-    }
-}
-
 /// So many wait.
 pub fn count(waiters: u32) -> String {
     if waiters == 1 { String::from("1 waits") } else { format!("{waiters} wait") }
@@ -173,30 +161,12 @@ pub fn waiter(party: &Party, output: &Output) -> String {
     text + &output.paint(&note(party), GREY)
 }
 
-/// The numbers that stand for somebody.
-pub fn who(party: &Party) -> String {
-    match party.transaction {
-        0 => format!("{:016x}", party.owner),
-        transaction => format!("{:016x}/{transaction}", party.owner),
-    }
-}
-
 /// What somebody waits for.
 fn wanted(party: &Party) -> String {
     if party.weight > 0 { how(party) } else { format!("it {}", how(party)) }
 }
 
-/// How a lock is held.
-fn how(party: &Party) -> String {
-    match party.weight {
-        0 if party.mode == LockMode::Shared => String::from("shared"),
-        0 => String::from("alone"),
-        1 => String::from("1 permit"),
-        weight => format!("{weight} permits"),
-    }
-}
-
-/// The same, for scripts.
+/// How a lock is held, for scripts.
 pub fn mode(mode: LockMode) -> &'static str {
     match mode {
         LockMode::Shared => "shared",
@@ -234,29 +204,4 @@ pub fn document(party: &Party) -> Value {
 /// A time for scripts.
 fn millis(span: Option<Duration>) -> Option<u64> {
     span.map(|span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
-}
-
-/// A time for people: two numbers at most.
-pub fn span(span: Duration) -> String {
-    let (seconds, millis) = (span.as_secs(), span.subsec_millis());
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
-    match seconds {
-        0 => format!("{millis}ms"),
-        1..60 => format!("{seconds}.{}s", millis / 100),
-        60..3_600 => format!("{minutes}m{:02}s", seconds % 60),
-        3_600..86_400 => format!("{hours}h{:02}m", minutes % 60),
-        _ => format!("{days}d{:02}h", hours % 24),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_short() {
-        let spans = [5, 1_250, 59_999, 123_000, 3_600_000, 90_000_000];
-        let told = spans.map(|ms| span(Duration::from_millis(ms)));
-        assert_eq!(told, ["5ms", "1.2s", "59.9s", "2m03s", "1h00m", "1d01h"]);
-    }
 }

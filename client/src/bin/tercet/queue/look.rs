@@ -3,10 +3,10 @@
 use super::shown::{self, HEAD, word};
 use super::topic;
 use crate::args::topic::Look;
-use crate::lock::see::span;
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
 use client::topic::{Event, MessageId, Reader, Selection, Share, Side, Stats, Topic, Totals};
+use client::words::span;
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStringExt;
 use std::time::{Duration, Instant, SystemTime};

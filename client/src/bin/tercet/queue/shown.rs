@@ -1,8 +1,8 @@
 //! How things of queues are printed: each as a document for scripts, and as text for people.
 
-use crate::lock::see::span;
 use crate::output::{add_bytes, name};
 use client::topic::{Event, Halt, Letter, MessageId, Policy, Scheduled, Standing, Transition};
+use client::words::span;
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -1,8 +1,8 @@
 //! The graph as a picture: whoever waits stands to the left of whom it waits for.
 
-use super::super::see::span;
-use super::{Graph, Node, label, node};
-use std::collections::BTreeMap;
+use super::label;
+use client::locks::Graph;
+use client::words::span;
 use std::fmt::Write;
 
 /// The size of a box, and the room from one to the next, in pixels.
@@ -12,7 +12,7 @@ const MARGIN: usize = 20;
 
 /// An SVG document.
 pub fn svg(graph: &Graph) -> String {
-    let (nodes, places) = (graph.nodes(), places(graph));
+    let (nodes, places) = (graph.parties(), graph.places());
     let end = |axis: fn(&(usize, usize)) -> usize| places.values().map(axis).max().unwrap_or(0);
     let width = 2 * MARGIN + end(|place| place.0) * STEP.0 + BOX.0;
     let height = 2 * MARGIN + end(|place| place.1) * STEP.1 + BOX.1;
@@ -25,7 +25,7 @@ pub fn svg(graph: &Graph) -> String {
          markerHeight=\"8\" orient=\"auto\"><path d=\"M0 0L8 4L0 8z\" style=\"fill:#888\"/></marker></defs>\n"
     );
     for (waits, holds, lock) in graph.waits() {
-        let (from, to) = (corner(places[&node(waits)]), corner(places[&node(holds)]));
+        let (from, to) = (corner(places[&waits.who()]), corner(places[&holds.who()]));
         let (x, y) = (from.0 + BOX.0, from.1 + BOX.1 / 2);
         let (to_x, to_y) = (to.0, to.1 + BOX.1 / 2);
         let bend = if to_x > x { (to_x - x) / 2 } else { STEP.0 / 2 };
@@ -64,32 +64,6 @@ pub fn svg(graph: &Graph) -> String {
 
 fn corner((column, row): (usize, usize)) -> (usize, usize) {
     (MARGIN + column * STEP.0, MARGIN + row * STEP.1)
-}
-
-/// A column and a row for everybody: whoever waits stands left of whom it waits for, as far as that goes.
-fn places(graph: &Graph) -> BTreeMap<Node, (usize, usize)> {
-    let mut depths: BTreeMap<Node, usize> = graph.nodes().keys().map(|node| (*node, 0)).collect();
-    // Each round brings whoever waits behind somebody a column further; a circle would go on for ever.
-    for _ in 0..depths.len().min(16) {
-        let before = depths.clone();
-        for (waits, holds, _) in
-            graph.waits().filter(|(waits, holds, _)| !graph.is_caught(waits, holds))
-        {
-            let behind = before[&node(holds)] + 1;
-            let depth = depths.get_mut(&node(waits)).expect("everybody has a place");
-            *depth = behind.max(*depth);
-        }
-        if depths == before {
-            break;
-        }
-    }
-    let last = depths.values().copied().max().unwrap_or(0);
-    let mut rows = vec![0; last + 1];
-    let place = |(node, depth): (Node, usize)| {
-        rows[depth] += 1;
-        (node, (last - depth, rows[depth] - 1))
-    };
-    depths.into_iter().map(place).collect()
 }
 
 fn escaped(text: &str) -> String {

@@ -1,9 +1,10 @@
 //! The cluster as all its nodes tell it: who keeps which group, and what is still under way.
+//!
+//! [`look`] asks the nodes and blocks. A [`View`] is worked out from their answers, which may have come in any other way.
 
-use crate::output::{exit, hex};
-use crate::status::ranges;
-use client::Probe;
-use client::admin::Topology;
+use crate::Probe;
+use crate::admin::Topology;
+use crate::words::ranges;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -25,7 +26,9 @@ pub struct View {
 /// A node, as it tells itself.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Node {
+    /// Its id.
     pub id: u32,
+    /// Where nodes and clients reach it.
     pub address: String,
     /// Why it does not answer, if it does not.
     pub error: Option<String>,
@@ -48,10 +51,12 @@ pub struct Node {
 /// A group, as its leader tells it; without one, as the newest of its replicas does.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Group {
+    /// Its number.
     pub group: u32,
     /// The node that leads it and serves: by its own word it has committed in its term, and a majority followed it
     /// just now.
     pub leader: Option<u32>,
+    /// Who keeps a replica of it.
     pub members: Vec<Member>,
     /// The voters that are not there: that their leader does not hear, or that lack what it has; without a leader,
     /// those whose node does not tell that it keeps the group.
@@ -66,23 +71,26 @@ pub struct Group {
     pub changing: bool,
 }
 
+/// A replica of a group.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Member {
+    /// The node that keeps it.
     pub node: u32,
+    /// Whether it counts. A learner does not.
     pub voter: bool,
 }
 
 impl View {
     /// What `probes` say of the topology's nodes, which they stand in line with.
-    pub fn new(topology: &Topology, probes: &[Result<Probe, client::Error>]) -> View {
-        let statuses = crate::status::statuses(probes);
+    pub fn new(topology: &Topology, probes: &[Result<Probe, crate::Error>]) -> View {
+        let statuses = statuses(probes);
         let nodes = topology.nodes.iter().zip(probes.iter().zip(&statuses));
         let nodes = nodes.map(|(node, (probe, status))| Node {
             id: node.id,
             address: node.address.clone(),
             error: probe.as_ref().err().map(why),
             incarnation: text(status.as_ref(), "incarnation"),
-            phi: crate::status::phi(&statuses, node.id),
+            phi: phi(&statuses, node.id),
             round_trip_us: round_trip_us(&statuses, node.id),
             level_max: status.as_ref().and_then(|status| status["level_max"].as_u64()),
             standing: standing(&statuses, node.id),
@@ -95,7 +103,7 @@ impl View {
         let nodes: Vec<Node> = nodes.collect();
         let groups = (0..=topology.shards).map(|group| Group::new(group, &rows, &nodes)).collect();
         View {
-            cluster: hex(&topology.cluster),
+            cluster: topology.cluster.iter().map(|byte| format!("{byte:02x}")).collect(),
             epoch: topology.epoch,
             level: statuses.iter().flatten().filter_map(|status| status["level"].as_u64()).max(),
             nodes,
@@ -281,28 +289,21 @@ impl State {
             State::NoMajority => "no-majority",
         }
     }
-
-    /// What a command that only looks ends with.
-    pub fn exit(self) -> u8 {
-        match self {
-            State::Settled | State::Moving => 0,
-            State::Degraded => exit::DEGRADED,
-            State::NoLeader | State::NoMajority => exit::UNAVAILABLE,
-        }
-    }
 }
 
 /// Which members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Vote {
+    /// Those that count.
     Voters,
+    /// Those that only receive the log.
     Learners,
 }
 
 /// Why one node did not answer.
-pub fn why(error: &client::Error) -> String {
+pub fn why(error: &crate::Error) -> String {
     match error {
-        client::Error::Connect { tried } => tried.clone(),
+        crate::Error::Connect { tried } => tried.clone(),
         other => other.to_string(),
     }
 }
@@ -311,6 +312,31 @@ pub fn why(error: &client::Error) -> String {
 pub fn sorted(mut numbers: Vec<u32>) -> Vec<u32> {
     numbers.sort_unstable();
     numbers
+}
+
+/// Looks at all nodes at once, and waits for each.
+pub fn look(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
+    std::thread::scope(|scope| {
+        let start = |node: &crate::Node| {
+            let address = node.address.clone();
+            scope.spawn(move || crate::probe(&address))
+        };
+        let looks: Vec<_> = nodes.iter().map(start).collect();
+        looks.into_iter().map(|l| l.join().expect("a probe does not panic")).collect()
+    })
+}
+
+/// What each node tells of itself, if it does.
+pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
+    let told = probes.iter().map(|probe| probe.as_ref().ok()?.status.as_ref());
+    told.map(|status| serde_json::from_str(status?).ok()).collect()
+}
+
+/// How surely a node is dead, by the node that says so most: the detector's phi.
+fn phi(statuses: &[Option<Value>], node: u32) -> Option<f64> {
+    let twins = statuses.iter().flatten().filter_map(|status| status["twins"].as_array());
+    let of_node = twins.flatten().filter(|twin| twin["node"] == node);
+    of_node.filter_map(|twin| twin["phi"].as_f64()).reduce(f64::max)
 }
 
 /// What the other nodes say of the way to a node, by the farthest of them: each by its nearest engine.
@@ -388,7 +414,7 @@ mod tests {
 
     #[test]
     fn a_view_is_what_all_nodes_tell() {
-        let node = |id: u32| client::Node { id, engines: 1, address: format!("a:{id}") };
+        let node = |id: u32| crate::Node { id, engines: 1, address: format!("a:{id}") };
         let nodes = vec![node(1), node(2), node(3)];
         let topology = Topology { epoch: 3, cluster: [1; 16], shards: 1, nodes, placement: vec![] };
         let probe = |node: u32, epoch: u64, standing: &str, groups: Vec<Value>| {
@@ -404,7 +430,7 @@ mod tests {
         let probes = [
             probe(1, 1, "in", vec![leads]),
             probe(2, 2, "drained", vec![]),
-            Err(client::Error::Connect { tried: String::from("nobody") }),
+            Err(crate::Error::Connect { tried: String::from("nobody") }),
         ];
         let view = View::new(&topology, &probes);
         assert_eq!(

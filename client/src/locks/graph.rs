@@ -1,0 +1,180 @@
+//! Who waits for whom, over all locks and shards.
+//!
+//! Each lock is looked at by itself. So a graph does not stand for one moment, and a circle in it may never have been.
+
+use super::{Locks, Party, Seen};
+use crate::several::Several;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Locks that are looked at at a time.
+const LOOKS_AT_ONCE: usize = 64;
+
+/// Who somebody is: an owner and its transaction.
+pub type Who = (u64, u64);
+
+/// Who waits for whom.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Graph {
+    /// The locks that somebody waits for, by name. Their lines go on past the first 64.
+    pub locks: BTreeMap<Vec<u8>, Seen>,
+    /// Those who wait for each other, directly or by way of others.
+    pub circles: BTreeSet<Who>,
+    /// Whether there are more waits than were asked for.
+    pub is_cut: bool,
+}
+
+impl Locks {
+    /// Looks at who waits, at most at so many waits, and at the locks for which they do.
+    pub fn graph(&self, waits_max: usize) -> Several<Graph> {
+        let looks = self.clone();
+        Several::new(async move {
+            let waits = looks.list().waits().first(waits_max.saturating_add(1)).await?;
+            let is_cut = waits.len() > waits_max;
+            let mut lines: BTreeMap<Vec<u8>, Vec<Party>> = BTreeMap::new();
+            for wait in waits.into_iter().take(waits_max) {
+                lines.entry(wait.name).or_default().push(wait.party);
+            }
+            let mut locks = BTreeMap::new();
+            while !lines.is_empty() {
+                let some = std::iter::from_fn(|| lines.pop_first()).take(LOOKS_AT_ONCE);
+                let asked: Vec<_> = some.map(|lock| (looks.show(&lock.0), lock)).collect();
+                for (seen, (name, listed)) in asked {
+                    locks.insert(name, with_whole_line(seen.await?, listed));
+                }
+            }
+            locks.retain(|_, lock| !lock.line.is_empty());
+            let circles = circles(&edges(&locks));
+            Ok(Graph { locks, circles, is_cut })
+        })
+    }
+}
+
+impl Graph {
+    /// Who waits, for whom, and for which lock.
+    pub fn waits(&self) -> impl Iterator<Item = (&Party, &Party, &[u8])> {
+        self.locks.iter().flat_map(|(name, lock)| {
+            let line = lock.line.iter();
+            line.flat_map(move |waits| {
+                let holders = lock.held.iter().filter(move |holds| holds.who() != waits.who());
+                holders.map(move |holds| (waits, holds, &name[..]))
+            })
+        })
+    }
+
+    /// Whether a wait is part of a circle.
+    pub fn is_caught(&self, waits: &Party, holds: &Party) -> bool {
+        let caught = |party: &Party| self.circles.contains(&party.who());
+        caught(waits) && caught(holds) && is_needed(waits, holds)
+    }
+
+    /// Everybody who holds something that is waited for, or waits.
+    pub fn parties(&self) -> BTreeMap<Who, &Party> {
+        let parties = self.locks.values().flat_map(|lock| lock.held.iter().chain(&lock.line));
+        parties.map(|party| (party.who(), party)).collect()
+    }
+
+    /// A column and a row for everybody: whoever waits stands left of whom it waits for, as far as that goes.
+    pub fn places(&self) -> BTreeMap<Who, (usize, usize)> {
+        let mut depths: BTreeMap<Who, usize> =
+            self.parties().keys().map(|node| (*node, 0)).collect();
+        // Each round brings whoever waits behind somebody a column further; a circle would go on for ever.
+        for _ in 0..depths.len().min(16) {
+            let before = depths.clone();
+            for (waits, holds, _) in
+                self.waits().filter(|(waits, holds, _)| !self.is_caught(waits, holds))
+            {
+                let behind = before[&holds.who()] + 1;
+                let depth = depths.get_mut(&waits.who()).expect("everybody has a place");
+                *depth = behind.max(*depth);
+            }
+            if depths == before {
+                break;
+            }
+        }
+        let last = depths.values().copied().max().unwrap_or(0);
+        let mut rows = vec![0; last + 1];
+        let place = |(node, depth): (Who, usize)| {
+            rows[depth] += 1;
+            (node, (last - depth, rows[depth] - 1))
+        };
+        depths.into_iter().map(place).collect()
+    }
+}
+
+/// Of a long line a look shows the first, and the list knows those behind.
+fn with_whole_line(mut seen: Seen, mut listed: Vec<Party>) -> Seen {
+    let last = seen.line.last().map_or(0, |last| last.number);
+    listed.retain(|party| party.number > last);
+    listed.sort_by_key(|party| party.number);
+    listed.truncate((seen.waiters as usize).saturating_sub(seen.line.len()));
+    seen.line.extend(listed);
+    seen
+}
+
+/// Whether a wait lasts until that holder gives the lock back. For permits it does not: any of those who have some may give
+/// back enough.
+fn is_needed(waits: &Party, holds: &Party) -> bool {
+    waits.weight == 0 || holds.weight == 0
+}
+
+/// For whom each one waits.
+fn edges(locks: &BTreeMap<Vec<u8>, Seen>) -> BTreeMap<Who, BTreeSet<Who>> {
+    let mut edges: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+    for lock in locks.values() {
+        for waits in &lock.line {
+            let needed = lock.held.iter().filter(|holds| is_needed(waits, holds));
+            let others = needed.map(Party::who).filter(|holds| *holds != waits.who());
+            edges.entry(waits.who()).or_default().extend(others);
+        }
+    }
+    edges
+}
+
+/// Who can be reached from itself. Whoever waits for nobody, or for those alone who are in no circle, is in none: so they
+/// are taken away, the last ones first, and then from the other end.
+fn circles(edges: &BTreeMap<Who, BTreeSet<Who>>) -> BTreeSet<Who> {
+    let mut left: BTreeSet<Who> = edges.keys().copied().collect();
+    loop {
+        let awaited: BTreeSet<Who> = left.iter().flat_map(|node| &edges[node]).copied().collect();
+        let waits = |node: &Who| edges[node].iter().any(|next| left.contains(next));
+        let still: BTreeSet<Who> =
+            left.iter().copied().filter(|node| waits(node) && awaited.contains(node)).collect();
+        if still.len() == left.len() {
+            // What lies between two circles is left, too.
+            return left.iter().copied().filter(|node| comes_back(edges, &left, *node)).collect();
+        }
+        left = still;
+    }
+}
+
+/// Whether the way from somebody comes back.
+fn comes_back(edges: &BTreeMap<Who, BTreeSet<Who>>, among: &BTreeSet<Who>, start: Who) -> bool {
+    let (mut seen, mut ways) = (BTreeSet::new(), vec![start]);
+    while let Some(node) = ways.pop() {
+        for next in edges[&node].iter().copied().filter(|next| among.contains(next)) {
+            if next == start {
+                return true;
+            }
+            if seen.insert(next) {
+                ways.push(next);
+            }
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_waits_for_each_other_is_told_from_who_waits_behind_or_between() {
+        let waits = [(1, 2), (2, 1), (3, 1), (2, 4), (4, 5), (5, 6), (6, 5), (7, 8)];
+        let mut edges: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+        for (from, to) in waits {
+            edges.entry((from, 0)).or_default().insert((to, 0));
+        }
+        let found: Vec<u64> = circles(&edges).into_iter().map(|node| node.0).collect();
+        assert_eq!(found, [1, 2, 5, 6]);
+    }
+}

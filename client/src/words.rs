@@ -1,0 +1,107 @@
+//! How things are said to people, so that the tool and the console say them alike.
+
+use crate::LockMode;
+use crate::locks::{Ended, Party, Seen};
+use std::time::Duration;
+
+/// A time for people: two numbers at most.
+pub fn span(span: Duration) -> String {
+    let (seconds, millis) = (span.as_secs(), span.subsec_millis());
+    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    match seconds {
+        0 => format!("{millis}ms"),
+        1..60 => format!("{seconds}.{}s", millis / 100),
+        60..3_600 => format!("{minutes}m{:02}s", seconds % 60),
+        3_600..86_400 => format!("{hours}h{:02}m", minutes % 60),
+        _ => format!("{days}d{:02}h", hours % 24),
+    }
+}
+
+/// Numbers in order, as "0-3, 7".
+pub fn ranges(numbers: &[u32]) -> String {
+    let mut runs: Vec<(u32, u32)> = Vec::new();
+    for n in numbers {
+        match runs.last_mut() {
+            Some((_, last)) if *last + 1 == *n => *last = *n,
+            _ => runs.push((*n, *n)),
+        }
+    }
+    let run = |(from, to): (u32, u32)| match from == to {
+        true => from.to_string(),
+        false => format!("{from}-{to}"),
+    };
+    match runs.is_empty() {
+        true => String::from("-"),
+        false => runs.into_iter().map(run).collect::<Vec<_>>().join(", "),
+    }
+}
+
+/// Whether a lock is held, or why nobody gets it all the same.
+pub fn state(seen: &Seen) -> String {
+    match seen.holders {
+        0 if seen.is_free() => String::from("free"),
+        0 => format!("closed after its last grant, and opens in {}", span(seen.closed)),
+        _ if seen.permits > 0 => {
+            format!("a semaphore, and {} of its {} permits are taken", seen.taken, seen.permits)
+        }
+        1 => String::from("held"),
+        holders => format!("held by {holders}"),
+    }
+}
+
+/// The numbers that stand for somebody.
+pub fn who(party: &Party) -> String {
+    match party.transaction {
+        0 => format!("{:016x}", party.owner),
+        transaction => format!("{:016x}/{transaction}", party.owner),
+    }
+}
+
+/// How a lock is held.
+pub fn how(party: &Party) -> String {
+    match party.weight {
+        0 if party.mode == LockMode::Shared => String::from("shared"),
+        0 => String::from("alone"),
+        1 => String::from("1 permit"),
+        weight => format!("{weight} permits"),
+    }
+}
+
+/// How a grant or a wait ended, for people.
+pub fn ended(end: Ended) -> &'static str {
+    match end {
+        Ended::Released => "released",
+        Ended::Lapsed => "its lease ran out",
+        Ended::Orphaned => "its session ended",
+        Ended::Taken => "it was taken away",
+        Ended::Upgraded => "goes on alone, under another fence",
+        Ended::Resumed => "its owner went on with it",
+        Ended::HandedOver => "handed over",
+        Ended::Granted => "and got it",
+        Ended::TimedOut => "its time to wait was over",
+        Ended::GivenUp => "gave up",
+        Ended::LeftLine => "its session ended",
+        Ended::Deadlocked => "refused to break a deadlock",
+        Ended::Refused => "refused",
+        Ended::Other => "ended in a way that this version does not know",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_short() {
+        let spans = [5, 1_250, 59_999, 123_000, 3_600_000, 90_000_000];
+        let told = spans.map(|ms| span(Duration::from_millis(ms)));
+        assert_eq!(told, ["5ms", "1.2s", "59.9s", "2m03s", "1h00m", "1d01h"]);
+    }
+
+    #[test]
+    fn numbers_in_a_row_are_a_range() {
+        assert_eq!(ranges(&[]), "-");
+        assert_eq!(ranges(&[0, 1, 2, 3, 7]), "0-3, 7");
+        assert_eq!(ranges(&[5]), "5");
+    }
+}
