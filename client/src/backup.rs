@@ -40,6 +40,9 @@ pub enum Failure {
         /// What the system says.
         why: io::Error,
     },
+    /// A stream can't go on.
+    #[error("the backup's stream: {0}")]
+    Stream(io::Error),
     /// The file is no backup that is whole.
     #[error("{}: {why}", file.display())]
     Damaged {
@@ -83,6 +86,30 @@ pub fn take(
     patience: Duration,
     told: &mut dyn FnMut(Progress),
 ) -> Result<Summary, Failure> {
+    let mut out = Partial::create(file)?;
+    let summary = read_into(&mut out, addresses, patience, told)?;
+    out.finish()?;
+    Ok(summary)
+}
+
+/// As [`take`], for whoever has no file: `put` is given the bytes as they come. A group that would have to be begun again ends it.
+///
+/// # Errors
+/// [`Failure`]; then what was put is no backup, and [`verify`] says so.
+pub fn stream(
+    addresses: &[String],
+    put: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    patience: Duration,
+) -> Result<Summary, Failure> {
+    read_into(&mut Stream { put, bytes: 0 }, addresses, patience, &mut |_| {})
+}
+
+fn read_into(
+    out: &mut dyn Sink,
+    addresses: &[String],
+    patience: Duration,
+    told: &mut dyn FnMut(Progress),
+) -> Result<Summary, Failure> {
     let taken_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let taken_us = u64::try_from(taken_us).unwrap_or(u64::MAX);
     let topology = admin::topology(addresses)?;
@@ -94,13 +121,16 @@ pub fn take(
     getrandom::fill(&mut id).map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
     let (cluster, shards) = (topology.cluster, topology.shards);
     let head = Head { cluster, shards, cache_bytes_max: 0, taken_us };
-    let out = Partial::create(file)?;
     let mut taking = Taking { addresses, id, patience, head, out, writer: None, told };
     for group in 0..=shards {
         taking.group(group)?;
     }
     let Taking { head, out, writer, .. } = taking;
-    let bytes = out.finish(writer.expect("there is a group, hence a head"))?;
+    let (writer, mut end) = (writer.expect("there is a group, hence a head"), Vec::new());
+    let before = writer.at();
+    writer.finish(&mut end);
+    let bytes = before + end.len() as u64;
+    out.put(&mut end)?;
     Ok(Summary { head, bytes })
 }
 
@@ -139,7 +169,7 @@ struct Taking<'a> {
     id: [u8; 16],
     patience: Duration,
     head: Head,
-    out: Partial,
+    out: &'a mut dyn Sink,
     /// What comes next; `None` before the head.
     writer: Option<Writer>,
     told: &'a mut dyn FnMut(Progress),
@@ -244,6 +274,34 @@ impl Taking<'_> {
     }
 }
 
+/// Where a backup's bytes go.
+trait Sink {
+    /// Goes back to where it had so many bytes.
+    fn cut(&mut self, bytes: u64) -> Result<(), Failure>;
+    /// Takes the bytes, and empties them.
+    fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure>;
+}
+
+/// One that can't go back.
+struct Stream<'a> {
+    put: &'a mut dyn FnMut(&[u8]) -> io::Result<()>,
+    bytes: u64,
+}
+
+impl Sink for Stream<'_> {
+    fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
+        let why = || io::Error::other("a leader went away in the middle of its group. Begin again");
+        if bytes == self.bytes { Ok(()) } else { Err(Failure::Stream(why())) }
+    }
+
+    fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure> {
+        (self.put)(bytes).map_err(Failure::Stream)?;
+        self.bytes += bytes.len() as u64;
+        bytes.clear();
+        Ok(())
+    }
+}
+
 /// A file that has another name until it is whole. Dropped before, it is removed.
 struct Partial {
     last: PathBuf,
@@ -278,14 +336,25 @@ impl Partial {
         Failure::File { file: self.new.clone(), why }
     }
 
-    /// Goes back to where the file has so many bytes.
+    /// Ends the backup: it is on the disk under its name once this returns.
+    fn finish(mut self) -> Result<(), Failure> {
+        self.file().sync_all().map_err(|why| self.failed(why))?;
+        let above = self.last.parent().filter(|above| !above.as_os_str().is_empty());
+        let above = File::open(above.unwrap_or(Path::new(".")));
+        let named = std::fs::rename(&self.new, &self.last).and_then(|()| above?.sync_all());
+        named.map_err(|why| self.failed(why))?;
+        self.file = None;
+        Ok(())
+    }
+}
+
+impl Sink for Partial {
     fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
         let file = self.file();
         let cut = file.set_len(bytes).and_then(|()| file.seek(SeekFrom::Start(bytes)));
         cut.map(|_| ()).map_err(|why| self.failed(why))
     }
 
-    /// Writes the bytes, and empties them.
     fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure> {
         self.file().write_all(bytes).map_err(|why| self.failed(why))?;
         self.unsynced += bytes.len();
@@ -296,22 +365,6 @@ impl Partial {
             self.file().sync_data().map_err(|why| self.failed(why))?;
         }
         Ok(())
-    }
-
-    /// Ends the backup: it is on the disk under its name once this returns. Gives its size, in bytes.
-    fn finish(mut self, writer: Writer) -> Result<u64, Failure> {
-        let mut end = Vec::new();
-        let bytes = writer.at();
-        writer.finish(&mut end);
-        let bytes = bytes + end.len() as u64;
-        self.put(&mut end)?;
-        self.file().sync_all().map_err(|why| self.failed(why))?;
-        let above = self.last.parent().filter(|above| !above.as_os_str().is_empty());
-        let above = File::open(above.unwrap_or(Path::new(".")));
-        let named = std::fs::rename(&self.new, &self.last).and_then(|()| above?.sync_all());
-        named.map_err(|why| self.failed(why))?;
-        self.file = None;
-        Ok(bytes)
     }
 }
 

@@ -304,8 +304,13 @@ impl Put {
 
     /// Only while a lock is held exclusively by this guard: the cluster looks at that when it writes. Otherwise the code is
     /// `GuardStale`, or `Taken`. The names of the lock and the line have one `{tag}`.
-    pub fn under(mut self, guard: &LockGuard) -> Put {
-        self.guard = Some(guard.guard());
+    pub fn under(self, guard: &LockGuard) -> Put {
+        self.under_fence(guard.name(), guard.fence())
+    }
+
+    /// The same for whoever works for the holder, and knows the lock's name and its fence.
+    pub fn under_fence(mut self, lock: impl AsRef<[u8]>, fence: u64) -> Put {
+        self.guard = Some(Guard { lock: lock.as_ref().to_vec(), fence });
         self
     }
 
@@ -374,8 +379,13 @@ impl Delete {
     }
 
     /// As [`Put::under`].
-    pub fn under(mut self, guard: &LockGuard) -> Delete {
-        self.guard = Some(guard.guard());
+    pub fn under(self, guard: &LockGuard) -> Delete {
+        self.under_fence(guard.name(), guard.fence())
+    }
+
+    /// The same for whoever works for the holder, and knows the lock's name and its fence.
+    pub fn under_fence(mut self, lock: impl AsRef<[u8]>, fence: u64) -> Delete {
+        self.guard = Some(Guard { lock: lock.as_ref().to_vec(), fence });
         self
     }
 

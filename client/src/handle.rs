@@ -3,9 +3,9 @@
 use crate::call::{Answer, Errand, Op, To};
 use crate::clock::Moment;
 use crate::config::Config;
-use crate::core::{CallId, Marks, Phase, Resume, SessionId, Settings, Trouble};
+use crate::core::{CallId, Marks, Phase, Resume, SessionId, SessionKey, Settings, Trouble};
 use crate::error::Error;
-use crate::inner::{Inner, Left, SESSIONS, Todo};
+use crate::inner::{Inner, Left, SESSION, SESSIONS, Todo};
 use crate::limits::{DROP_LINGER, THREADS_END_MAX};
 use crate::near::Near;
 use crate::notice::{Held, News};
@@ -164,6 +164,10 @@ impl Drop for Counted {
 /// What users hold, in one way or another. The last one to go ends the client.
 pub(crate) struct Handle {
     shared: Arc<Shared>,
+    /// The session that its calls are made in.
+    session: SessionKey,
+    /// Of a guest: the client's own handle.
+    host: Option<Arc<Handle>>,
     marks: Mutex<Marks>,
     /// What they own is written back before the client closes.
     near_caches: Mutex<Vec<Weak<Near>>>,
@@ -171,7 +175,10 @@ pub(crate) struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.end(DROP_LINGER);
+        match self.host {
+            None => self.shared.end(DROP_LINGER),
+            Some(_) => self.shared.with(|inner, now| inner.core.dismiss(now, self.session)),
+        }
     }
 }
 
@@ -188,7 +195,7 @@ impl Shared {
         let slot = Arc::<Slot>::default();
         let errand = Errand::own(op, To::Caller(Arc::clone(&slot)));
         let limit = self.config.deadline + wait;
-        self.with(|inner, now| inner.submit(now, errand, Some(shard), limit, None));
+        self.with(|inner, now| inner.submit(now, (SESSION, errand), Some(shard), limit, None));
         Pending::of_news(Arc::clone(self), slot, finish)
     }
 
@@ -210,6 +217,21 @@ impl Shared {
 }
 
 impl Handle {
+    fn new(shared: Arc<Shared>, session: SessionKey, host: Option<Arc<Handle>>) -> Arc<Handle> {
+        let (marks, near_caches) = Default::default();
+        Arc::new(Handle { shared, session, host, marks, near_caches })
+    }
+
+    /// One whose calls are made in a session that the core hosts.
+    pub fn for_guest(self: &Arc<Handle>, session: SessionKey) -> Arc<Handle> {
+        Handle::new(Arc::clone(&self.shared), session, Some(Arc::clone(self)))
+    }
+
+    /// Whether its session is somebody else's: no other one takes its place when it ends.
+    pub fn is_guest(&self) -> bool {
+        self.host.is_some()
+    }
+
     pub fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
@@ -250,6 +272,7 @@ impl Handle {
         let slot = Arc::<Slot>::default();
         let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
         let limit = self.shared.config.deadline + wait;
+        let errand = (self.session, errand);
         let call = self.shared.with(|inner, now| inner.submit(now, errand, shard, limit, bound));
         Pending::new(Arc::clone(self), slot, Some(call), finish)
     }
@@ -301,7 +324,8 @@ impl Handle {
     /// Gives something back, and goes on trying until that is done or the session has ended.
     pub fn send_off(&self, op: Op, bound: SessionId) {
         self.shared.with(|inner, now| {
-            inner.submit(now, Errand::new(op, To::Nobody), None, Duration::MAX, Some(bound));
+            let errand = (self.session, Errand::new(op, To::Nobody));
+            inner.submit(now, errand, None, Duration::MAX, Some(bound));
         });
     }
 
@@ -386,8 +410,7 @@ pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> 
         ended: Condvar::new(),
     });
     let driver = Arc::clone(&shared);
-    let handle =
-        Arc::new(Handle { shared, marks: Mutex::default(), near_caches: Mutex::default() });
+    let handle = Handle::new(shared, SESSION, None);
     Shared::spawn(&handle.shared, "tercet-drive", move || driver.drive())
         .map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))

@@ -6,8 +6,8 @@ use crate::call::{Answer, Errand, Given, To};
 use crate::clock::Moment;
 use crate::connection::{Outbox, Target};
 use crate::core::{
-    CallId, Caller, Core, Event, Feed, Finished, LinkId, Order, Outcome as Came, Phase, SessionId,
-    SessionKey, Settings, Standing, SubscriptionId, Trouble,
+    CallId, Caller, Core, Event, Feed, Finished, LinkId, Numbering, Order, Outcome as Came, Phase,
+    SessionId, SessionKey, Settings, Standing, SubscriptionId, Trouble,
 };
 use crate::error::Error;
 use crate::inbox::Body;
@@ -18,11 +18,11 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::Header;
 
 /// The session by which a client asks, and holds what it holds.
-const SESSION: SessionKey = SessionKey(0);
+pub(crate) const SESSION: SessionKey = SessionKey(0);
 /// The session by which near caches write. It holds nothing. In the other one's windows a write-back could stand behind a call that
 /// waits for it.
 const OF_NEAR_CACHES: SessionKey = SessionKey(1);
@@ -116,7 +116,7 @@ impl Inner {
     pub fn submit(
         &mut self,
         now: Moment,
-        errand: Errand,
+        (session, errand): (SessionKey, Errand),
         shard: Option<u32>,
         limit: Duration,
         bound: Option<SessionId>,
@@ -125,7 +125,7 @@ impl Inner {
             To::Caller(_) | To::Watch(_) => Caller::Waits,
             To::Nobody => Caller::Nobody,
         };
-        let order = Order { ask: errand, session: SESSION, shard, limit, bound, caller };
+        let order = Order { ask: errand, session, shard, limit, bound, caller };
         self.core.submit(now, order)
     }
 
@@ -195,9 +195,19 @@ impl Inner {
 
     /// Gives back what an answer brought and nobody took.
     pub fn undo(&mut self, now: Moment, answer: Answer) {
-        if let Some((op, standing)) = answer.undo {
-            self.core.give_back(now, SESSION, op.into(), standing);
-        }
+        let Some((op, standing)) = answer.undo else { return };
+        let session = match self.core.is_gateway() {
+            true => self.core.host(now, standing.session, Numbering::Runs),
+            false => SESSION,
+        };
+        self.core.give_back(now, session, op.into(), standing);
+        self.core.dismiss(now, session);
+    }
+
+    /// Tells the core of a node's gateway what the calendar says.
+    pub fn read_calendar(&mut self, now: Moment, node: u32) {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.core.on_calendar(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
     }
 
     /// A frame came.
@@ -341,7 +351,11 @@ impl Inner {
 
     /// What guards of a shard know of the session.
     fn tenure(&mut self, standing: &Standing) -> Arc<Tenure> {
-        assert!(standing.session == self.life.id, "an answer is by the session that there is");
+        if standing.session != self.life.id {
+            assert!(self.core.is_gateway(), "an answer is by the session that there is");
+            // Whoever keeps a guest alive knows how long it lives.
+            return Tenure::new(Life::new(standing.session), Moment::MAX);
+        }
         let tenure = self.tenures.entry(standing.shard);
         let life = &self.life;
         Arc::clone(tenure.or_insert_with(|| Tenure::new(Arc::clone(life), standing.until)))

@@ -85,6 +85,8 @@ mod error;
 #[cfg(feature = "edge")]
 mod fill;
 #[cfg(feature = "edge")]
+pub mod guest;
+#[cfg(feature = "edge")]
 mod handle;
 #[cfg(feature = "edge")]
 mod inbox;
@@ -155,6 +157,7 @@ pub use self::{
     lock::{Lock, LockGuard},
     near::NearCache,
     notice::Awaited,
+    paging::Cursor,
     pending::Pending,
     probe::{Probe, probe},
     queue::{Message, PRIORITY, Queue},

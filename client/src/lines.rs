@@ -21,7 +21,7 @@ pub use wire::lines::Became;
 use crate::call::{Given, Op};
 use crate::error::Error;
 use crate::handle::Handle;
-use crate::paging::{self, Pages, shards_of};
+use crate::paging::{self, Cursor, Pages, shards_of};
 use crate::pending::Pending;
 use crate::several::{Several, waker_of_this_thread};
 use bytes::Bytes;
@@ -81,6 +81,17 @@ impl List {
     /// Only lines whose keys begin so.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> List {
         self.pages.prefix = prefix.as_ref().to_vec();
+        self
+    }
+
+    /// Where it goes on.
+    pub fn cursor(&self) -> Cursor {
+        self.pages.cursor()
+    }
+
+    /// From where a list of the same kind was.
+    pub fn from(mut self, cursor: Cursor) -> List {
+        self.pages.seek(cursor);
         self
     }
 

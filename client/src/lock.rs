@@ -67,8 +67,8 @@ impl Lock {
         self.owner.is_some().then_some("they are one transaction: name none that is of another")
     }
 
-    /// As a semaphore: so many permits, of so many.
-    pub(crate) fn counted(self, weight: u32, permits: u32) -> Lock {
+    /// As a [semaphore](crate::Semaphore): so many permits, of so many.
+    pub fn counted(self, weight: u32, permits: u32) -> Lock {
         Lock { mode: Mode::Counted, weight, permits, ..self }
     }
 

@@ -28,7 +28,7 @@ pub use wire::past::Ended;
 use crate::call::{Given, Op};
 use crate::error::Error;
 use crate::handle::Handle;
-use crate::paging::{self, Pages};
+use crate::paging::{self, Cursor, Pages};
 use crate::pending::Pending;
 use crate::several::Several;
 use std::sync::Arc;
@@ -205,6 +205,17 @@ impl List {
     /// Only what this [`owner`] holds as the oldest of its lock, or waits for.
     pub fn owner(mut self, owner: u64) -> List {
         self.owner = owner;
+        self
+    }
+
+    /// Where it goes on.
+    pub fn cursor(&self) -> Cursor {
+        self.pages.cursor()
+    }
+
+    /// From where a list of the same kind was.
+    pub fn from(mut self, cursor: Cursor) -> List {
+        self.pages.seek(cursor);
         self
     }
 

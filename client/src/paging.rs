@@ -7,6 +7,15 @@ use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
+/// Where a list goes on, for whoever can't keep the list itself. What stood in earlier pages may come again then.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cursor {
+    /// The shard.
+    pub shard: u32,
+    /// The place there.
+    pub place: u64,
+}
+
 /// Where a list is. What is there as long as the list takes comes once, also when leaders change meanwhile.
 #[derive(Clone)]
 pub(crate) struct Pages {
@@ -35,6 +44,16 @@ impl Pages {
     /// The next page: its shard, and where it begins there.
     pub fn next(&self) -> (u32, u64) {
         self.at.unwrap_or((self.shards().0, 0))
+    }
+
+    pub fn cursor(&self) -> Cursor {
+        let (shard, place) = self.next();
+        Cursor { shard, place }
+    }
+
+    /// Goes on from there. A cursor of another list finds some place in this one.
+    pub fn seek(&mut self, Cursor { shard, place }: Cursor) {
+        self.at = Some((shard.min(self.handle.shards() - 1), place));
     }
 
     /// Whether something did not stand in an earlier page.

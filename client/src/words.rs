@@ -4,6 +4,26 @@ use crate::LockMode;
 use crate::locks::{Ended, Party, Seen};
 use std::time::Duration;
 
+/// Reads a time as people write it: `250ms`, `10s`, `5m`, `2h`, `1d`, or seconds.
+///
+/// # Errors
+/// What is wrong, for people.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let wrong = || format!("{text:?} is no duration; write 250ms, 10s, 5m or 2h");
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let number: f64 = number.parse().map_err(|_| wrong())?;
+    let seconds = match unit {
+        "ms" => number / 1e3,
+        "" | "s" => number,
+        "m" => number * 60.0,
+        "h" => number * 3600.0,
+        "d" => number * 86_400.0,
+        _ => return Err(wrong()),
+    };
+    Duration::try_from_secs_f64(seconds).map_err(|_| wrong())
+}
+
 /// A time for people: two numbers at most.
 pub fn span(span: Duration) -> String {
     let (seconds, millis) = (span.as_secs(), span.subsec_millis());
@@ -34,6 +54,16 @@ pub fn ranges(numbers: &[u32]) -> String {
         true => String::from("-"),
         false => runs.into_iter().map(run).collect::<Vec<_>>().join(", "),
     }
+}
+
+/// The word for a choice: `TimedOut` is `timed-out`.
+pub fn word(choice: impl std::fmt::Debug) -> String {
+    let mut word = String::new();
+    for letter in format!("{choice:?}").chars() {
+        word.extend((letter.is_ascii_uppercase() && !word.is_empty()).then_some('-'));
+        word.push(letter.to_ascii_lowercase());
+    }
+    word
 }
 
 /// Whether a lock is held, or why nobody gets it all the same.

@@ -249,6 +249,9 @@ impl<A: Ask> Core<A> {
                         self.sessions_due = self.sessions_due.min(seat.beat_at);
                         self.due_at = self.due_at.min(seat.beat_at);
                     }
+                    if let Some(run) = self.guests.run(now, call.session) {
+                        seat.catch_up(run);
+                    }
                     let asks = Asks::of(&call.ask);
                     let Some(sequence) = seat.sit(id, asks) else {
                         return self.stand(now, id);
@@ -443,7 +446,8 @@ impl<A: Ask> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(Seated { sequence, life }) = call.seated else { return };
         let is_over = life != self.sessions[call.session.0 as usize].life;
-        if !wire::Call::is_apart(sequence) || call.ask.wait_ms() == 0 || is_over {
+        let is_shared = self.guests.is_repeated(call.session);
+        if !wire::Call::is_apart(sequence) || call.ask.wait_ms() == 0 || is_over || is_shared {
             return;
         }
         call.ask.set_wait_ms(0);

@@ -20,7 +20,7 @@
 //! What nodes tell by themselves comes by subscriptions (`pushes`), which go on at another node when one falls silent.
 //!
 //! What is asked is an [`Ask`]: the core keeps it, encodes it anew for each try, and does not know where its bytes lie.
-//! Several sessions may share a core: they share its connections, and each has windows of its own.
+//! Several sessions may share a core: they share its connections, and each has windows of its own. Several gateways may share a session (`guests`).
 //!
 //! What is more than one call has a plan of its own: several locks at once (`together`), and copies of lines that are used without asking (`copies`).
 //!
@@ -49,6 +49,7 @@ mod calls;
 mod chance;
 mod copies;
 mod end;
+mod guests;
 mod links;
 mod map;
 mod marks;
@@ -72,6 +73,7 @@ mod words;
 
 pub use ask::{Ask, Mode, Reply};
 pub use copies::{Copies, FillId, LineCopy};
+pub use guests::Numbering;
 pub use map::Map;
 pub use marks::{Freshness, Marks};
 pub use outcome::{
@@ -95,6 +97,7 @@ use alloc::vec::Vec;
 use calls::Call;
 use chance::Chance;
 use core::time::Duration;
+use guests::Guests;
 use links::{Link, LinkKey, Rest, What, place_of};
 use outcome::Out;
 use pushes::Pushes;
@@ -202,7 +205,9 @@ pub struct Core<A> {
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
     rests: BTreeMap<Arc<str>, Rest>,
+    /// Its own, then those of guests.
     sessions: Vec<Session>,
+    guests: Guests,
     /// No heartbeat and no session's end is due before.
     sessions_due: Moment,
     calls: Slab<Call<A>>,
@@ -251,6 +256,7 @@ impl<A: Ask> Core<A> {
             by_key: BTreeMap::new(),
             rests: BTreeMap::new(),
             sessions,
+            guests: Guests::default(),
             sessions_due: Moment::MAX,
             calls: Slab::default(),
             timers: Timers::default(),

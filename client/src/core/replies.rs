@@ -175,7 +175,8 @@ impl<A: Ask> Core<A> {
 
     /// Gives back what an answer brought and nobody took, unless its session has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: Standing) {
-        if self.phase == Phase::Running && self.session_id(session) == standing.session {
+        let is_ours = self.session_id(session) == standing.session;
+        if self.phase == Phase::Running && is_ours && !self.guests.is_repeated(session) {
             let order = Order {
                 ask,
                 session,
@@ -203,6 +204,7 @@ impl<A: Ask> Core<A> {
         };
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
+        let was_passed = code == Code::SequenceStale && self.was_passed(now, id);
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (shard, attempts, waited) = (call.shard, call.attempts, now.since(call.begun));
         match code {
@@ -250,6 +252,7 @@ impl<A: Ask> Core<A> {
             Code::SequenceStale if call.aside != Aside::No => {
                 self.retry(now, id, Duration::ZERO, why());
             }
+            Code::SequenceStale if was_passed => self.number_anew(now, id, why()),
             Code::OutcomeUnknown | Code::SequenceStale => {
                 self.fail(now, id, Failure::Unknown(Doubt::Told(why())));
             }
@@ -322,7 +325,9 @@ impl<A: Ask> Core<A> {
             false => Failure::SessionLost(Loss::Told(why.clone())),
         };
         self.fail(now, id, failure);
-        self.end_session(now, session, End::Told(why));
+        if !self.guests.has(session) {
+            self.end_session(now, session, End::Told(why));
+        }
     }
 
     /// A shard did not open a session.

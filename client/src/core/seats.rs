@@ -179,10 +179,15 @@ impl<A: Ask> Core<A> {
         }
         self.beat(now);
         self.sessions_due = Moment::MAX;
-        let next = self.sessions.iter().map(|session| session.wake_at(tenure)).min();
+        let next = self.own_sessions().iter().map(|session| session.wake_at(tenure)).min();
         self.session_due(next.unwrap_or(Moment::MAX));
     }
 
+    fn own_sessions(&self) -> &[Session] {
+        &self.sessions[..self.settings.sessions as usize]
+    }
+
+    /// Those of its own sessions.
     pub(super) fn session_keys(&self) -> impl Iterator<Item = SessionKey> + use<A> {
         (0..self.settings.sessions).map(SessionKey)
     }
@@ -286,13 +291,13 @@ impl<A: Ask> Core<A> {
     /// Whether every shard of every session confirmed a sign of life that was sent after `since`.
     pub fn is_beaten_since(&self, since: Moment) -> bool {
         let until = since + self.tenure;
-        let mut seats = self.sessions.iter().flat_map(|session| session.seats());
+        let mut seats = self.own_sessions().iter().flat_map(|session| session.seats());
         seats.all(|(_, seat)| seat.until >= until)
     }
 
     /// All heartbeats go out again at `at`.
     pub fn beat_soon(&mut self, at: Moment) {
-        for session in &mut self.sessions {
+        for session in &mut self.sessions[..self.settings.sessions as usize] {
             for (_, seat) in session.seats_mut() {
                 if seat.opening.is_known() {
                     seat.beat_at = seat.beat_at.min(at);

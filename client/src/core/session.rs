@@ -97,6 +97,8 @@ pub(super) struct Seat {
     apart: Option<Window>,
     /// The first sequence, or what it was resumed at.
     first: u64,
+    /// Where a run began when it last looked, if it is numbered in runs.
+    run: Option<u64>,
     /// Calls that wait for room in the window, in their order.
     pub waiting: VecDeque<CallId>,
     /// The same of those that are numbered apart.
@@ -106,14 +108,14 @@ pub(super) struct Seat {
 }
 
 impl Seat {
-    fn new(resumed_at: Option<u64>, now: Moment) -> Seat {
-        let (opening, until, beat_at) = match resumed_at {
-            // Who knows how long an old one lives.
-            Some(_) => (Opening::Resumed { since: now }, Moment(0), now),
+    fn new(origin: Origin, now: Moment) -> Seat {
+        let (opening, until, beat_at, first) = match origin {
             // What it holds is held while it is being opened.
-            None => (Opening::Due { since: None }, Moment::MAX, Moment::MAX),
+            Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
+            // Who knows how long an old one lives.
+            Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
+            Origin::Guest => (Opening::Confirmed, Moment::MAX, Moment::MAX, 1),
         };
-        let first = resumed_at.unwrap_or(1);
         Seat {
             opening,
             until,
@@ -122,10 +124,25 @@ impl Seat {
             window: Window::new(first),
             apart: None,
             first,
+            run: None,
             waiting: VecDeque::new(),
             waiting_apart: VecDeque::new(),
             owed: VecDeque::new(),
         }
+    }
+
+    /// A run would begin at this sequence now: it does in each window that has no use for the one before.
+    pub fn catch_up(&mut self, run: u64) {
+        (self.run, self.first) = (Some(run), run);
+        self.window.catch_up(run);
+        if let Some(apart) = &mut self.apart {
+            apart.catch_up(wire::Call::APART | run);
+        }
+    }
+
+    /// The shard has refused a sequence as stale.
+    pub fn on_passed(&mut self, sequence: u64) {
+        self.window_of(sequence).on_passed(sequence);
     }
 
     /// The calls of a kind that wait for room.
@@ -148,6 +165,10 @@ impl Seat {
     #[inline]
     pub fn reserve(&mut self, call: CallId, asks: Asks) -> Option<u64> {
         let index = u32::try_from(call.0.index()).expect("a key's place has 32 bits");
+        if let Some(run) = self.run {
+            self.window.keep_within_run(run);
+            self.apart.iter_mut().for_each(|it| it.keep_within_run(wire::Call::APART | run));
+        }
         if asks == Asks::Apart {
             let first = wire::Call::APART | self.first;
             let apart = self.apart.get_or_insert_with(|| Window::new(first));
@@ -172,7 +193,8 @@ impl Seat {
     /// What makes a call of this session exactly-once.
     #[inline]
     pub fn exact(&mut self, session: SessionId, sequence: u64) -> wire::Call {
-        let answered_below = self.window_of(sequence).answered_below();
+        // It may be of an earlier run.
+        let answered_below = self.window_of(sequence).answered_below().min(sequence);
         wire::Call { session, sequence, answered_below }
     }
 
@@ -221,20 +243,34 @@ pub(super) struct Session {
     pub life: u32,
     /// By shard: where it has a seat.
     seats: Vec<Option<Box<Seat>>>,
-    /// Another process opened it: it is used, never opened, and its sequences go on from here.
-    resumed_at: Option<u64>,
+    origin: Origin,
+}
+
+/// Who opens a session.
+#[derive(Clone, Copy)]
+enum Origin {
+    Own,
+    /// Another process did: it is used, never opened, and its sequences go on from here.
+    Resumed(u64),
+    /// Somebody else does, and keeps it alive.
+    Guest,
 }
 
 impl Session {
     /// A session that nobody has opened yet.
     pub fn new(id: SessionId, life: u32) -> Session {
-        Session { id, life, seats: Vec::new(), resumed_at: None }
+        Session { id, life, seats: Vec::new(), origin: Origin::Own }
     }
 
     /// A session that another process left behind. Sequences go on from `sequence`, which must be above
     /// all that it used.
     pub fn resumed(id: SessionId, sequence: u64) -> Session {
-        Session { resumed_at: Some(sequence), ..Session::new(id, 0) }
+        Session { origin: Origin::Resumed(sequence), ..Session::new(id, 0) }
+    }
+
+    /// A session that somebody else keeps.
+    pub fn guest(id: SessionId, life: u32) -> Session {
+        Session { origin: Origin::Guest, ..Session::new(id, life) }
     }
 
     /// The session's seat in a shard, if it has one.
@@ -256,7 +292,7 @@ impl Session {
         if self.seats.len() <= at {
             self.seats.resize_with(at + 1, || None);
         }
-        self.seats[at].get_or_insert_with(|| Box::new(Seat::new(self.resumed_at, now)))
+        self.seats[at].get_or_insert_with(|| Box::new(Seat::new(self.origin, now)))
     }
 
     /// Every seat, by shard.

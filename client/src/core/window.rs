@@ -1,5 +1,6 @@
 //! A session's sequences in one shard: which call has which, and below which all are answered.
 
+use super::guests::{RUN_CALLS, RUN_STEP};
 use alloc::vec;
 use alloc::vec::Vec;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
@@ -13,6 +14,10 @@ const _: () = assert!(PLACES.is_power_of_two() && WINDOW_WAITS_MAX.is_power_of_t
 
 /// Gives out sequences and never runs further ahead of the oldest open one than a group remembers replies.
 pub struct Window {
+    /// The first sequence, or that of the present run.
+    first: u64,
+    /// Whether another gateway has begun a later run.
+    is_passed: bool,
     /// The oldest open sequence, or the next one when none is open.
     answered_below: u64,
     next: u64,
@@ -23,7 +28,41 @@ pub struct Window {
 impl Window {
     /// A window whose first sequence is `first`.
     pub fn new(first: u64) -> Window {
-        Window { answered_below: first, next: first, open: vec![FREE; PLACES] }
+        Window {
+            first,
+            is_passed: false,
+            answered_below: first,
+            next: first,
+            open: vec![FREE; PLACES],
+        }
+    }
+
+    /// The shard has refused a sequence as stale.
+    pub(super) fn on_passed(&mut self, sequence: u64) {
+        self.is_passed |= sequence >= self.first;
+    }
+
+    /// A run begins at `first`, unless calls are open that may still be done in this one.
+    pub(super) fn catch_up(&mut self, first: u64) {
+        if first > self.next && (self.is_passed || self.answered_below == self.next) {
+            self.begin_run(first);
+        }
+    }
+
+    /// A run that has used all its sequences ends: the next one begins at `first`, or as soon as it can.
+    pub(super) fn keep_within_run(&mut self, first: u64) {
+        if self.next - self.first >= RUN_CALLS {
+            self.begin_run(first.max(self.first + RUN_STEP));
+        }
+    }
+
+    /// The calls that are open have no place any more.
+    fn begin_run(&mut self, first: u64) {
+        for sequence in self.answered_below..self.next {
+            let at = self.place(sequence);
+            self.open[at] = FREE;
+        }
+        (self.first, self.answered_below, self.next, self.is_passed) = (first, first, first, false);
     }
 
     /// All calls below were answered, or will never be asked again.
@@ -59,6 +98,9 @@ impl Window {
     /// The call of this sequence will never be asked again.
     #[inline]
     pub fn free(&mut self, sequence: u64) {
+        if sequence < self.first {
+            return;
+        }
         assert!(self.answered_below <= sequence && sequence < self.next, "it was taken");
         let at = self.place(sequence);
         assert!(self.open[at] != FREE, "a sequence is freed once");

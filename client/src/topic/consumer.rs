@@ -54,12 +54,16 @@ impl Topic {
 
     /// Takes one message of any partition, waiting up to `wait`; none if all are empty. For many a [`Consumer`] is much cheaper.
     pub fn pop(&self, how: Consume, wait: Duration) -> Several<Option<Received>> {
+        let batch = self.pop_batch(how, 1, wait);
+        Several::new(async move { Ok(batch.await?.pop()) })
+    }
+
+    /// The same for up to `most` messages. It waits for the first one only.
+    pub fn pop_batch(&self, how: Consume, most: usize, wait: Duration) -> Several<Vec<Received>> {
         let mut consumer = self.consumer(Consume { prefetch: 0, ..how });
         Several::new(async move {
-            match consumer.next(wait).await? {
-                None => consumer.take_trouble().map_or(Ok(None), Err),
-                message => Ok(message),
-            }
+            let batch = consumer.next_batch(most, wait).await?;
+            consumer.take_trouble().filter(|_| batch.is_empty()).map_or(Ok(batch), Err)
         })
     }
 }

@@ -183,6 +183,7 @@ impl Lanes {
     /// Goes on from a failure that passes.
     fn bear(&mut self, error: Error) -> Result<(), Error> {
         match error {
+            Error::SessionLost { .. } if self.topic.handle.is_guest() => return Err(error),
             Error::Deadline { .. }
             | Error::OutcomeUnknown { .. }
             | Error::SessionLost { .. }

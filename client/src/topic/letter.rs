@@ -153,6 +153,11 @@ impl fmt::Debug for Received {
 }
 
 impl Received {
+    /// The session that received it.
+    pub fn session(&self) -> [u8; 16] {
+        self.tenure.life.id
+    }
+
     /// How long the session that received it surely lives if no further heartbeat is confirmed. At zero another consumer may have the
     /// message, whatever is left of its visibility: a session that ends in one shard is closed in all.
     pub fn session_remaining(&self) -> Duration {
@@ -196,7 +201,7 @@ impl Received {
 
     /// Ends or extends the delivery. After its visibility the code is `StaleDelivery`, or `MessageUnknown` once the message is gone.
     pub fn settle(&self, verdict: Verdict) -> Pending<()> {
-        Received::settle_together(&[self], verdict, |mut results| results.remove(0))
+        self.topic.settle(self.id, self.delivery, verdict)
     }
 
     /// The same for many, with one call for each partition. Says of each how it went.
@@ -208,8 +213,9 @@ impl Received {
         }
         let parts = parts.values().flat_map(|part| part.chunks(RECEIVE_MESSAGES_MAX as usize));
         let calls = parts.map(|places| {
-            let part: Vec<_> = places.iter().map(|at| &messages[*at]).collect();
-            (places.to_vec(), Received::settle_together(&part, verdict, Ok))
+            let part = places.iter().map(|at| (messages[*at].id, messages[*at].delivery));
+            let topic = &messages[places[0]].topic;
+            (places.to_vec(), topic.settle_together(&part.collect::<Vec<_>>(), verdict, Ok))
         });
         let (calls, mut results) = (calls.collect::<Vec<_>>(), vec![Ok(()); messages.len()]);
         Several::new(async move {
@@ -226,14 +232,22 @@ impl Received {
         let name = &self.topic.partition(self.id.partition);
         Op::new(QueueAck { call: Call::NONE, id: self.id.id, delivery: self.delivery, name })
     }
+}
 
-    /// Settles messages of one partition.
+impl Topic {
+    /// As [`Received::settle`], by the numbers of a delivery to this session.
+    pub fn settle(&self, id: MessageId, delivery: u32, verdict: Verdict) -> Pending<()> {
+        self.settle_together(&[(id, delivery)], verdict, |mut results| results.remove(0))
+    }
+
+    /// Settles deliveries of one partition.
     fn settle_together<T>(
-        part: &[&Received],
+        &self,
+        part: &[(MessageId, u32)],
         verdict: Verdict,
         finish: impl FnOnce(Vec<Result<(), Error>>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        let (topic, partition, count) = (part[0].topic.clone(), part[0].id.partition, part.len());
+        let (topic, partition, count) = (self.clone(), part[0].0.partition, part.len());
         let (how, time_ms) = match verdict {
             Verdict::Ack => (Settlement::Ack, 0),
             Verdict::Nack(delay) => (Settlement::Nack, millis(delay)),
@@ -246,11 +260,11 @@ impl Received {
             return Pending::failed(topic.invalid(SETTLE, "the time is 12 hours at most"));
         }
         let (call, name, mut receipts) = (Call::NONE, &topic.partition(partition), Vec::new());
-        for message in part {
-            Receipt { id: message.id.id, number: message.delivery }.write(&mut receipts);
+        for (message, delivery) in part {
+            Receipt { id: message.id, number: *delivery }.write(&mut receipts);
         }
         let op = Op::new(QueueSettle { call, time_ms, how, name, receipts: &receipts });
-        part[0].topic.handle.call(op, Duration::ZERO, None, move |_, outcome| {
+        self.handle.call(op, Duration::ZERO, None, move |_, outcome| {
             let result = |Receipt { number, .. }| {
                 if number == 0 {
                     return Ok(());

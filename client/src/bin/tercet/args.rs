@@ -7,6 +7,7 @@ pub mod topic;
 pub use cache::{Cache, EVICTIONS, Namespace, PolicyChange, Rounds, SHARINGS};
 
 use clap::{Args as Group, Parser, Subcommand, ValueEnum};
+use client::words::duration;
 use client::{Client, Config};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -443,22 +444,6 @@ fn address(text: &str) -> Result<String, String> {
         Ok(port) if port > 0 && !host.is_empty() => Ok(String::from(text)),
         _ => Err(wrong()),
     }
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is no duration; write 250ms, 10s, 5m or 2h");
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let seconds = match unit {
-        "ms" => number / 1e3,
-        "" | "s" => number,
-        "m" => number * 60.0,
-        "h" => number * 3600.0,
-        "d" => number * 86_400.0,
-        _ => return Err(wrong()),
-    };
-    Duration::try_from_secs_f64(seconds).map_err(|_| wrong())
 }
 
 #[cfg(test)]
