@@ -1,6 +1,9 @@
 //! The server: takes the configuration, checks the machine, takes the data directory, waits for its
 //! cluster's birth, and runs until it is told to stop or can't go on.
 
+mod gateway;
+mod api;
+
 use clap::Parser;
 use engine::edge::birth::{self, BirthError, Newborn};
 use engine::edge::bridge::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
@@ -9,6 +12,7 @@ use engine::edge::config::{
 };
 use engine::edge::control::{self, ControlPlane, Setup, Stop};
 use engine::edge::data::{self, DataPlane, Plan, StartError};
+use engine::edge::http::Port;
 use engine::edge::manifest::{DataDir, DirError, Manifest, new_incarnation};
 use engine::edge::net::Seats;
 use engine::edge::recover::{self, RecoverError};
@@ -194,7 +198,13 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
     let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it asks its peers for their cluster");
-    let control = control::start(asked, startup.clone()).map_err(Failure::System)?;
+    let origins = config.cors_origins.clone().unwrap_or_default();
+    let port = Port {
+        listener: asked,
+        connections: http_connections(&config) as usize,
+        front: Box::new(move |site| gateway::front(site, &origins)),
+    };
+    let control = control::start(port, startup.clone()).map_err(Failure::System)?;
     let (post, inbox) =
         mailbox(CONTROL_MAILBOX_MAX).map_err(|e| Failure::System(format!("no mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
@@ -241,6 +251,10 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
         inbox,
         stop,
     }))
+}
+
+fn http_connections(config: &Config) -> u32 {
+    config.http_connections.unwrap_or(environment::http_connections(environment::files_max()))
 }
 
 /// Starts both planes and waits until the node is to stop, or can't go on.
@@ -472,6 +486,7 @@ fn seats(
         threads,
         segments_max: config.segments_max,
         peers: nodes.saturating_sub(1),
+        http: http_connections(config),
     };
     let files = environment::files_max();
     let seats = environment::seats(files, needs)?;

@@ -13,6 +13,7 @@ mod values;
 
 pub use values::{Bytes, LogFormat, Peers, Pin, ReadMode, Wal};
 
+use super::http::CONNECTIONS_MIN;
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::limits::UNIT_BYTES_MAX;
@@ -228,9 +229,15 @@ settings! {
     /// How others reach this node [default: its entry in --peers, else the listen address]
     #[arg(long, env = "TERCET_ADVERTISE", value_name = "HOST:PORT", help_heading = "Network")]
     advertise: String,
-    /// Where HTTP is served: /status /metrics /livez /readyz [default: 127.0.0.1:7480]
+    /// Where HTTP is served: the API, the console, metrics and probes. Whoever reaches it may do everything [default: 127.0.0.1:7480]
     #[arg(long, env = "TERCET_HTTP", value_name = "ADDR:PORT", help_heading = "Network")]
     http: SocketAddr,
+    /// Connections that HTTP has seats for; 16 of them are kept for probes and metrics [default: 10016, or an eighth of the files that the process may open]
+    #[arg(long, env = "TERCET_HTTP_CONNECTIONS", value_name = "N", help_heading = "Network")]
+    http_connections: u32,
+    /// Pages of these origins may call the API from a browser, such as https://app.example,http://localhost:3000
+    #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
+    cors_origins: String,
     /// Data-plane threads [default: as many as there are CPUs]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
     cores: u32,
@@ -309,6 +316,10 @@ pub struct Config {
     pub advertise: Option<String>,
     /// Where HTTP is served.
     pub http: SocketAddr,
+    /// Connections that HTTP has seats for; `None` follows the limit of open files.
+    pub http_connections: Option<u32>,
+    /// The origins whose pages may call the API, with commas between them.
+    pub cors_origins: Option<String>,
     /// Data-plane threads.
     pub cores: u32,
     /// Where they run.
@@ -413,6 +424,8 @@ impl Config {
             listen: s.listen.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 7400))),
             advertise: s.advertise,
             http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 7480))),
+            http_connections: s.http_connections,
+            cors_origins: s.cors_origins,
             cores,
             pin: s.pin.unwrap_or_default(),
             wal: s.wal.unwrap_or_default(),
@@ -474,6 +487,8 @@ impl Config {
             listen: Some(self.listen),
             advertise: self.advertise.clone(),
             http: Some(self.http),
+            http_connections: self.http_connections,
+            cors_origins: self.cors_origins.clone(),
             cores: Some(self.cores),
             pin: Some(self.pin.clone()),
             wal: Some(self.wal),
@@ -512,6 +527,8 @@ impl Config {
         within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
         let cache_bytes = self.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT);
+        let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
+        within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
         within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
         within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
         within("cache-size", cache_bytes, CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;

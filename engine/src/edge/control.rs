@@ -22,7 +22,7 @@ mod works;
 use super::bridge::{Fatal, Inbox, Post, ToControl, ToCore};
 use super::counters::Counters;
 use super::data::DataPlane;
-use super::http::{self, Serving, Site};
+use super::http::{self, Port, Serving, Site};
 use super::manifest::{DataDir, Manifest};
 use super::report::{Facts, Gathered, NoteCounts, Phase, Report};
 use super::startup::Startup;
@@ -35,10 +35,9 @@ use glommio::io::BufferedFile;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use pages::Pagers;
 use questions::Questions;
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpListener;
 use std::os::fd::{FromRawFd, IntoRawFd};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,6 +56,8 @@ const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
 const FULL_REST: Duration = Duration::from_millis(1);
 /// How long a node that stops stays at least, and sends clients to the new leaders.
 const REDIRECTS_FOR: Duration = Duration::from_millis(100);
+/// How long it stays at most for requests that HTTP has not answered yet.
+const ANSWERS_FOR: Duration = Duration::from_secs(1);
 /// How often it looks whether the node has started, or has handed its groups over.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -138,7 +139,7 @@ impl ControlPlane {
 ///
 /// # Errors
 /// When there is no thread or no executor for it.
-pub fn start(http: TcpListener, startup: Startup) -> Result<ControlPlane, String> {
+pub fn start(http: Port, startup: Startup) -> Result<ControlPlane, String> {
     let (setup, given) = crossbeam::channel::bounded(1);
     let thread = LocalExecutorBuilder::new(Placement::Unbound)
         .name("tercet-control")
@@ -149,8 +150,8 @@ pub fn start(http: TcpListener, startup: Startup) -> Result<ControlPlane, String
     Ok(ControlPlane { thread, setup })
 }
 
-async fn attend(http: TcpListener, startup: Startup, given: Receiver<Setup>) -> Option<Fatal> {
-    let site = Rc::new(Site { startup, serving: OnceCell::new() });
+async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<Fatal> {
+    let site = Rc::new(Site::new(startup, &http));
     let answering = glommio::spawn_local(http::serve(http, Rc::clone(&site)));
     let ended = loop {
         match given.try_recv() {
@@ -163,7 +164,7 @@ async fn attend(http: TcpListener, startup: Startup, given: Receiver<Setup>) -> 
     ended
 }
 
-async fn run(setup: Setup, site: &Site) -> Option<Fatal> {
+async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
     let Setup { inbox, facts, plane, dir, manifest, nodes, stop, resign_within } = setup;
     let node = facts.node;
     let cores = Cores(plane);
@@ -195,7 +196,7 @@ async fn run(setup: Setup, site: &Site) -> Option<Fatal> {
     let mut leaders = Leaders::default();
     while state.leave.get() != Leave::Done && state.fatal.borrow().is_none() {
         if stop.is_asked() && state.leave.replace(Leave::Resigning) == Leave::Stays {
-            glommio::spawn_local(resign(Rc::clone(&state), stop.clone(), resign_within)).detach();
+            http::spawn(resign(Rc::clone(&state), Rc::clone(site), stop.clone(), resign_within));
         }
         while let Some(message) = inbox.take() {
             match message {
@@ -255,9 +256,10 @@ enum Leave {
     Done,
 }
 
-/// Has every group handed over, and lets the node stop once others lead them, or the time is over.
-async fn resign(state: Rc<State>, stop: Stop, within: Duration) {
+/// Has every group handed over. The node stops once others lead them and HTTP has answered, or the time is over.
+async fn resign(state: Rc<State>, site: Rc<Site>, stop: Stop, within: Duration) {
     info!("stopping");
+    site.stop();
     let stays_until = Instant::now() + REDIRECTS_FOR;
     let handed_over = async {
         for engine in 0..state.facts.engines {
@@ -277,6 +279,10 @@ async fn resign(state: Rc<State>, stop: Stop, within: Duration) {
     };
     if glommio::timer::timeout(REDIRECTS_FOR + within, handed_over).await.is_err() {
         warn!("not every group found a new leader within {within:?}: stopping all the same");
+    }
+    let answers_until = Instant::now() + ANSWERS_FOR;
+    while site.is_answering() && Instant::now() < answers_until {
+        glommio::timer::sleep(LOOK_EVERY).await;
     }
     state.leave.set(Leave::Done);
     stop.bell.ring();

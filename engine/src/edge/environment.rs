@@ -1,6 +1,7 @@
 //! What the machine must have: a kernel, io_uring, and memory that may be locked. Each that is missing is
 //! one line that says what to do.
 
+use super::http::{CONNECTIONS_DEFAULT, CONNECTIONS_MIN};
 use super::net::{CLIENTS_MAX, NEWCOMERS_MAX, Seats};
 use super::ring::{Ring, RingError, SMALL_SIZES};
 use crate::secret::Secret;
@@ -12,8 +13,12 @@ const KERNEL_MIN: (u32, u32) = (6, 1);
 /// What glommio asks for, in bytes.
 const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
 
-/// Descriptors that a node needs whatever it serves: its logs, its lock, its listeners, HTTP.
-const FILES_OF_NODE: u64 = 32 + super::http::CONNECTIONS_MAX as u64;
+/// Descriptors that a node needs whatever it serves: its logs, its lock, its listeners.
+const FILES_OF_NODE: u64 = 32;
+/// Descriptors of one connection that the HTTP API makes, as a client, to an engine.
+const FILES_OF_CLIENT: u64 = 3;
+/// By default HTTP has one in so many descriptors.
+const HTTP_ONE_IN: u64 = 8;
 /// Descriptors that a thread needs: its rings and doorbells.
 const FILES_OF_THREAD: u64 = 24;
 /// Descriptors that an engine needs beside its segments: snapshots, directories, and links that are being made.
@@ -46,11 +51,19 @@ pub struct Needs {
     pub segments_max: u32,
     /// The cluster's other nodes.
     pub peers: usize,
+    /// Connections of the HTTP port.
+    pub http: u32,
 }
 
 /// How many files this process may open.
 pub fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// How many connections HTTP has seats for by default, when the process may open `files`.
+pub fn http_connections(files: u64) -> u32 {
+    let share = u32::try_from(files / HTTP_ONE_IN).unwrap_or(u32::MAX);
+    share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
 }
 
 /// How many connections each thread has seats for, when the process may open `files` and `needs` is kept back.
@@ -61,7 +74,8 @@ pub fn seats(files: u64, needs: Needs) -> Result<Seats, TooFewFiles> {
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
     let links = LINKS_MIN.max(2 * needs.peers as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
-    let kept = FILES_OF_NODE + threads * FILES_OF_THREAD + engines * of_engine;
+    let of_http = u64::from(needs.http) + engines * FILES_OF_CLIENT * (needs.peers as u64 + 1);
+    let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
     // A quarter for those who have not said who they are: a peer may be among them.
     let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
@@ -178,7 +192,7 @@ mod tests {
 
     #[test]
     fn connections_get_what_files_leave_and_peers_their_share_first() {
-        let needs = Needs { engines: 2, threads: 2, segments_max: 12, peers: 2 };
+        let needs = Needs { engines: 2, threads: 2, segments_max: 12, peers: 2, http: 64 };
         assert_eq!(seats(1 << 20, needs), Ok(Seats::MOST));
         for files in [300, 400, 1024, 4096, 20_000] {
             let seats = seats(files, needs).unwrap();

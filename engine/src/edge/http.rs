@@ -1,6 +1,6 @@
-//! HTTP for people and machines that watch: `/status`, `/metrics`, `/livez`, `/readyz`.
+//! The node's HTTP port: connections and their limits, and what watchers ask. All other paths are the [`Front`]'s.
 //!
-//! hyper over glommio's sockets, on the control plane's thread: however slow or many those who ask are,
+//! hyper over glommio's sockets, on the control plane's thread. However slow or many the watchers are,
 //! a data thread notices at most one short question, and that at most every [`GATHERED_FOR`].
 //!
 //! | path | answer |
@@ -12,54 +12,77 @@
 //!
 //! Errors are RFC 9457 problem documents. While the node starts, all but `/livez` is 503, and says what it waits for.
 //!
+//! # Invariants
+//!
+//! - The four paths above are always answered: the front never has all seats, and an idle connection makes room (`seats`).
+//! - What a connection does wrong ends that connection, and nothing else.
+//!
 //! # Left out
 //!
-//! TLS and authentication: so the default address is the machine's own. The JSON API for locks, queues
-//! and cache lines.
+//! TLS and authentication: so the default address is the machine's own. HTTP/2.
 
+mod answer;
+mod seats;
 mod io;
+mod connection;
+
+pub use answer::{Answer, Body, nothing, problem, respond};
+pub use seats::{ANSWERS_BYTES_MAX, HEAD_WITHIN, IDLE_MAX, SEATS_RESERVED, WRITE_WITHIN};
 
 use super::metrics::{self, Exposition};
 use super::report::{Facts, Gathered, Report};
 use super::startup::Startup;
-use glommio::net::{TcpListener, TcpStream};
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
-use std::cell::{Cell, OnceCell};
-use std::convert::Infallible;
-use std::future::Future;
+use glommio::net::TcpListener;
+use glommio::sync::Semaphore;
+use hyper::body::Incoming;
+use hyper::header::{ACCEPT, ALLOW, HeaderValue};
+use hyper::{Method, Request, StatusCode};
+use seats::Seats;
+use std::cell::OnceCell;
 use std::os::fd::{FromRawFd, IntoRawFd};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use wire::Code;
 
-/// Connections that are served at a time; one more waits until one that asks nothing has made room.
-pub const CONNECTIONS_MAX: usize = 64;
-/// How long a connection may take until its next request is there, and its answer taken.
-pub const REQUEST_WITHIN: Duration = Duration::from_secs(20);
-/// The same while all connections are taken: probes must come through.
-pub const REQUEST_WITHIN_FULL: Duration = Duration::from_secs(1);
+/// The fewest connections that a node has seats for.
+pub const CONNECTIONS_MIN: u32 = 64;
+/// How many it has by default, if it may open enough files.
+pub const CONNECTIONS_DEFAULT: u32 = 10_000 + SEATS_RESERVED as u32;
 /// How long what was gathered answers further requests.
 pub const GATHERED_FOR: Duration = Duration::from_millis(20);
-/// A request's head, at most, in bytes.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-/// How often a connection's time is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The rest after an accept that failed, most likely for want of a descriptor, and while all connections are taken.
+/// What watchers ask.
+pub const WATCHED: [&str; 4] = ["/status", "/metrics", "/livez", "/readyz"];
+/// The rest after an accept that failed, most likely for want of a descriptor.
 const ACCEPT_REST: Duration = Duration::from_millis(100);
+const TEXT: &str = "text/plain; charset=utf-8";
 
+/// What is awaited on this thread.
+pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
 /// Asks the engines for their state.
-pub type Gather = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Gathered>>>>;
+pub type Gather = Box<dyn Fn() -> Later<Gathered>>;
+/// Answers all other paths. Its future is dropped when the caller goes away.
+pub type Front = Box<dyn Fn(Request<Incoming>) -> Later<Answer>>;
 
-/// What is served.
+/// The port, before it is served.
+pub struct Port {
+    /// Its socket.
+    pub listener: std::net::TcpListener,
+    /// How many connections it has seats for.
+    pub connections: usize,
+    /// Makes the front, on the thread that serves it.
+    pub front: Box<dyn FnOnce(Rc<Site>) -> Front + Send>,
+}
+
+/// The node, as HTTP sees it.
 pub struct Site {
     /// What the node waits for.
     pub startup: Startup,
     /// Set once it has started.
     pub serving: OnceCell<Serving>,
+    seats: Rc<Seats>,
+    /// Has no permits, and is closed when the node stops.
+    stop: Semaphore,
 }
 
 /// What there is to see of a node that has started.
@@ -70,125 +93,103 @@ pub struct Serving {
     pub gather: Gather,
 }
 
+impl Site {
+    /// Of a node that starts.
+    pub fn new(startup: Startup, port: &Port) -> Site {
+        let (serving, seats) = (OnceCell::new(), Rc::new(Seats::new(port.connections)));
+        Site { startup, serving, seats, stop: Semaphore::new(0) }
+    }
+
+    /// The node stops: each connection ends after its answer.
+    pub fn stop(&self) {
+        self.seats.close();
+        self.stop.close();
+    }
+
+    /// Waits until the node stops.
+    pub async fn stopping(&self) {
+        let _closed = self.stop.acquire(1).await;
+    }
+
+    /// Whether the front owes anybody an answer.
+    pub fn is_answering(&self) -> bool {
+        self.seats.busy() > 0
+    }
+}
+
+/// Waits so long, and lets others use the thread.
+pub async fn sleep(time: Duration) {
+    glommio::timer::sleep(time).await;
+}
+
+/// Runs a task beside the others of this thread, to its end.
+pub fn spawn(task: impl Future<Output = ()> + 'static) {
+    glommio::spawn_local(task).detach();
+}
+
 /// Serves until the task is dropped.
-pub async fn serve(listener: std::net::TcpListener, site: Rc<Site>) {
+pub async fn serve(port: Port, site: Rc<Site>) {
+    // A crowd that connects at once is not to wait for its SYNs to be repeated. If this fails, it does.
+    let _ = rustix::net::listen(&port.listener, i32::try_from(port.connections).unwrap_or(-1));
     // glommio's own bind would share the port with another process.
     // SAFETY: the descriptor is a listening socket that `into_raw_fd` gave up, so it is owned once.
-    let listener = unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) };
-    let open = Rc::new(Cell::new(0));
-    loop {
-        match listener.accept().await {
-            Ok(stream) => {
-                while open.get() >= CONNECTIONS_MAX {
-                    glommio::timer::sleep(ACCEPT_REST).await;
-                }
-                open.set(open.get() + 1);
-                let (site, open) = (Rc::clone(&site), Rc::clone(&open));
-                let task = glommio::spawn_local(async move {
-                    converse(stream, site, &open).await;
-                    open.set(open.get() - 1);
-                });
-                task.detach();
-            }
-            Err(e) => {
-                tracing::warn!("accepting an HTTP connection failed: {e}");
-                glommio::timer::sleep(ACCEPT_REST).await;
-            }
-        }
-    }
-}
-
-/// Serves one connection until it ends or takes too long.
-async fn converse(stream: TcpStream, site: Rc<Site>, open: &Cell<usize>) {
-    // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
-    let _ = stream.set_nodelay(true);
-    let heard = Rc::new(Cell::new(Instant::now()));
-    let hears = Rc::clone(&heard);
-    let service = service_fn(move |request: Request<Incoming>| {
-        hears.set(Instant::now());
-        let site = Rc::clone(&site);
-        async move { Ok::<_, Infallible>(answer(&site, &request).await) }
-    });
-    let mut http = hyper::server::conn::http1::Builder::new();
-    http.max_buf_size(HEAD_BYTES_MAX);
-    let connection = http.serve_connection(io::Socket::new(stream), service);
-    let served = async {
-        if let Err(e) = connection.await {
-            tracing::debug!("an HTTP connection ended: {e}");
-        }
-    };
-    let too_long = async {
+    let listener = unsafe { TcpListener::from_raw_fd(port.listener.into_raw_fd()) };
+    let front = Rc::new((port.front)(Rc::clone(&site)));
+    let accept = async {
+        let mut has_failed = false;
         loop {
-            let full = open.get() >= CONNECTIONS_MAX;
-            let within = if full { REQUEST_WITHIN_FULL } else { REQUEST_WITHIN };
-            if heard.get().elapsed() >= within {
-                return;
+            match listener.accept().await {
+                Ok(stream) => {
+                    has_failed = false;
+                    let seat = site.seats.take().await;
+                    spawn(connection::converse(stream, seat, Rc::clone(&site), Rc::clone(&front)));
+                }
+                Err(e) => {
+                    if !std::mem::replace(&mut has_failed, true) {
+                        tracing::warn!("HTTP connections can't be accepted, and wait: {e}");
+                    }
+                    sleep(ACCEPT_REST).await;
+                }
             }
-            glommio::timer::sleep(LOOK_EVERY).await;
         }
     };
-    futures_lite::future::or(served, too_long).await;
+    futures_lite::future::or(accept, site.seats.watch()).await;
 }
 
-type Answer = Response<Full<Bytes>>;
-
-async fn answer(site: &Site, request: &Request<Incoming>) -> Answer {
+/// Answers one of [`WATCHED`].
+async fn watched(site: &Site, request: &Request<Incoming>) -> Answer {
     let (method, path) = (request.method(), request.uri().path());
-    let known = ["/status", "/metrics", "/livez", "/readyz"];
-    if !known.contains(&path) {
-        let detail = format!("there is no {path}; there are {}", known.join(", "));
-        return problem(StatusCode::NOT_FOUND, &detail);
-    }
     if method != Method::GET && method != Method::HEAD {
         let detail = format!("{path} can only be read: use GET");
-        let mut answer = problem(StatusCode::METHOD_NOT_ALLOWED, &detail);
-        answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        let mut answer = match *method {
+            Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
+            _ => problem(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, &detail, []),
+        };
+        answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
         return answer;
     }
     if path == "/livez" {
-        return respond(StatusCode::OK, "text/plain; charset=utf-8", "live\n".into());
+        return respond(StatusCode::OK, TEXT, "live\n");
     }
-    let Some(site) = site.serving.get() else {
-        return problem(StatusCode::SERVICE_UNAVAILABLE, &site.startup.why());
-    };
+    let unready = |why: &str| problem(StatusCode::SERVICE_UNAVAILABLE, Code::NotReady, why, []);
+    let Some(site) = site.serving.get() else { return unready(&site.startup.why()) };
     let gathered = (site.gather)().await;
     match path {
         "/status" => {
-            let json = Report::new(&site.facts, &gathered).json();
-            respond(StatusCode::OK, "application/json", json.into())
+            respond(StatusCode::OK, "application/json", Report::new(&site.facts, &gathered).json())
         }
         "/metrics" => {
             let accepted =
                 request.headers().get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
             let format = Exposition::accepted(accepted);
             let text = format.of(metrics::text(&site.facts, &gathered));
-            respond(StatusCode::OK, format.media_type(), text.into())
+            respond(StatusCode::OK, format.media_type(), text)
         }
         _ => match gathered.unready(&site.facts) {
-            None => respond(StatusCode::OK, "text/plain; charset=utf-8", "ready\n".into()),
-            Some(why) => problem(StatusCode::SERVICE_UNAVAILABLE, &why),
+            None => respond(StatusCode::OK, TEXT, "ready\n"),
+            Some(why) => unready(&why),
         },
     }
-}
-
-fn respond(status: StatusCode, media_type: &'static str, body: Bytes) -> Answer {
-    let mut answer = Response::new(Full::new(body));
-    *answer.status_mut() = status;
-    let headers = answer.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
-}
-
-/// A problem document (RFC 9457).
-fn problem(status: StatusCode, detail: &str) -> Answer {
-    let body = serde_json::json!({
-        "type": "about:blank",
-        "title": status.canonical_reason().unwrap_or("Error"),
-        "status": status.as_u16(),
-        "detail": detail,
-    });
-    respond(status, "application/problem+json", format!("{body}\n").into())
 }
 
 #[cfg(test)]

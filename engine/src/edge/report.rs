@@ -128,15 +128,15 @@ impl Gathered {
             .then(|| format!("{lacking} groups that belong here are on their way, or catch up"))
     }
 
-    /// The other nodes to which no engine has a link, or that are taken for dead, in words.
+    /// Whether some engine has a link to another node, and does not take it for dead.
+    pub fn hears(&self, node: NodeId) -> bool {
+        let mut twins = self.engines.iter().flat_map(|engine| &engine.peers);
+        twins.any(|it| it.node == node && it.linked && it.phi < crate::peers::SUSPECTED)
+    }
+
+    /// The other nodes that are not heard, in words.
     fn unheard(&self, own: NodeId) -> String {
-        let twins = || self.engines.iter().flat_map(|engine| &engine.peers);
-        let is_heard = |node| {
-            node == own
-                || twins()
-                    .any(|it| it.node == node && it.linked && it.phi < crate::peers::SUSPECTED)
-        };
-        let unheard = self.nodes.nodes().filter(|it| !is_heard(it.node));
+        let unheard = self.nodes.nodes().filter(|it| it.node != own && !self.hears(it.node));
         unheard.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
     }
 }

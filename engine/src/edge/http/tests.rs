@@ -109,6 +109,24 @@ fn gathered(leader: Option<u32>) -> Gathered {
     }
 }
 
+const SEATS: usize = CONNECTIONS_MIN as usize;
+
+/// Answers with a stream that says one thing and never ends.
+fn front(_: Request<Incoming>) -> Later<Answer> {
+    use futures_lite::{StreamExt, stream};
+    let pieces = stream::once("begun".into()).chain(stream::pending());
+    Box::pin(async { Answer::new(Body::stream(pieces)) })
+}
+
+/// A connection that has asked for a path, and the status line that came.
+fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
+    let mut stream = std::net::TcpStream::connect(to).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
+    let mut line = [0; 12];
+    stream.read_exact(&mut line).unwrap();
+    (stream, String::from_utf8_lossy(&line).into_owned())
+}
+
 /// A site on an executor of its own, as long as the test runs.
 fn site(leader: Option<u32>) -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -116,8 +134,10 @@ fn site(leader: Option<u32>) -> SocketAddr {
     let serving = LocalExecutorBuilder::new(Placement::Unbound).io_memory(1 << 16).spawn(
         move || async move {
             let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
-            let serving = Serving { facts: facts().into(), gather }.into();
-            serve(listener, Rc::new(Site { startup: Startup::default(), serving })).await;
+            let port = Port { listener, connections: SEATS, front: Box::new(|_| Box::new(front)) };
+            let site = Site::new(Startup::default(), &port);
+            site.serving.get_or_init(|| Serving { facts: facts().into(), gather });
+            serve(port, Rc::new(site)).await;
         },
     );
     drop(serving.unwrap());
@@ -231,46 +251,56 @@ fn a_node_is_ready_when_every_group_knows_a_leader() {
 }
 
 #[test]
-fn what_is_not_there_and_what_may_not_be_done_are_problems() {
-    let to = site(Some(1));
-    let missing = get(to, "/nothing");
-    assert!(missing.starts_with("HTTP/1.1 404 "), "{missing}");
-    let problem: serde_json::Value = serde_json::from_str(body(&missing)).unwrap();
-    assert_eq!((&problem["status"], &problem["title"]), (&404.into(), &"Not Found".into()));
+fn what_watchers_read_can_only_be_read() {
     let post =
         b"POST /status HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-    let refused = exchange(to, post);
+    let refused = exchange(site(Some(1)), post);
     assert!(refused.starts_with("HTTP/1.1 405 "), "{refused}");
-    assert!(refused.contains("allow: GET, HEAD\r\n"), "{refused}");
+    assert!(refused.contains("allow: GET, HEAD, OPTIONS\r\n"), "{refused}");
 }
 
 #[test]
-fn one_connection_carries_many_requests_and_garbage_ends_only_its_own() {
+fn a_head_that_can_t_be_read_gets_a_problem_behind_the_answers_before_it() {
     let to = site(Some(1));
-    let garbage = exchange(to, &[0x16; 300]);
-    assert!(garbage.is_empty() || garbage.starts_with("HTTP/1.1 400"), "{garbage}");
-    let long = exchange(to, format!("GET /{} HTTP/1.1\r\n", "x".repeat(100_000)).as_bytes());
-    assert!(long.is_empty() || long.starts_with("HTTP/1.1 4"), "{long}");
-    let two = "GET /livez HTTP/1.1\r\nhost: x\r\n\r\nGET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    assert_eq!(exchange(to, two.as_bytes()).matches("200 OK").count(), 2);
+    let good = "GET /livez HTTP/1.1\r\nhost: x\r\n\r\n";
+    let many = "a: b\r\n".repeat(200);
+    for (bad, status) in [
+        ("\x16\x03\x01".repeat(100), 400),
+        ("GET /livez HTTP/1.1\r\ncontent-length: x\r\n\r\n".into(), 400),
+        (format!("GET /{} HTTP/1.1\r\n", "x".repeat(100_000)), 431),
+        (format!("GET /livez HTTP/1.1\r\n{many}\r\n"), 431),
+    ] {
+        let heard = exchange(to, format!("{good}{good}{bad}").as_bytes());
+        assert_eq!(heard.matches("200 OK").count(), 2, "{heard}");
+        let last = heard.rsplit_once("\r\n\r\n").unwrap().1;
+        let problem: serde_json::Value = serde_json::from_str(last).expect(&heard);
+        assert_eq!(problem["status"], status, "{heard}");
+    }
 }
 
 #[test]
 fn connections_that_ask_nothing_make_room_for_one_that_asks() {
     let to = site(Some(1));
-    let held: Vec<_> = (0..CONNECTIONS_MAX)
-        .map(|_| {
-            let mut stream = std::net::TcpStream::connect(to).unwrap();
-            stream.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
-            let mut byte = [0];
-            stream.read_exact(&mut byte).unwrap();
-            stream
-        })
-        .collect();
+    let silent: Vec<_> = (0..2 * SEATS).map(|_| std::net::TcpStream::connect(to)).collect();
     let since = Instant::now();
     assert!(get(to, "/livez").starts_with("HTTP/1.1 200"));
-    assert!(since.elapsed() < REQUEST_WITHIN / 2, "long before idle ones end by themselves");
-    drop(held);
+    assert!(since.elapsed() < HEAD_WITHIN / 2, "long before idle ones end by themselves");
+    drop(silent);
+}
+
+#[test]
+fn a_front_that_has_all_its_seats_refuses_more_and_probes_are_answered() {
+    let to = site(Some(1));
+    let streams: Vec<_> = (0..SEATS - SEATS_RESERVED).map(|_| held(to, "/events")).collect();
+    assert!(streams.iter().all(|(_, line)| line == "HTTP/1.1 200"));
+    let refused: Vec<_> = (0..SEATS).map(|_| held(to, "/events")).collect();
+    assert!(refused.iter().all(|(_, line)| line == "HTTP/1.1 429"));
+    assert!(WATCHED.iter().all(|path| get(to, path).starts_with("HTTP/1.1 200")));
+    drop(streams);
+    let until = Instant::now() + HEAD_WITHIN;
+    while held(to, "/events").1 != "HTTP/1.1 200" {
+        assert!(Instant::now() < until, "who went away keeps its seat");
+    }
 }
 
 #[test]

@@ -1,0 +1,236 @@
+//! The cluster: how it is, as all its nodes tell it, who leads, and its backup.
+
+use super::route::{Ask, Document, Plain, RAW, Reply, Route};
+use super::values::{Count, Decimal, Within};
+use super::{Problem, events};
+use client::survey::{self, State, View, Vote};
+use client::{admin, backup};
+use engine::edge::http::{Answer, Body, respond, spawn};
+use futures_lite::{StreamExt, stream};
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::io;
+use std::time::Duration;
+use wire::Code;
+
+/// How long a group may give nothing to a backup.
+const BACKUP_PATIENCE: Duration = Duration::from_secs(20);
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new(
+            "GET /v1/cluster",
+            "status",
+            "Says how the cluster is, as all its nodes tell it. It answers without a majority, too.",
+            status,
+        ),
+        Route::new("GET /v1/cluster/members", "members", "Lists the cluster's nodes.", members),
+        Route::new(
+            "GET /v1/cluster/moves",
+            "moves",
+            "Lists the groups whose replicas are not where they are to be.",
+            moves,
+        ),
+        Route::new(
+            "POST /v1/cluster/moves",
+            "transfer_leader",
+            "Has a group's leader hand over to another node. The placement takes the group back after some seconds.",
+            transfer,
+        ),
+        Route::new(
+            "GET /v1/cluster/backup",
+            "backup",
+            "Streams a backup, which tercetd restore reads. If it fails on the way the connection breaks. A node gives one at a time.",
+            back_up,
+        ),
+        Route::new(
+            "GET /v1/cluster/events",
+            "events",
+            "Tells what this node knows of its cluster, as server-sent events. The event cluster comes at once, and whenever a leader, a member or the node's readiness changes.",
+            events::follow,
+        ),
+    ]
+}
+
+/// A node.
+#[derive(Serialize, JsonSchema)]
+struct Node {
+    node: u32,
+    /// Where nodes and clients reach it.
+    address: String,
+    /// `in`, or `drained`.
+    standing: Option<String>,
+    /// Why it does not answer; null if it does.
+    error: Option<String>,
+    /// How surely it is dead: 8 is wrong once in 10^8.
+    phi: Option<f64>,
+    /// The groups that it leads.
+    leads: Vec<u32>,
+}
+
+/// A Raft group. Group 0 is the cluster's own, and shard s is group s + 1.
+#[derive(Serialize, JsonSchema)]
+struct Group {
+    group: u32,
+    /// `settled`, `moving`, `degraded`, `no-leader` or `no-majority`.
+    state: &'static str,
+    leader: Option<u32>,
+    voters: Vec<u32>,
+    learners: Vec<u32>,
+    /// The voters that are not there.
+    missing: Vec<u32>,
+    /// Who is to keep it.
+    wanted: Vec<u32>,
+}
+
+/// The cluster at one moment.
+#[derive(Serialize, JsonSchema)]
+struct Cluster {
+    /// Its id.
+    cluster: String,
+    /// The worst state of any group.
+    state: &'static str,
+    /// Rises whenever its nodes change.
+    epoch: Decimal,
+    /// Its feature level.
+    level: Option<u64>,
+    nodes: Vec<Node>,
+    groups: Vec<Group>,
+}
+
+/// The cluster's nodes.
+#[derive(Serialize, JsonSchema)]
+struct Members {
+    nodes: Vec<Node>,
+}
+
+/// The groups that move.
+#[derive(Serialize, JsonSchema)]
+struct Moves {
+    groups: Vec<Group>,
+}
+
+impl Document for Cluster {}
+impl Document for Members {}
+impl Document for Moves {}
+
+impl From<&survey::Group> for Group {
+    fn from(it: &survey::Group) -> Group {
+        Group {
+            group: it.group,
+            state: it.state().name(),
+            leader: it.leader,
+            voters: it.those(Vote::Voters),
+            learners: it.those(Vote::Learners),
+            missing: it.missing.clone(),
+            wanted: it.wanted.iter().flatten().copied().collect(),
+        }
+    }
+}
+
+async fn view(ask: &Ask) -> Result<View, Problem> {
+    let addresses = ask.gateway.addresses().await?;
+    let look =
+        move || admin::topology(&addresses).map(|it| View::new(&it, &survey::look(&it.nodes)));
+    Ok(ask.gateway.blocking(look).await??)
+}
+
+fn nodes(view: &View) -> Vec<Node> {
+    let node = |it: &survey::Node| Node {
+        node: it.id,
+        address: it.address.clone(),
+        standing: it.standing.clone(),
+        error: it.error.clone(),
+        phi: it.phi,
+        leads: view.groups(|group| group.leader == Some(it.id)),
+    };
+    view.nodes.iter().map(node).collect()
+}
+
+async fn status(ask: Ask, _: Plain, (): ()) -> Result<Cluster, Problem> {
+    let view = view(&ask).await?;
+    let (nodes, groups) = (nodes(&view), view.groups.iter().map(Group::from).collect());
+    let (state, epoch, level) = (view.state().name(), Decimal(view.epoch), view.level);
+    Ok(Cluster { cluster: view.cluster, state, epoch, level, nodes, groups })
+}
+
+async fn members(ask: Ask, _: Plain, (): ()) -> Result<Members, Problem> {
+    Ok(Members { nodes: nodes(&view(&ask).await?) })
+}
+
+async fn moves(ask: Ask, _: Plain, (): ()) -> Result<Moves, Problem> {
+    let view = view(&ask).await?;
+    let moving = view.groups.iter().filter(|it| it.state() < State::NoLeader && !it.is_placed());
+    Ok(Moves { groups: moving.map(Group::from).collect() })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Transfer {
+    /// The group: 0 is the cluster's own, and shard s is group s + 1.
+    #[schemars(example = 1)]
+    group: Count,
+    /// The node that is to lead it.
+    #[schemars(example = 2)]
+    to: Within<1, { u32::MAX }>,
+}
+
+async fn transfer(ask: Ask, Transfer { group, to }: Transfer, (): ()) -> Result<(), Problem> {
+    let shards = ask.gateway.serving()?.facts.shards;
+    if group.0 > shards {
+        return Err(Problem::unfit(format!("the cluster's groups are 0 to {shards}")));
+    }
+    let addresses = ask.gateway.addresses().await?;
+    Ok(ask.gateway.blocking(move || admin::leader_move(&addresses, group.0, to.0)).await??)
+}
+
+/// A backup whose first bytes are there.
+struct Backup(Body);
+
+impl Reply for Backup {
+    fn describe(_: &mut SchemaGenerator) -> Value {
+        let content = json!({ RAW: { "schema": { "type": "string", "format": "binary" } } });
+        json!({ "200": { "description": "The backup's file.", "content": content } })
+    }
+
+    fn answer(self) -> Answer {
+        let mut answer = respond(StatusCode::OK, RAW, "").map(|_| self.0);
+        let named = "attachment; filename=\"tercet.backup\"";
+        super::route::set(&mut answer, "Content-Disposition", named.into());
+        answer
+    }
+}
+
+async fn back_up(ask: Ask, _: Plain, (): ()) -> Result<Backup, Problem> {
+    let gateway = ask.gateway;
+    let addresses = gateway.addresses().await?;
+    let taken = || Problem::of(Code::Busy, "this node gives a backup already. Ask another one");
+    let turn = gateway.api.backups.try_lock_arc().ok_or_else(taken)?;
+    // The leaders are read as fast as the caller reads.
+    let (put, pieces) = async_channel::bounded(1);
+    let failed = put.clone();
+    let take = move || {
+        let _turn = turn;
+        let mut out = |bytes: &[u8]| {
+            put.send_blocking(Ok(Bytes::copy_from_slice(bytes)))
+                .map_err(|_| io::ErrorKind::BrokenPipe.into())
+        };
+        backup::stream(&addresses, &mut out, BACKUP_PATIENCE)
+    };
+    spawn(async move {
+        let problem = match gateway.blocking(take).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(backup::Failure::Cluster(error))) => error.into(),
+            Ok(Err(other)) => Problem::of(Code::BackupGone, other.to_string()),
+            Err(problem) => problem,
+        };
+        // The caller may have gone.
+        let _gone = failed.send(Err(problem)).await;
+    });
+    let first =
+        pieces.recv().await.map_err(|_| Problem::of(Code::Stopping, Code::Stopping.advice()))??;
+    let rest = pieces.map(|piece| piece.map_err(|why: Problem| io::Error::other(why.to_string())));
+    Ok(Backup(Body::fallible(stream::once(Ok(first)).chain(rest))))
+}

@@ -1,0 +1,135 @@
+//! The HTTP API: locks, queues, the cache and the cluster, at any node. docs/http.md says what it promises.
+//!
+//! # How it works
+//! A [`Route`] is a method, a path and a function. The function's types say what it takes and what it gives. Requests are read by those
+//! types (`params`, `route`), and the OpenAPI document is written from them (`openapi`). So the two can't part. Each function
+//! is a few calls of the client library, by the node's [`Gateway`].
+//!
+//! # Invariants
+//! - Every error is a problem document with a code of the wire.
+//! - A page of another origin changes nothing, unless `--cors-origins` names it.
+//!
+//! # Left out
+//! Upgrades of locks, batches over several services, and changes of the cluster's nodes. The library and the tool have those.
+
+mod problem;
+mod values;
+mod params;
+mod route;
+mod openapi;
+mod origins;
+
+mod sessions;
+mod locks;
+mod queues;
+mod cache;
+mod cluster;
+pub mod events;
+
+pub use problem::Problem;
+
+use crate::gateway::Gateway;
+use engine::edge::http::{Answer, nothing, respond};
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, StatusCode};
+use origins::Origins;
+use route::Route;
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use wire::Code;
+
+/// A page of a list ends once it has so many rows.
+const PAGE_ROWS: usize = 1_000;
+
+/// What the API keeps between requests.
+pub struct Api {
+    routes: Vec<Route>,
+    origins: Origins,
+    reference: OnceCell<openapi::Reference>,
+    /// Bytes of the bodies of all requests that are not answered yet.
+    bodies_bytes: Rc<Cell<usize>>,
+    events: events::Events,
+    /// Held while a backup is given.
+    backups: Arc<async_lock::Mutex<()>>,
+}
+
+impl Api {
+    /// `origins`: as `--cors-origins`.
+    pub fn new(origins: &str) -> Api {
+        let routes = [
+            locks::routes(),
+            sessions::routes(),
+            queues::routes(),
+            cache::routes(),
+            cluster::routes(),
+        ];
+        let (reference, bodies_bytes, events, backups) = Default::default();
+        let (routes, origins) = (routes.into_iter().flatten().collect(), Origins::new(origins));
+        Api { routes, origins, reference, bodies_bytes, events, backups }
+    }
+}
+
+/// Answers a request.
+pub async fn answer(gateway: &Rc<Gateway>, request: Request<Incoming>) -> Answer {
+    let (head, body) = request.into_parts();
+    let origins = &gateway.api.origins;
+    let allowed = origins.allowed(&head);
+    let answered = match origins.vet(&head) {
+        Ok(()) => dispatch(gateway, head, body).await,
+        Err(foreign) => Err(foreign),
+    };
+    let mut answer = match answered {
+        Ok(answer) => answer,
+        Err(problem) => problem.with_what_is_known(gateway).await.answer(),
+    };
+    origins::grant(allowed, &mut answer);
+    answer
+}
+
+async fn dispatch(gateway: &Rc<Gateway>, head: Parts, body: Incoming) -> Result<Answer, Problem> {
+    let (api, path) = (&gateway.api, head.uri.path());
+    let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
+    if path == "/openapi.json" || path == "/docs" {
+        return Ok(match *method {
+            Method::GET => reference(api, path),
+            _ => other_method(&head, [&Method::GET]),
+        });
+    }
+    let here = || api.routes.iter().filter(|route| route.matches(path));
+    if let Some(route) = here().find(|route| route.method == method) {
+        return route.serve(gateway, head, body).await;
+    }
+    if here().next().is_some() {
+        return Ok(other_method(&head, here().map(|route| &route.method)));
+    }
+    let why = format!("there is no {path}. /docs says what there is. A / in a name is written %2F");
+    Err(Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, why))
+}
+
+fn reference(api: &Api, path: &str) -> Answer {
+    let reference = api.reference.get_or_init(|| openapi::Reference::of(&api.routes));
+    if path != "/docs" {
+        return respond(StatusCode::OK, route::JSON, reference.document.clone());
+    }
+    let mut page = respond(StatusCode::OK, "text/html; charset=utf-8", reference.page.clone());
+    let policy = HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'");
+    page.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+    page
+}
+
+/// Answers `OPTIONS`, or a method that the path does not have.
+fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Method>) -> Answer {
+    let word =
+        |method: &'a Method| if method == Method::GET { "GET, HEAD" } else { method.as_str() };
+    let all = methods.into_iter().map(word).chain(["OPTIONS"]).collect::<Vec<_>>().join(", ");
+    let why = format!("{} takes {all}", head.uri.path());
+    let mut answer = match head.method {
+        Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
+        _ => Problem::new(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, why).answer(),
+    };
+    answer.headers_mut().insert(ALLOW, all.try_into().expect("methods are plain words"));
+    answer
+}

@@ -1,0 +1,277 @@
+//! The OpenAPI 3.1 document, written from the routes' types, and the page that shows it.
+
+use super::Problem;
+use super::params::{Place, placeholder};
+use super::problem::status_of;
+use super::route::Route;
+use askama::Template;
+use hyper::body::Bytes;
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Map, Value, json};
+use wire::Code;
+
+const ABOUT: &str = "Locks, queues and a cache. Any node answers for any name. \
+    Names are bytes: percent-encoded in a URL, and in JSON where they are no plain text. \
+    Fences, versions and ids are decimal strings. Durations are written 250ms, 10s, 5m or 2h.";
+/// What any operation may fail with.
+const FAILURES: [(&str, &str); 11] = [
+    ("400", "The request does not fit its schema."),
+    ("403", "A page of another origin may change nothing."),
+    ("404", "There is no such thing."),
+    ("408", "The request took too long to come."),
+    ("409", "Others were faster, or it is not the caller's any more."),
+    ("412", "A version or a fence is not the one that was named."),
+    ("413", "The body is too large."),
+    ("422", "The request fits its schema, and a value is out of its range."),
+    ("429", "A limit is reached, and nothing was done. Retry-After says when to come again."),
+    ("503", "The cluster did not answer, and nothing was done."),
+    ("504", "It is not known whether it was done. Repeat it under its Idempotency-Key, or look."),
+];
+const SCHEMAS: &str = "/components/schemas";
+
+/// What `/openapi.json` and `/docs` answer.
+pub struct Reference {
+    pub document: Bytes,
+    pub page: Bytes,
+}
+
+impl Reference {
+    pub fn of(routes: &[Route]) -> Reference {
+        let document = document(routes);
+        let page = Page::of(routes, &document).render().expect("a string takes all");
+        let document = serde_json::to_vec_pretty(&document).expect("it is JSON already");
+        Reference { document: document.into(), page: page.into() }
+    }
+}
+
+fn document(routes: &[Route]) -> Value {
+    let settings = SchemaSettings::draft2020_12().with(|it| it.definitions_path = SCHEMAS.into());
+    let mut taken =
+        settings.clone().for_deserialize().with(|it| it.inline_subschemas = true).into_generator();
+    let mut given = settings.for_serialize().into_generator();
+    let mut paths = json!({});
+    for route in routes {
+        let method = route.method.as_str().to_lowercase();
+        paths[route.path][method] = operation(route, routes, &mut taken, &mut given);
+    }
+    let mut schemas = given.take_definitions(true);
+    schemas.insert("Problem".into(), Problem::schema());
+    let failure = |(status, what): (&str, &str)| {
+        let schema = json!({ "schema": { "$ref": format!("#{SCHEMAS}/Problem") } });
+        let content = json!({ "application/problem+json": schema });
+        (format!("Problem{status}"), json!({ "description": what, "content": content }))
+    };
+    json!({
+        "openapi": "3.1.0",
+        "info": { "title": "Tercet", "version": env!("CARGO_PKG_VERSION"), "description": ABOUT },
+        "paths": paths,
+        "components": { "schemas": schemas, "responses": Map::from_iter(FAILURES.map(failure)) },
+    })
+}
+
+fn operation(
+    route: &Route,
+    all: &[Route],
+    taken: &mut SchemaGenerator,
+    given: &mut SchemaGenerator,
+) -> Value {
+    let (summary, rest) = route.about.split_once(". ").unwrap_or((route.about, ""));
+    let mut responses = (route.replies)(given);
+    let done = responses.as_object_mut().and_then(|all| all.values_mut().next());
+    let done = done.expect("an operation has a reply");
+    for (id, param, pointer) in &route.links {
+        let to = all.iter().find(|it| it.id == *id).expect("a link leads to a route");
+        let mut params = json!({ *param: format!("$response.body#{pointer}") });
+        for field in to.path.split('/').filter_map(placeholder).filter(|field| field != param) {
+            if Place::of(field, route.path) == Place::Path {
+                params[field] = format!("$request.path.{field}").into();
+            }
+        }
+        done["links"][id] = json!({ "operationId": id, "parameters": params });
+    }
+    for (status, _) in FAILURES {
+        responses[status] = json!({ "$ref": format!("#/components/responses/Problem{status}") });
+    }
+    let mut operation = json!({
+        "operationId": route.id,
+        "tags": [tag(route)],
+        "summary": summary.trim_end_matches('.'),
+        "description": rest,
+        "parameters": parameters(route, taken),
+        "responses": responses,
+    });
+    if let Some(body) = (route.content)(taken) {
+        operation["requestBody"] = body;
+    }
+    operation
+}
+
+fn tag(route: &Route) -> &'static str {
+    route.path.split('/').nth(2).expect("a path begins with /v1/")
+}
+
+fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
+    let all = (route.params)(schemas).to_value();
+    let parameter = |(name, field): (&String, &Value)| {
+        let mut schema = field.clone();
+        let description = schema.as_object_mut().and_then(|it| it.remove("description"));
+        // What is left out is not null.
+        if let Some(first) = schema["type"].get(0).cloned() {
+            schema["type"] = first;
+        }
+        if let Some(Value::Array(words)) = schema.get_mut("enum") {
+            words.retain(|word| !word.is_null());
+        }
+        let place = match Place::of(name, route.path) {
+            Place::Path => "path",
+            Place::Header => "header",
+            Place::Query => "query",
+        };
+        let required = is_required(&all, name);
+        json!({ "name": name, "in": place, "required": required, "description": description, "schema": schema })
+    };
+    let mut parameters: Vec<Value> = fields(&all["properties"]).map(parameter).collect();
+    parameters.sort_by_key(|it| (it["in"] != "path", it["in"] == "header", it["required"] != true));
+    parameters
+}
+
+fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+fn is_required(schema: &Value, field: &str) -> bool {
+    schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == field))
+}
+
+/// The document, for people.
+#[derive(Template)]
+#[template(path = "docs.html")]
+struct Page {
+    operations: Vec<Operation>,
+    schemas: Vec<Table>,
+    /// Each with its status.
+    codes: Vec<(Code, u16)>,
+}
+
+struct Operation {
+    id: &'static str,
+    tag: &'static str,
+    method: String,
+    path: &'static str,
+    about: &'static str,
+    curl: String,
+    tables: Vec<Table>,
+}
+
+struct Table {
+    title: String,
+    rows: Vec<Row>,
+}
+
+#[derive(Default)]
+struct Row {
+    name: String,
+    kind: String,
+    /// The schema that it is of, or has a list of.
+    refers: String,
+    about: String,
+}
+
+impl Page {
+    fn begins_section(&self, at: usize) -> bool {
+        at == 0 || self.operations[at - 1].tag != self.operations[at].tag
+    }
+
+    fn of(routes: &[Route], document: &Value) -> Page {
+        let operation = |route: &Route| {
+            Operation::of(
+                route,
+                &document["paths"][route.path][route.method.as_str().to_lowercase()],
+            )
+        };
+        let schemas = fields(&document["components"]["schemas"]);
+        Page {
+            operations: routes.iter().map(operation).collect(),
+            schemas: schemas
+                .map(|(name, it)| Table { title: name.clone(), rows: members("", it) })
+                .collect(),
+            codes: Code::ALL.iter().map(|code| (*code, status_of(*code).as_u16())).collect(),
+        }
+    }
+}
+
+impl Operation {
+    fn of(route: &Route, operation: &Value) -> Operation {
+        let params = || operation["parameters"].as_array().into_iter().flatten();
+        let param = |it: &Value| {
+            let needed = if it["required"] == true { ", required" } else { "" };
+            let row = Row::of(text(&it["name"]), &it["schema"]);
+            let kind = format!("{} in {}{needed}", row.kind, text(&it["in"]));
+            Row { kind, about: text(&it["description"]), ..row }
+        };
+        let body = &operation["requestBody"]["content"][super::route::JSON]["schema"];
+        let answers = fields(&operation["responses"]).flat_map(|(status, it)| {
+            let row = move |(media, content): (&String, &Value)| Row {
+                kind: media.clone(),
+                about: text(&it["description"]),
+                ..Row::of(status.clone(), &content["schema"])
+            };
+            let bare =
+                Row { name: status.clone(), about: text(&it["description"]), ..Row::default() };
+            let is_bare = it["content"].is_null() && it["$ref"].is_null();
+            fields(&it["content"]).map(row).chain(is_bare.then_some(bare))
+        });
+        let tables = [
+            ("Parameters", params().map(param).collect::<Vec<_>>()),
+            ("Body in JSON", members("", body)),
+            ("Answers", answers.collect()),
+        ];
+        let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
+        let (mut url, mut joint) = (route.path.to_string(), '?');
+        for param in params().filter(|it| it["required"] == true) {
+            let (name, example) = (text(&param["name"]), text(&param["schema"]["examples"][0]));
+            match param["in"] == "path" {
+                true => url = url.replace(&format!("{{{name}}}"), &example),
+                false => url += &format!("{}{name}={example}", std::mem::replace(&mut joint, '&')),
+            }
+        }
+        let data = body["examples"].get(0).map(|it| format!(" --json '{it}'")).unwrap_or_default();
+        Operation {
+            id: route.id,
+            tag: tag(route),
+            method: route.method.to_string(),
+            path: route.path,
+            about: route.about,
+            curl: format!("curl -X {} 'localhost:7480{url}'{data}", route.method),
+            tables: tables.map(|(title, rows)| Table { title: title.into(), rows }).collect(),
+        }
+    }
+}
+
+/// The members of an object, and those of the objects that it has lists of.
+fn members(prefix: &str, schema: &Value) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (name, member) in fields(&schema["properties"]) {
+        rows.push(Row::of(format!("{prefix}{name}"), member));
+        rows.extend(members(&format!("{prefix}{name}[]."), &member["items"]));
+    }
+    rows
+}
+
+impl Row {
+    fn of(name: String, schema: &Value) -> Row {
+        let refers =
+            [schema, &schema["items"], &schema["anyOf"][0]].map(|it| text(&it["$ref"])).concat();
+        let words =
+            |all: &Vec<Value>| all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" | ");
+        let listed = schema["enum"].as_array().or(schema["type"].as_array());
+        let kind = listed.map_or_else(|| text(&schema["type"]), words);
+        let refers = refers.rsplit('/').next().unwrap_or_default().into();
+        Row { name, kind, refers, about: text(&schema["description"]) }
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().into()
+}

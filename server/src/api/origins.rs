@@ -1,0 +1,56 @@
+//! Which pages may call the API from a browser.
+//!
+//! A browser sends a simple POST to any address without asking first, and only hides the answer. So a write is refused that says
+//! it comes from a page that is neither the node's own nor named in `--cors-origins`.
+
+use super::Problem;
+use engine::edge::http::Answer;
+use hyper::StatusCode;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use wire::Code;
+
+const TAKEN: &str = "Content-Type, Idempotency-Key, If-Match, If-None-Match, Prefer, Tercet-Fence, Tercet-Lock, traceparent";
+
+/// The origins that are named.
+pub struct Origins(Vec<String>);
+
+impl Origins {
+    pub fn new(named: &str) -> Origins {
+        let each = named.split(',').map(|origin| origin.trim().trim_end_matches('/'));
+        Origins(each.filter(|origin| !origin.is_empty()).map(String::from).collect())
+    }
+
+    /// The request's origin, if that is named.
+    pub fn allowed(&self, head: &Parts) -> Option<HeaderValue> {
+        let origin = head.headers.get(header::ORIGIN)?;
+        self.0.iter().any(|named| named == origin).then(|| origin.clone())
+    }
+
+    /// Refuses a write by a foreign page.
+    pub fn vet(&self, head: &Parts) -> Result<(), Problem> {
+        let text = |name: &str| head.headers.get(name).map(|it| it.to_str().unwrap_or("?"));
+        let Some(origin) = text("origin").filter(|_| !head.method.is_safe()) else { return Ok(()) };
+        // Behind a proxy the host may be another one than the browser asked.
+        let is_own = origin.split_once("://").map(|(_, host)| host) == text("host")
+            || text("sec-fetch-site") == Some("same-origin");
+        if is_own || self.allowed(head).is_some() {
+            return Ok(());
+        }
+        let why = format!("a page of {origin} may change nothing here. --cors-origins allows that");
+        Err(Problem::new(StatusCode::FORBIDDEN, Code::BadMessage, why))
+    }
+}
+
+/// Lets a page of an allowed origin read the answer, or send what it asked about.
+pub fn grant(origin: Option<HeaderValue>, answer: &mut Answer) {
+    let Some(origin) = origin else { return };
+    let headers = answer.headers_mut();
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+    headers.append(header::VARY, HeaderValue::from_static("Origin"));
+    if let Some(methods) = headers.get(header::ALLOW).cloned() {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(TAKEN));
+    }
+}

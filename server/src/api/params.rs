@@ -1,0 +1,171 @@
+//! Reads a request's path, query and headers into one struct.
+//!
+//! A field that the route's path names comes from there. One whose name has a capital is a header. All others are of the query.
+
+use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
+use serde::de::value::Error;
+use serde::de::{DeserializeSeed, Deserializer, Error as _, IntoDeserializer, MapAccess, Visitor};
+use serde::forward_to_deserialize_any;
+use std::str::FromStr;
+
+/// Where a parameter stands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Place {
+    Path,
+    Header,
+    Query,
+}
+
+impl Place {
+    pub fn of(field: &str, path: &str) -> Place {
+        match () {
+            () if path.split('/').any(|part| placeholder(part) == Some(field)) => Place::Path,
+            () if field.starts_with(char::is_uppercase) => Place::Header,
+            () => Place::Query,
+        }
+    }
+}
+
+/// The field that a part of a route's path stands for.
+pub fn placeholder(part: &str) -> Option<&str> {
+    part.strip_prefix('{')?.strip_suffix('}')
+}
+
+/// A request, and the path of its route.
+pub struct Params<'a> {
+    pub head: &'a Parts,
+    pub path: &'static str,
+}
+
+/// A parameter's name and its bytes.
+struct Param(&'static str, Vec<u8>);
+
+/// Those that are not read yet.
+struct Found(Vec<Param>);
+
+impl Params<'_> {
+    fn gather(&self, fields: &'static [&'static str]) -> Result<Vec<Param>, Error> {
+        let (uri, mut found) = (&self.head.uri, Vec::new());
+        for (part, given) in self.path.split('/').zip(uri.path().split('/')) {
+            if let Some(field) = placeholder(part) {
+                found.push(Param(field, decoded(given)?));
+            }
+        }
+        let at = |place| fields.iter().filter(move |field| Place::of(field, self.path) == place);
+        for field in at(Place::Header) {
+            let values = self.head.headers.get_all(*field).iter().map(|it| it.as_bytes());
+            let values: Vec<_> = values.collect();
+            found.extend((!values.is_empty()).then(|| Param(field, values.join(&b","[..]))));
+        }
+        for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let Some(field) = at(Place::Query).find(|field| **field == name) else {
+                let known = at(Place::Query).copied().collect::<Vec<_>>().join(", ");
+                return Err(Error::custom(format!(
+                    "there is no parameter {name:?}, only [{known}]"
+                )));
+            };
+            found.push(Param(field, decoded(&value.replace('+', " "))?));
+        }
+        Ok(found)
+    }
+}
+
+fn decoded(text: &str) -> Result<Vec<u8>, Error> {
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    match text.split('%').skip(1).all(is_escape) {
+        true => Ok(percent_decode_str(text).collect()),
+        false => Err(Error::custom(format!("{text:?} has a % without two digits. Write it %25"))),
+    }
+}
+
+impl<'de> Deserializer<'de> for Params<'_> {
+    type Error = Error;
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        visitor.visit_map(Found(self.gather(fields)?))
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
+        unreachable!("parameters are a struct")
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}
+
+impl<'de> MapAccess<'de> for Found {
+    type Error = Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        key: K,
+    ) -> Result<Option<K::Value>, Error> {
+        self.0.last().map(|param| key.deserialize(param.0.into_deserializer())).transpose()
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, value: V) -> Result<V::Value, Error> {
+        let param = self.0.pop().expect("a value is asked for after its key");
+        let name = param.0;
+        value.deserialize(param).map_err(|why| Error::custom(format!("{name}: {why}")))
+    }
+}
+
+impl Param {
+    fn text(&self) -> Result<&str, Error> {
+        str::from_utf8(&self.1).map_err(|_| Error::custom("it is no UTF-8"))
+    }
+
+    fn parsed<T: FromStr>(&self, what: &str) -> Result<T, Error> {
+        let text = self.text()?;
+        let value = text.parse().ok().filter(|_| !text.starts_with('+'));
+        value.ok_or_else(|| Error::custom(format!("{text:?} is not {what}")))
+    }
+}
+
+impl<'de> Deserializer<'de> for Param {
+    type Error = Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bytes(&self.1)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_some(self)
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        // A header may have any bytes, and one that nobody understands is no error.
+        visitor.visit_str(&String::from_utf8_lossy(&self.1))
+    }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bool(self.parsed("true or false")?)
+    }
+
+    fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_u32(self.parsed("a whole number below 2^32")?)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        visitor.visit_enum(self.text()?.into_deserializer())
+    }
+
+    forward_to_deserialize_any! {
+        i8 i16 i32 i64 u8 u16 u64 f32 f64 char str bytes byte_buf unit unit_struct newtype_struct
+        seq tuple tuple_struct map struct identifier ignored_any
+    }
+}

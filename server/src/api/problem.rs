@@ -1,0 +1,147 @@
+//! Why a request has no result: a problem document (RFC 9457), under the status that makes a proxy do the right thing.
+
+use crate::gateway::Gateway;
+use client::Detail;
+use engine::edge::http::{Answer, problem};
+use hyper::StatusCode;
+use serde_json::{Value, json};
+use std::fmt;
+use wire::Code;
+
+/// A problem.
+#[derive(Clone, Debug)]
+pub struct Problem {
+    status: StatusCode,
+    /// What it is.
+    pub code: Code,
+    detail: String,
+    /// Further members of the document.
+    more: Vec<(&'static str, Value)>,
+}
+
+impl Problem {
+    /// With a status that only HTTP knows a reason for.
+    pub fn new(status: StatusCode, code: Code, detail: impl Into<String>) -> Problem {
+        Problem { status, code, detail: detail.into(), more: Vec::new() }
+    }
+
+    /// With the status of its code.
+    pub fn of(code: Code, detail: impl Into<String>) -> Problem {
+        Problem::new(status_of(code), code, detail)
+    }
+
+    /// The request does not fit its schema.
+    pub fn malformed(detail: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::BAD_REQUEST, Code::BadMessage, detail)
+    }
+
+    /// The request fits its schema, and makes no sense.
+    pub fn unfit(detail: impl Into<String>) -> Problem {
+        Problem::of(Code::BadMessage, detail)
+    }
+
+    /// With one more member.
+    pub fn and(mut self, name: &'static str, value: Value) -> Problem {
+        self.more.push((name, value));
+        self
+    }
+
+    /// A part was done before this: no proxy is to take it for nothing done.
+    pub fn in_part(self) -> Problem {
+        let is_unknown = self.code == Code::OutcomeUnknown;
+        Problem { status: if is_unknown { self.status } else { StatusCode::CONFLICT }, ..self }
+    }
+
+    /// Where the cluster did not answer, it also says what this node knows of that.
+    pub async fn with_what_is_known(mut self, gateway: &Gateway) -> Problem {
+        if let (true, Ok(serving)) = (self.status.is_server_error(), gateway.serving())
+            && let Some(why) = (serving.gather)().await.unready(&serving.facts)
+        {
+            self.detail += &format!(". On node {}: {why}", serving.facts.node);
+        }
+        self
+    }
+
+    /// As an answer.
+    pub fn answer(self) -> Answer {
+        problem(self.status, self.code, &self.detail, self.more)
+    }
+
+    /// The JSON Schema of the document.
+    pub fn schema() -> Value {
+        let text = |what: &str| json!({ "type": "string", "description": what });
+        json!({
+            "type": "object",
+            "description": "A problem document, RFC 9457.",
+            "required": ["type", "title", "status", "code", "detail"],
+            "properties": {
+                "type": text("Where the code is explained."),
+                "title": {
+                    "description": "The code's stable name.",
+                    "enum": Code::ALL.iter().map(|code| code.slug()).collect::<Vec<_>>(),
+                },
+                "status": { "type": "integer" },
+                "code": { "type": "integer", "description": "The code's number on the wire." },
+                "detail": text("What happened, to what, and what to do."),
+                "version": text("Of version-mismatch: the version that the line has."),
+                "fence": text("Of lock-held and lock-timeout: the fence of the oldest grant."),
+                "messages": {
+                    "type": "array",
+                    "items": { "type": ["object", "null"] },
+                    "description": "Of a push that failed in part: each message that was queued, and null for the others.",
+                },
+            },
+        })
+    }
+}
+
+impl From<client::Error> for Problem {
+    fn from(error: client::Error) -> Problem {
+        let problem = match &error {
+            // The library would open a new one by itself.
+            client::Error::SessionLost { subject, .. } => {
+                let why = "the session has ended, or never was. All that it held is free";
+                Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
+            }
+            _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),
+        };
+        match error.detail() {
+            Some(Detail::Version(version)) => problem.and("version", version.to_string().into()),
+            Some(Detail::Holder { fence, .. }) => problem.and("fence", fence.to_string().into()),
+            _ => problem,
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.detail)
+    }
+}
+
+/// The status of a code. After 429 and 503 nothing was done; after 504 it may have been.
+pub fn status_of(code: Code) -> StatusCode {
+    use Code::*;
+    match code {
+        BadFrame => StatusCode::BAD_REQUEST,
+        SessionUnknown | MessageUnknown | KeyUnknown | NodeUnknown | TopicUnknown
+        | ScheduleUnknown | QueueEmpty => StatusCode::NOT_FOUND,
+        LockHeld | LockTimeout | NotHolder | StaleFence | Deadlock | HeldShared | HeldAgain
+        | HeldCounted | Taken | NotWaiting | StaleDelivery | NotConsumer | NotUnique
+        | NotANumber | NotOwner | ChangesForgotten | PushesUnread | SequenceStale
+        | TopicChanged | TopicInUse | NodeKnown | LastNode | NodeInUse | NodesFull | NodeBehind => {
+            StatusCode::CONFLICT
+        }
+        VersionMismatch | GuardStale => StatusCode::PRECONDITION_FAILED,
+        TooLarge | OverBudget => StatusCode::PAYLOAD_TOO_LARGE,
+        BadMessage | GuardApart | BatchApart | WeightTooLarge | BudgetUnfit | PolicyUnfit
+        | BadSchedule => StatusCode::UNPROCESSABLE_ENTITY,
+        Busy | WaitersFull | QueueFull | NamespaceFull | QueueMemory | QueueDisk
+        | CreditExceeded | StateFull => StatusCode::TOO_MANY_REQUESTS,
+        Unavailable | DeadlineExceeded | NotReady | Stopping | LevelTooLow | NotLeader
+        | WrongShard | WrongCluster | WrongVersion | UnknownKind | TopicBehind | BackupGone => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
+    }
+}

@@ -1,0 +1,418 @@
+//! Queues: push, pop, and what ends a delivery. A name is used as it is: a plain queue, or a topic that was made.
+//!
+//! A pop without a session receives by the gateway's own, which outlives its node by ten minutes. The receipt names the session. So
+//! any node settles it.
+
+mod steer;
+
+use super::Problem;
+use super::route::{self, Ask, Document, RAW, RawOr, Reply, Route};
+use super::sessions::{Key, SessionId};
+use super::values::{
+    self, Bytes, Decimal, Encoding, Label, Name, Prefer, Priority, Span, Within, choice, millis,
+    small, textual,
+};
+use client::topic::{self, Consume, Fate, Letter, Outgoing, Verdict};
+use engine::edge::http::{Answer, respond};
+use hyper::StatusCode;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use wire::limits::{HEADERS_BYTES_MAX, RECEIVE_MESSAGES_MAX, SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
+use wire::queues::partition;
+
+pub fn routes() -> Vec<Route> {
+    let mut routes = vec![
+        Route::new("POST /v1/queues/{topic}/push", "push", "Pushes a message, or up to 1,000 in JSON. They are on a majority's disks when this is answered. What a message in JSON leaves out is taken from the parameters.", push),
+        Route::new("POST /v1/queues/{topic}/pop", "pop", "Takes messages, and hides them from others until they are settled or their visibility ends. With Accept: application/octet-stream it gives one payload as it is.", pop)
+            .leads_to(&["ack", "nack", "extend", "reject"], "receipt", "/messages/0/receipt"),
+        Route::new("POST /v1/queues/{topic}/ack", "ack", "Acknowledges a delivery. The message is gone for good.", ack),
+        Route::new("POST /v1/queues/{topic}/nack", "nack", "Says that a delivery failed. The message comes again after a delay, or after the topic's backoff.", nack),
+        Route::new("POST /v1/queues/{topic}/extend", "extend", "Keeps a message hidden for longer. It renews the session that received it.", extend),
+        Route::new("POST /v1/queues/{topic}/reject", "reject", "Makes a message a dead letter at once. A plain queue has none.", reject),
+    ];
+    routes.extend(steer::routes());
+    routes
+}
+
+choice!(Stage = topic::Stage { Ready, InFlight, Delayed });
+choice!(Unique = topic::Unique { No, Refuse, Replace, Coalesce });
+
+/// Which message of a topic: `PARTITION:ID`, and in partition 0 the bare id.
+#[derive(Clone, Copy)]
+struct MessageId(topic::MessageId);
+textual!(MessageId, { "pattern": "^([0-9]{1,9}:)?[0-9]{1,20}$", "examples": ["3:78"] });
+
+impl FromStr for MessageId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<MessageId, String> {
+        let (partition, id) = text.split_once(':').unwrap_or(("0", text));
+        Ok(MessageId(topic::MessageId {
+            partition: small(partition)?,
+            id: id.parse::<Decimal>()?.0,
+        }))
+    }
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// What settles a delivery, at any node: `session.message.delivery`.
+#[derive(Clone, Copy)]
+struct Receipt {
+    session: SessionId,
+    id: MessageId,
+    delivery: u32,
+}
+textual!(Receipt, {
+    "pattern": "^[0-9a-f]{32}\\.([0-9]{1,9}:)?[0-9]{1,20}\\.[0-9]{1,9}$",
+    "examples": ["5f0c1e7a9b3d4c2e8a6f7b1d0e9c3a45.3:78.1"],
+});
+
+impl FromStr for Receipt {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Receipt, String> {
+        let [session, id, delivery] = text.split('.').collect::<Vec<_>>()[..] else {
+            return Err("this is no receipt that a pop gave".into());
+        };
+        Ok(Receipt { session: session.parse()?, id: id.parse()?, delivery: small(delivery)? })
+    }
+}
+
+impl fmt::Display for Receipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.session, self.id, self.delivery)
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Push {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// 0 is delivered first, 255 last, 128 by default.
+    priority: Option<Priority>,
+    /// It is ready after so long, 30d at most.
+    delay: Option<Span>,
+    /// It may be delivered for so long after its delay.
+    ttl: Option<Span>,
+    /// Messages of a group are delivered in their order. Groups take turns.
+    group: Option<Label>,
+    /// By this it is found, to be purged or redriven.
+    tag: Option<Label>,
+    /// What becomes of it beside a queued message of its group.
+    unique: Option<Unique>,
+    /// A repetition with this key queues nothing more, within the topic's `dedup`: 5m by default.
+    #[serde(rename = "Idempotency-Key")]
+    _key: Key,
+}
+
+/// Messages that are pushed together.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = json!({ "messages": [{ "payload": "welcome", "group": "tenant-7" }] }))]
+struct Drafts {
+    #[schemars(length(min = 1, max = SEND_MESSAGES_MAX))]
+    messages: Vec<Draft>,
+}
+
+#[derive(Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields)]
+struct Draft {
+    /// Up to 1 MiB.
+    payload: String,
+    /// How the payload is written.
+    encoding: Option<Encoding>,
+    headers: Option<BTreeMap<String, String>>,
+    /// Another message of this id is not queued within the topic's `dedup`.
+    dedup: Option<Label>,
+    priority: Option<Priority>,
+    delay: Option<Span>,
+    ttl: Option<Span>,
+    group: Option<Label>,
+    tag: Option<Label>,
+}
+
+/// A message that is durable.
+#[derive(Serialize, JsonSchema)]
+struct Queued {
+    /// Its id, or that of the message that stands for it.
+    id: MessageId,
+    /// Whether it was not queued, since one stands for it: by its deduplication id, or as a unique one.
+    duplicate: bool,
+}
+
+/// What was pushed.
+#[derive(Serialize, JsonSchema)]
+struct Pushed {
+    messages: Vec<Queued>,
+}
+
+impl Document for Pushed {}
+
+impl Push {
+    fn outgoing(&self, payload: Vec<u8>, draft: Draft) -> Outgoing {
+        let label =
+            |own: Option<Label>, all: &Option<Label>| own.or(all.clone()).unwrap_or_default().0;
+        let span = |own: Option<Span>, all| own.or(all).map(|it| it.0).unwrap_or_default();
+        let priority = draft.priority.or(self.priority).map_or(client::PRIORITY, |it| it.0 as u8);
+        let message = Outgoing::new(payload)
+            .priority(priority)
+            .delay(span(draft.delay, self.delay))
+            .ttl(span(draft.ttl, self.ttl))
+            .group(label(draft.group, &self.group))
+            .tag(label(draft.tag, &self.tag))
+            .dedup(draft.dedup.unwrap_or_default().0)
+            .unique(self.unique.unwrap_or(Unique::No).into());
+        let headers = draft.headers.into_iter().flatten();
+        headers.fold(message, |message, (name, value)| message.header(name, value))
+    }
+}
+
+async fn push(ask: Ask, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Problem> {
+    let read = |mut draft: Draft| {
+        Ok((Encoding::read(draft.encoding, std::mem::take(&mut draft.payload))?, draft))
+    };
+    let drafts = match body {
+        RawOr::Raw(payload) => vec![(payload, Draft::default())],
+        RawOr::Json(all) => all.messages.into_iter().map(read).collect::<Result<_, Problem>>()?,
+    };
+    if !(1..=SEND_MESSAGES_MAX).contains(&drafts.len()) {
+        return Err(Problem::malformed(format!("a push has 1 to {SEND_MESSAGES_MAX} messages")));
+    }
+    if drafts.iter().map(|(payload, _)| payload.len()).sum::<usize>() > VALUE_BYTES_MAX {
+        let why = format!("the payloads of a push have {VALUE_BYTES_MAX} bytes at most");
+        return Err(Problem::of(wire::Code::TooLarge, why));
+    }
+    let messages = (0u32..).zip(drafts).map(|(place, (payload, mut draft))| {
+        let of_key =
+            ask.fingerprint.map(|print| Label::of(&[&print[..], &place.to_be_bytes()].concat()));
+        draft.dedup = draft.dedup.filter(|id| !id.0.is_empty()).or(of_key);
+        push.outgoing(payload, draft)
+    });
+    let results = ask.gateway.topic(&push.topic.0).await?.send_all(messages).await?;
+    let queued = results.iter().map(|result| {
+        let sent = result.as_ref().ok()?;
+        Some(Queued { id: MessageId(sent.id), duplicate: sent.fate != Fate::Queued })
+    });
+    let queued: Vec<_> = queued.collect();
+    let failures = results.into_iter().filter_map(Result::err);
+    match failures.max_by_key(client::Error::is_outcome_unknown).map(Problem::from) {
+        None => Ok(Pushed { messages: queued.into_iter().flatten().collect() }),
+        Some(problem) if queued.iter().all(Option::is_none) => Err(problem),
+        Some(problem) => Err(problem.in_part().and("messages", json!(queued))),
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Pop {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// How long to wait for a message, 55s at most. By default it does not wait.
+    wait: Option<Span>,
+    /// How long the messages stay hidden: 1ms to 12h, 30s by default.
+    visibility: Option<Span>,
+    /// How many to take at most: 1 by default.
+    max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
+    /// The messages also go back when this session ends.
+    session: Option<SessionId>,
+    /// `wait=30` says in seconds what the parameter does.
+    #[serde(rename = "Prefer")]
+    prefer: Option<Prefer>,
+}
+
+/// A message.
+#[derive(Serialize, JsonSchema)]
+struct Message {
+    id: MessageId,
+    /// Of a pop: settles this delivery.
+    receipt: Option<Receipt>,
+    payload: String,
+    /// How the payload is written.
+    encoding: Encoding,
+    headers: BTreeMap<String, Bytes<0, HEADERS_BYTES_MAX>>,
+    group: Label,
+    tag: Label,
+    priority: u8,
+    state: Stage,
+    /// How many times it was delivered.
+    delivery: u32,
+    /// How many deliveries failed.
+    failures: u32,
+    /// How the last eight did. The last one says why it is a dead letter.
+    history: Vec<String>,
+    age_ms: u64,
+    /// What is left of its delay or its visibility.
+    due_ms: u64,
+}
+
+impl Message {
+    fn of(it: &Letter, receipt: Option<Receipt>) -> Message {
+        let (payload, encoding) = Encoding::write(&it.payload);
+        let headers =
+            it.headers.iter().map(|(name, value)| (Label::of(name).to_string(), Bytes::of(value)));
+        Message {
+            id: MessageId(it.id),
+            receipt,
+            payload,
+            encoding,
+            headers: headers.collect(),
+            group: Label::of(&it.group),
+            tag: Label::of(&it.tag),
+            priority: it.priority,
+            state: it.stage.into(),
+            delivery: it.delivery,
+            failures: it.failures,
+            history: it.history.iter().map(|failure| client::words::word(failure.event)).collect(),
+            age_ms: millis(it.age),
+            due_ms: millis(it.due),
+        }
+    }
+}
+
+/// Some messages.
+#[derive(Serialize, JsonSchema)]
+struct Messages {
+    messages: Vec<Message>,
+}
+
+impl Document for Messages {}
+
+enum Popped {
+    Nothing,
+    Raw(hyper::body::Bytes, Receipt),
+    Json(Messages),
+}
+
+impl Reply for Popped {
+    fn describe(schemas: &mut SchemaGenerator) -> Value {
+        let mut replies = Messages::describe(schemas);
+        replies["200"]["content"][RAW] =
+            json!({ "schema": { "type": "string", "format": "binary" } });
+        replies["200"]["headers"]["Tercet-Receipt"] = json!({ "description": "Of a bare payload: its receipt.", "schema": { "type": "string" } });
+        replies["204"] = json!({ "description": "No message came within the wait." });
+        replies
+    }
+
+    fn answer(self) -> Answer {
+        match self {
+            Popped::Nothing => ().answer(),
+            Popped::Json(messages) => messages.answer(),
+            Popped::Raw(payload, receipt) => {
+                let mut answer = respond(StatusCode::OK, RAW, payload);
+                route::set(&mut answer, "Tercet-Receipt", receipt.to_string());
+                answer
+            }
+        }
+    }
+}
+
+async fn pop(ask: Ask, pop: Pop, (): ()) -> Result<Popped, Problem> {
+    let (is_raw, most) = (ask.accepts(RAW), pop.max.map_or(1, |it| it.0 as usize));
+    if ask.fingerprint.is_some() {
+        return Err(Problem::unfit(
+            "a pop takes no Idempotency-Key: what a lost answer had comes again after its visibility",
+        ));
+    }
+    if is_raw && most > 1 {
+        return Err(Problem::unfit("several messages need Accept: application/json"));
+    }
+    let topic = match pop.session {
+        None => ask.gateway.topic(&pop.topic.0).await?,
+        Some(session) => session.guest(&ask).await?.topic(&pop.topic.0).as_it_is(),
+    };
+    let visibility = pop.visibility.map_or(Consume::DEFAULT.visibility, |it| it.0);
+    let received = topic.pop_batch(
+        Consume { visibility, ..Consume::DEFAULT },
+        most,
+        values::wait(pop.wait, pop.prefer),
+    );
+    let received = ask.gateway.unless_stopping(async { Ok(received.await?) }).await?;
+    let receipt = |it: &topic::Received| Receipt {
+        session: SessionId(it.session()),
+        id: MessageId(it.id),
+        delivery: it.delivery,
+    };
+    Ok(match received.first() {
+        None => Popped::Nothing,
+        Some(only) if is_raw => Popped::Raw(only.payload.clone(), receipt(only)),
+        Some(_) => Popped::Json(Messages {
+            messages: received.iter().map(|it| Message::of(it, Some(receipt(it)))).collect(),
+        }),
+    })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Settle {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// What the pop gave.
+    receipt: Receipt,
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Nack {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// What the pop gave.
+    receipt: Receipt,
+    /// When it is ready again, 12h at most. By default: after the topic's backoff.
+    delay: Option<Span>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Extend {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// What the pop gave.
+    receipt: Receipt,
+    /// How long it stays hidden from now on, 12h at most.
+    visibility: Span,
+}
+
+impl Receipt {
+    /// A plain ack or nack is taken from any session, and disturbs none. All else is said in the session that has the delivery.
+    async fn settle(self, ask: &Ask, topic: &Name, verdict: Verdict) -> Result<(), Problem> {
+        let (MessageId(id), delivery) = (self.id, self.delivery);
+        let name = partition::name(&topic.0, id.partition);
+        let queue = ask.gateway.client().await?.queue(&name);
+        match verdict {
+            Verdict::Ack => queue.ack(id.id, delivery).await?,
+            Verdict::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
+            _ => {
+                self.session.guest(ask).await?.topic(&topic.0).settle(id, delivery, verdict).await?
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn ack(ask: Ask, it: Settle, (): ()) -> Result<(), Problem> {
+    it.receipt.settle(&ask, &it.topic, Verdict::Ack).await
+}
+
+async fn nack(ask: Ask, it: Nack, (): ()) -> Result<(), Problem> {
+    it.receipt
+        .settle(&ask, &it.topic, it.delay.map_or(Verdict::Backoff, |it| Verdict::Nack(it.0)))
+        .await
+}
+
+async fn extend(ask: Ask, it: Extend, (): ()) -> Result<(), Problem> {
+    it.receipt.settle(&ask, &it.topic, Verdict::Extend(it.visibility.0)).await
+}
+
+async fn reject(ask: Ask, it: Settle, (): ()) -> Result<(), Problem> {
+    it.receipt.settle(&ask, &it.topic, Verdict::Reject).await
+}

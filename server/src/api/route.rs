@@ -1,0 +1,353 @@
+//! A route: what its function takes is read from the request, what it gives becomes the answer, and both say what they are.
+
+use super::Problem;
+use super::params::{Params, placeholder};
+use crate::gateway::Gateway;
+use engine::edge::http::{Answer, Later, nothing, respond, sleep};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Incoming};
+use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::time::Duration;
+use wire::Code;
+use wire::limits::VALUE_BYTES_MAX;
+
+/// The media type of documents.
+pub const JSON: &str = "application/json";
+/// That of bytes as they are.
+pub const RAW: &str = "application/octet-stream";
+/// A request's body, at most, in bytes: the largest value fits in base64.
+pub const BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
+/// The bodies of all requests that are not answered yet, at most, in bytes.
+pub const BODIES_BYTES_MAX: usize = 64 << 20;
+/// How long a request's body may take.
+pub const BODY_WITHIN: Duration = Duration::from_secs(20);
+
+/// One operation.
+pub struct Route {
+    pub method: Method,
+    /// With `{field}` for what a parameter says.
+    pub path: &'static str,
+    /// Its name in the OpenAPI document.
+    pub id: &'static str,
+    /// What it does: a sentence, and perhaps more.
+    pub about: &'static str,
+    /// Operations that take a member of its answer as a parameter: their names, the parameter, and where the member is.
+    pub links: Vec<(&'static str, &'static str, &'static str)>,
+    pub params: fn(&mut SchemaGenerator) -> Schema,
+    pub content: fn(&mut SchemaGenerator) -> Option<Value>,
+    pub replies: fn(&mut SchemaGenerator) -> Value,
+    run: Box<dyn Fn(Ask, Vec<u8>) -> Later<Result<Answer, Problem>>>,
+}
+
+/// A request that is being answered.
+pub struct Ask {
+    pub gateway: Rc<Gateway>,
+    pub head: Parts,
+    /// Stands for the request under its `Idempotency-Key`, if it has one.
+    pub fingerprint: Option<[u8; 16]>,
+}
+
+/// What a request brings in its body.
+pub trait Content: Sized {
+    /// As OpenAPI's `requestBody`.
+    fn describe(schemas: &mut SchemaGenerator) -> Option<Value>;
+    fn read(head: &Parts, body: Vec<u8>) -> Result<Self, Problem>;
+}
+
+/// What a request is answered with.
+pub trait Reply {
+    /// As OpenAPI's `responses`.
+    fn describe(schemas: &mut SchemaGenerator) -> Value;
+    fn answer(self) -> Answer;
+}
+
+/// A reply in JSON.
+pub trait Document: Serialize + JsonSchema {
+    const STATUS: StatusCode = StatusCode::OK;
+    /// A header that says something once more, and what that is.
+    const HEADER: Option<(&'static str, &'static str)> = None;
+
+    /// That header's value.
+    fn header(&self) -> String {
+        String::new()
+    }
+}
+
+/// No parameters.
+#[derive(Deserialize, JsonSchema)]
+pub struct Plain {}
+
+/// A body in JSON, whatever its type is said to be: curl says that of a form.
+pub struct Json<T>(pub T);
+
+/// A body that is bytes as they are, unless its type is JSON.
+pub enum RawOr<T> {
+    Raw(Vec<u8>),
+    Json(T),
+}
+
+impl Route {
+    /// `line` is the method and the path: `GET /v1/locks/{name}`.
+    pub fn new<P, C, R>(
+        line: &'static str,
+        id: &'static str,
+        about: &'static str,
+        function: impl AsyncFn(Ask, P, C) -> Result<R, Problem> + Copy + 'static,
+    ) -> Route
+    where
+        P: DeserializeOwned + JsonSchema + 'static,
+        C: Content + 'static,
+        R: Reply + 'static,
+    {
+        let (method, path) = line.split_once(' ').expect("a route has a method and a path");
+        let run = move |ask: Ask, body| -> Later<Result<Answer, Problem>> {
+            Box::pin(async move {
+                let params = P::deserialize(Params { head: &ask.head, path });
+                let params = params.map_err(|why| Problem::malformed(why.to_string()))?;
+                let content = C::read(&ask.head, body)?;
+                function(ask, params, content).await.map(R::answer)
+            })
+        };
+        Route {
+            method: method.parse().expect("a route has a method"),
+            path,
+            id,
+            about,
+            links: Vec::new(),
+            params: P::json_schema,
+            content: C::describe,
+            replies: R::describe,
+            run: Box::new(run),
+        }
+    }
+
+    /// These operations take the member of its answer at `pointer` as their parameter `param`.
+    pub fn leads_to(
+        mut self,
+        ids: &[&'static str],
+        param: &'static str,
+        pointer: &'static str,
+    ) -> Route {
+        self.links.extend(ids.iter().map(|id| (*id, param, pointer)));
+        self
+    }
+
+    /// Whether a request's path is its own.
+    pub fn matches(&self, path: &str) -> bool {
+        let mut given = path.split('/');
+        let fits = |part| given.next().is_some_and(|it| it == part || placeholder(part).is_some());
+        self.path.split('/').all(fits) && given.next().is_none()
+    }
+
+    /// Answers a request. One with an `Idempotency-Key` is not given up with its caller, who may come again for the answer.
+    pub async fn serve(
+        &self,
+        gateway: &Rc<Gateway>,
+        head: Parts,
+        body: Incoming,
+    ) -> Result<Answer, Problem> {
+        let mut share = Share { all: Rc::clone(&gateway.api.bodies_bytes), bytes: 0 };
+        let body = share.read(body).await?;
+        let (trace, fingerprint) = (trace_id(&head), fingerprint(&head, &body));
+        let mut run = (self.run)(Ask { gateway: Rc::clone(gateway), head, fingerprint }, body);
+        let run = poll_fn(move |context| {
+            let _until_the_end = &share;
+            client::traced(trace, || run.as_mut().poll(context))
+        });
+        if fingerprint.is_some() { Gateway::to_the_end(run).await } else { run.await }
+    }
+}
+
+impl Ask {
+    /// Whether `Accept` names a media type.
+    pub fn accepts(&self, media_type: &str) -> bool {
+        let all = self.head.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+        all.flat_map(|it| it.split(',')).any(|it| is_of(it, media_type))
+    }
+}
+
+/// What one request's body takes of the memory for all.
+struct Share {
+    all: Rc<Cell<usize>>,
+    bytes: usize,
+}
+
+impl Share {
+    async fn read(&mut self, mut body: Incoming) -> Result<Vec<u8>, Problem> {
+        if body.is_end_stream() {
+            return Ok(Vec::new());
+        }
+        let whole = async {
+            let mut bytes = Vec::new();
+            while self.has_room(body.size_hint().lower())?
+                && let Some(frame) = body.frame().await
+            {
+                let broken =
+                    |why| Problem::of(Code::BadFrame, format!("the body is broken: {why}"));
+                let piece = frame.map_err(broken)?.into_data().unwrap_or_default();
+                self.bytes += piece.len();
+                self.all.set(self.all.get() + piece.len());
+                bytes.extend_from_slice(&piece);
+            }
+            Ok(bytes)
+        };
+        let late = async {
+            sleep(BODY_WITHIN).await;
+            let why = format!("the request's body was not whole within {BODY_WITHIN:?}");
+            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, why))
+        };
+        futures_lite::future::or(whole, late).await
+    }
+
+    /// True, or why there is none for a body of which so much is still to come.
+    fn has_room(&self, to_come: u64) -> Result<bool, Problem> {
+        if to_come.saturating_add(self.bytes as u64) > BODY_BYTES_MAX as u64 {
+            return Err(Problem::of(
+                Code::TooLarge,
+                format!("a body has {BODY_BYTES_MAX} bytes at most"),
+            ));
+        }
+        if self.all.get() > BODIES_BYTES_MAX {
+            return Err(Problem::of(
+                Code::Busy,
+                "too many large requests are under way. Try again",
+            ));
+        }
+        Ok(true)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.all.set(self.all.get() - self.bytes);
+    }
+}
+
+/// That of W3C's `traceparent`, if the trace is sampled; else none.
+fn trace_id(head: &Parts) -> [u8; 16] {
+    let id = || {
+        let text = head.headers.get("traceparent")?.to_str().ok()?;
+        let [_, id, _, flags, ..] = text.split('-').collect::<Vec<_>>()[..] else { return None };
+        let is_sampled = u8::from_str_radix(flags, 16).ok()? & 1 == 1;
+        u128::from_str_radix(id, 16).ok().filter(|_| is_sampled && id.len() == 32)
+    };
+    id().unwrap_or(0).to_be_bytes()
+}
+
+/// The same key with another request is another fingerprint. Every node makes the same one.
+fn fingerprint(head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
+    use siphasher::sip128::{Hasher128, SipHasher13};
+    use std::hash::Hasher;
+    let header = |name| head.headers.get(name).map(|value| value.as_bytes());
+    let (key, target) = (header("idempotency-key")?, head.uri.path_and_query()?.as_str());
+    let conditions = ["if-match", "if-none-match", "tercet-lock", "tercet-fence"].map(header);
+    let parts = [key, head.method.as_str().as_bytes(), target.as_bytes(), body];
+    let mut hasher = SipHasher13::new();
+    for part in parts.into_iter().chain(conditions.map(Option::unwrap_or_default)) {
+        hasher.write(&(part.len() as u64).to_be_bytes());
+        hasher.write(part);
+    }
+    Some(hasher.finish128().as_u128().to_be_bytes())
+}
+
+/// Whether a media type with its parameters is of this kind.
+fn is_of(said: &str, media_type: &str) -> bool {
+    said.split(';').next().is_some_and(|it| it.trim().eq_ignore_ascii_case(media_type))
+}
+
+impl Content for () {
+    fn describe(_: &mut SchemaGenerator) -> Option<Value> {
+        None
+    }
+
+    fn read(_: &Parts, body: Vec<u8>) -> Result<(), Problem> {
+        let why = "this takes no body. Its parameters stand in the URL, behind a ?";
+        if body.is_empty() { Ok(()) } else { Err(Problem::malformed(why)) }
+    }
+}
+
+impl<T: DeserializeOwned + JsonSchema> Content for Json<T> {
+    fn describe(schemas: &mut SchemaGenerator) -> Option<Value> {
+        Some(
+            json!({ "required": true, "content": { JSON: { "schema": schemas.subschema_for::<T>() } } }),
+        )
+    }
+
+    fn read(_: &Parts, body: Vec<u8>) -> Result<Json<T>, Problem> {
+        // serde would take an array for a struct.
+        if !body.trim_ascii_start().starts_with(b"{") {
+            return Err(Problem::malformed("the body is no JSON object"));
+        }
+        let unfit = |why| Problem::malformed(format!("the body is not what this takes: {why}"));
+        serde_json::from_slice(&body).map(Json).map_err(unfit)
+    }
+}
+
+impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {
+    fn describe(schemas: &mut SchemaGenerator) -> Option<Value> {
+        let mut body = Json::<T>::describe(schemas)?;
+        body["content"][RAW] = json!({ "schema": { "type": "string", "format": "binary" } });
+        body["description"] =
+            "Any type but JSON says that the body is the bytes themselves.".into();
+        Some(body)
+    }
+
+    fn read(head: &Parts, body: Vec<u8>) -> Result<RawOr<T>, Problem> {
+        let said = head.headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
+        match said {
+            Some(said) if is_of(said, JSON) => Json::read(head, body).map(|it| RawOr::Json(it.0)),
+            None if body.is_empty() => {
+                Err(Problem::malformed("there is no body. Say a Content-Type if it is to be empty"))
+            }
+            _ => Ok(RawOr::Raw(body)),
+        }
+    }
+}
+
+impl Reply for () {
+    fn describe(_: &mut SchemaGenerator) -> Value {
+        json!({ "204": { "description": "It is done." } })
+    }
+
+    fn answer(self) -> Answer {
+        nothing(StatusCode::NO_CONTENT)
+    }
+}
+
+impl<T: Document> Reply for T {
+    fn describe(schemas: &mut SchemaGenerator) -> Value {
+        let header = |(name, what): (&str, &str)| {
+            (name.into(), json!({ "description": what, "schema": { "type": "string" } }))
+        };
+        json!({ T::STATUS.as_str(): {
+            "description": "It is done.",
+            "headers": T::HEADER.into_iter().map(header).collect::<Map<_, _>>(),
+            "content": { JSON: { "schema": schemas.subschema_for::<T>() } },
+        }})
+    }
+
+    fn answer(self) -> Answer {
+        let mut json = serde_json::to_vec(&self).expect("a document's keys are texts");
+        json.push(b'\n');
+        let mut answer = respond(T::STATUS, JSON, json);
+        if let Some((name, _)) = T::HEADER {
+            set(&mut answer, name, self.header());
+        }
+        answer
+    }
+}
+
+/// Gives an answer a header whose value is plain ASCII.
+pub fn set(answer: &mut Answer, name: &'static str, value: String) {
+    let name = HeaderName::try_from(name).expect("it is a header's name");
+    answer.headers_mut().insert(name, value.try_into().expect("it is plain ASCII"));
+}

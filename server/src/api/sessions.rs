@@ -1,0 +1,156 @@
+//! Sessions: what a caller holds locks and messages by. It renews its session, at any node; if it dies, all of that is free.
+
+use super::Problem;
+use super::route::{Ask, Document, Route};
+use super::values::{Bytes, Span, textual};
+use client::core::Numbering;
+use client::guest::Guest;
+use hyper::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+use wire::Code;
+
+/// How long a session lives after a renewal, if nothing is said.
+pub const TTL: Duration = Duration::from_secs(30);
+/// How long the answer to a request with an `Idempotency-Key` is remembered at least, where a session does that.
+pub const KEY_REMEMBERED: Duration = Duration::from_secs(120);
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new(
+            "POST /v1/sessions",
+            "open_session",
+            "Opens a session. What it holds is free once it is not renewed for its time to live.",
+            open,
+        )
+        .leads_to(
+            &["renew_session", "close_session", "acquire", "pop"],
+            "session",
+            "/session",
+        ),
+        Route::new(
+            "POST /v1/sessions/{session}/renew",
+            "renew_session",
+            "Renews a session. It lives for its time to live from when this was sent, at least. After 404 all that it held is lost.",
+            renew,
+        ),
+        Route::new(
+            "DELETE /v1/sessions/{session}",
+            "close_session",
+            "Closes a session. Its locks are free, and its messages go back.",
+            close,
+        ),
+    ]
+}
+
+/// A session's id. Whoever knows it may act for the session.
+#[derive(Clone, Copy)]
+pub struct SessionId(pub [u8; 16]);
+textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["5f0c1e7a9b3d4c2e8a6f7b1d0e9c3a45"] });
+
+/// What the header `Idempotency-Key` says. Only the request's fingerprint is used.
+pub type Key = Option<Bytes<1, 255>>;
+
+impl SessionId {
+    /// One for a request: the same for each repetition under its `Idempotency-Key`, else by chance.
+    pub fn for_request(ask: &Ask) -> SessionId {
+        SessionId(ask.fingerprint.unwrap_or_else(|| {
+            let mut id = [0; 16];
+            getrandom::fill(&mut id).expect("Linux gives random bytes once it has booted");
+            id
+        }))
+    }
+
+    /// The session, for calls that are each another one.
+    pub async fn guest(self, ask: &Ask) -> Result<Guest, Problem> {
+        ask.gateway.guest(self.0, Numbering::Runs).await
+    }
+}
+
+impl FromStr for SessionId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<SessionId, String> {
+        let is_plain =
+            text.len() == 32 && text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+        let id = u128::from_str_radix(text, 16).ok().filter(|_| is_plain);
+        Ok(SessionId(id.ok_or("a session's id is 32 hexadecimal digits")?.to_be_bytes()))
+    }
+}
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+/// Opens a session that was made for a request.
+pub async fn begin(ask: &Ask, guest: &Guest, ttl: Duration) -> Result<(), Problem> {
+    ask.gateway.admit_session().await?;
+    guest.open(ttl).await.map_err(|error| match error.code() {
+        Some(Code::SessionUnknown) => {
+            let why = "this request was made before under its Idempotency-Key, and what came of it is over. Use a new key";
+            Problem::of(Code::SequenceStale, why)
+        }
+        _ => error.into(),
+    })
+}
+
+/// The session in which a request's one call to the shard of `name` is done once, however often the request comes. None without
+/// an `Idempotency-Key`.
+pub async fn once(ask: &Ask, name: &[u8]) -> Result<Option<Guest>, Problem> {
+    let Some(id) = ask.fingerprint else { return Ok(None) };
+    let guest = ask.gateway.guest(id, Numbering::Repeated).await?.only_for(name);
+    begin(ask, &guest, KEY_REMEMBERED).await?;
+    Ok(Some(guest))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Open {
+    /// How long it lives after a renewal: 1s to 10m, 30s by default.
+    ttl: Option<Span>,
+    /// A repetition with this key gives the same session.
+    #[serde(rename = "Idempotency-Key")]
+    _key: Key,
+}
+
+/// A session that is open.
+#[derive(Serialize, JsonSchema)]
+struct Session {
+    /// Its id. Keep it as a secret.
+    session: SessionId,
+    /// How long it lives after a renewal.
+    ttl: Span,
+}
+
+impl Document for Session {
+    const STATUS: StatusCode = StatusCode::CREATED;
+    const HEADER: Option<(&str, &str)> = Some(("Location", "The session's path."));
+
+    fn header(&self) -> String {
+        format!("/v1/sessions/{}", self.session)
+    }
+}
+
+async fn open(ask: Ask, open: Open, (): ()) -> Result<Session, Problem> {
+    let (session, ttl) = (SessionId::for_request(&ask), open.ttl.unwrap_or(Span(TTL)));
+    begin(&ask, &session.guest(&ask).await?, ttl.0).await?;
+    Ok(Session { session, ttl })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Which {
+    /// The session's id.
+    session: SessionId,
+}
+
+async fn renew(ask: Ask, which: Which, (): ()) -> Result<(), Problem> {
+    Ok(which.session.guest(&ask).await?.renew().await?)
+}
+
+async fn close(ask: Ask, which: Which, (): ()) -> Result<(), Problem> {
+    Ok(which.session.guest(&ask).await?.close().await?)
+}

@@ -1,0 +1,340 @@
+//! The values that requests and answers are made of. Each knows how it is read, how it is written, and its schema.
+
+use super::Problem;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::{self, Deserializer, Visitor};
+use serde::{Deserialize, Serialize, Serializer};
+use std::borrow::Cow;
+use std::fmt::{self, Write};
+use std::str::FromStr;
+use std::time::Duration;
+
+/// How long a request waits at most, whatever it asks for. Proxies end requests that take longer.
+pub const WAIT_MAX: Duration = Duration::from_secs(55);
+
+/// Gives a type that is written as text, by `Display` and `FromStr`, its JSON and its schema.
+macro_rules! textual {
+    ($type:ident, $schema:tt) => {
+        impl serde::Serialize for $type {
+            fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+                out.collect_str(self)
+            }
+        }
+        textual!(read $type, $schema);
+    };
+    (read $type:ident, $schema:tt) => {
+        impl<'de> serde::Deserialize<'de> for $type {
+            fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
+            }
+        }
+        impl schemars::JsonSchema for $type {
+            fn inline_schema() -> bool {
+                true
+            }
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($type).into()
+            }
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                let mut schema = schemars::json_schema!($schema);
+                schema.insert("type".into(), "string".into());
+                schema
+            }
+        }
+    };
+}
+pub(super) use textual;
+
+/// Mirrors a choice of the wire, as words.
+macro_rules! choice {
+    ($(#[$doc:meta])* $type:ident = $of:ty { $($word:ident),* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+        #[serde(rename_all = "kebab-case")]
+        #[schemars(inline)]
+        pub enum $type { $($word),* }
+
+        impl From<$type> for $of {
+            fn from(word: $type) -> $of {
+                match word { $($type::$word => <$of>::$word),* }
+            }
+        }
+        impl From<$of> for $type {
+            fn from(word: $of) -> $type {
+                match word { $(<$of>::$word => $type::$word),* }
+            }
+        }
+    };
+}
+pub(super) use choice;
+
+/// Bytes that name something, `MIN` to `MAX` of them. In JSON they are text, in which `%`, control characters and what is no UTF-8
+/// are percent-encoded.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct Bytes<const MIN: usize, const MAX: usize>(pub Vec<u8>);
+/// That of a lock, a queue or a line.
+pub type Name = Bytes<1, { wire::limits::NAME_BYTES_MAX }>;
+/// How such a name begins.
+pub type Prefix = Bytes<0, { wire::limits::NAME_BYTES_MAX }>;
+/// A group, a tag, a note.
+pub type Label = Bytes<0, { wire::limits::LABEL_BYTES_MAX }>;
+
+impl<const MIN: usize, const MAX: usize> Bytes<MIN, MAX> {
+    pub fn of(bytes: &[u8]) -> Self {
+        Bytes(bytes.to_vec())
+    }
+}
+
+impl<const MIN: usize, const MAX: usize> fmt::Display for Bytes<MIN, MAX> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for chunk in self.0.utf8_chunks() {
+            for letter in chunk.valid().chars() {
+                match letter == '%' || letter.is_ascii_control() {
+                    true => write!(f, "%{:02X}", letter as u8)?,
+                    false => f.write_char(letter)?,
+                }
+            }
+            chunk.invalid().iter().try_for_each(|byte| write!(f, "%{byte:02X}"))?;
+        }
+        Ok(())
+    }
+}
+
+impl<const MIN: usize, const MAX: usize> Serialize for Bytes<MIN, MAX> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_str(self)
+    }
+}
+
+impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Bytes<MIN, MAX> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        struct Read;
+        impl Visitor<'_> for Read {
+            type Value = Vec<u8>;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("text")
+            }
+            /// A part of a URL, which is decoded already.
+            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
+                Ok(bytes.to_vec())
+            }
+            fn visit_str<E>(self, text: &str) -> Result<Vec<u8>, E> {
+                Ok(percent_decode_str(text).collect())
+            }
+        }
+        let bytes = from.deserialize_any(Read)?;
+        match bytes.len() {
+            length if (MIN..=MAX).contains(&length) => Ok(Bytes(bytes)),
+            length => Err(de::Error::custom(format!("it has {MIN} to {MAX} bytes, not {length}"))),
+        }
+    }
+}
+
+impl<const MIN: usize, const MAX: usize> JsonSchema for Bytes<MIN, MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Bytes".into()
+    }
+
+    /// A schema counts letters, of up to four bytes each. So the limit in bytes is said in words.
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        match generator.contract().is_serialize() {
+            true => json_schema!({ "type": "string" }),
+            false => json_schema!({ "type": "string", "minLength": MIN, "x-bytes-max": MAX }),
+        }
+    }
+}
+
+/// A whole number from `MIN` to `MAX`.
+#[derive(Clone, Copy, Serialize, Debug)]
+pub struct Within<const MIN: u32, const MAX: u32>(pub u32);
+/// Any that has 32 bits.
+pub type Count = Within<0, { u32::MAX }>;
+/// 0 is delivered first.
+pub type Priority = Within<0, 255>;
+
+impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        match u32::deserialize(from)? {
+            number if (MIN..=MAX).contains(&number) => Ok(Within(number)),
+            number => Err(de::Error::custom(format!("it is {MIN} to {MAX}, not {number}"))),
+        }
+    }
+}
+
+impl<const MIN: u32, const MAX: u32> JsonSchema for Within<MIN, MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Within".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "integer", "minimum": MIN, "maximum": MAX })
+    }
+}
+
+/// A fence, a version or an id. It is text, since JSON's numbers end at 2^53.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Decimal(pub u64);
+textual!(Decimal, { "pattern": "^[0-9]{1,20}$", "examples": ["42"] });
+
+impl FromStr for Decimal {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Decimal, String> {
+        let is_plain = text.len() <= 20 && text.bytes().all(|byte| byte.is_ascii_digit());
+        let number = text.parse().ok().filter(|_| is_plain);
+        number.map(Decimal).ok_or_else(|| format!("{text:?} is no decimal number below 2^64"))
+    }
+}
+
+impl fmt::Display for Decimal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A duration, as the tool takes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Span(pub Duration);
+textual!(Span, {
+    "pattern": "^([0-9]+\\.?[0-9]*|\\.[0-9]+)(ms|s|m|h|d)?$",
+    "maxLength": Span::LETTERS_MAX,
+    "examples": ["5s"],
+});
+
+impl Span {
+    const LETTERS_MAX: usize = 13;
+}
+
+impl FromStr for Span {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Span, String> {
+        match text.len() <= Span::LETTERS_MAX {
+            true => client::words::duration(text).map(Span),
+            false => Err(format!("a duration has {} letters at most", Span::LETTERS_MAX)),
+        }
+    }
+}
+
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
+        let micros = self.0.as_micros();
+        match units.into_iter().find(|(_, ms)| micros > 0 && micros.is_multiple_of(ms * 1_000)) {
+            Some((unit, ms)) => write!(f, "{}{unit}", micros / (ms * 1_000)),
+            None => write!(f, "{}ms", micros as f64 / 1e3),
+        }
+    }
+}
+
+/// The header `Prefer` (RFC 7240). Only `wait` is known.
+#[derive(Clone, Copy)]
+pub struct Prefer(Option<Duration>);
+textual!(read Prefer, { "examples": ["wait=1"] });
+
+impl FromStr for Prefer {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Prefer, String> {
+        let seconds = |it: &str| it.trim().strip_prefix("wait=")?.trim_matches('"').parse().ok();
+        Ok(Prefer(text.split([',', ';']).find_map(seconds).map(Duration::from_secs)))
+    }
+}
+
+/// How long a request waits: by its parameter, else by its header, else not at all.
+pub fn wait(parameter: Option<Span>, prefer: Option<Prefer>) -> Duration {
+    let asked = parameter.map(|span| span.0).or(prefer.and_then(|prefer| prefer.0));
+    asked.unwrap_or_default().min(WAIT_MAX)
+}
+
+/// Where a list goes on.
+#[derive(Clone, Copy)]
+pub struct Cursor(pub client::Cursor);
+textual!(Cursor, { "pattern": "^[0-9]{1,9}\\.[0-9]{1,20}$" });
+
+impl FromStr for Cursor {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Cursor, String> {
+        let (shard, place) = text.split_once('.').ok_or("this is no cursor that a page gave")?;
+        Ok(Cursor(client::Cursor { shard: small(shard)?, place: place.parse::<Decimal>()?.0 }))
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0.shard, self.0.place)
+    }
+}
+
+/// A number of up to nine digits.
+pub fn small(text: &str) -> Result<u32, String> {
+    let number = u32::try_from(text.parse::<Decimal>()?.0).ok().filter(|_| text.len() <= 9);
+    number.ok_or_else(|| format!("{text} has more than nine digits"))
+}
+
+/// How bytes stand in JSON.
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub enum Encoding {
+    #[default]
+    #[serde(rename = "utf-8")]
+    Utf8,
+    #[serde(rename = "base64")]
+    Base64,
+}
+
+impl Encoding {
+    /// Bytes as text: themselves, if they are.
+    pub fn write(bytes: &[u8]) -> (String, Encoding) {
+        match str::from_utf8(bytes) {
+            Ok(text) => (text.into(), Encoding::Utf8),
+            Err(_) => (STANDARD.encode(bytes), Encoding::Base64),
+        }
+    }
+
+    pub fn read(encoding: Option<Encoding>, text: String) -> Result<Vec<u8>, Problem> {
+        match encoding.unwrap_or_default() {
+            Encoding::Utf8 => Ok(text.into()),
+            Encoding::Base64 => {
+                STANDARD.decode(text).map_err(|why| Problem::unfit(format!("bad base64: {why}")))
+            }
+        }
+    }
+}
+
+/// Whole milliseconds.
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_bytes_come_back_from_json_as_they_were() {
+        let all: Vec<u8> = (0..=255).chain("é%41".bytes()).collect();
+        let json = serde_json::to_string(&Name::of(&all)).unwrap();
+        assert_eq!(serde_json::from_str::<Name>(&json).unwrap().0, all);
+        assert_eq!(Name::of("bill/{é} 5%".as_bytes()).to_string(), "bill/{é} 5%25");
+    }
+
+    #[test]
+    fn a_duration_is_written_so_that_it_is_read_again() {
+        for text in ["0ms", "0.25ms", "1500ms", "90s", "5m", "30d", "4294967295ms"] {
+            assert_eq!(text.parse::<Span>().unwrap().to_string(), text);
+        }
+    }
+}
