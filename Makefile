@@ -29,6 +29,7 @@ STATES ?=
 IMAGE ?= tercet:latest
 TABLE ?=
 TOPICS ?=
+EXAMPLES ?= 100
 MESSAGES ?= 10000000
 # The last version of feature level 2.
 OLDER ?= 78570f8
@@ -69,6 +70,10 @@ backlog: release ## Queue ten million messages of 1 KiB in 1 GiB of memory a nod
 restarts: release ## Restart three nodes one after the other under load; fails at a gap in writes over 50 ms
 	$(BENCH) restarts
 
+.PHONY: watchers
+watchers: release ## Measure locks beside 1,000 streams of events and a scrape each second; fails when their p99 rises by 3 %
+	$(BENCH) watchers
+
 .PHONY: run
 run: release ## Start three local nodes until Ctrl-C
 	$(BENCH) nodes
@@ -98,6 +103,19 @@ release: ## Build every binary with optimizations
 test: pure ## Run every test, and prove that the engine's pure part is pure
 	$(CARGO) test --workspace --all-features
 	$(CARGO) test -p wire
+
+.PHONY: api-test
+api-test: $(TOOLS)/python/bin/st ## Hold three nodes to their OpenAPI document with schemathesis, and kill leaders meanwhile (EXAMPLES=100 an operation)
+	TERCET_SCHEMATHESIS="$<" TERCET_EXAMPLES="$(EXAMPLES)" \
+		$(CARGO) test --workspace --all-features --test main -- --ignored --nocapture http::schema::
+
+$(TOOLS)/python/bin/st:
+	python3 -m venv "$(TOOLS)/python"
+	"$(TOOLS)/python/bin/pip" install --quiet 'schemathesis==4.32.5'
+
+.PHONY: http-limits
+http-limits: ## Open 10,000 connections to a node's HTTP port, and see slow ones end (half a minute)
+	$(CARGO) test --workspace --all-features --test main -- --ignored http::ten_thousand
 
 .PHONY: pure
 pure: ## Check that wire, the engine's pure part and the client's core build without std: no clock, no I/O

@@ -53,6 +53,8 @@ pub enum Scenario {
     Watch,
     /// A lock, a queue, a write and a read in turn.
     Mixed,
+    /// The same over HTTP.
+    Http,
     /// What physics allows: no cluster at all.
     Floor,
 }
@@ -192,7 +194,7 @@ impl Span {
 
 impl Scenario {
     /// All scenarios, in the order of a report.
-    pub const ALL: [Scenario; 23] = [
+    pub const ALL: [Scenario; 24] = [
         Scenario::Locks,
         Scenario::LocksContended,
         Scenario::LocksShared,
@@ -215,6 +217,7 @@ impl Scenario {
         Scenario::Invalidation,
         Scenario::Watch,
         Scenario::Mixed,
+        Scenario::Http,
         Scenario::Floor,
     ];
 
@@ -243,6 +246,7 @@ impl Scenario {
             Scenario::Invalidation => "invalidation",
             Scenario::Watch => "watch",
             Scenario::Mixed => "mixed",
+            Scenario::Http => "http",
             Scenario::Floor => "floor",
         }
     }
@@ -264,7 +268,9 @@ impl Scenario {
             Scenario::CacheMixed if chance % 10 < READS_IN_TEN => Step::Get,
             Scenario::CacheMixed => Step::Put,
             Scenario::NearCache | Scenario::NearCacheOff => unreachable!("clients have no slots"),
-            Scenario::Invalidation | Scenario::Watch => unreachable!("clients have no slots"),
+            Scenario::Invalidation | Scenario::Watch | Scenario::Http => {
+                unreachable!("clients have no slots")
+            }
             Scenario::Floor => unreachable!("the floor has no slots"),
         }
     }
@@ -285,11 +291,15 @@ impl Scenario {
         }
     }
 
-    /// Whether it is about what lives in the client library: clients load then, and not the generator's slots.
+    /// Whether it is about what lives in the client library, or about HTTP: clients load then, and not the generator's slots.
     pub fn is_by_clients(self) -> bool {
         matches!(
             self,
-            Scenario::NearCache | Scenario::NearCacheOff | Scenario::Invalidation | Scenario::Watch
+            Scenario::NearCache
+                | Scenario::NearCacheOff
+                | Scenario::Invalidation
+                | Scenario::Watch
+                | Scenario::Http
         )
     }
 

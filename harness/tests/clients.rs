@@ -44,5 +44,6 @@ fn near_caches_and_watchers_are_measured_on_real_nodes() {
     let watched = measure(&cluster, Scenario::Watch, WATCHERS).record;
     let told = watched.of_span(Span::Told).len();
     assert_eq!(told, WATCHERS as u64 * watched.step(Step::Put).len());
+    assert!(!measure(&cluster, Scenario::Http, 4).record.step(Step::Ack).is_empty());
     cluster.stop().expect("the nodes stop");
 }

@@ -7,6 +7,7 @@ mod coherence;
 mod common;
 mod damage;
 mod full_disk;
+mod http;
 mod lines;
 mod locks;
 mod monitoring;

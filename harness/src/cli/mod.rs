@@ -127,6 +127,8 @@ enum Command {
     QueueBacklog(backlog::BacklogArguments),
     /// Restart the nodes one after the other under a thousand writes a second, and measure the longest gap.
     Restarts(ClusterArguments),
+    /// Measure locks with and without a thousand streams of events and a scrape each second.
+    Watchers(ClusterArguments),
     /// Measure which share of reads the cache serves when room runs out, without a cluster.
     Traces(traces::TracesArguments),
     /// Start local nodes and keep them until Ctrl-C.
@@ -388,6 +390,7 @@ pub fn main() -> ExitCode {
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
         Command::Restarts(arguments) => restarts::restarts(arguments),
+        Command::Watchers(arguments) => restarts::watchers(arguments),
         Command::Traces(arguments) => traces::traces(arguments),
         Command::Nodes(nodes) => nodes::nodes(nodes),
         Command::Chaos(chaos) => chaos::chaos(chaos, words),

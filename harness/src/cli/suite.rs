@@ -26,7 +26,8 @@ const SHAPES: [(usize, usize, &[Scenario], usize); 5] = [
 /// What clients load, how many of them and with how many threads each, and writes a second in an open loop.
 type ByClients = (Scenario, (usize, usize), Option<f64>);
 
-const BY_CLIENTS: [ByClients; 7] = [
+const BY_CLIENTS: [ByClients; 8] = [
+    (Scenario::Http, (64, 1), None),
     (Scenario::NearCache, (16, 1), None),
     (Scenario::NearCache, (1, 16), None),
     (Scenario::Invalidation, (1, 1), None),

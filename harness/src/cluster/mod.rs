@@ -2,7 +2,7 @@
 //!
 //! # How it works
 //!
-//! Ports are found by binding port 0 and letting go. Each node gets a data directory and a log of its
+//! Ports are found by binding port 0, and stay reserved. Each node gets a data directory and a log of its
 //! own under one directory. A node is ready when `GET /readyz` says 200; the cluster is ready when the
 //! topology names a leader for every shard.
 //!
@@ -14,6 +14,7 @@
 
 pub mod ask;
 mod config;
+pub mod http;
 pub mod launch;
 pub mod place;
 mod system;
@@ -29,6 +30,7 @@ use launch::{Launch, beside_us};
 use rustix::process::Signal;
 use std::fs;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus};
 use std::thread::sleep;
@@ -95,6 +97,8 @@ pub struct Cluster {
     /// The founders, as `--peers` names them.
     peers: String,
     nodes: Vec<Process>,
+    /// Keeps their ports from others, also while a node is down.
+    reserved: Vec<OwnedFd>,
     /// From the last node's start to a leader for every shard, in milliseconds.
     pub leaders_ms: f64,
 }
@@ -108,8 +112,9 @@ impl Cluster {
         assert!(config.nodes > 0, "a cluster has at least one node");
         let tercetd = config.tercetd.clone().or_else(|| beside_us("tercetd"));
         let tercetd = tercetd.ok_or(ClusterError::NoServer)?;
+        let mut reserved = Vec::new();
         let ports = match config.homes.as_slice() {
-            [] => addresses(config.nodes, config.first_port),
+            [] => addresses(config.nodes, config.first_port, &mut reserved),
             homes => Ok(addresses_at(homes)),
         };
         let ports = ports
@@ -122,13 +127,17 @@ impl Cluster {
         let peers: Vec<String> = nodes.iter().map(Process::as_peer).collect();
         let launcher = beside_us("tercet-bench");
         let peers = peers.join(",");
-        let mut cluster = Cluster { config, launcher, tercetd, peers, nodes, leaders_ms: 0.0 };
+        let mut cluster =
+            Cluster { config, launcher, tercetd, peers, nodes, reserved, leaders_ms: 0.0 };
         for node in 1..=cluster.config.nodes {
             cluster.spawn(node, &[])?;
         }
         let since = Instant::now();
         for node in 1..=cluster.config.nodes {
-            cluster.wait_ready(node)?;
+            // It may have waited for one that has ended: that one's log says why.
+            let ready = cluster.wait_ready(node);
+            (1..=cluster.config.nodes).try_for_each(|other| cluster.check(other))?;
+            ready?;
         }
         cluster.wait_leaders()?;
         cluster.leaders_ms = since.elapsed().as_secs_f64() * 1e3;
@@ -235,7 +244,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Io`].
     pub fn spawn_another(&mut self) -> Result<u32, ClusterError> {
-        let ports = addresses(1, None);
+        let ports = addresses(1, None, &mut self.reserved);
         let ports = ports
             .map_err(|why| ClusterError::Io { what: "binding the node's ports".into(), why })?;
         let node = self.nodes.len() as u32 + 1;

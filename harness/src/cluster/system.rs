@@ -1,9 +1,11 @@
 //! Ports, signals and file systems.
 
 use super::Home;
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use rustix::process::Signal;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Child;
 
@@ -28,8 +30,13 @@ pub(super) fn addresses_at(homes: &[Home]) -> Vec<SocketAddr> {
     at(CLIENTS_PORT).chain(at(CLIENTS_PORT + HTTP_ABOVE as u16)).collect()
 }
 
-/// Addresses for the nodes' clients, then for their HTTP.
-pub(super) fn addresses(nodes: u32, first_port: Option<u16>) -> io::Result<Vec<SocketAddr>> {
+/// Addresses for the nodes' clients, then for their HTTP. Their sockets join `reserved`: as long as those are open, the kernel gives
+/// the ports to no other socket that leaves the choice to it. They do not listen, so a node can.
+pub(super) fn addresses(
+    nodes: u32,
+    first_port: Option<u16>,
+    reserved: &mut Vec<OwnedFd>,
+) -> io::Result<Vec<SocketAddr>> {
     let port = |at: u32| match first_port {
         None => Ok(0),
         Some(first) => {
@@ -38,10 +45,16 @@ pub(super) fn addresses(nodes: u32, first_port: Option<u16>) -> io::Result<Vec<S
             u16::try_from(port).map_err(|_| io::Error::other("there is no such port"))
         }
     };
-    // All are bound at once, so that none is found twice.
-    let bind = |at| TcpListener::bind(("127.0.0.1", port(at)?));
-    let listeners: Vec<TcpListener> = (0..2 * nodes).map(bind).collect::<io::Result<_>>()?;
-    listeners.iter().map(TcpListener::local_addr).collect()
+    let reserve = |at| {
+        let socket =
+            net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        net::sockopt::set_socket_reuseaddr(&socket, true)?;
+        net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], port(at)?)))?;
+        let address = net::getsockname(&socket)?.try_into()?;
+        reserved.push(socket);
+        Ok(address)
+    };
+    (0..2 * nodes).map(reserve).collect()
 }
 
 /// The words that start a program, which follows, so that it may open `files` files and can't raise that.

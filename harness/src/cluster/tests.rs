@@ -26,7 +26,7 @@ fn cluster() -> Cluster {
         started: Instant::now(),
     };
     let (tercetd, peers, nodes) = (PathBuf::new(), "1=a,2=b".into(), vec![node(1), node(2)]);
-    Cluster { config, launcher: None, tercetd, peers, nodes, leaders_ms: 0.0 }
+    Cluster { config, launcher: None, tercetd, peers, nodes, reserved: Vec::new(), leaders_ms: 0.0 }
 }
 
 #[test]
@@ -45,4 +45,15 @@ fn nodes_that_do_not_run_weigh_nothing_and_are_no_leaders() {
     let cluster = cluster();
     assert_eq!(cluster.weights(), [Weight::default(); 2]);
     assert_eq!((cluster.pid(1), cluster.leader_of(0)), (None, None));
+}
+
+#[test]
+fn a_port_that_is_reserved_takes_no_connection_until_its_node_listens() {
+    let mut reserved = Vec::new();
+    let ports = addresses(1, None, &mut reserved).unwrap();
+    assert!(std::net::TcpStream::connect(ports[0]).is_err());
+    let _node = std::net::TcpListener::bind(ports[0]).unwrap();
+    assert!(std::net::TcpStream::connect(ports[0]).is_ok());
+    let others = (0..2_000).map(|_| addresses(1, None, &mut Vec::new()).unwrap());
+    assert!(others.flatten().all(|other| other != ports[1]));
 }

@@ -174,7 +174,7 @@ pub fn frame_bytes(scenario: Scenario, payload_bytes: usize) -> (usize, usize) {
         Scenario::CacheMixed => &[Get, Get, Get, Get, Get, Get, Get, Put, Put, Put],
         Scenario::Invalidation | Scenario::Watch => &[Put],
         Scenario::NearCache | Scenario::NearCacheOff => &[Get],
-        Scenario::Mixed => &[Acquire, Release, Push, Pop, Ack, Put, Get],
+        Scenario::Mixed | Scenario::Http => &[Acquire, Release, Push, Pop, Ack, Put, Get],
     };
     let bytes = |step: &Step| match step {
         Acquire | AcquireShared => (LockAcquire::FIXED + NAME_BYTES, Done::FIXED),

@@ -273,5 +273,9 @@ impl Row {
 }
 
 fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().into()
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
 }

@@ -1,0 +1,118 @@
+//! A caller of a node's HTTP port: one connection, one request at a time, every wait bounded.
+
+use serde_json::Value;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+/// A connection.
+pub struct Http(BufReader<TcpStream>);
+
+/// An answer.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// Its status.
+    pub status: u16,
+    /// Its headers, their names in lower case.
+    pub headers: Vec<(String, String)>,
+    /// Its body, once that is read.
+    pub body: Vec<u8>,
+}
+
+impl Http {
+    /// Connects. No wait of it takes longer than `wait_max`.
+    ///
+    /// # Errors
+    /// When nobody listens. All that follows fails when nobody answers, or not with HTTP.
+    pub fn connect(address: SocketAddr, wait_max: Duration) -> io::Result<Http> {
+        let stream = TcpStream::connect_timeout(&address, wait_max)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(wait_max))?;
+        stream.set_write_timeout(Some(wait_max))?;
+        Ok(Http(BufReader::new(stream)))
+    }
+
+    /// Asks, and reads the whole answer. `line` is the method and the target, and perhaps further lines of headers.
+    pub fn ask(&mut self, line: &str, body: &[u8]) -> io::Result<Answer> {
+        self.send(line, body)?;
+        if line.starts_with("HEAD ") { self.head() } else { self.answer() }
+    }
+
+    /// Only asks.
+    pub fn send(&mut self, line: &str, body: &[u8]) -> io::Result<()> {
+        let mut lines = line.lines();
+        let (first, length) = (lines.next().unwrap_or_default(), body.len());
+        let mut head = format!("{first} HTTP/1.1\r\nHost: node\r\nContent-Length: {length}\r\n");
+        lines.for_each(|header| head.extend([header, "\r\n"]));
+        self.write(&[head.as_bytes(), b"\r\n", body].concat())
+    }
+
+    /// Sends bytes as they are.
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.get_mut().write_all(bytes)
+    }
+
+    /// Reads the next answer.
+    pub fn answer(&mut self) -> io::Result<Answer> {
+        let mut answer = self.head()?;
+        if answer.header("transfer-encoding").is_some() {
+            while let Some(chunk) = self.chunk()? {
+                answer.body.extend(chunk);
+            }
+        } else if let Some(length) = answer.header("content-length") {
+            answer.body = self.bytes(length.parse().map_err(io::Error::other)?)?;
+        }
+        Ok(answer)
+    }
+
+    /// Reads the next answer up to its body.
+    pub fn head(&mut self) -> io::Result<Answer> {
+        let line = self.line()?;
+        let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
+        let status =
+            status.ok_or_else(|| io::Error::other(format!("{line:?} is no status line")))?;
+        let mut headers = Vec::new();
+        while let Some((name, value)) = self.line()?.split_once(": ") {
+            headers.push((name.to_lowercase(), value.to_string()));
+        }
+        Ok(Answer { status, headers, body: Vec::new() })
+    }
+
+    /// Reads the next piece of a body that is streamed, such as one event. None: it has ended.
+    pub fn chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let length = usize::from_str_radix(&self.line()?, 16).map_err(io::Error::other)?;
+        let chunk = self.bytes(length)?;
+        self.line()?;
+        Ok((length > 0).then_some(chunk))
+    }
+
+    fn line(&mut self) -> io::Result<String> {
+        let mut line = String::new();
+        match self.0.read_line(&mut line)? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(line.trim_end_matches(['\r', '\n']).into()),
+        }
+    }
+
+    fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        self.0.read_exact(&mut bytes).map(|()| bytes)
+    }
+}
+
+impl Answer {
+    /// A header, by its name in lower case.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Its body as a document; null if it is none.
+    pub fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+
+    /// The text at a JSON pointer of its body; empty if there is none.
+    pub fn text(&self, pointer: &str) -> String {
+        self.json().pointer(pointer).and_then(Value::as_str).unwrap_or_default().into()
+    }
+}

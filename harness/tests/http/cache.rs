@@ -1,0 +1,110 @@
+//! The cache.
+
+use super::{Balancer, event};
+use std::collections::BTreeSet;
+
+pub fn keeps_its_promises(any: &Balancer) {
+    a_version_is_an_etag_and_a_stale_one_writes_nothing(any);
+    a_repeated_write_is_done_once(any);
+    a_stale_fence_writes_nothing(any);
+    a_node_s_copy_is_never_older_than_a_write_at_another(any);
+    a_watch_tells_each_change_in_order(any);
+    a_scan_gives_every_line_over_its_pages(any);
+}
+
+fn a_version_is_an_etag_and_a_stale_one_writes_nothing(any: &Balancer) {
+    any.fails(404, "key-unknown", "GET /v1/cache/price", "");
+    let first = any.is(200, "PUT /v1/cache/price\nIf-None-Match: *", "19");
+    let (tag, version) = (first.header("etag").expect("it has one"), first.text("/version"));
+    assert_eq!(tag, format!("\"{version}\""));
+    any.fails(412, "version-mismatch", "PUT /v1/cache/price\nIf-None-Match: *", "20");
+    any.is(304, &format!("GET /v1/cache/price\nIf-None-Match: \"1\", {tag}"), "");
+    let second =
+        any.is(200, &format!("PUT /v1/cache/price\nIf-Match: {tag}"), "21").text("/version");
+    let stale =
+        any.fails(412, "version-mismatch", &format!("DELETE /v1/cache/price\nIf-Match: {tag}"), "");
+    assert_eq!(stale.text("/version"), second);
+    let read = any.is(
+        200,
+        &format!("GET /v1/cache/price?freshness=version:{second}\nAccept: application/json"),
+        "",
+    );
+    assert_eq!(read.text("/value"), "21");
+    assert_eq!(any.is(200, "HEAD /v1/cache/price", "").header("content-length"), Some("2"));
+    any.is(204, "DELETE /v1/cache/price", "");
+    any.fails(404, "key-unknown", "DELETE /v1/cache/price", "");
+}
+
+fn a_repeated_write_is_done_once(any: &Balancer) {
+    let add = |key: u32| {
+        any.is(200, &format!("POST /v1/cache/sum/increment?by=5\nIdempotency-Key: {key}"), "")
+    };
+    let at_once = std::thread::scope(|scope| {
+        [1; 6].map(|key| scope.spawn(move || add(key))).map(|it| it.join())
+    });
+    assert!(at_once.into_iter().all(|it| it.expect("it is answered").text("/value") == "5"));
+    assert_eq!([2, 1].map(|key| add(key).text("/value")), ["10", "5"]);
+    let put = "PUT /v1/cache/first\nIf-None-Match: *\nIdempotency-Key: 1";
+    let version = any.is(200, put, "mine").text("/version");
+    any.is(200, "PUT /v1/cache/first", "later");
+    assert_eq!(any.is(200, put, "mine").text("/version"), version);
+    assert_eq!(any.is(200, "GET /v1/cache/first", "").body, b"later");
+}
+
+fn a_stale_fence_writes_nothing(any: &Balancer) {
+    let grant = any.is(200, "POST /v1/locks/%7Bf%7Dlock", "");
+    let put = format!(
+        "PUT /v1/cache/%7Bf%7Dline\nTercet-Lock: {{f}}lock\nTercet-Fence: {}",
+        grant.text("/fence")
+    );
+    any.is(200, &put, "in time");
+    any.is(204, &format!("DELETE /v1/locks/%7Bf%7Dlock?token={}", grant.text("/token")), "");
+    any.fails(412, "guard-stale", &put, "late");
+}
+
+fn a_node_s_copy_is_never_older_than_a_write_at_another(any: &Balancer) {
+    for value in ["1", "2", "3"] {
+        any.is(200, "PUT /v1/cache/hot", value);
+        for _ in 0..7 {
+            assert_eq!(any.is(200, "GET /v1/cache/hot?freshness=near", "").body, value.as_bytes());
+        }
+    }
+}
+
+fn a_watch_tells_each_change_in_order(any: &Balancer) {
+    let mut watch = any.begin("GET /v1/cache/-/watch?prefix=seen/");
+    assert_eq!(watch.head().expect("it is answered").status, 200);
+    assert!(event(&mut watch).starts_with("event: ready\n"));
+    any.is(200, "PUT /v1/cache/seen%2Fit", "two\nlines");
+    let written = event(&mut watch);
+    assert!(
+        written.contains(r#""became":"written""#) && written.contains(r"two\nlines"),
+        "{written}"
+    );
+    any.is(204, "DELETE /v1/cache/seen%2Fit", "");
+    assert!(event(&mut watch).contains(r#""became":"deleted""#));
+}
+
+/// The writes are pipelined on one connection.
+fn a_scan_gives_every_line_over_its_pages(any: &Balancer) {
+    const LINES: usize = 1_800;
+    for first in (0..LINES).step_by(100) {
+        let mut many: Vec<_> = (0..10).map(|_| any.connect()).collect();
+        for line in first..first + 100 {
+            many[line % 10]
+                .send(&format!("PUT /v1/cache/many{line}"), b"x")
+                .expect("the node reads");
+        }
+        (0..100)
+            .for_each(|line| assert_eq!(many[line % 10].answer().expect("it answers").status, 200));
+    }
+    let (mut keys, mut pages, mut from) = (BTreeSet::new(), 0, Some(String::new()));
+    while let Some(cursor) = from {
+        let page = any.is(200, &format!("GET /v1/cache?prefix=many{cursor}"), "").json();
+        keys.extend(
+            page["lines"].as_array().into_iter().flatten().map(|line| line["key"].to_string()),
+        );
+        (pages, from) = (pages + 1, page["next"].as_str().map(|next| format!("&cursor={next}")));
+    }
+    assert_eq!((keys.len(), pages), (LINES, 2));
+}

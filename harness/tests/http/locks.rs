@@ -1,0 +1,164 @@
+//! Locks and sessions.
+
+use super::Balancer;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+pub fn keep_their_promises(any: &Balancer) {
+    a_lock_is_acquired_renewed_and_released_at_different_nodes(any);
+    a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before(any);
+    who_waits_longer_than_its_ttl_still_gets_the_lock(any);
+    who_hangs_up_leaves_the_line(any);
+    a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any);
+    a_closed_session_frees_its_locks_and_is_not_renewed(any);
+    the_younger_transaction_of_a_circle_is_refused(any);
+    one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any);
+}
+
+fn waiters(any: &Balancer, name: &str, count: u32) {
+    any.until(&format!("GET /v1/locks/{name}"), |answer| answer.json()["waiters"] == count);
+}
+
+fn a_lock_is_acquired_renewed_and_released_at_different_nodes(any: &Balancer) {
+    let name = "bill%2F%7B1%7D%FF";
+    let grant = any.is(200, &format!("POST /v1/locks/{name}?note=nightly+run"), "");
+    let (fence, token) = (grant.text("/fence"), grant.text("/token"));
+    assert_eq!(
+        (grant.header("tercet-fence"), &*grant.text("/name")),
+        (Some(&*fence), "bill/{1}%FF")
+    );
+    assert_eq!(
+        any.fails(409, "lock-held", &format!("POST /v1/locks/{name}"), "").text("/fence"),
+        fence
+    );
+    assert!(
+        any.is(200, &format!("GET /v1/locks/{name}"), "")
+            .text("/held/0/note")
+            .ends_with("nightly run")
+    );
+    assert_eq!(any.is(200, "GET /v1/locks?prefix=bill/", "").text("/locks/0/holder/fence"), fence);
+    any.is(204, &format!("POST /v1/locks/{name}/renew?token={token}"), "");
+    any.is(204, &format!("DELETE /v1/locks/{name}?token={token}"), "");
+
+    let next = any.is(200, &format!("POST /v1/locks/{name}"), "");
+    assert!(next.text("/fence").parse::<u64>().ok() > fence.parse().ok());
+    any.is(200, &format!("POST /v1/locks/{name}/break?reason=stuck"), "");
+    any.fails(
+        409,
+        "taken",
+        &format!("POST /v1/locks/{name}/renew?token={}", next.text("/token")),
+        "",
+    );
+}
+
+fn a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before(any: &Balancer) {
+    let sent = Instant::now();
+    let grant = any.is(200, "POST /v1/locks/lapses?ttl=2s", "");
+    let held_for = Duration::from_millis(grant.json()["held_for_ms"].as_u64().expect("it says so"));
+    any.is(200, "POST /v1/locks/lapses\nPrefer: wait=30", "");
+    assert!(sent.elapsed() >= held_for && held_for >= Duration::from_secs(2));
+    any.fails(
+        404,
+        "session-unknown",
+        &format!("POST /v1/locks/lapses/renew?token={}", grant.text("/token")),
+        "",
+    );
+}
+
+fn who_waits_longer_than_its_ttl_still_gets_the_lock(any: &Balancer) {
+    any.is(200, "POST /v1/locks/long?lease=4s", "");
+    let grant = any.is(200, "POST /v1/locks/long?ttl=2s&wait=30s", "");
+    assert!(grant.json()["held_for_ms"].as_u64() > Some(3_000));
+}
+
+fn who_hangs_up_leaves_the_line(any: &Balancer) {
+    let token = any.is(200, "POST /v1/locks/left", "").text("/token");
+    let waits = any.begin(&format!("POST /v1/locks/left?wait=50s&session={}", any.session("5m")));
+    waiters(any, "left", 1);
+    assert_eq!(any.is(200, "GET /v1/locks/left/why", "").json()["locks"][0]["waiters"], 1);
+    assert!(any.is(200, "GET /v1/locks/-/graph", "").text("/waits/0/lock") == "left");
+    drop(waits);
+    waiters(any, "left", 0);
+    any.is(204, &format!("DELETE /v1/locks/left?token={token}"), "");
+    any.is(200, "POST /v1/locks/left", "");
+}
+
+fn a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any: &Balancer) {
+    for (name, how) in
+        [("again", "ttl=5m".into()), ("anew", format!("session={}", any.session("5m")))]
+    {
+        let before = any.is(200, &format!("POST /v1/locks/{name}"), "").text("/token");
+        let line = format!("POST /v1/locks/{name}?{how}&wait=50s\nIdempotency-Key: 7");
+        let lost = any.begin(&line);
+        waiters(any, name, 1);
+        drop(lost);
+        any.is(204, &format!("DELETE /v1/locks/{name}?token={before}"), "");
+        let tokens = [0, 1, 2].map(|_| any.is(200, &line, "").text("/token"));
+        assert!(tokens.iter().all(|token| *token == tokens[0]), "{tokens:?}");
+        any.is(204, &format!("DELETE /v1/locks/{name}?token={}", tokens[0]), "");
+        assert_eq!(any.is(200, &format!("GET /v1/locks/{name}"), "").json()["holders"], 0);
+    }
+}
+
+fn a_closed_session_frees_its_locks_and_is_not_renewed(any: &Balancer) {
+    let session = any.session("5m");
+    let names = ["a", "b", "c", "d", "e", "f"];
+    for name in names {
+        any.is(200, &format!("POST /v1/locks/{name}?session={session}"), "");
+    }
+    any.is(204, &format!("POST /v1/sessions/{session}/renew"), "");
+    any.is(204, &format!("DELETE /v1/sessions/{session}"), "");
+    for name in names {
+        any.is(200, &format!("POST /v1/locks/{name}"), "");
+    }
+    for gone in [&*session, "0123456789abcdef0123456789abcdef"] {
+        any.fails(404, "session-unknown", &format!("POST /v1/sessions/{gone}/renew"), "");
+        any.fails(404, "session-unknown", &format!("POST /v1/locks/g?session={gone}"), "");
+        any.fails(
+            404,
+            "session-unknown",
+            &format!("POST /v1/queues/g/pop?wait=50s&session={gone}"),
+            "",
+        );
+    }
+}
+
+fn the_younger_transaction_of_a_circle_is_refused(any: &Balancer) {
+    let [older, younger] =
+        [1, 2].map(|it| format!("session={}&transaction={it}&wait=50s", any.session("5m")));
+    any.is(200, &format!("POST /v1/locks/x?{older}"), "");
+    let token = any.is(200, &format!("POST /v1/locks/y?{younger}"), "").text("/token");
+    let mut waits = any.begin(&format!("POST /v1/locks/y?{older}"));
+    waiters(any, "y", 1);
+    any.fails(409, "deadlock", &format!("POST /v1/locks/x?{younger}"), "");
+    any.is(204, &format!("DELETE /v1/locks/y?token={token}"), "");
+    assert_eq!(waits.answer().expect("it is answered").status, 200);
+}
+
+/// All locks are of one shard, so that the gateways' runs pass each other all the time.
+fn one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any: &Balancer) {
+    let (session, holder) = (any.session("5m"), AtomicU64::new(0));
+    let caller = |number: u64| {
+        let mut last = 0;
+        for round in 0..20 {
+            // Every other lock is everybody's.
+            let name = format!("%7Bt%7D{}", number * (round % 2));
+            let grant =
+                any.is(200, &format!("POST /v1/locks/{name}?session={session}&wait=50s"), "");
+            let fence: u64 = grant.text("/fence").parse().expect("it is a number");
+            assert!(fence > std::mem::replace(&mut last, fence));
+            assert!(round % 2 == 1 || holder.swap(number, Ordering::SeqCst) == 0, "two hold it");
+            let shown = any.is(200, &format!("GET /v1/locks/{name}"), "");
+            assert_eq!(shown.text("/held/0/fence"), fence.to_string());
+            assert!(round % 2 == 1 || holder.swap(0, Ordering::SeqCst) == number, "two hold it");
+            any.is(204, &format!("DELETE /v1/locks/{name}?token={}", grant.text("/token")), "");
+        }
+    };
+    std::thread::scope(|scope| {
+        (1..=6).for_each(|number| drop(scope.spawn(move || caller(number))))
+    });
+    assert_eq!(
+        any.is(200, "GET /v1/locks?prefix=%7Bt%7D", "").json()["locks"],
+        serde_json::json!([])
+    );
+}

@@ -1,0 +1,132 @@
+//! Queues and topics.
+
+use super::Balancer;
+
+const JSON: &str = "\nContent-Type: application/json";
+
+pub fn keep_their_promises(any: &Balancer) {
+    a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any);
+    a_repeated_push_queues_nothing_more(any);
+    a_poll_that_hangs_up_takes_nothing(any);
+    messages_go_back_when_their_session_ends(any);
+    a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any);
+    a_full_queue_says_when_to_come_again(any);
+    a_schedule_pushes_until_it_is_deleted(any);
+}
+
+fn a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any: &Balancer) {
+    any.is(204, "POST /v1/queues/mail/pop", "");
+    let mut poll = any.begin("POST /v1/queues/mail/pop\nPrefer: wait=50");
+    any.until("GET /v1/queues/mail", |answer| answer.json()["waiters"] == 1);
+    let draft =
+        r#"{"messages": [{"payload": "/wA=", "encoding": "base64", "headers": {"to": "eve"}}]}"#;
+    let id = any
+        .is(200, &format!("POST /v1/queues/mail/push?priority=3{JSON}"), draft)
+        .text("/messages/0/id");
+    let popped = poll.answer().expect("it is answered");
+    let said = ["id", "payload", "encoding", "headers/to"]
+        .map(|it| popped.text(&format!("/messages/0/{it}")));
+    assert_eq!(said, [&*id, "/wA=", "base64", "eve"]);
+    assert_eq!(popped.json()["messages"][0]["priority"], 3);
+    let ack = format!("POST /v1/queues/mail/ack?receipt={}", popped.text("/messages/0/receipt"));
+    any.is(204, &ack, "");
+    any.fails(404, "message-unknown", &ack, "");
+}
+
+fn a_repeated_push_queues_nothing_more(any: &Balancer) {
+    let push = |key: u32| {
+        any.is(200, &format!("POST /v1/queues/once/push\nIdempotency-Key: {key}"), "pay")
+    };
+    let [first, again, other] = [1, 1, 2].map(push);
+    assert_eq!(again.text("/messages/0/id"), first.text("/messages/0/id"));
+    assert_eq!(
+        [&again, &other].map(|it| it.json()["messages"][0]["duplicate"] == true),
+        [true, false]
+    );
+    assert_eq!(any.is(200, "GET /v1/queues/once", "").json()["ready"], 2);
+}
+
+fn a_poll_that_hangs_up_takes_nothing(any: &Balancer) {
+    let poll = any.begin("POST /v1/queues/left/pop?wait=50s");
+    any.until("GET /v1/queues/left", |answer| answer.json()["waiters"] == 1);
+    drop(poll);
+    any.until("GET /v1/queues/left", |answer| answer.json()["waiters"] == 0);
+    any.is(200, "POST /v1/queues/left/push", "work");
+    assert_eq!(
+        any.is(200, "POST /v1/queues/left/pop\nAccept: application/octet-stream", "").body,
+        b"work"
+    );
+}
+
+fn messages_go_back_when_their_session_ends(any: &Balancer) {
+    let session = any.session("5m");
+    any.is(200, "POST /v1/queues/held/push", "work");
+    any.is(200, &format!("POST /v1/queues/held/pop?visibility=1h&session={session}"), "");
+    any.is(204, "POST /v1/queues/held/pop", "");
+    any.is(204, &format!("DELETE /v1/sessions/{session}"), "");
+    assert_eq!(
+        any.is(200, "POST /v1/queues/held/pop?wait=50s", "").json()["messages"][0]["delivery"],
+        2
+    );
+}
+
+fn a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any: &Balancer) {
+    let policy = any.is(
+        200,
+        "PUT /v1/queues/jobs",
+        r#"{"partitions": 4, "deliveries_max": 2, "backoff": "1ms"}"#,
+    );
+    assert_eq!((policy.json()["partitions"].as_u64(), &*policy.text("/dedup")), (Some(4), "5m"));
+    any.is(200, "POST /v1/queues/jobs/push?group=eve", "poison");
+    for how in ["", "&delay=0"] {
+        let receipt =
+            any.is(200, "POST /v1/queues/jobs/pop?wait=50s", "").text("/messages/0/receipt");
+        any.is(204, &format!("POST /v1/queues/jobs/nack?receipt={receipt}{how}"), "");
+    }
+    assert_eq!(
+        any.is(200, "GET /v1/queues/jobs/dead-letters", "").text("/messages/0/history/1"),
+        "nacked"
+    );
+    any.is(200, "POST /v1/queues/jobs/pause", "");
+    assert_eq!(any.is(200, "POST /v1/queues/jobs/redrive", "").json()["count"], 1);
+    any.is(204, "POST /v1/queues/jobs/pop", "");
+    assert_eq!(
+        any.is(200, "GET /v1/queues/jobs/messages?group=eve", "").text("/messages/0/payload"),
+        "poison"
+    );
+    any.is(200, "POST /v1/queues/jobs/resume", "");
+    let receipt = any.is(200, "POST /v1/queues/jobs/pop?wait=50s", "").text("/messages/0/receipt");
+    any.is(204, &format!("POST /v1/queues/jobs/reject?receipt={receipt}"), "");
+    assert_eq!(any.is(200, "POST /v1/queues/jobs/purge?dead=true", "").json()["count"], 1);
+    any.is(204, "DELETE /v1/queues/jobs", "");
+    any.is(200, "POST /v1/queues/jobs/push", "plain");
+    assert!(any.is(200, "GET /v1/queues/jobs", "").json()["policy"].is_null());
+}
+
+fn a_full_queue_says_when_to_come_again(any: &Balancer) {
+    any.is(200, "PUT /v1/queues/small", r#"{"partitions": 1, "messages_max": "1"}"#);
+    any.is(200, "POST /v1/queues/small/push", "one");
+    let full = any.fails(429, "queue-full", "POST /v1/queues/small/push", "two");
+    assert_eq!(full.header("retry-after"), Some("1"));
+}
+
+fn a_schedule_pushes_until_it_is_deleted(any: &Balancer) {
+    let at = "/v1/queues/ticks/schedules/often";
+    any.fails(
+        422,
+        "bad-schedule",
+        &format!("PUT {at}"),
+        r#"{"when": "now and then", "payload": ""}"#,
+    );
+    any.is(204, &format!("PUT {at}"), r#"{"when": "@every 1000", "payload": "tick"}"#);
+    assert_eq!(
+        any.is(200, "POST /v1/queues/ticks/pop?wait=50s", "").text("/messages/0/payload"),
+        "tick"
+    );
+    assert_eq!(
+        any.is(200, "GET /v1/queues/ticks/schedules", "").text("/schedules/0/label"),
+        "often"
+    );
+    any.is(204, &format!("DELETE {at}"), "");
+    any.fails(404, "schedule-unknown", &format!("DELETE {at}"), "");
+}
