@@ -158,7 +158,7 @@ fn what_a_dead_node_granted_is_good_at_the_others_and_one_alone_says_what_it_kno
     cluster.wait_leaders().expect("the others lead");
     let rest = Balancer::of(&cluster);
     rest.is(204, &format!("POST /v1/locks/kept/renew?token={token}"), "");
-    rest.is(204, &format!("DELETE /v1/locks/kept?token={token}"), "");
+    rest.is(204, &format!("POST /v1/locks/kept/release?token={token}"), "");
     assert_eq!(rest.is(200, once, "").text("/value"), "1", "it is done once");
     rest.is(204, &format!("POST /v1/queues/kept/extend?receipt={receipt}&visibility=5m"), "");
     rest.is(204, &format!("POST /v1/queues/kept/ack?receipt={receipt}"), "");

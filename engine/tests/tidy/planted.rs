@@ -234,7 +234,7 @@ fn no_file_names_one_machine() {
 fn a_file_that_nothing_compiles_is_found() {
     let source = |(path, text): &(&str, &str)| Source::new(path, text);
     let manifest = "[[test]]\nname = \"main\"\npath = \"tests/main.rs\"\n";
-    let manifests = [("engine/Cargo.toml".to_string(), manifest.to_string())];
+    let manifests = [("server/Cargo.toml".to_string(), manifest.to_string())];
     let found = |files: &[(&str, &str)]| {
         let sources: Vec<Source> = files.iter().map(source).collect();
         not_compiled(&sources, &manifests).len()
@@ -242,7 +242,7 @@ fn a_file_that_nothing_compiles_is_found() {
     let main = ("server/tests/main.rs", "mod docs;\nmod server; // mod left;");
     let named = [("server/tests/docs/mod.rs", "mod links;"), ("server/tests/docs/links.rs", "")];
     assert_eq!(found(&[main, named[0], named[1], ("server/tests/server.rs", "")]), 0);
-    assert_eq!(found(&[main, ("engine/tests/left.rs", "#[test] fn a() {}")]), 1);
+    assert_eq!(found(&[main, ("server/tests/left.rs", "#[test] fn a() {}")]), 1);
     assert_eq!(found(&[main, ("server/tests/docs/left.rs", ""), named[0]]), 1);
     assert_eq!(found(&[("client/tests/main.rs", "")]), 1, "its manifest does not name it");
     let alone =

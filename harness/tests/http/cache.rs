@@ -58,7 +58,7 @@ fn a_stale_fence_writes_nothing(any: &Balancer) {
         grant.text("/fence")
     );
     any.is(200, &put, "in time");
-    any.is(204, &format!("DELETE /v1/locks/%7Bf%7Dlock?token={}", grant.text("/token")), "");
+    any.is(204, &format!("POST /v1/locks/%7Bf%7Dlock/release?token={}", grant.text("/token")), "");
     any.fails(412, "guard-stale", &put, "late");
 }
 

@@ -38,7 +38,7 @@ fn a_lock_is_acquired_renewed_and_released_at_different_nodes(any: &Balancer) {
     );
     assert_eq!(any.is(200, "GET /v1/locks?prefix=bill/", "").text("/locks/0/holder/fence"), fence);
     any.is(204, &format!("POST /v1/locks/{name}/renew?token={token}"), "");
-    any.is(204, &format!("DELETE /v1/locks/{name}?token={token}"), "");
+    any.is(204, &format!("POST /v1/locks/{name}/release?token={token}"), "");
 
     let next = any.is(200, &format!("POST /v1/locks/{name}"), "");
     assert!(next.text("/fence").parse::<u64>().ok() > fence.parse().ok());
@@ -79,7 +79,7 @@ fn who_hangs_up_leaves_the_line(any: &Balancer) {
     assert!(any.is(200, "GET /v1/locks/-/graph", "").text("/waits/0/lock") == "left");
     drop(waits);
     waiters(any, "left", 0);
-    any.is(204, &format!("DELETE /v1/locks/left?token={token}"), "");
+    any.is(204, &format!("POST /v1/locks/left/release?token={token}"), "");
     any.is(200, "POST /v1/locks/left", "");
 }
 
@@ -92,10 +92,10 @@ fn a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any: &Balanc
         let lost = any.begin(&line);
         waiters(any, name, 1);
         drop(lost);
-        any.is(204, &format!("DELETE /v1/locks/{name}?token={before}"), "");
+        any.is(204, &format!("POST /v1/locks/{name}/release?token={before}"), "");
         let tokens = [0, 1, 2].map(|_| any.is(200, &line, "").text("/token"));
         assert!(tokens.iter().all(|token| *token == tokens[0]), "{tokens:?}");
-        any.is(204, &format!("DELETE /v1/locks/{name}?token={}", tokens[0]), "");
+        any.is(204, &format!("POST /v1/locks/{name}/release?token={}", tokens[0]), "");
         assert_eq!(any.is(200, &format!("GET /v1/locks/{name}"), "").json()["holders"], 0);
     }
 }
@@ -131,7 +131,7 @@ fn the_younger_transaction_of_a_circle_is_refused(any: &Balancer) {
     let mut waits = any.begin(&format!("POST /v1/locks/y?{older}"));
     waiters(any, "y", 1);
     any.fails(409, "deadlock", &format!("POST /v1/locks/x?{younger}"), "");
-    any.is(204, &format!("DELETE /v1/locks/y?token={token}"), "");
+    any.is(204, &format!("POST /v1/locks/y/release?token={token}"), "");
     assert_eq!(waits.answer().expect("it is answered").status, 200);
 }
 
@@ -151,7 +151,11 @@ fn one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any
             let shown = any.is(200, &format!("GET /v1/locks/{name}"), "");
             assert_eq!(shown.text("/held/0/fence"), fence.to_string());
             assert!(round % 2 == 1 || holder.swap(0, Ordering::SeqCst) == number, "two hold it");
-            any.is(204, &format!("DELETE /v1/locks/{name}?token={}", grant.text("/token")), "");
+            any.is(
+                204,
+                &format!("POST /v1/locks/{name}/release?token={}", grant.text("/token")),
+                "",
+            );
         }
     };
     std::thread::scope(|scope| {

@@ -50,7 +50,7 @@ fn a_poll_that_hangs_up_takes_nothing(any: &Balancer) {
     let poll = any.begin("POST /v1/queues/left/pop?wait=50s");
     any.until("GET /v1/queues/left", |answer| answer.json()["waiters"] == 1);
     drop(poll);
-    any.until("GET /v1/queues/left", |answer| answer.json()["waiters"] == 0);
+    any.until("GET /v1/queues/left", |answer| answer.status == 404);
     any.is(200, "POST /v1/queues/left/push", "work");
     assert_eq!(
         any.is(200, "POST /v1/queues/left/pop\nAccept: application/octet-stream", "").body,

@@ -63,7 +63,7 @@ enum Freshness {
     Near,
 }
 textual!(read Freshness, {
-    "pattern": "^(linearizable|near|version:[0-9]{1,20}|age:[0-9]{1,9}(ms|s|m|h))$",
+    "pattern": "^(linearizable|near|version:[0-9]{1,20}|age:([0-9]{1,12}\\.?[0-9]*|\\.[0-9]+)(ms|s|m|h|d)?)$",
     "examples": ["age:1s"],
 });
 
@@ -75,7 +75,7 @@ impl FromStr for Freshness {
             None if text == "near" => return Ok(Freshness::Near),
             None if text == "linearizable" => client::Freshness::Linearizable,
             Some(("version", version)) => client::Freshness::AtLeast(version.parse::<Decimal>()?.0),
-            Some(("age", age)) => client::Freshness::AtMost(age.parse::<Span>()?.0),
+            Some(("age", age)) => client::Freshness::AtMost(client::words::duration(age)?),
             _ => return Err("it is linearizable, near, version:N or age:DURATION".into()),
         }))
     }
@@ -84,7 +84,7 @@ impl FromStr for Freshness {
 /// A version in quotes.
 #[derive(Clone, Copy)]
 struct Tag(u64);
-textual!(read Tag, { "pattern": "^\"[0-9]{1,20}\"$", "examples": ["\"42\""] });
+textual!(read Tag, { "pattern": "^\"[0-9]{1,20}\"$" });
 
 impl FromStr for Tag {
     type Err = String;
@@ -323,21 +323,15 @@ async fn delete(ask: Ask, it: Delete, (): ()) -> Result<(), Problem> {
 
 /// A whole number with its sign.
 struct Signed(i64);
-textual!(Signed, { "pattern": "^-?[0-9]{1,19}$", "examples": ["1"] });
+textual!(read Signed, { "pattern": "^-?[0-9]{1,18}$", "examples": ["1"] });
 
 impl FromStr for Signed {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Signed, String> {
-        let is_plain = !text.starts_with('+') && text.trim_start_matches('-').len() <= 19;
+        let is_plain = !text.starts_with('+') && text.trim_start_matches('-').len() <= 18;
         let number = text.parse().ok().filter(|_| is_plain);
-        number.map(Signed).ok_or_else(|| format!("{text:?} is no whole number of 64 bits"))
-    }
-}
-
-impl fmt::Display for Signed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        number.map(Signed).ok_or_else(|| format!("{text:?} is no whole number of up to 18 digits"))
     }
 }
 
@@ -358,14 +352,16 @@ struct Increment {
 /// What a line has after an increment.
 #[derive(Serialize, JsonSchema)]
 struct Sum {
-    value: Signed,
+    /// A whole number, with its sign.
+    value: String,
 }
 
 impl Document for Sum {}
 
 async fn increment(ask: Ask, it: Increment, (): ()) -> Result<Sum, Problem> {
     let (by, ttl) = (it.by.map_or(1, |by| by.0), it.ttl.map(|ttl| ttl.0));
-    Ok(Sum { value: Signed(for_write(&ask, &it.key).await?.increment(&it.key.0, by, ttl).await?) })
+    let sum = for_write(&ask, &it.key).await?.increment(&it.key.0, by, ttl).await?;
+    Ok(Sum { value: sum.to_string() })
 }
 
 #[derive(Deserialize, JsonSchema)]

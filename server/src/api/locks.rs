@@ -29,7 +29,7 @@ pub fn routes() -> Vec<Route> {
             .leads_to(&["renew_lock", "release"], "token", "/token")
             .leads_to(&["break_lock"], "fence", "/fence"),
         Route::new("POST /v1/locks/{name}/renew", "renew_lock", "Renews the session that holds a lock, and says whether it still does. After 404 or 409 the lock is lost: stop what it protects.", renew),
-        Route::new("DELETE /v1/locks/{name}", "release", "Releases a lock. After 404 or 409 it was lost or released before.", release),
+        Route::new("POST /v1/locks/{name}/release", "release", "Releases a lock. After 404 or 409 it was lost or released before.", release),
         Route::new("POST /v1/locks/{name}/break", "break_lock", "Takes a lock away from whoever holds it. Who is next in line gets it.", take),
     ];
     routes.extend(looks::routes());

@@ -161,9 +161,13 @@ pub type Priority = Within<0, 255>;
 
 impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        match u32::deserialize(from)? {
-            number if (MIN..=MAX).contains(&number) => Ok(Within(number)),
-            number => Err(de::Error::custom(format!("it is {MIN} to {MAX}, not {number}"))),
+        // In JSON 7.0 is a whole number.
+        let number = f64::deserialize(from)?;
+        match number.fract() == 0.0 && (f64::from(MIN)..=f64::from(MAX)).contains(&number) {
+            true => Ok(Within(number as u32)),
+            false => {
+                Err(de::Error::custom(format!("{number} is no whole number from {MIN} to {MAX}")))
+            }
         }
     }
 }
@@ -191,9 +195,12 @@ impl FromStr for Decimal {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Decimal, String> {
-        let is_plain = text.len() <= 20 && text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text.parse().ok().filter(|_| is_plain);
-        number.map(Decimal).ok_or_else(|| format!("{text:?} is no decimal number below 2^64"))
+        let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
+        match is_plain && (1..=20).contains(&text.len()) {
+            // Nothing has so high a number, and as a limit it is none.
+            true => Ok(Decimal(text.parse().unwrap_or(u64::MAX))),
+            false => Err(format!("{text:?} is no decimal number of up to 20 digits")),
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::status::{
 use glommio::{LocalExecutorBuilder, Placement};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
+use std::time::Instant;
 
 fn facts() -> Facts {
     Facts {

@@ -108,7 +108,7 @@ impl Caller<'_> {
         self.fence = fence;
         self.ask(
             Step::Release,
-            format!("DELETE /v1/locks/{name}?token={}", grant.text("/token")),
+            format!("POST /v1/locks/{name}/release?token={}", grant.text("/token")),
             b"",
         )?;
 

@@ -14,7 +14,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use wire::Code;
 use wire::limits::{LABEL_BYTES_MAX, PARTITIONS_MAX, RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
 
-pub fn routes() -> [Route; 13] {
+pub fn routes() -> impl Iterator<Item = Route> {
+    of_topics().into_iter().chain(of_messages())
+}
+
+fn of_topics() -> [Route; 6] {
     [
         Route::new(
             "GET /v1/queues",
@@ -25,7 +29,7 @@ pub fn routes() -> [Route; 13] {
         Route::new(
             "GET /v1/queues/{topic}",
             "stats",
-            "Says how things stand with a queue or a topic.",
+            "Says how things stand with a queue or a topic. A plain queue is there while it has messages or consumers.",
             stats,
         ),
         Route::new(
@@ -52,6 +56,11 @@ pub fn routes() -> [Route; 13] {
             "Ends a pause.",
             async |ask, it, ()| pause(ask, it, false).await,
         ),
+    ]
+}
+
+fn of_messages() -> [Route; 7] {
+    [
         Route::new(
             "GET /v1/queues/{topic}/messages",
             "peek",
@@ -287,7 +296,17 @@ struct Which {
 }
 
 async fn stats(ask: Ask, it: Which, (): ()) -> Result<Queue, Problem> {
-    Ok(Queue::from(&ask.gateway.topic(&it.topic.0).await?.stats().await?))
+    find(&ask, &it.topic).await
+}
+
+/// A name that has nothing is more likely a mistake than an empty queue.
+async fn find(ask: &Ask, name: &Name) -> Result<Queue, Problem> {
+    let it = Queue::from(&ask.gateway.topic(&name.0).await?.stats().await?);
+    if it.policy.is_none() && it.ready + it.in_flight + it.delayed + it.waiters == 0 {
+        let why = format!("\"{name}\" is no topic, and has neither a message nor a consumer");
+        return Err(Problem::of(Code::TopicUnknown, why));
+    }
+    Ok(it)
 }
 
 async fn configure(ask: Ask, it: Which, Json(change): Json<Policy>) -> Result<Policy, Problem> {
@@ -353,6 +372,9 @@ async fn peek(ask: Ask, it: Peek, side: Side) -> Result<Messages, Problem> {
         left = if letters.is_empty() { 0 } else { left.saturating_sub(letters.len() as u32) };
         bytes += letters.iter().map(|letter| letter.payload.len()).sum::<usize>();
         messages.extend(letters.iter().map(|letter| Message::of(letter, None)));
+    }
+    if messages.is_empty() {
+        find(&ask, &it.topic).await?;
     }
     Ok(Messages { messages })
 }
@@ -476,6 +498,9 @@ async fn schedules(ask: Ask, it: Which, (): ()) -> Result<Schedules, Problem> {
         }
     };
     let all = ask.gateway.topic(&it.topic.0).await?.schedules().await?;
+    if all.is_empty() {
+        find(&ask, &it.topic).await?;
+    }
     Ok(Schedules { schedules: all.into_iter().map(shown).collect() })
 }
 
