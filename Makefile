@@ -142,6 +142,10 @@ chaos: release ## Real nodes under faults and load, 3 then 5 of them, 14 minutes
 	$(BENCH) chaos --nodes 5 --minutes 6 --seed $(SEED) --json "$(REPORTS)/chaos/5-nodes.json"
 	$(BENCH) chaos --nodes 3 --minutes 0 --kills 20 --seed $(SEED) --json "$(REPORTS)/chaos/kills.json"
 
+.PHONY: networks
+networks: ## Real nodes in network namespaces: addresses, silence, distance, restarts, probes; 2 minutes (as root; needs ip, nft, vde)
+	$(CARGO) test --workspace --all-features --test main -- networks:: --ignored --test-threads 6 --show-output
+
 .PHONY: upgrade
 upgrade: ## Roll a live cluster from an older version to this one under load (OLDER=commit)
 	.ci/upgrade "$(TARGET)" "$(OLDER)"

@@ -8,14 +8,14 @@ pub use crate::watch::{Change, Watch};
 use crate::connection::{dial, visit};
 use crate::core::Map;
 use crate::error::{Error, text_of};
-use crate::limits::{ADMIN_ANSWER_MAX, ADMIN_CALL_MAX, CONNECT_MAX, REDIRECTS_AT_ONCE};
+use crate::limits::{ADMIN_ANSWER_MAX, ADMIN_CALL_MAX, CONNECT_MAX, REACH_MAX, REDIRECTS_AT_ONCE};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN};
 use crate::probe::ask;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use wire::message::{Done, Error as Refusal, LeaderMove, NodeAdd, NodeDrain, NodeForget};
 use wire::message::{Topology as Ask, TopologyReply, Welcome};
-use wire::peer::PeerHello;
+use wire::peer::{PeerHello, Reach};
 use wire::topology::{Node, Placement, engine_of_group};
 use wire::{Code, Kind};
 
@@ -70,6 +70,22 @@ pub enum Joins {
     InPlace,
 }
 
+/// Whom a node meets at an address.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Met {
+    /// This node.
+    Node(Present),
+    /// Nobody, for this reason.
+    Nobody(String),
+}
+
+impl From<PeerHello> for Present {
+    fn from(PeerHello { cluster, incarnation, node, engines, .. }: PeerHello) -> Present {
+        let told = |id: [u8; 16]| (id != [0; 16]).then_some(id);
+        Present { node, incarnation: told(incarnation), engines, cluster: told(cluster) }
+    }
+}
+
 /// Asks the node at `address` who it is, whether it belongs to a cluster yet or not.
 ///
 /// # Errors
@@ -92,10 +108,7 @@ fn meet(address: &str) -> Result<Present, String> {
     let said = ask(&stream, &mut Vec::new(), PeerHello::KIND, 0, |out| hello.encode(out));
     let refused = match said {
         Ok((PeerHello::KIND, body)) => {
-            let PeerHello { cluster, incarnation, node, engines, .. } =
-                PeerHello::decode(&body).map_err(|e| e.to_string())?;
-            let cluster = (cluster != [0; 16]).then_some(cluster);
-            return Ok(Present { node, incarnation: Some(incarnation), engines, cluster });
+            return Ok(PeerHello::decode(&body).map_err(|e| e.to_string())?.into());
         }
         Ok((Refusal::KIND, body)) => text_of(&Refusal::decode(&body).map_err(|e| e.to_string())?),
         Ok((kind, _)) => format!("kind {:#x} came where a hello was due", kind.0),
@@ -107,6 +120,38 @@ fn meet(address: &str) -> Result<Present, String> {
             Ok(Present { node, incarnation: None, engines, cluster: Some(cluster) })
         }
         Err(why) => Err(format!("{why}; as a node it was told: {refused}")),
+    }
+}
+
+/// Asks each of the `nodes`, all at once, whom it meets at `address`. The answers stand in line with them: an
+/// [`Error::Connect`] for a node that does not answer, or whose version does not know the question.
+pub fn reach(nodes: &[Node], address: &str) -> Vec<Result<Met, Error>> {
+    let ask = |node: &Node| {
+        let failed = |why| Error::Connect { tried: format!("{}: {why}", node.address) };
+        reach_from(&node.address, address).map_err(failed)
+    };
+    std::thread::scope(|scope| {
+        let asked: Vec<_> = nodes.iter().map(|node| scope.spawn(move || ask(node))).collect();
+        asked.into_iter().map(|it| it.join().expect("a question does not panic")).collect()
+    })
+}
+
+fn reach_from(node: &str, address: &str) -> Result<Met, String> {
+    let stream = dial(node)?;
+    stream.set_read_timeout(Some(REACH_MAX)).map_err(|e| e.to_string())?;
+    let reach = Reach { address: address.as_bytes() };
+    match ask(&stream, &mut Vec::new(), Reach::KIND, 1, |out| reach.encode(out))? {
+        (PeerHello::KIND, body) => {
+            Ok(Met::Node(PeerHello::decode(&body).map_err(|e| e.to_string())?.into()))
+        }
+        (Refusal::KIND, body) => {
+            let refusal = Refusal::decode(&body).map_err(|e| e.to_string())?;
+            match Code::from_number(refusal.code) {
+                Some(Code::Unavailable) => Ok(Met::Nobody(text_of(&refusal))),
+                _ => Err(text_of(&refusal)),
+            }
+        }
+        (kind, _) => Err(format!("kind {:#x} came where a hello was due", kind.0)),
     }
 }
 
@@ -140,7 +185,7 @@ pub fn topology(addresses: &[String]) -> Result<Topology, Error> {
 }
 
 /// Makes a node one of the cluster's, some of whose nodes are at `addresses`. What it is to keep moves to
-/// it afterwards.
+/// it afterwards. A node that the cluster knows with this incarnation gets this address.
 ///
 /// # Errors
 /// [`Error::Refused`], [`Error::Deadline`] and [`Error::OutcomeUnknown`] after 20 seconds.

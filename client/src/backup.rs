@@ -5,7 +5,7 @@
 //! at different ones. `tercetd restore` makes a new cluster of the file, which [`wire::backup`] draws.
 //!
 //! A group whose leader goes away, or whose connection breaks, is asked for again. The file has its name only once it is
-//! whole and on the disk.
+//! whole, on the disk, and was read back.
 
 use crate::admin::{self, Open, Tried, attempt, bring};
 use crate::error::{Error, text_of};
@@ -339,6 +339,8 @@ impl Partial {
     /// Ends the backup: it is on the disk under its name once this returns.
     fn finish(mut self) -> Result<(), Failure> {
         self.file().sync_all().map_err(|why| self.failed(why))?;
+        // What has the name now may be the last good one.
+        verify(&self.new)?;
         let above = self.last.parent().filter(|above| !above.as_os_str().is_empty());
         let above = File::open(above.unwrap_or(Path::new(".")));
         let named = std::fs::rename(&self.new, &self.last).and_then(|()| above?.sync_all());

@@ -7,4 +7,5 @@ mod dependencies;
 mod fake;
 mod looks;
 mod run;
+mod series;
 mod tool;

@@ -13,7 +13,7 @@ use wire::message::{
 };
 
 /// The tool. It heeds signals even where whoever runs the tests was told to ignore them, as by `nohup`.
-fn tercet(fake: &Fake, args: &[&str]) -> Command {
+pub fn tercet(fake: &Fake, args: &[&str]) -> Command {
     let mut command = Command::new("env");
     command.args(["--default-signal=HUP,INT,QUIT,TERM", env!("CARGO_BIN_EXE_tercet")]);
     command.args(args).env("TERCET_SERVERS", fake.addresses().join(","));

@@ -35,7 +35,7 @@ const DRIFT_PPM_MAX: u64 = 100_000;
 /// followers campaign against leaders that are well.
 const ROUND_TRIPS_MIN: u32 = 4;
 /// So many words in a row took as long before that is believed: ten a second are said.
-const LONG_WAYS_MIN: u32 = 20;
+const LONG_WAYS_MIN: usize = 20;
 /// How often it is told.
 const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
 /// How long clocks are not trusted after one was seen to drift.
@@ -65,24 +65,25 @@ struct Twin {
     /// Its stamp that was heard last, and when.
     heard: Option<(u64, Time)>,
     round_trip: Option<Duration>,
-    /// How many words in a row took too long, and how long the fastest of them took.
-    long_ways: (u32, Duration),
+    /// How many words in a row took too long, and how long the last of them took.
+    long_ways: (usize, [Duration; LONG_WAYS_MIN]),
     suspicion: Suspicion,
     drift: Drift,
 }
 
 impl Twin {
     /// How long the way is, if it was too long for this election timeout for a while. One word that waits somewhere
-    /// says nothing.
+    /// says nothing, and nor does one that is lucky: it is the median.
     fn long_way(&mut self, timeout_min: Duration) -> Option<Duration> {
-        let round_trip = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min);
-        let (count, fastest) = self.long_ways;
-        self.long_ways = match round_trip {
-            Some(long) if count > 0 => (count.saturating_add(1), fastest.min(long)),
-            Some(long) => (1, long),
-            None => (0, Duration::ZERO),
+        let (count, took) = &mut self.long_ways;
+        let Some(long) = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min) else {
+            *count = 0;
+            return None;
         };
-        (self.long_ways.0 >= LONG_WAYS_MIN).then_some(self.long_ways.1)
+        took[*count % LONG_WAYS_MIN] = long;
+        *count += 1;
+        let mut sorted = *took;
+        (*count >= LONG_WAYS_MIN).then(|| *sorted.select_nth_unstable(LONG_WAYS_MIN / 2).1)
     }
 }
 
@@ -228,6 +229,16 @@ mod tests {
             peers.status(Time(1)).next().unwrap().round_trip,
             Some(Duration::from_millis(90))
         );
+    }
+
+    #[test]
+    fn a_way_that_varies_is_told_by_its_usual_length() {
+        let mut twin = Twin::default();
+        let told = [40, 900].into_iter().chain([80; 18]).map(|ms| {
+            twin.round_trip = Some(Duration::from_millis(ms));
+            twin.long_way(Duration::from_millis(150))
+        });
+        assert!(told.flatten().eq([Duration::from_millis(80)]));
     }
 
     #[test]

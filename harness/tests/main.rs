@@ -12,6 +12,7 @@ mod lines;
 mod locks;
 mod monitoring;
 mod near;
+mod networks;
 mod nodes;
 mod processes;
 mod queue_tool;

@@ -212,14 +212,7 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
         .map_err(|e| Failure::System(format!("signals can't be watched: {e}")))?;
     let bound = listener.local_addr().map_err(|e| Failure::Birth(BirthError::Listen(e)))?;
     let advertised = config.advertised(bound);
-    if bound.ip().is_unspecified()
-        && config.advertise.is_none()
-        && config.peers.address(config.node).is_none()
-    {
-        warn!(
-            "this node listens on every address, and tells clients to go to {advertised}: only those on this machine can. For others give --advertise HOST:PORT"
-        );
-    }
+    tell_if_moved(&manifest, &advertised);
     let founder = Newborn {
         listener: &listener,
         dir: Arc::clone(&dir),
@@ -434,6 +427,17 @@ fn tell_what_is_kept(config: &Config, manifest: &Manifest) {
     {
         let kept = manifest.writer;
         info!("wal stays {kept}, as the data directory was made, and is not {asked}");
+    }
+}
+
+/// Says what to do when the cluster sends clients elsewhere than where this node is.
+fn tell_if_moved(manifest: &Manifest, advertised: &str) {
+    let (node, nodes) = (manifest.node, manifest.known_nodes());
+    let known = nodes.as_ref().and_then(|nodes| nodes.node(node)).map(|known| &known.address);
+    if let Some(known) = known.filter(|known| *known != advertised) {
+        warn!(
+            "this node is at {advertised}, and the cluster sends clients and nodes to {known}. If it has moved: `tercet cluster move-node {node} {advertised}`. If not, start it with --advertise {known}"
+        );
     }
 }
 

@@ -72,6 +72,13 @@ messages! { PEERS:
         held: u64 = 50_000_000,
     }
 
+    /// Asks a node whom it meets at an address. Anybody may send it, as a connection's first and only frame. Answered
+    /// with the [`PeerHello`] of who is there, or as `unavailable`. A node of a cluster tells no incarnation: all zero.
+    0x106 Reach<'a> {
+        /// Where to look: UTF-8 "host:port".
+        address: bytes = b"10.0.0.4:7400",
+    }
+
     /// Asks for a vote, or (pre-vote) whether one would be given.
     0x110 Vote {
         /// The term that is campaigned for.

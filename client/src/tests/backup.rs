@@ -185,3 +185,19 @@ fn what_another_backup_left_behind_is_not_written_to() {
     take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| ()).unwrap();
     assert_eq!(std::fs::read(&beside).unwrap(), b"kept");
 }
+
+#[test]
+fn a_backup_that_is_damaged_while_it_is_written_does_not_replace_a_good_one() {
+    use std::os::unix::fs::FileExt;
+    let (fake, temp) = (three_nodes(), Temp::new());
+    let good = take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| ()).unwrap();
+    let damage = &mut |_| {
+        let partial = temp.beside().into_iter().find(|name| name.ends_with(".tmp")).unwrap();
+        let file = std::fs::File::options().write(true).open(temp.0.with_file_name(partial));
+        file.unwrap().write_all_at(b"damage", 200).unwrap();
+    };
+    let failed = take(&fake.addresses(), &temp.0, PATIENCE, damage).unwrap_err();
+    assert!(matches!(failed, Failure::Damaged { .. }), "{failed}");
+    assert_eq!(verify(&temp.0).unwrap(), good);
+    assert_whole(&temp);
+}

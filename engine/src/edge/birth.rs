@@ -31,9 +31,12 @@
 //! Nobody proves who they are: whoever reaches an empty node's port can found a cluster with it. That
 //! comes with authentication.
 
+mod scouts;
 mod talk;
 #[cfg(test)]
 mod tests;
+
+pub use scouts::Scouts;
 
 use super::config::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, FOUNDERS_MAX, Peers, SHARDS_MAX};
 use super::manifest::{DataDir, DirError, Manifest, new_cluster};

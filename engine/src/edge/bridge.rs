@@ -130,6 +130,13 @@ pub enum ToControl {
         /// Which engine.
         engine: u32,
     },
+    /// Somebody asks whom this node meets at an address: look, and answer.
+    Reach {
+        /// Its connection, of which the data plane knows no more.
+        asker: OwnedFd,
+        /// What it asks.
+        question: Question,
+    },
     /// The cluster's nodes have changed: keep them in the manifest. The data plane itself passes them on between
     /// its engines.
     Nodes {
@@ -143,6 +150,14 @@ pub enum ToControl {
         /// The state.
         status: EngineStatus,
     },
+}
+
+/// What a [`wire::peer::Reach`] asks.
+pub struct Question {
+    /// The request's id, for the answer.
+    pub request: u64,
+    /// Where to look.
+    pub address: String,
 }
 
 /// To an engine's thread, followed by a ring of its doorbell.

@@ -20,7 +20,7 @@ use crate::limits::UNIT_BYTES_MAX;
 use crate::raft;
 use clap::{Parser, Subcommand};
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ EXAMPLES:
 
   A new cluster of this node alone, from a backup that `tercet cluster backup` took:
       tercetd restore tercet.backup --data-dir ./data --advertise a.example:7400
-      tercetd --data-dir ./data
+      tercetd --data-dir ./data --advertise a.example:7400
 
   What this node has, after the others were lost for good (docs/recover.md):
       tercetd recover tercet.backup --data-dir ./data
@@ -223,7 +223,8 @@ settings! {
     /// have engines together [default: 3 for each of a node's engines, or as many as founders if more]
     #[arg(long, env = "TERCET_SHARDS", value_name = "N", help_heading = "Identity")]
     shards: u32,
-    /// Where clients and nodes connect [default: 0.0.0.0:7400]
+    /// Where clients and nodes connect. Every address, 0.0.0.0, needs --advertise or --peers
+    /// [default: 0.0.0.0:7400 with one of these, else 127.0.0.1:7400]
     #[arg(long, env = "TERCET_LISTEN", value_name = "ADDR:PORT", help_heading = "Network")]
     listen: SocketAddr,
     /// How others reach this node [default: its entry in --peers, else the listen address]
@@ -414,6 +415,9 @@ impl Config {
         let ms = |set: Option<u32>, default: u32| {
             Duration::from_millis(u64::from(set.unwrap_or(default)))
         };
+        // A node that is not told how others reach it is for this machine alone.
+        let is_local = s.advertise.is_none() && peers.is_empty();
+        let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         let config = Config {
             node: NodeId(s.node.unwrap_or(1)),
             peers,
@@ -421,7 +425,7 @@ impl Config {
             engines,
             engines_asked: s.engines,
             shards: s.shards.unwrap_or_else(shards),
-            listen: s.listen.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 7400))),
+            listen: s.listen.unwrap_or_else(|| SocketAddr::from((ip, 7400))),
             advertise: s.advertise,
             http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 7480))),
             http_connections: s.http_connections,
@@ -468,9 +472,6 @@ impl Config {
         }
         if let Some(listed) = self.peers.address(self.node) {
             return listed.to_owned();
-        }
-        if bound.ip().is_unspecified() {
-            return format!("127.0.0.1:{}", bound.port());
         }
         bound.to_string()
     }
@@ -555,10 +556,7 @@ impl Config {
                 self.node
             ));
         }
-        if let Some(said) = &self.advertise {
-            values::host_port(said)
-                .map_err(|why| ConfigError::Invalid(format!("advertise: {why}")))?;
-        }
+        self.check_advertised()?;
         if self.listen == self.http && self.listen.port() != 0 {
             return invalid(format!("listen and http are both {}; give each its own", self.http));
         }
@@ -572,6 +570,21 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// Clients are sent to the address that a node advertises, so that must name a machine.
+    fn check_advertised(&self) -> Result<(), ConfigError> {
+        if let Some(said) = &self.advertise {
+            values::host_port(said)
+                .map_err(|why| ConfigError::Invalid(format!("advertise: {why}")))?;
+        }
+        match self.advertised(self.listen).parse::<SocketAddr>() {
+            Ok(address) if address.ip().is_unspecified() => Err(ConfigError::Invalid(format!(
+                "{address} is every address of this machine, and clients can't be sent there. Say how they reach this node: --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all are on this machine",
+                port = address.port()
+            ))),
+            _ => Ok(()),
+        }
     }
 }
 

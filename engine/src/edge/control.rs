@@ -19,6 +19,7 @@ mod pages;
 mod questions;
 mod works;
 
+use super::birth::Scouts;
 use super::bridge::{Fatal, Inbox, Post, ToControl, ToCore};
 use super::counters::Counters;
 use super::data::DataPlane;
@@ -215,6 +216,7 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
                         deliver(&manifests, nodes).await;
                     }
                 }
+                ToControl::Reach { asker, question } => state.scouts.send(asker.into(), question),
                 ToControl::Report { engine } => report(&state, engine),
                 ToControl::Status { ticket, status } => state.questions.answer(ticket, status),
             }
@@ -373,6 +375,7 @@ struct State {
     notes: Cell<NoteCounts>,
     fatal: RefCell<Option<Fatal>>,
     questions: Questions,
+    scouts: Scouts,
     /// When people were told that the way to a node is too long.
     long_way_told: Cell<Option<Instant>>,
     /// Whether all groups that are to be here were here once.
@@ -390,6 +393,7 @@ impl State {
             notes: Cell::default(),
             fatal: RefCell::default(),
             questions: Questions::default(),
+            scouts: Scouts::default(),
             long_way_told: Cell::default(),
             was_whole: Cell::default(),
             leave: Cell::new(Leave::Stays),

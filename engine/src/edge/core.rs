@@ -134,8 +134,8 @@ pub(super) struct Core {
     /// Used again and again: connections to be closed, leaders to be passed on.
     indices: Vec<u32>,
     overdue: Vec<(ConnId, Overdue)>,
-    /// When it was logged last that an accept failed.
-    complained_at: Option<Time>,
+    want_of_descriptors: sockets::Want,
+    want_of_seats: sockets::Want,
     learned: Vec<News>,
     /// By thread: nodes of which it was not told yet.
     untold: Vec<Option<Arc<[u8]>>>,
@@ -183,7 +183,8 @@ impl Core {
             frames: 0,
             indices: Vec::new(),
             overdue: Vec::new(),
-            complained_at: None,
+            want_of_descriptors: sockets::Want::default(),
+            want_of_seats: sockets::Want::default(),
             learned: Vec::new(),
             untold: vec![None; common.posts.len()],
             stop_by: None,

@@ -35,7 +35,7 @@
 //!
 //! # Left out
 //!
-//! Loss, delay and reordering of packets (the simulator has them on messages; TCP hides them here),
+//! Loss, delay and reordering of packets (the simulator has them on messages, and `make networks` by themselves),
 //! skewed clocks, power loss: a killed process leaves its pages to the kernel.
 
 pub mod agent;

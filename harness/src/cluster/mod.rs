@@ -14,6 +14,7 @@
 
 pub mod ask;
 mod config;
+mod homes;
 pub mod http;
 pub mod launch;
 pub mod place;
@@ -428,8 +429,6 @@ impl Cluster {
         let mut arguments: Vec<String> = vec![
             "--node".into(),
             process.node.to_string(),
-            "--peers".into(),
-            peers,
             "--listen".into(),
             process.address.to_string(),
             "--http".into(),
@@ -444,6 +443,7 @@ impl Cluster {
                 arguments.extend([flag.to_string(), value]);
             }
         };
+        set("--peers", peers);
         set("--cores", self.config.cores.to_string());
         if let Some(shards) = self.config.shards {
             set("--shards", shards.to_string());

@@ -10,6 +10,7 @@ use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use client::words::duration;
 use client::{Client, Config};
 use std::ffi::OsString;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -342,7 +343,8 @@ pub enum Cluster {
     ///
     /// Start the node first: with an id that no node of the cluster has, an empty data directory, as many
     /// engines as the others, and --peers that name nodes of the cluster and itself, so that it founds none
-    /// of its own. A node that was drained and not yet removed is taken back.
+    /// of its own. A node that was drained and not yet removed is taken back. Nothing is done unless each node
+    /// that answers meets the new one at HOST:PORT.
     #[command(after_help = "Examples:\n  tercet cluster add-node 10.0.0.4:7400\n  \
         tercet cluster add-node 10.0.0.4:7400 --no-wait && tercet cluster status")]
     AddNode {
@@ -354,6 +356,22 @@ pub enum Cluster {
         no_wait: bool,
         /// How long to wait for the replicas to move
         #[arg(long, default_value = "10m", value_parser = duration)]
+        timeout: Duration,
+    },
+    /// Tell the cluster that a node has another address, and wait until it is heard there
+    ///
+    /// Start the node there first, with its data directory. Nodes and clients follow. Nothing is done unless each
+    /// node that answers meets it at HOST:PORT.
+    #[command(after_help = "Example:\n  tercet cluster move-node 2 10.0.1.2:7400")]
+    MoveNode {
+        /// The node's id
+        #[arg(value_name = "ID")]
+        node: u32,
+        /// Where it is now
+        #[arg(value_name = "HOST:PORT", value_parser = address)]
+        address: String,
+        /// How long to wait for its groups to hear it
+        #[arg(long, default_value = "2m", value_parser = duration)]
         timeout: Duration,
     },
     /// Move all replicas off a node, then remove it
@@ -393,17 +411,27 @@ pub enum Cluster {
     },
     /// Back the cluster up into a file, while it serves
     ///
-    /// All that was acknowledged before the backup began is in it, and each shard is as it was at one moment. FILE is replaced
+    /// All that was acknowledged before the backup began is in it, and each shard is as it was at one moment. A file is replaced
     /// only once the backup is whole. `tercetd restore` makes a new cluster of it.
+    ///
+    /// With --keep, PATH is a directory, and each backup gets a name of its own there. Older ones of the same cluster are
+    /// removed once a new one is whole.
     #[command(after_help = "Examples:\n  tercet cluster backup /backups/tercet-$(date +%F)\n  \
-        tercet cluster backup --verify /backups/tercet-2026-01-31")]
+        tercet cluster backup --verify /backups/tercet-2026-01-31\n  \
+        tercet cluster backup /backups --keep 24 --every 1h")]
     Backup {
-        /// The file to write
-        #[arg(value_name = "FILE")]
-        file: PathBuf,
-        /// Only check that FILE is a whole backup; no cluster is needed
-        #[arg(long)]
+        /// The file to write; with --keep, the directory
+        #[arg(value_name = "PATH")]
+        path: PathBuf,
+        /// Only check that PATH is a whole backup; no cluster is needed
+        #[arg(long, conflicts_with = "keep")]
         verify: bool,
+        /// Keep the newest N backups of this cluster in the directory PATH
+        #[arg(long, value_name = "N")]
+        keep: Option<NonZeroUsize>,
+        /// Take one so often, until this is stopped
+        #[arg(long, requires = "keep", value_parser = period)]
+        every: Option<Duration>,
         /// How long one group may give nothing before the backup is given up
         #[arg(long, default_value = "2m", value_parser = duration)]
         timeout: Duration,
@@ -444,6 +472,13 @@ fn address(text: &str) -> Result<String, String> {
         Ok(port) if port > 0 && !host.is_empty() => Ok(String::from(text)),
         _ => Err(wrong()),
     }
+}
+
+/// A duration after which something is done again.
+fn period(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(366 * 86_400);
+    let period = Some(duration(text)?).filter(|period| allowed.contains(period));
+    period.ok_or_else(|| format!("{text:?} is not between 1s and 366d"))
 }
 
 #[cfg(test)]

@@ -4,7 +4,9 @@
 //! moves its own replicas. The tool says what is wanted, and watches. So whatever is interrupted here goes on,
 //! and running it again watches on.
 
+mod addresses;
 mod backup;
+mod series;
 pub mod table;
 
 use crate::Done;
@@ -15,6 +17,7 @@ use client::survey::{self, Group, State, View, Vote, look};
 use client::words::ranges;
 use client::{Code, Error};
 use serde_json::{Value, json};
+use series::Series;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -42,10 +45,19 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         Cluster::ReplaceNode { node, address, timeout } => {
             tool.replace(*node, address, *timeout)?
         }
+        Cluster::MoveNode { node, address, timeout } => tool.relocate(*node, address, *timeout)?,
         Cluster::TransferLeader { group, node } => tool.transfer(*group, *node)?,
-        Cluster::Backup { file, verify: true, .. } => backup::verify(file)?,
-        Cluster::Backup { file, timeout, .. } => {
-            backup::take(&common.servers, file, *timeout, output)?
+        Cluster::Backup { path, verify: true, .. } => backup::verify(path)?,
+        Cluster::Backup { path, keep: None, timeout, .. } => {
+            backup::take(&common.servers, path, *timeout, output)?
+        }
+        Cluster::Backup { path, keep: Some(keep), every, timeout, .. } => {
+            let series = Series::open(path, *keep)?;
+            let take = || series.take(&common.servers, *timeout, output);
+            match every {
+                Some(period) => return series.repeat(*period, take, output),
+                None => take()?,
+            }
         }
     };
     output.result(&done.document, &done.text)?;
@@ -82,6 +94,8 @@ struct Candidate {
     node: u32,
     incarnation: [u8; 16],
     engines: u32,
+    /// The cluster that it is to be of.
+    cluster: [u8; 16],
     /// Whether it belongs to this cluster by its own word.
     belongs: bool,
 }
@@ -118,13 +132,16 @@ impl Tool<'_> {
         let known = known.filter(|_| candidate.belongs);
         let address = known.map_or(address, |node| node.address.as_str());
         if known.is_some() {
-            self.output.note(&format!("node {id} belongs to this cluster already"))?;
+            self.output.note(&format!(
+                "node {id} belongs to this cluster already, at {address}; move-node gives it another address"
+            ))?;
         }
         self.join(&candidate, address, Joins::New)?;
         self.await_node(id, address, &candidate, &[], wait)
     }
 
     fn join(&mut self, candidate: &Candidate, address: &str, joins: Joins) -> Result<(), Failure> {
+        self.check_reach(candidate, address)?;
         let Candidate { node, incarnation, engines, .. } = *candidate;
         let joiner = Joiner { node, incarnation, engines, address };
         let added = admin::node_add(&self.servers, &joiner, joins).map_err(|error| match error {
@@ -403,7 +420,8 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
             None => return fail(format!("{address} does not tell its status. Try again")),
         },
     };
-    Ok(Candidate { node, incarnation, engines, belongs: present.cluster.is_some() })
+    let (cluster, belongs) = (topology.cluster, present.cluster.is_some());
+    Ok(Candidate { node, incarnation, engines, cluster, belongs })
 }
 
 /// The incarnation that a node of a cluster tells in its status.

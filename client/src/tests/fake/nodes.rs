@@ -6,7 +6,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use wire::message::*;
-use wire::peer::PeerHello;
+use wire::peer::{PeerHello, Reach};
 use wire::{Code, Kind};
 
 /// How long replicas take to move.
@@ -111,6 +111,8 @@ impl Memory {
         let elsewhere = (meta_leader != node).then(|| refusal(Code::NotLeader, 0, meta_leader));
         Some(match kind {
             Hello::KIND if unborn => refusal(Code::NotReady, 100, 0),
+            // As a version does that is older than the question.
+            Reach::KIND => refusal(Code::BadMessage, 0, 0),
             PeerHello::KIND if !unborn => refusal(Code::WrongCluster, 0, 0),
             PeerHello::KIND => {
                 let incarnation = [Nodes::life(&self.nodes.lives, node); 16];

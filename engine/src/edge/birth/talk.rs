@@ -1,4 +1,4 @@
-//! One conversation between nodes before the birth: whole frames over a blocking socket, with a limit
+//! One conversation between nodes that have no link: whole frames over a blocking socket, with a limit
 //! on every wait.
 
 use super::Shared;
@@ -6,8 +6,9 @@ use crate::ids::ClusterId;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
+use wire::header::VERSION;
 use wire::limits::ERROR_TEXT_BYTES_MAX;
-use wire::message::Error;
+use wire::message::{Error, Hello, Welcome};
 use wire::peer::{Birth, Nodes, PeerHello};
 use wire::{Code, Header, Kind, WireError};
 
@@ -58,6 +59,32 @@ pub fn ask_within(address: &str, hello: &PeerHello, time: Duration) -> Result<Pe
     Talk::open(address, time)?.hello(hello)
 }
 
+/// Asks the node at `address` who it is, and does not say who asks.
+pub fn who_is_at(address: &str, time: Duration) -> Result<PeerHello, Silence> {
+    let (zero, version) = ([0; 16], VERSION);
+    let nobody =
+        PeerHello { cluster: zero, incarnation: zero, node: 0, engine: 0, engines: 0, version };
+    match ask_within(address, &nobody, time) {
+        // A node of a cluster speaks with that cluster's nodes alone; to a client it says who it is.
+        Err(Silence::Refused { .. }) => {}
+        answer => return answer,
+    }
+    let hello = Hello {
+        cluster: zero,
+        client: zero,
+        engine: 0,
+        version_min: version,
+        version_max: version,
+        name: b"scout",
+        credentials: b"",
+    };
+    let mut talk = Talk::open(address, time)?;
+    talk.say(Hello::KIND, |b| hello.encode(b))?;
+    let Welcome { cluster, node, engines, .. } =
+        Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)?;
+    Ok(PeerHello { cluster, node, engines, ..nobody })
+}
+
 /// Tells the node at `address` of a birth, and returns once it says that it belongs to the cluster.
 pub fn tell(address: &str, hello: &PeerHello, birth: &Birth<'_>) -> Result<(), Silence> {
     tell_all(address, hello, &[], birth)
@@ -101,7 +128,8 @@ fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Silenc
     Silence::Gone(io::Error::new(ErrorKind::InvalidData, why))
 }
 
-struct Talk {
+/// A conversation.
+pub struct Talk {
     stream: TcpStream,
     /// Bytes read; the first `used` belong to the frame that was heard last.
     bytes: Vec<u8>,
@@ -115,8 +143,10 @@ impl Talk {
     fn open(address: &str, time: Duration) -> io::Result<Talk> {
         let until = Instant::now() + time;
         let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
-        for address in address.to_socket_addrs()? {
-            let left = until.saturating_duration_since(Instant::now());
+        let addresses = Vec::from_iter(address.to_socket_addrs()?);
+        for (untried, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
+            // Each gets its share: one that swallows the attempt leaves time for the next.
+            let left = until.saturating_duration_since(Instant::now()) / untried;
             if left.is_zero() {
                 break;
             }
@@ -128,7 +158,8 @@ impl Talk {
         Err(last)
     }
 
-    fn over(stream: TcpStream, time: Duration) -> io::Result<Talk> {
+    /// Over a connection that stands; all that is heard comes within `time`.
+    pub fn over(stream: TcpStream, time: Duration) -> io::Result<Talk> {
         stream.set_nodelay(true)?;
         stream.set_nonblocking(false)?;
         stream.set_write_timeout(Some(time))?;
@@ -142,16 +173,21 @@ impl Talk {
     }
 
     fn hear_hello(&mut self) -> Result<PeerHello, Silence> {
+        PeerHello::view(self.hear_answer(PeerHello::KIND)?).map_err(malformed)
+    }
+
+    /// Waits for an answer of this kind, and gives its body.
+    fn hear_answer(&mut self, kind: Kind) -> Result<&[u8], Silence> {
         let (header, body) = self.hear()?.map_err(malformed)?;
         if header.kind == Error::KIND {
             let error = Error::view(body).map_err(malformed)?;
             let text = String::from_utf8_lossy(error.text).into_owned();
             return Err(Silence::Refused { code: error.code, text });
         }
-        if header.kind != PeerHello::KIND {
+        if header.kind != kind {
             return Err(malformed("it answered something else"));
         }
-        PeerHello::view(body).map_err(malformed)
+        Ok(body)
     }
 
     /// Hears what a node of the cluster says after its hello: who the nodes are, and the birth.
@@ -217,11 +253,20 @@ impl Talk {
         Ok(true)
     }
 
-    fn refuse(&mut self, request: u64, code: Code) -> io::Result<()> {
+    /// Answers a request with somebody's hello.
+    pub fn answer_hello(&mut self, request: u64, hello: &PeerHello) -> io::Result<()> {
+        let mut out = Vec::new();
+        wire::frame(&mut out, &Header::new(PeerHello::KIND, request), |b| hello.encode(b));
+        self.stream.write_all(&out)
+    }
+
+    /// Refuses a request, with the code's own advice.
+    pub fn refuse(&mut self, request: u64, code: Code) -> io::Result<()> {
         self.refuse_with(request, code, code.advice())
     }
 
-    fn refuse_with(&mut self, request: u64, code: Code, text: &str) -> io::Result<()> {
+    /// Refuses a request.
+    pub fn refuse_with(&mut self, request: u64, code: Code, text: &str) -> io::Result<()> {
         let text = &text.as_bytes()[..text.len().min(ERROR_TEXT_BYTES_MAX)];
         let error = Error { code: code.number(), retry_ms: 100, node: 0, engine: 0, text };
         let mut out = Vec::new();

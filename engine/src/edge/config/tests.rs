@@ -120,9 +120,26 @@ fn malformed_values_are_refused() {
 
 #[test]
 fn a_node_is_reached_as_it_says_else_as_it_is_listed_else_where_it_is_bound() {
-    let bound = "0.0.0.0:7400".parse().unwrap();
+    let bound = "10.0.0.1:7400".parse().unwrap();
     let at = |line: &str| Config::load(&arguments(line)).unwrap().advertised(bound);
     assert_eq!(at("tercetd --advertise x:1 --peers 1=y:2"), "x:1");
     assert_eq!(at("tercetd --peers 1=y:2"), "y:2");
-    assert_eq!(at("tercetd"), "127.0.0.1:7400");
+    assert_eq!(at("tercetd --listen 10.0.0.1:0"), "10.0.0.1:7400");
+}
+
+#[test]
+fn a_node_listens_beyond_its_machine_only_once_it_is_told_how_it_is_reached() {
+    let listen = |line: &str| Config::load(&arguments(line)).map(|it| it.listen.to_string());
+    assert_eq!(listen("tercetd").unwrap(), "127.0.0.1:7400");
+    assert_eq!(listen("tercetd --advertise x:1").unwrap(), "0.0.0.0:7400");
+    assert_eq!(listen("tercetd --peers 1=y:2").unwrap(), "0.0.0.0:7400");
+    for flag in
+        ["--listen 0.0.0.0:9", "--listen [::]:9", "--advertise 0.0.0.0:9", "--peers 1=0.0.0.0:9"]
+    {
+        let refusal = listen(&format!("tercetd {flag}")).unwrap_err().to_string();
+        assert!(
+            refusal.starts_with("E142 ") && refusal.contains("--advertise HOST:9"),
+            "{refusal}"
+        );
+    }
 }

@@ -40,6 +40,8 @@ impl Core {
         // SAFETY: takes no pointers.
         let fd = unsafe { libc::socket(domain, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
         if fd < 0 {
+            // A machine without IPv6 has no socket for such an address.
+            self.common.addresses.mark_stale(self.links.get(link).peer, to);
             return Ok(None);
         }
         // SAFETY: the kernel just made this descriptor for us.
@@ -58,7 +60,6 @@ impl Core {
         self.net.release_if_done(index);
         let Role::Dialing { link } = self.net.role(index) else { return Ok(()) };
         if result < 0 {
-            self.miss(link);
             return self.lose(now, index);
         }
         self.net.set_role(now, index, Role::Dialed { link });
@@ -101,7 +102,6 @@ impl Core {
             (Verdict::Welcome(node), Some(link)) => {
                 let expected = self.links.get(link);
                 if expected.peer != node || expected.engine != hello.engine {
-                    self.miss(link);
                     self.note_refusal(link, "another node or engine answered at its address");
                     return self.lose(now, index);
                 }
@@ -131,9 +131,6 @@ impl Core {
             (Verdict::Refused(code, text), link) => {
                 if let Some(link) = link {
                     self.note_refusal(link, &text);
-                }
-                if let (true, Some(link)) = (dialed, link) {
-                    self.miss(link);
                 }
                 self.leave(now, index);
                 self.net.refuse(now, index, code, &text);

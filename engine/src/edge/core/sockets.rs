@@ -2,7 +2,7 @@
 
 use super::seat::Seat;
 use super::{Broken, Core};
-use crate::edge::bridge::ToCore;
+use crate::edge::bridge::{Question, ToControl, ToCore};
 use crate::edge::counters::family;
 use crate::edge::data::thread_of;
 use crate::edge::net::splitter::Whole;
@@ -15,19 +15,34 @@ use std::io;
 use std::os::fd::OwnedFd;
 use wire::header::{PROTOCOL_MAX, VERSION};
 use wire::message::Hello;
-use wire::peer::{PeerHello, Pulse};
+use wire::peer::{PeerHello, Pulse, Reach};
 use wire::{Code, Header, WireError};
 
-/// How often a failing accept is logged.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+/// A want that was not felt for so long is over: the next one is logged again.
+const WANT_OVER_AFTER: Duration = Duration::from_secs(60);
 /// Why a client is refused that has no seat.
 const FULL: &str =
     "this node has as many clients as it takes. Try another node, or this one in a second";
+/// What the log says of that.
+const SEATS_TAKEN: &str = "all seats for clients are taken: further ones are told busy, and nodes still get in. The start's log says how many seats there are";
 /// Why a client is disconnected that does not finish a frame.
 const UNFINISHED: &str =
     "a frame did not arrive within 20 s of its first byte; nothing of it was done";
 /// Why a client is disconnected whose unfinished frame takes too much.
 const CROWDING: &str = "the unfinished frames of this node's clients take too much memory; nothing of this one was done";
+
+/// A want of something, which is logged once however long it lasts.
+#[derive(Default)]
+pub(super) struct Want {
+    felt_at: Option<Time>,
+}
+
+impl Want {
+    /// It is felt now. Says whether it begins with that.
+    fn begins(&mut self, now: Time) -> bool {
+        self.felt_at.replace(now).is_none_or(|at| now.since(at) > WANT_OVER_AFTER)
+    }
+}
 
 /// What a connection's first frame says.
 enum Greeting {
@@ -38,6 +53,8 @@ enum Greeting {
         version: u8,
     },
     Peer(PeerHello),
+    /// Somebody asks whom this node meets at an address.
+    Reach(Question),
     /// The peer that we connected to does not want us.
     Unwanted(String),
     Refused(Code, String),
@@ -47,10 +64,9 @@ impl Core {
     pub(super) fn on_accept(&mut self, now: Time, completion: &Completion) -> io::Result<()> {
         let Some(fd) = self.net.on_accept(now, &mut self.ring, completion)? else {
             self.counters.accepts_failed.add(1);
-            if self.complained_at.is_none_or(|at| now.since(at) > COMPLAIN_EVERY) {
-                self.complained_at = Some(now);
+            if self.want_of_descriptors.begins(now) {
                 let error = io::Error::from_raw_os_error(-completion.result);
-                tracing::warn!(%error, "a connection was not accepted; tried again");
+                tracing::warn!(%error, "connections are not accepted, and wait. Raise the limit of open files: ulimit -n, or LimitNOFILE= in a unit");
             }
             return Ok(());
         };
@@ -154,6 +170,9 @@ impl Core {
                 }
                 if self.net.is_full() {
                     self.counters.connections_refused.add(1);
+                    if self.want_of_seats.begins(now) {
+                        tracing::warn!(thread, "{SEATS_TAKEN}");
+                    }
                     self.net.refuse(now, index, Code::Busy, FULL);
                     return Ok(());
                 }
@@ -164,6 +183,11 @@ impl Core {
                 self.resume(now, index, used)
             }
             Greeting::Peer(hello) => self.on_hello(now, index, &hello, used),
+            Greeting::Reach(question) => {
+                let (asker, _) = self.net.detach(now, index);
+                self.control.send(ToControl::Reach { asker, question });
+                Ok(())
+            }
             Greeting::Unwanted(text) => {
                 if let Role::Dialed { link } = self.net.role(index) {
                     self.note_refusal(link, &text);
@@ -173,7 +197,6 @@ impl Core {
             Greeting::Refused(code, text) => {
                 self.counters.connections_bad.add(1);
                 if let Role::Dialed { link } = self.net.role(index) {
-                    self.miss(link);
                     self.note_refusal(link, "what answers at its address is no node");
                 }
                 self.leave(now, index);
@@ -192,6 +215,10 @@ impl Core {
                 Err(error) => malformed(error),
             },
             PeerHello::KIND => PeerHello::view(body).map_or_else(malformed, Greeting::Peer),
+            Reach::KIND if !dialed => Reach::view(body).map_or_else(malformed, |reach| {
+                let address = String::from_utf8_lossy(reach.address).into_owned();
+                Greeting::Reach(Question { request: header.request, address })
+            }),
             wire::message::Error::KIND if dialed => match wire::message::Error::view(body) {
                 Ok(error) => Greeting::Unwanted(String::from_utf8_lossy(error.text).into_owned()),
                 Err(error) => malformed(error),
@@ -257,6 +284,8 @@ impl Core {
         match self.net.role(index) {
             Role::Client { seat } => self.seats[seat].on(now, Input::Closed { conn }),
             Role::Dialing { link } | Role::Dialed { link } => {
+                // However an attempt ends without a link: the next goes to the peer's next address.
+                self.miss(link);
                 self.links.on_down(now, link, conn);
             }
             Role::Peer { link, seat, peer } => {
@@ -285,7 +314,6 @@ impl Core {
 
     fn give_up(&mut self, now: Time, index: u32, why: Overdue) -> io::Result<()> {
         match (why, self.net.role(index)) {
-            (Overdue::Passing, Role::Dialing { link }) => self.miss(link),
             (Overdue::Silent, Role::Peer { peer, .. }) => {
                 self.counters.links_silent.add(1);
                 tracing::info!(node = %peer, "the link is silent: it is made anew");
@@ -338,5 +366,17 @@ fn feed(seats: &mut [Seat], now: Time, role: Role, conn: ConnId, frame: Whole<'_
         }
         // It is on its way out: nobody hears it.
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_want_is_logged_once_however_long_it_lasts_and_again_when_it_comes_back() {
+        let (mut want, at) = (Want::default(), |s| Time::ZERO + Duration::from_secs(s));
+        assert_eq!((0..600).filter(|second| want.begins(at(*second))).count(), 1);
+        assert!(want.begins(at(700)));
     }
 }

@@ -1,14 +1,15 @@
 //! Where peers are: names resolved off the data threads.
 //!
-//! A peer has the address that the cluster knows, and, before that, the one that `--peers` gives it here. A
-//! thread that can't connect marks the peer as stale: then its next name is tried, and a thread of its own
-//! asks for what the name means. A data thread only ever reads what is there; a number needs no asking.
+//! A peer has the name that the cluster knows, and, before that, the one that `--peers` gives it here. A name may mean
+//! several addresses. A thread that does not meet the peer marks it as stale: then the next address is tried, and a
+//! thread of its own asks again for what the name means. A data thread only ever reads what is there; a number needs no
+//! asking.
 
 use crate::ids::NodeId;
 use crossbeam::atomic::AtomicCell;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
 use std::time::Duration;
@@ -19,18 +20,23 @@ const RETRY: Duration = Duration::from_secs(1);
 /// One name of a peer: "host:port".
 struct Name {
     text: String,
-    address: AtomicCell<Option<SocketAddr>>,
+    /// What it meant when that was last known. Locked no longer than it takes to copy.
+    addresses: RwLock<Vec<SocketAddr>>,
     stale: AtomicBool,
 }
 
 impl Name {
     fn new(text: &str) -> Name {
-        let address = text.parse().ok();
+        let addresses = Vec::from_iter(text.parse().ok());
         Name {
             text: text.to_owned(),
-            stale: AtomicBool::new(address.is_none()),
-            address: AtomicCell::new(address),
+            stale: AtomicBool::new(addresses.is_empty()),
+            addresses: RwLock::new(addresses),
         }
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        self.addresses.read().expect("nobody panics while holding it").clone()
     }
 
     fn is_literal(&self) -> bool {
@@ -43,9 +49,9 @@ impl Name {
 
     fn resolve(&self) {
         // An error means "not known yet": it is asked for again.
-        let Ok(mut found) = self.text.to_socket_addrs() else { return };
-        if let Some(address) = found.next() {
-            self.address.store(Some(address));
+        let found = Vec::from_iter(self.text.to_socket_addrs().into_iter().flatten());
+        if !found.is_empty() {
+            *self.addresses.write().expect("nobody panics while holding it") = found;
             self.stale.store(false, Ordering::Release);
         }
     }
@@ -54,25 +60,32 @@ impl Name {
 struct Entry {
     node: NodeId,
     names: Vec<Name>,
-    /// The name that is tried.
-    at: AtomicUsize,
+    /// The address that is tried, once the first one has failed.
+    turn: AtomicCell<Option<SocketAddr>>,
 }
 
 impl Entry {
     fn new(node: NodeId, names: &[&str]) -> Entry {
         let names = names.iter().map(|name| Name::new(name)).collect();
-        Entry { node, names, at: AtomicUsize::new(0) }
+        Entry { node, names, turn: AtomicCell::new(None) }
     }
 
     fn is_of(&self, names: &[&str]) -> bool {
         self.names.iter().map(|name| name.text.as_str()).eq(names.iter().copied())
     }
 
-    /// The address to try: of the first name, from the one at `at` on, that has one.
-    fn address(&self) -> Option<SocketAddr> {
-        let at = self.at.load(Ordering::Acquire);
-        let (before, from) = self.names.split_at(at.min(self.names.len()));
-        from.iter().chain(before).find_map(|name| name.address.load())
+    /// All addresses of all its names, each once, in the order in which to try them from now on.
+    fn addresses(&self) -> Vec<SocketAddr> {
+        let mut all = Vec::new();
+        for address in self.names.iter().flat_map(Name::addresses) {
+            if !all.contains(&address) {
+                all.push(address);
+            }
+        }
+        let turn = self.turn.load();
+        let at = all.iter().position(|address| Some(*address) == turn);
+        all.rotate_left(at.unwrap_or(0));
+        all
     }
 }
 
@@ -136,7 +149,7 @@ impl AddressBook {
     /// Where a peer is, as far as is known.
     pub fn get(&self, peer: NodeId) -> Option<SocketAddr> {
         let entries = self.shared.read();
-        entries.iter().find(|entry| entry.node == peer)?.address()
+        entries.iter().find(|entry| entry.node == peer)?.addresses().first().copied()
     }
 
     /// Nobody, or not `peer`, was met at the address `tried`: its name may lead elsewhere by now, or it has
@@ -144,15 +157,16 @@ impl AddressBook {
     pub fn mark_stale(&self, peer: NodeId, tried: SocketAddr) {
         let entries = self.shared.read();
         let Some(entry) = entries.iter().find(|entry| entry.node == peer) else { return };
-        let is_tried = |name: &Name| name.address.load() == Some(tried);
-        let Some(at) = entry.names.iter().position(is_tried) else { return };
-        if !entry.names[at].is_literal() {
-            entry.names[at].stale.store(true, Ordering::Release);
+        let asked_for = entry.names.iter().filter(|name| !name.is_literal());
+        for name in asked_for.filter(|name| name.addresses().contains(&tried)) {
+            name.stale.store(true, Ordering::Release);
             self.resolver.unpark();
         }
         // Unless another thread, which tried the same, has gone on already.
-        if entry.address() == Some(tried) {
-            entry.at.store((at + 1) % entry.names.len(), Ordering::Release);
+        if let [first, next, ..] = entry.addresses()[..]
+            && first == tried
+        {
+            entry.turn.store(Some(next));
         }
     }
 }
@@ -223,6 +237,18 @@ mod tests {
         while book.get(NodeId(4)).is_none() {
             assert!(std::time::Instant::now() < until, "the new name is resolved");
             thread::sleep(RETRY / 100);
+        }
+    }
+
+    #[test]
+    fn each_address_of_a_name_has_its_turn() {
+        let book = AddressBook::new(&[], [(NodeId(2), "[::1]:1")].into_iter()).unwrap();
+        let meant =
+            ["[::1]:1", "10.0.0.1:1", "[::1]:1", "10.0.0.2:1"].map(|it| it.parse().unwrap());
+        *book.shared.entries()[0].names[0].addresses.write().unwrap() = meant.into();
+        for at in [0, 1, 3, 0] {
+            assert_eq!(book.get(NodeId(2)), Some(meant[at]));
+            book.mark_stale(NodeId(2), meant[at]);
         }
     }
 

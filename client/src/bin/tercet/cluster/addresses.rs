@@ -1,0 +1,107 @@
+//! Addresses of nodes: one is checked by all nodes before the cluster learns it, and a node may get another.
+
+use super::{Candidate, Outcome, Tool, candidate, known};
+use crate::output::{Failure, exit};
+use client::admin::{self, Joins, Met, Present};
+use client::survey::{self, Group};
+use client::words::ranges;
+use serde_json::json;
+use std::time::Duration;
+
+impl Tool<'_> {
+    /// `tercet cluster move-node`.
+    pub(super) fn relocate(
+        &mut self,
+        id: u32,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Outcome, Failure> {
+        let refuse =
+            |why: String| Err(Failure::Other(exit::FAILED, format!("nothing was done: {why}")));
+        // The cluster may look lost from here: its nodes are sought where they were.
+        let view = self.view()?;
+        known(&view, id)?;
+        if view.node(id).is_some_and(|node| node.standing.as_deref() == Some("drained")) {
+            return refuse(format!(
+                "node {id} is drained. Finish with: tercet cluster remove-node {id}"
+            ));
+        }
+        let candidate = candidate(address, &self.topology()?)?;
+        if candidate.node != id {
+            return refuse(format!("node {} is at {address}, not node {id}", candidate.node));
+        }
+        if !candidate.belongs {
+            return refuse(format!(
+                "node {id} at {address} has another data directory. If its own is lost: tercet cluster replace-node {id} {address}"
+            ));
+        }
+        self.servers.push(address.to_owned());
+        self.join(&candidate, address, Joins::New)?;
+        let what = format!("the cluster knows node {id} at {address}");
+        self.watch(
+            &what,
+            timeout,
+            |_| Duration::ZERO,
+            |view| {
+                let node =
+                    view.node(id).filter(|node| node.address == address && node.error.is_none());
+                node.ok_or(format!("node {id} does not answer there yet"))?;
+                // A group without a leader may wait for other nodes that have moved.
+                let unheard =
+                    view.groups(|it: &Group| it.leader.is_some() && it.missing.contains(&id));
+                match unheard.is_empty() {
+                    true => Ok(()),
+                    false => Err(format!("groups {} do not hear node {id} yet", ranges(&unheard))),
+                }
+            },
+        )?;
+        Ok(Outcome {
+            document: json!({ "node": id, "address": address }),
+            text: format!("node {id} is at {address}"),
+        })
+    }
+
+    /// Fails if a node does not meet the candidate at `address`. One that can't be asked is named, and stops nothing: it
+    /// may be the one that is to be replaced.
+    pub(super) fn check_reach(
+        &mut self,
+        candidate: &Candidate,
+        address: &str,
+    ) -> Result<(), Failure> {
+        let mut others = self.topology()?.nodes;
+        others.retain(|node| node.id != candidate.node);
+        let mut misses = Vec::new();
+        for (node, met) in others.iter().zip(admin::reach(&others, address)) {
+            let id = node.id;
+            match met {
+                Ok(Met::Node(met)) if candidate.is(&met) => {}
+                Ok(Met::Node(met)) => {
+                    misses.push(format!("node {id} meets another one there, of id {}", met.node));
+                }
+                Ok(Met::Nobody(why)) => misses.push(format!("node {id} meets nobody there: {why}")),
+                Err(error) => self.output.note(&format!(
+                    "node {id} could not be asked whether it reaches {address}: {}",
+                    survey::why(&error)
+                ))?,
+            }
+        }
+        if misses.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "nothing was done: not all nodes reach node {} at {address} ({}). Give an address that all nodes and clients reach, or open the firewall",
+            candidate.node,
+            misses.join("; ")
+        );
+        Err(Failure::Other(exit::UNAVAILABLE, text))
+    }
+}
+
+impl Candidate {
+    /// Whether that is who somebody met, as far as it told.
+    fn is(&self, met: &Present) -> bool {
+        met.node == self.node
+            && met.incarnation.is_none_or(|it| it == self.incarnation)
+            && met.cluster.is_none_or(|it| it == self.cluster)
+    }
+}

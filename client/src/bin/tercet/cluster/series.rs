@@ -1,0 +1,133 @@
+//! `tercet cluster backup DIR --keep N --every PERIOD`: a series of backups, of which the newest stay.
+//!
+//! A backup is called `tercet-CLUSTER-20261225T181403.250Z.backup`: names sort by time.
+//!
+//! # Invariants
+//!
+//! - Nothing is removed before a new backup is whole, and never that one, whatever the clock said.
+//! - Only what has such a name, of the same cluster, is removed. So the backups of a cluster that was born in the place of a
+//!   lost one do not push those of the lost one out.
+
+use super::{Outcome, backup};
+use crate::Done;
+use crate::output::{Failure, Output, exit, hex};
+use client::admin;
+use jiff::Timestamp;
+use serde_json::json;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
+
+/// How a name tells the time, in UTC.
+const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
+/// What that looks like, with a 0 for each digit, and the end of the name.
+const ENDING: &str = "00000000T000000.000Z.backup";
+/// How soon a backup that failed is tried again, unless the period is shorter.
+const AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// An unfinished file that nobody wrote to for so long is of a backup that was killed.
+const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
+
+/// A directory of backups.
+pub struct Series<'a> {
+    dir: &'a Path,
+    keep: NonZeroUsize,
+}
+
+impl<'a> Series<'a> {
+    /// Makes the directory, if it is not there.
+    pub fn open(dir: &'a Path, keep: NonZeroUsize) -> Result<Series<'a>, Failure> {
+        fs::create_dir_all(dir).map_err(|why| failed(dir, &why))?;
+        Ok(Series { dir, keep })
+    }
+
+    /// Takes a backup, then removes those that are too many.
+    pub fn take(
+        &self,
+        servers: &[String],
+        timeout: Duration,
+        output: &Output,
+    ) -> Result<Outcome, Failure> {
+        let prefix = format!("tercet-{}-", hex(&admin::topology(servers)?.cluster));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = Timestamp::UNIX_EPOCH.checked_add(now).unwrap_or(Timestamp::MAX);
+        let name = format!("{prefix}{}.backup", now.strftime(TIME));
+        let mut outcome = backup::take(servers, &self.dir.join(&name), timeout, output)?;
+        let removed = self.surplus(&prefix, &name)?;
+        for file in &removed {
+            match fs::remove_file(file) {
+                // Another series in this directory was quicker.
+                Err(why) if why.kind() == io::ErrorKind::NotFound => {}
+                done => done.map_err(|why| failed(file, &why))?,
+            }
+            outcome.text += &format!("\n{} is removed", file.display());
+        }
+        outcome.document["removed"] =
+            json!(Vec::from_iter(removed.iter().map(|it| it.to_string_lossy())));
+        Ok(outcome)
+    }
+
+    /// Takes one in each period, for ever. A failure is told, and tried again.
+    pub fn repeat(
+        &self,
+        period: Duration,
+        take: impl Fn() -> Result<Outcome, Failure>,
+        output: &Output,
+    ) -> Done {
+        // Else a schedule that is restarted again and again would soon keep nothing but its last minutes.
+        let whole = self.names()?.into_iter().filter(|name| is_whole(name));
+        let newest = whole.filter_map(|name| self.age(&name)).min();
+        let mut pause = newest.map_or(Duration::ZERO, |age| period.saturating_sub(age));
+        if !pause.is_zero() {
+            output.note(&format!("the next backup is due in {:.0} s", pause.as_secs_f64()))?;
+        }
+        loop {
+            std::thread::sleep(pause);
+            let begun = Instant::now();
+            pause = match take() {
+                Ok(done) => {
+                    output.result(&done.document, &done.text)?;
+                    period.saturating_sub(begun.elapsed())
+                }
+                Err(failure) => {
+                    output.failure(&failure);
+                    period.min(AGAIN_AFTER)
+                }
+            };
+        }
+    }
+
+    /// What is to go of the files that begin so, now that `new` is there.
+    fn surplus(&self, prefix: &str, new: &str) -> Result<Vec<PathBuf>, Failure> {
+        let mut names = self.names()?;
+        names.retain(|name| name.starts_with(prefix) && name != new);
+        names.sort_unstable();
+        let whole = names.iter().filter(|name| is_whole(name) && name.len() == new.len());
+        let abandoned = names.iter().filter(|name| {
+            let is_partial = name.get(..new.len()).is_some_and(is_whole) && name.ends_with(".tmp");
+            is_partial && self.age(name).is_some_and(|age| age > ABANDONED_AFTER)
+        });
+        let surplus = whole.rev().skip(self.keep.get() - 1).chain(abandoned);
+        Ok(surplus.map(|name| self.dir.join(name)).collect())
+    }
+
+    fn names(&self) -> Result<Vec<String>, Failure> {
+        let entries = fs::read_dir(self.dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries = entries.map_err(|why| failed(self.dir, &why))?;
+        Ok(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
+    }
+
+    /// How long ago a file was written to, if that is known.
+    fn age(&self, name: &str) -> Option<Duration> {
+        fs::metadata(self.dir.join(name)).ok()?.modified().ok()?.elapsed().ok()
+    }
+}
+
+/// Whether a name ends as that of a series' backup does.
+fn is_whole(name: &str) -> bool {
+    name.replace(|c: char| c.is_ascii_digit(), "0").ends_with(ENDING)
+}
+
+fn failed(path: &Path, why: &io::Error) -> Failure {
+    Failure::Other(exit::FAILED, format!("{}: {why}", path.display()))
+}

@@ -1,0 +1,29 @@
+//! Nodes that come to a home of their own, or leave it for another.
+
+use super::system::addresses_at;
+use super::{Cluster, ClusterError, Home, Process};
+use std::net::IpAddr;
+
+impl Cluster {
+    /// As [`Cluster::spawn_another`], where all nodes have homes.
+    ///
+    /// # Errors
+    /// [`ClusterError::Io`].
+    pub fn spawn_at(&mut self, home: Home) -> Result<u32, ClusterError> {
+        assert_eq!(self.config.homes.len(), self.nodes.len(), "all nodes have homes");
+        let addresses = addresses_at(std::slice::from_ref(&home));
+        let node = self.nodes.len() as u32 + 1;
+        self.config.homes.push(home);
+        self.nodes.push(Process::new(&self.config.data_dir, node, addresses[0], addresses[1]));
+        self.spawn(node, &[])?;
+        Ok(node)
+    }
+
+    /// A node that does not run will listen at this address. Everybody's `--peers` stay as they are.
+    pub fn readdress(&mut self, node: u32, ip: IpAddr) {
+        let process = self.process_mut(node);
+        assert!(process.child.is_none(), "node {node} runs");
+        process.address.set_ip(ip);
+        process.http.set_ip(ip);
+    }
+}

@@ -1,0 +1,215 @@
+//! Addresses that change, that are many, and that not everybody reaches.
+
+use super::{PATIENCE, connect, done, log, network, rows, tercet, three_in, wait, wipe};
+use super::{wait_answer, wait_linked};
+use crate::common::lines::Lines;
+use crate::common::{program, three_nodes};
+use harness::chaos::namespaces::{Cut, Network};
+use harness::cluster::{Cluster, ClusterConfig, Home};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// The founders, by name.
+const NAMED: &str = "1=n1.test:7400,2=n2.test:7400,3=n3.test:7400";
+
+/// Node 1 is the one that both others connect to: it can't find them by itself.
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients() {
+    let network = network(3);
+    let mut cluster = Cluster::start(three_in(&network, "moved")).expect("three nodes start");
+    let client = connect(&cluster);
+    let mut lines = Lines::put_many(&client, 20);
+    let address = start_elsewhere(&network, &mut cluster, 1, 11);
+    wait("it says what to do", PATIENCE, || {
+        log(&cluster, 1).contains(&format!("tercet cluster move-node 1 {address}"))
+    });
+    done(&cluster, &["move-node", "1", &address]);
+    wait_linked(&cluster);
+
+    // The client knew the old address, and now needs the new one.
+    wait("node 1 leads", PATIENCE, || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
+    lines.put(&client, 20, b"moved".into());
+
+    // The --peers of node 3 still name the old address, and without node 2 it needs node 1.
+    cluster.kill(2).expect("a node dies");
+    cluster.kill(3).expect("a node dies");
+    cluster.restart(3, &[]).expect("it finds node 1");
+    lines.assert_there(&client);
+}
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
+    let network = network(3);
+    let mut cluster = Cluster::start(three_in(&network, "all-moved")).expect("three nodes start");
+    let lines = Lines::put_many(&connect(&cluster), 20);
+    cluster.stop().expect("the nodes stop");
+    let peers = [1, 2, 3].map(|node| format!("{node}={}:7400", network.ip(10 + node))).join(",");
+    for node in 1..=3 {
+        readdress(&network, &mut cluster, node, 10 + node as u8);
+        cluster.spawn(node, &["--peers", &peers]).expect("it starts");
+    }
+    wait_linked(&cluster);
+    for node in cluster.nodes() {
+        done(&cluster, &["move-node", &node.node.to_string(), &node.address.to_string()]);
+    }
+    lines.assert_there(&connect(&cluster));
+}
+
+/// Nobody listens at the first address, and the second one swallows all.
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn each_address_of_a_name_is_tried_by_founders_peers_and_clients() {
+    let network = network(3);
+    let hosts = Hosts::new("several");
+    // A resolver puts first what shares most bits with the asker's own address. These two differ in the last alone.
+    hosts.write(|node| {
+        vec!["::1".parse().unwrap(), network.ip(10 * node + 1), network.ip(10 * node)]
+    });
+    let mut config = hosts.named(&network);
+    for (node, home) in (1..).zip(&mut config.homes) {
+        home.ip = network.ip(10 * node);
+        network.readdress(node.into(), home.ip).expect("the machine gets another address");
+    }
+    let cluster = Cluster::start(config).expect("three nodes start");
+    wait_linked(&cluster);
+    hosts.put(&cluster);
+}
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_name_that_leads_elsewhere_is_followed_without_a_command() {
+    let network = network(3);
+    let hosts = Hosts::new("renamed");
+    hosts.write(|node| vec![network.ip(node)]);
+    let mut cluster = Cluster::start(hosts.named(&network)).expect("three nodes start");
+    wait_linked(&cluster);
+    cluster.kill(1).expect("a node dies");
+    readdress(&network, &mut cluster, 1, 11);
+    hosts.write(|node| vec![network.ip(if node == 1 { 11 } else { node })]);
+    cluster.restart(1, &[]).expect("the others find it");
+    wait_linked(&cluster);
+    hosts.put(&cluster);
+}
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_node_is_not_added_while_one_of_the_others_does_not_reach_it() {
+    let mut network = network(4);
+    let mut cluster = Cluster::start(three_in(&network, "unreached")).expect("three nodes start");
+    network.cut([Cut { from: 2, to: 4 }].into()).expect("packets are dropped");
+    cluster.spawn_at(network.homes().remove(3)).expect("a fourth starts");
+    wait_answer(&cluster, 4, "/readyz", 503, "waiting to be added");
+    let address = cluster.nodes()[3].address.to_string();
+    let (status, said) = tercet(&cluster, &["add-node", &address]);
+    assert_eq!((status, said.matches("meets nobody").count()), (4, 1), "{said}");
+    assert!(said.contains("nothing was done") && said.contains("node 2 meets nobody"), "{said}");
+    assert!((1..=3).all(|node| rows(&cluster, node, "members").len() == 3));
+
+    network.cut([].into()).expect("the network heals");
+    done(&cluster, &["add-node", &address]);
+}
+
+#[test]
+fn a_node_is_moved_only_to_where_it_is_itself() {
+    let mut cluster = Cluster::start(three_nodes("not-moved")).expect("three nodes start");
+    let [second, third] = [1, 2].map(|at| cluster.nodes()[at].address.to_string());
+    let (status, said) = tercet(&cluster, &["move-node", "2", &third]);
+    assert!(status == 1 && said.contains("not node 2"), "{said}");
+
+    let by_name = third.replace("127.0.0.1", "localhost");
+    done(&cluster, &["move-node", "3", &by_name]);
+    wait("node 1 knows it", PATIENCE, || {
+        rows(&cluster, 1, "members")[2]["address"] == by_name.as_str()
+    });
+
+    cluster.kill(2).expect("a node dies");
+    cluster.lose_disk(2).expect("its disk is lost");
+    cluster.spawn(2, &[]).expect("it starts with another one");
+    wait_answer(&cluster, 2, "/livez", 200, "");
+    let (status, said) = tercet(&cluster, &["move-node", "2", &second]);
+    assert!(status == 1 && said.contains("replace-node 2"), "{said}");
+}
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn founders_with_other_core_counts_form_one_cluster() {
+    let network = network(3);
+    let config = ClusterConfig { shards: None, ..three_in(&network, "cores") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    wipe(&mut cluster);
+    for (node, cores) in [(1, "2"), (2, "4"), (3, "1")] {
+        cluster.spawn(node, &["--cores", cores]).expect("a founder starts");
+    }
+    for node in 1..=3 {
+        cluster.wait_ready(node).expect("it serves");
+        wait("it has the first one's engines", PATIENCE, || {
+            rows(&cluster, node, "journals").len() == 2
+        });
+    }
+    let client = connect(&cluster);
+    Lines::put_many(&client, 20).assert_there(&client);
+}
+
+/// Stops a node, and starts it with another last byte of its address. Gives that address.
+fn start_elsewhere(network: &Network, cluster: &mut Cluster, node: u32, host: u8) -> String {
+    cluster.stop_node(node).expect("a node stops");
+    readdress(network, cluster, node, host);
+    let address = cluster.nodes()[node as usize - 1].address.to_string();
+    cluster.spawn(node, &["--advertise", &address]).expect("it starts");
+    address
+}
+
+fn readdress(network: &Network, cluster: &mut Cluster, node: u32, host: u8) {
+    network.readdress(node, network.ip(host)).expect("the machine gets another address");
+    cluster.readdress(node, network.ip(host));
+}
+
+/// What a test's programs have as their `/etc/hosts`.
+struct Hosts {
+    test: &'static str,
+    file: PathBuf,
+}
+
+impl Hosts {
+    fn new(test: &'static str) -> Hosts {
+        Hosts {
+            test,
+            file: PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{test}.hosts")),
+        }
+    }
+
+    /// From now on each node's name means these addresses.
+    fn write(&self, meant: impl Fn(u8) -> Vec<IpAddr>) {
+        let of = |node| meant(node).into_iter().map(move |ip| format!("{ip} n{node}.test\n"));
+        std::fs::write(&self.file, String::from_iter((1..=3).flat_map(of))).expect("it is written");
+    }
+
+    /// The words that start a program, which follows, with this file.
+    fn enter(&self) -> [String; 7] {
+        let script = "mount --bind \"$0\" /etc/hosts && RESOLV_MULTI=on exec \"$@\"";
+        ["unshare", "--mount", "--", "sh", "-c", script, &self.file.to_string_lossy()]
+            .map(String::from)
+    }
+
+    /// Three nodes that know each other by name alone.
+    fn named(&self, network: &Network) -> ClusterConfig {
+        let mut config = three_in(network, self.test);
+        config.homes.iter_mut().for_each(|Home { enter, .. }| enter.extend(self.enter()));
+        config.flags.extend(["--peers", NAMED].map(String::from));
+        config
+    }
+
+    /// A client writes that knows the nodes by name alone.
+    fn put(&self, cluster: &Cluster) {
+        let [first, rest @ ..] = self.enter();
+        let mut command = Command::new(first);
+        command.args(rest).arg(program("tercet"));
+        let put =
+            command.args(["--servers", "n1.test:7400", "cache", "put", "key", "value"]).output();
+        let put = put.expect("the tool starts");
+        assert!(put.status.success(), "{put:?}\n{}", cluster.log_tail(1));
+    }
+}

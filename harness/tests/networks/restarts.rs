@@ -1,0 +1,105 @@
+//! Nodes that start and stop, as their clients and their probes see it from other machines.
+
+use super::{PATIENCE, network, three_in, wait, wait_answer, wipe};
+use harness::chaos::namespaces::Cut;
+use harness::cluster::{Cluster, ClusterConfig};
+use harness::crowds::Figure;
+use harness::crowds::restarts::{Patience, restarts};
+use std::io::Read;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// Takes a lease on each file of a data directory's journals, says so, and keeps them until its input ends.
+const LEASE: &str = "
+import fcntl, glob, signal, sys
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+files = [open(name) for name in glob.glob(sys.argv[1] + '/engine-*/wal/*')]
+assert files
+for file in files:
+    fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+print(flush=True)
+sys.stdin.read()
+";
+
+/// Elections take so long here that no busy machine looks like one. `make restarts` measures the milliseconds.
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write() {
+    let network = network(3);
+    let mut config = ClusterConfig { shards: Some(3), ..three_in(&network, "rolling") };
+    let timeouts = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "4000"];
+    config.flags.extend(timeouts.map(String::from));
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let patience = Patience { deadline: Duration::from_secs(10), gap_ms: 2_500.0 };
+    let figures = restarts(&mut cluster, patience).expect("they are restarted");
+    assert!(figures.iter().all(Figure::holds), "{figures:#?}");
+}
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_founder_lives_before_the_birth_and_names_whom_it_waits_for() {
+    let network = network(3);
+    let mut cluster = Cluster::start(three_in(&network, "unborn")).expect("three nodes start");
+    wipe(&mut cluster);
+    // One after the other, each once the one before lives: as an ordered StatefulSet starts them.
+    for node in 1..=2 {
+        cluster.spawn(node, &[]).expect("a founder starts");
+        assert_lives_and_lacks(&cluster, node, &format!("node 3 at {}", cluster.addresses()[2]));
+    }
+    cluster.restart(3, &[]).expect("the cluster is born");
+    (1..=2).for_each(|node| wait_answer(&cluster, node, "/readyz", 200, ""));
+}
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_node_lives_while_it_waits_to_be_added_and_names_the_command() {
+    let network = network(4);
+    let mut cluster = Cluster::start(three_in(&network, "waiting")).expect("three nodes start");
+    cluster.spawn_at(network.homes().remove(3)).expect("a fourth starts");
+    assert_lives_and_lacks(&cluster, 4, &format!("add-node {}", cluster.addresses()[3]));
+}
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_node_lives_while_it_is_cut_off_and_names_whom_it_does_not_hear() {
+    let mut network = network(3);
+    let cluster = Cluster::start(three_in(&network, "cut-off")).expect("three nodes start");
+    network.cut([1, 2].map(|from| Cut { from, to: 3 }).into()).expect("packets are dropped");
+    assert_lives_and_lacks(
+        &cluster,
+        3,
+        &format!("node 1 at {} is not heard", cluster.addresses()[0]),
+    );
+    network.cut([].into()).expect("the network heals");
+    wait_answer(&cluster, 3, "/readyz", 200, "");
+}
+
+/// The replay is as long as the test likes: opening a file waits while another process has a lease on it.
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_node_lives_while_it_reads_its_journal_and_says_so() {
+    let network = network(3);
+    let mut cluster = Cluster::start(three_in(&network, "replay")).expect("three nodes start");
+    cluster.stop_node(3).expect("a node stops");
+    let mut command = Command::new("python3");
+    command.args(["-c", LEASE]).arg(&cluster.nodes()[2].data_dir);
+    let mut holder =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
+    holder.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("it has the leases");
+    cluster.spawn(3, &[]).expect("it starts");
+    let is_held_up =
+        |lease: &str| lease.contains("BREAKING") && lease.contains(&format!(" {} ", holder.id()));
+    wait("it waits for a file", PATIENCE, || {
+        std::fs::read_to_string("/proc/locks").expect("the kernel tells").lines().any(is_held_up)
+    });
+    assert_lives_and_lacks(&cluster, 3, "it reads its journals");
+    // Its input is closed by this.
+    holder.wait().expect("it ends");
+    cluster.wait_ready(3).expect("the node serves");
+}
+
+#[track_caller]
+fn assert_lives_and_lacks(cluster: &Cluster, node: u32, what: &str) {
+    wait_answer(cluster, node, "/readyz", 503, what);
+    wait_answer(cluster, node, "/livez", 200, "");
+}

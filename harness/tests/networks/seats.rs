@@ -1,0 +1,36 @@
+//! More clients than a node has descriptors.
+
+use super::{PATIENCE, links, log, wait, wait_answer};
+use crate::common::three_nodes;
+use harness::cluster::ask::Ask;
+use harness::cluster::{Cluster, ClusterConfig};
+use std::net::TcpStream;
+
+/// How many files each node may open.
+const FILES_MAX: u64 = 400;
+
+/// Both others connect to node 1.
+#[test]
+fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logged_once() {
+    let config = ClusterConfig { files_max: Some(FILES_MAX), ..three_nodes("seats") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let first = cluster.addresses()[0];
+    let seated = Vec::from_iter(
+        (0..FILES_MAX).filter_map(|_| Ask::connect(first, 0, [0; 16], PATIENCE).ok()),
+    );
+    assert!((1..FILES_MAX as usize - 100).contains(&seated.len()), "{} have a seat", seated.len());
+    let _silent = Vec::from_iter(
+        (0..FILES_MAX).map(|_| TcpStream::connect(first).expect("the kernel accepts")),
+    );
+
+    cluster.kill(3).expect("a node dies");
+    wait("its link is gone", PATIENCE, || !links(&cluster, 1).contains(&3));
+    cluster.spawn(3, &[]).expect("it starts");
+    wait("its link is back", PATIENCE, || links(&cluster, 1).contains(&3));
+    wait_answer(&cluster, 1, "/livez", 200, "");
+    wait_answer(&cluster, 1, "/readyz", 200, "");
+    let log = log(&cluster, 1);
+    assert_eq!(log.matches("all seats for clients are taken").count(), 1, "{log}");
+    // The kernel may accept a whole burst before the node has closed the first of it.
+    assert!(log.matches("connections are not accepted").count() <= 1, "{log}");
+}
