@@ -62,26 +62,40 @@ fn shell(clone: &Path, inside: Option<&Child>, script: &str) -> Command {
 
 #[test]
 fn what_readme_says_to_try_works_as_it_stands_there() {
-    let _alone = alone();
     let lines = console("README.md", "Try it");
     let (run, rest) = lines.split_first().expect("there is something to try");
     assert!(run.starts_with("make run "), "the first line starts nodes: {run}");
-    let clone = clone("readme");
-    let mut nodes = shell(&clone, None, run).process_group(0).spawn().expect("a shell starts");
+    let out = beside_nodes("readme", rest);
+    assert_eq!(out.matches("hello").count(), 2, "{out}");
+    assert!(out.contains("\"token\":"), "{out}");
+}
+
+#[test]
+fn what_the_page_on_http_shows_works_as_it_stands_there() {
+    let out = beside_nodes("page-http", &console("docs/http.md", "Try it"));
+    assert!(out.contains("21.50event: cluster"), "{out}");
+}
+
+/// What some lines print in a shell beside `make run`.
+fn beside_nodes(name: &str, lines: &[String]) -> String {
+    let _alone = alone();
+    let clone = clone(name);
+    let mut nodes =
+        shell(&clone, None, "make run").process_group(0).spawn().expect("a shell starts");
     let said = BufReader::new(nodes.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     let mut said = said.inspect(|line| println!("{line}"));
     assert!(said.any(|line| line.starts_with("Try, in another shell")), "the nodes are up");
-    let tried = shell(&clone, Some(&nodes), &rest.join("\n")).output().expect("a shell starts");
+    let tried = shell(&clone, Some(&nodes), &lines.join("\n")).output().expect("a shell starts");
     let (out, err) =
         (String::from_utf8_lossy(&tried.stdout), String::from_utf8_lossy(&tried.stderr));
     interrupt(&nodes);
     assert!(tried.status.success(), "{out}{err}");
-    assert_eq!(out.matches("hello").count(), 2, "{out}{err}");
     let begun = Instant::now();
     while nodes.try_wait().expect("it is waited for").is_none() {
         assert!(begun.elapsed() < Duration::from_secs(60), "the nodes do not stop");
         std::thread::sleep(Duration::from_millis(20));
     }
+    out.into_owned()
 }
 
 #[test]

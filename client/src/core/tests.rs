@@ -1,3 +1,4 @@
+mod guests;
 mod pushes;
 
 use super::*;
