@@ -24,7 +24,7 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
         (400, "POST /v1/locks/a?wait=1&wait=2", "", "duplicate"),
         (400, "POST /v1/locks/a", "{\"wait\": \"1s\"}", "takes no body"),
         (400, "POST /v1/locks/a/release", "", "token"),
-        (400, "PUT /v1/cache/a\nIf-Match: 7", "x", "quotes"),
+        (422, "PUT /v1/cache/a\nIf-Match: 7", "x", "quotes"),
         (400, "POST /v1/queues/q/push", "", "no body"),
         (400, json, "{\"messages\": [", "EOF"),
         (400, json, "{\"order\": 7}", "unknown field `order`"),

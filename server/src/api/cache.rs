@@ -32,7 +32,7 @@ pub fn routes() -> Vec<Route> {
             "Writes a line. With If-Match or If-None-Match that is compare-and-set.",
             put,
         )
-        .leads_to(&["get", "delete", "increment"], "key", "/key"),
+        .leads_to(&["get", "delete", "increment"], Some(("key", "/key"))),
         Route::new("DELETE /v1/cache/{key}", "delete", "Deletes a line.", delete),
         Route::new(
             "POST /v1/cache/{key}/increment",
@@ -84,14 +84,14 @@ impl FromStr for Freshness {
 /// A version in quotes.
 #[derive(Clone, Copy)]
 struct Tag(u64);
-textual!(read Tag, { "pattern": "^\"[0-9]{1,20}\"$" });
 
-impl FromStr for Tag {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Tag, String> {
-        let version = text.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
-        Ok(Tag(version.ok_or("it is one version, in double quotes")?.parse::<Decimal>()?.0))
+impl Tag {
+    /// What `If-Match` says. HTTP allows lists and `*` there, and the cluster compares with one version.
+    fn matched(header: Option<String>) -> Result<Option<u64>, Problem> {
+        let version =
+            |text: &str| text.strip_prefix('"')?.strip_suffix('"')?.parse::<Decimal>().ok();
+        let unfit = || Problem::unfit("If-Match takes one version, in double quotes");
+        header.map(|text| version(&text).map(|it| it.0).ok_or_else(unfit)).transpose()
     }
 }
 
@@ -205,9 +205,9 @@ struct Put {
     key: Name,
     /// How long it lives, 30d at most.
     ttl: Option<Span>,
-    /// Only if the line has this version.
+    /// Only if the line has this version, in double quotes.
     #[serde(rename = "If-Match")]
-    if_match: Option<Tag>,
+    if_match: Option<String>,
     /// Only if there is no such line.
     #[serde(rename = "If-None-Match")]
     if_none_match: Option<Any>,
@@ -276,11 +276,11 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
             format!("a value has {VALUE_BYTES_MAX} bytes at most"),
         ));
     }
-    let guard = guard(it.lock, it.fence)?;
+    let (version, guard) = (Tag::matched(it.if_match)?, guard(it.lock, it.fence)?);
     let put = for_write(&ask, &it.key).await?.put(&it.key.0, value);
-    let put = match (it.if_match, it.if_none_match) {
+    let put = match (version, it.if_none_match) {
         (None, None) => put,
-        (Some(Tag(version)), None) => put.if_version(version),
+        (Some(version), None) => put.if_version(version),
         (None, Some(Any::Any)) => put.if_absent(),
         _ => {
             return Err(Problem::of(
@@ -299,9 +299,9 @@ struct Delete {
     /// The line's key.
     #[schemars(example = &"price")]
     key: Name,
-    /// Only if the line has this version.
+    /// Only if the line has this version, in double quotes.
     #[serde(rename = "If-Match")]
-    if_match: Option<Tag>,
+    if_match: Option<String>,
     /// Only while this lock is held alone, under `Tercet-Fence`. It is percent-encoded, and has the key's {tag}.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
@@ -314,9 +314,9 @@ struct Delete {
 }
 
 async fn delete(ask: Ask, it: Delete, (): ()) -> Result<(), Problem> {
-    let guard = guard(it.lock, it.fence)?;
+    let (version, guard) = (Tag::matched(it.if_match)?, guard(it.lock, it.fence)?);
     let delete = for_write(&ask, &it.key).await?.delete(&it.key.0);
-    let delete = it.if_match.into_iter().fold(delete, |delete, tag| delete.if_version(tag.0));
+    let delete = version.into_iter().fold(delete, client::Delete::if_version);
     let delete = guard.into_iter().fold(delete, |it, (lock, fence)| it.under_fence(lock, fence));
     delete.await?.map(drop).ok_or_else(|| absent(&it.key))
 }

@@ -80,13 +80,16 @@ fn operation(
     let mut responses = (route.replies)(given);
     let done = responses.as_object_mut().and_then(|all| all.values_mut().next());
     let done = done.expect("an operation has a reply");
-    for (id, param, pointer) in &route.links {
+    for (id, member) in &route.links {
         let to = all.iter().find(|it| it.id == *id).expect("a link leads to a route");
-        let mut params = json!({ *param: format!("$response.body#{pointer}") });
-        for field in to.path.split('/').filter_map(placeholder).filter(|field| field != param) {
+        let mut params = json!({});
+        for field in to.path.split('/').filter_map(placeholder) {
             if Place::of(field, route.path) == Place::Path {
                 params[field] = format!("$request.path.{field}").into();
             }
+        }
+        if let Some((param, pointer)) = member {
+            params[param] = format!("$response.body#{pointer}").into();
         }
         done["links"][id] = json!({ "operationId": id, "parameters": params });
     }

@@ -40,13 +40,16 @@ pub struct Route {
     pub id: &'static str,
     /// What it does: a sentence, and perhaps more.
     pub about: &'static str,
-    /// Operations that take a member of its answer as a parameter: their names, the parameter, and where the member is.
-    pub links: Vec<(&'static str, &'static str, &'static str)>,
+    /// The operations that may follow it.
+    pub links: Vec<(&'static str, Option<Member>)>,
     pub params: fn(&mut SchemaGenerator) -> Schema,
     pub content: fn(&mut SchemaGenerator) -> Option<Value>,
     pub replies: fn(&mut SchemaGenerator) -> Value,
     run: Box<dyn Fn(Ask, Vec<u8>) -> Later<Result<Answer, Problem>>>,
 }
+
+/// A parameter's name, and the JSON pointer of what an answer gives for it.
+pub type Member = (&'static str, &'static str);
 
 /// A request that is being answered.
 pub struct Ask {
@@ -130,14 +133,9 @@ impl Route {
         }
     }
 
-    /// These operations take the member of its answer at `pointer` as their parameter `param`.
-    pub fn leads_to(
-        mut self,
-        ids: &[&'static str],
-        param: &'static str,
-        pointer: &'static str,
-    ) -> Route {
-        self.links.extend(ids.iter().map(|id| (*id, param, pointer)));
+    /// These operations go on with the same names, and with the member of its answer at a pointer as a parameter.
+    pub fn leads_to(mut self, ids: &[&'static str], member: Option<Member>) -> Route {
+        self.links.extend(ids.iter().map(|id| (*id, member)));
         self
     }
 

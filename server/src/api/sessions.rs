@@ -28,8 +28,7 @@ pub fn routes() -> Vec<Route> {
         )
         .leads_to(
             &["renew_session", "close_session", "acquire", "pop"],
-            "session",
-            "/session",
+            Some(("session", "/session")),
         ),
         Route::new(
             "POST /v1/sessions/{session}/renew",
