@@ -23,7 +23,8 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cache/{key}",
             "get",
-            "Reads a line. It gives the value as it is, or a document with Accept: application/json.",
+            "Reads a line. It gives the value as it is, or a document with Accept: \
+             application/json.",
             get,
         ),
         Route::new(
@@ -49,7 +50,9 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cache/-/watch",
             "watch",
-            "Tells each change of some lines, as server-sent events. The event ready comes first: read what you need after it. Then change follows, in order. The event problem is the last one.",
+            "Tells each change of some lines, as server-sent events. The event ready comes first: \
+             read what you need after it. Then change follows, in order. The event problem is the \
+             last one.",
             watch,
         ),
     ]

@@ -24,7 +24,8 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cluster",
             "status",
-            "Says how the cluster is, as all its nodes tell it. It answers without a majority, too.",
+            "Says how the cluster is, as all its nodes tell it. It answers without a majority, \
+             too.",
             status,
         ),
         Route::new("GET /v1/cluster/members", "members", "Lists the cluster's nodes.", members),
@@ -37,19 +38,22 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/cluster/moves",
             "transfer_leader",
-            "Has a group's leader hand over to another node. The placement takes the group back after some seconds.",
+            "Has a group's leader hand over to another node. The placement takes the group back \
+             after some seconds.",
             transfer,
         ),
         Route::new(
             "GET /v1/cluster/backup",
             "backup",
-            "Streams a backup, which tercetd restore reads. If it fails on the way the connection breaks. A node gives one at a time.",
+            "Streams a backup, which tercetd restore reads. If it fails on the way the connection \
+             breaks. A node gives one at a time.",
             back_up,
         ),
         Route::new(
             "GET /v1/cluster/events",
             "events",
-            "Tells what this node knows of its cluster, as server-sent events. The event cluster comes at once, and whenever a leader, a member or the node's readiness changes.",
+            "Tells what this node knows of its cluster, as server-sent events. The event cluster \
+             comes at once, and whenever a leader, a member or the node's readiness changes.",
             events::follow,
         ),
     ]

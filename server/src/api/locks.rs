@@ -25,12 +25,34 @@ const REPETITIONS_MAX: usize = 64;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::new("POST /v1/locks/{name}", "acquire", "Acquires a lock. Without a session it is held for its ttl after each renewal. With one it is held as long as that lives. A caller that hangs up leaves the line.", acquire)
-            .leads_to(&["renew_lock", "release"], Some(("token", "/token")))
-            .leads_to(&["break_lock"], Some(("fence", "/fence"))),
-        Route::new("POST /v1/locks/{name}/renew", "renew_lock", "Renews the session that holds a lock, and says whether it still does. After 404 or 409 the lock is lost: stop what it protects.", renew),
-        Route::new("POST /v1/locks/{name}/release", "release", "Releases a lock. After 404 or 409 it was lost or released before.", release),
-        Route::new("POST /v1/locks/{name}/break", "break_lock", "Takes a lock away from whoever holds it. Who is next in line gets it.", take),
+        Route::new(
+            "POST /v1/locks/{name}",
+            "acquire",
+            "Acquires a lock. Without a session it is held for its ttl after each renewal. With \
+             one it is held as long as that lives. A caller that hangs up leaves the line.",
+            acquire,
+        )
+        .leads_to(&["renew_lock", "release"], Some(("token", "/token")))
+        .leads_to(&["break_lock"], Some(("fence", "/fence"))),
+        Route::new(
+            "POST /v1/locks/{name}/renew",
+            "renew_lock",
+            "Renews the session that holds a lock, and says whether it still does. After 404 or \
+             409 the lock is lost: stop what it protects.",
+            renew,
+        ),
+        Route::new(
+            "POST /v1/locks/{name}/release",
+            "release",
+            "Releases a lock. After 404 or 409 it was lost or released before.",
+            release,
+        ),
+        Route::new(
+            "POST /v1/locks/{name}/break",
+            "break_lock",
+            "Takes a lock away from whoever holds it. Who is next in line gets it.",
+            take,
+        ),
     ];
     routes.extend(looks::routes());
     routes

@@ -26,13 +26,48 @@ use wire::queues::partition;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::new("POST /v1/queues/{topic}/push", "push", "Pushes a message, or up to 1,000 in JSON. They are on a majority's disks when this is answered. What a message in JSON leaves out is taken from the parameters.", push).leads_to(&["pop", "peek", "stats", "pause", "purge"], None),
-        Route::new("POST /v1/queues/{topic}/pop", "pop", "Takes messages, and hides them from others until they are settled or their visibility ends. With Accept: application/octet-stream it gives one payload as it is.", pop)
-            .leads_to(&["ack", "nack", "extend", "reject"], Some(("receipt", "/messages/0/receipt"))),
-        Route::new("POST /v1/queues/{topic}/ack", "ack", "Acknowledges a delivery. The message is gone for good.", ack),
-        Route::new("POST /v1/queues/{topic}/nack", "nack", "Says that a delivery failed. The message comes again after a delay, or after the topic's backoff.", nack),
-        Route::new("POST /v1/queues/{topic}/extend", "extend", "Keeps a message hidden for longer. It renews the session that received it.", extend),
-        Route::new("POST /v1/queues/{topic}/reject", "reject", "Makes a message a dead letter at once. A plain queue has none.", reject),
+        Route::new(
+            "POST /v1/queues/{topic}/push",
+            "push",
+            "Pushes a message, or up to 1,000 in JSON. They are on a majority's disks when this \
+             is answered. What a message in JSON leaves out is taken from the parameters.",
+            push,
+        )
+        .leads_to(&["pop", "peek", "stats", "pause", "purge"], None),
+        Route::new(
+            "POST /v1/queues/{topic}/pop",
+            "pop",
+            "Takes messages, and hides them from others until they are settled or their \
+             visibility ends. With Accept: application/octet-stream it gives one payload as it \
+             is.",
+            pop,
+        )
+        .leads_to(&["ack", "nack", "extend", "reject"], Some(("receipt", "/messages/0/receipt"))),
+        Route::new(
+            "POST /v1/queues/{topic}/ack",
+            "ack",
+            "Acknowledges a delivery. The message is gone for good.",
+            ack,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/nack",
+            "nack",
+            "Says that a delivery failed. The message comes again after a delay, or after the \
+             topic's backoff.",
+            nack,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/extend",
+            "extend",
+            "Keeps a message hidden for longer. It renews the session that received it.",
+            extend,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/reject",
+            "reject",
+            "Makes a message a dead letter at once. A plain queue has none.",
+            reject,
+        ),
     ];
     routes.extend(steer::routes());
     routes

@@ -33,7 +33,8 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/sessions/{session}/renew",
             "renew_session",
-            "Renews a session. It lives for its time to live from when this was sent, at least. After 404 all that it held is lost.",
+            "Renews a session. It lives for its time to live from when this was sent, at least. \
+             After 404 all that it held is lost.",
             renew,
         ),
         Route::new(

@@ -29,13 +29,15 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "GET /v1/queues/{topic}",
             "stats",
-            "Says how things stand with a queue or a topic. A plain queue is there while it has messages or consumers.",
+            "Says how things stand with a queue or a topic. A plain queue is there while it has \
+             messages or consumers.",
             stats,
         ),
         Route::new(
             "PUT /v1/queues/{topic}",
             "configure",
-            "Makes a topic, or changes its policy. What is left out stays as it is, or is the default.",
+            "Makes a topic, or changes its policy. What is left out stays as it is, or is the \
+             default.",
             configure,
         ),
         Route::new(
