@@ -9,6 +9,7 @@ use crate::journal::Write;
 use crate::level::Level;
 use crate::raft::{self, ChangeError, MemberChange};
 use crate::time::Duration;
+use crate::timing::Timing;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -44,6 +45,8 @@ pub struct Effects {
     pub across: Vec<(u32, Vec<u8>)>,
     /// Things worth telling people, and the other engines of this node ([`News::of`]).
     pub notes: Vec<Note>,
+    /// Where the time went of requests that were answered, and are traced or were slow.
+    pub timings: Vec<Timing>,
     /// Clients want the node's state: gather it, then `Input::Report`. Asked for once at a time.
     pub report: Option<ReportWanted>,
 }

@@ -27,9 +27,11 @@ use crate::raft::{Message, ReadMode};
 use crate::secret::Secret;
 use crate::shard::calls::Caller;
 use crate::shard::placement::{Replicas, place};
+use crate::shard::timings::Timings;
 use crate::shard::{Shard, Shared, Step, codec};
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
+use crate::timing::Observed;
 use alloc::vec::Vec;
 
 pub use crate::shard::step::QueueBudget;
@@ -93,6 +95,8 @@ pub struct EngineConfig {
     pub cache_bytes_max: u64,
     /// What the queues of all its shards may take.
     pub queue_budget: QueueBudget,
+    /// Which requests it tells of, by `Effects::timings`.
+    pub observed: Observed,
 }
 
 /// A founder of the cluster.
@@ -423,7 +427,8 @@ impl Engine {
         let groups = config.shards as usize + 1;
         let pushes = Pushes::new(config.seed);
         let shared = Shared::new(config.engine, config.kinds, config.reads, opened.journal);
-        let shared = Shared { shards: config.shards, ..shared };
+        let mut shared = Shared { shards: config.shards, ..shared };
+        shared.conns.timings = Timings::new(config.observed, config.seed, config.secret);
         let mut engine = Engine {
             shared,
             config,
@@ -554,6 +559,7 @@ impl Engine {
         }
         self.shared.proposed = 0;
         self.shared.conns.end_turn();
+        self.shared.conns.timings.drain_into(&mut effects.timings);
         self.send_parcels(now, effects);
         self.shards.beat_quietly(now, &mut effects.peers);
         self.learn_nodes(effects);

@@ -23,4 +23,5 @@ mod recipes;
 mod recover;
 mod restarts;
 mod sim;
+mod spans;
 mod upgrade;

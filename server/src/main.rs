@@ -539,6 +539,7 @@ fn make_config(config: &Config, manifest: &Manifest) -> Box<data::MakeConfig> {
         segments_max: config.segments_max,
         cache_bytes_max: manifest.cache_bytes_max,
         queue_budget: queues.among(manifest.engines as usize),
+        observed: config.observed(),
     })
 }
 

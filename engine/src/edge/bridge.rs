@@ -17,6 +17,8 @@ use std::sync::{Arc, OnceLock};
 pub const CORE_MAILBOX_MAX: usize = 4096;
 /// Messages that wait for the control plane.
 pub const CONTROL_MAILBOX_MAX: usize = 4096;
+/// Timings of requests that wait for the control plane, apart from those messages.
+pub const TIMINGS_MAX: usize = 2048;
 
 struct Shared<T> {
     queue: ArrayQueue<T>,

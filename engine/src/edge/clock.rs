@@ -11,8 +11,13 @@ pub fn now() -> Time {
 
 /// What the calendar shows, in milliseconds since 1970. It may be set, forth or back.
 pub fn unix_ms() -> u64 {
+    unix_ns() / 1_000_000
+}
+
+/// The same in nanoseconds.
+pub fn unix_ns() -> u64 {
     let (seconds, nanos) = read(libc::CLOCK_REALTIME);
-    seconds * 1_000 + nanos / 1_000_000
+    seconds * 1_000_000_000 + nanos
 }
 
 /// How long this thread has had a CPU: waiting for one, or for the disk, does not count.

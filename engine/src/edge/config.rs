@@ -14,10 +14,12 @@ mod values;
 pub use values::{Bytes, LogFormat, Peers, Pin, ReadMode, Wal};
 
 use super::http::CONNECTIONS_MIN;
+use super::otlp::Collector;
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::limits::UNIT_BYTES_MAX;
 use crate::raft;
+use crate::timing::{Observed, Traced};
 use clap::{Parser, Subcommand};
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -57,6 +59,10 @@ pub const SEGMENT_BYTES_MIN: u64 = (UNIT_BYTES_MAX + (1 << 20)) as u64;
 pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
 /// Fewest segments with which one can always be freed while another is written.
 pub const SEGMENTS_MIN: u32 = crate::journal::SEGMENTS_MIN;
+/// How long a request takes that is logged as slow, if nothing else is said.
+pub const SLOW_AFTER_DEFAULT: Duration = Duration::from_millis(500);
+/// Of so many requests without a trace id one is traced, if nothing else is said.
+pub const TRACE_ONE_IN_DEFAULT: u32 = 1000;
 
 const HELP_AFTER: &str = "\
 CONFIGURATION:
@@ -294,6 +300,17 @@ settings! {
     /// How it is logged, on standard error: human or json [default: human]
     #[arg(long, env = "TERCET_LOG_FORMAT", value_name = "human|json", help_heading = "Logs")]
     log_format: LogFormat,
+    /// A request that takes so long, apart from the wait that it asks for, is logged with the parts of its time: one line a
+    /// second at most. 0 logs none [default: 500]
+    #[arg(long, env = "TERCET_SLOW_MS", value_name = "MS", help_heading = "Logs")]
+    slow_ms: u32,
+    /// The collector that takes spans, by OTLP over HTTP. Without one nothing is traced
+    #[arg(long, env = "TERCET_OTLP", value_name = "http://HOST:4318", help_heading = "Tracing")]
+    otlp: Collector,
+    /// Every request with a trace id is traced, and by chance one in so many of the others. 0 traces none of the others
+    /// [default: 1000]
+    #[arg(long, env = "TERCET_TRACE_ONE_IN", value_name = "N", help_heading = "Tracing")]
+    trace_one_in: u32,
 }
 
 /// Everything a node needs to know, checked.
@@ -351,6 +368,12 @@ pub struct Config {
     pub log: String,
     /// How it is logged.
     pub log_format: LogFormat,
+    /// How long a request takes that is logged as slow; zero: none is.
+    pub slow_after: Duration,
+    /// Where spans go.
+    pub otlp: Option<Collector>,
+    /// Of so many requests without a trace id one is traced; 0: none is.
+    pub trace_one_in: u32,
 }
 
 /// What is wrong with a configuration.
@@ -445,9 +468,22 @@ impl Config {
             reads: s.reads.unwrap_or_default().into(),
             log: s.log.unwrap_or_else(|| "info".into()),
             log_format: s.log_format.unwrap_or_default(),
+            slow_after: s.slow_ms.map_or(SLOW_AFTER_DEFAULT, crate::time::millis),
+            otlp: s.otlp,
+            trace_one_in: s.trace_one_in.unwrap_or(TRACE_ONE_IN_DEFAULT),
         };
         config.check()?;
         Ok(config)
+    }
+
+    /// Which requests the engines tell of.
+    pub fn observed(&self) -> Observed {
+        let traced = match (&self.otlp, self.trace_one_in) {
+            (None, _) => Traced::None,
+            (Some(_), 0) => Traced::Carriers,
+            (Some(_), one_in) => Traced::CarriersAndOneIn(one_in),
+        };
+        Observed { slow_after: Some(self.slow_after).filter(|it| !it.is_zero()), traced }
     }
 
     /// What queues may take of memory, in bytes.
@@ -505,6 +541,9 @@ impl Config {
             reads: Some(self.reads.into()),
             log: Some(self.log.clone()),
             log_format: Some(self.log_format),
+            slow_ms: ms(self.slow_after),
+            otlp: self.otlp.clone(),
+            trace_one_in: Some(self.trace_one_in),
         }
     }
 

@@ -5,8 +5,8 @@
 //! A glommio executor of its own, pinned nowhere. Its main task empties the mailbox that the engines
 //! fill and waits for the doorbell. Beside it run: a task that writes snapshots part by part, a
 //! thread that makes segments (64 MiB of zeros each, which must delay nothing here), one that keeps the
-//! manifest, two for pages of messages, and HTTP. That answers from the first moment on. A stop that is asked for hands
-//! every group over first.
+//! manifest, two for pages of messages, one that exports spans, and HTTP. That answers from the first moment on. A stop
+//! that is asked for hands every group over first.
 //!
 //! # Invariants
 //!
@@ -17,6 +17,7 @@
 
 mod pages;
 mod questions;
+mod timings;
 mod works;
 
 use super::birth::Scouts;
@@ -25,6 +26,7 @@ use super::counters::Counters;
 use super::data::DataPlane;
 use super::http::{self, Port, Serving, Site};
 use super::manifest::{DataDir, Manifest};
+use super::otlp::Tally;
 use super::report::{Facts, Gathered, NoteCounts, Phase, Report};
 use super::startup::Startup;
 use crate::effects::Note;
@@ -189,6 +191,7 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
     };
     let (jobs, snapshots) = works.start_snapshots(Rc::clone(&state));
     site.serving.get_or_init(|| Serving { facts: Rc::clone(&state.facts), gather: gather(&state) });
+    let observer = timings::observe(&state);
 
     let bell = match doorbell(&inbox) {
         Ok(bell) => bell,
@@ -233,7 +236,7 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
     }
 
     cores.stop();
-
+    observer.await;
     snapshots.cancel().await;
     drop((segments, manifests));
     // They end after the file that they are at; their panics have been told.
@@ -373,6 +376,7 @@ struct State {
     facts: Rc<Facts>,
     cores: Cores,
     notes: Cell<NoteCounts>,
+    spans: Arc<Tally>,
     fatal: RefCell<Option<Fatal>>,
     questions: Questions,
     scouts: Scouts,
@@ -391,6 +395,7 @@ impl State {
             facts: Rc::new(facts),
             cores,
             notes: Cell::default(),
+            spans: Arc::default(),
             fatal: RefCell::default(),
             questions: Questions::default(),
             scouts: Scouts::default(),
@@ -522,12 +527,16 @@ impl State {
         if lacking == 0 && engines.len() == self.facts.engines as usize {
             self.was_whole.set(true);
         }
+        let counters = self.cores.counters();
+        let at_cores: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
+        let (spans_exported, spans_dropped) =
+            (self.spans.exported(), self.spans.dropped() + at_cores);
         Gathered {
             // A group that moves here later makes nobody unready.
             lacking: if self.was_whole.get() { 0 } else { lacking },
             engines,
-            counters: self.cores.counters(),
-            notes: self.notes.get(),
+            counters,
+            notes: NoteCounts { spans_exported, spans_dropped, ..self.notes.get() },
             phase: if fatal.is_some() || self.leave.get() != Leave::Stays {
                 Phase::Stopping
             } else {

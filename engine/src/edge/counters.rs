@@ -132,6 +132,10 @@ pub struct Counters {
     pub snapshot_bytes_written: Count,
     /// Notes for the control plane that were dropped, because it did not keep up.
     pub notes_dropped: Count,
+    /// Requests that were slow.
+    pub requests_slow: Count,
+    /// Spans that were dropped, because the control plane did not keep up.
+    pub spans_dropped: Count,
 }
 
 /// The family of a frame's kind: an index into [`FAMILIES`]. What no request is, is about the connection.

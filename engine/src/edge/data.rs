@@ -9,7 +9,9 @@
 #[cfg(test)]
 mod tests;
 
-use super::bridge::{CORE_MAILBOX_MAX, Fatal, Latch, Post, ToControl, ToCore, mailbox};
+use super::bridge::{
+    CORE_MAILBOX_MAX, Fatal, Latch, Post, TIMINGS_MAX, ToControl, ToCore, mailbox,
+};
 use super::core::{Core, Outfit, Pause};
 use super::counters::Counters;
 use super::links::{AddressBook, Identity};
@@ -20,6 +22,8 @@ use super::snapshots::LoadError;
 use super::wal::Writer;
 use crate::engine::{EngineConfig, OpenError};
 use crate::ids::{GroupId, Index, NodeId};
+use crate::timing::Timing;
+use crossbeam::queue::ArrayQueue;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use std::io;
 use std::net::TcpListener;
@@ -149,6 +153,8 @@ pub(super) struct Common {
     pub addresses: AddressBook,
     pub posts: Vec<Post<ToCore>>,
     pub counters: Vec<Arc<Counters>>,
+    /// For the control plane, each with its engine.
+    pub timings: ArrayQueue<(u32, Timing)>,
     /// Set once, by [`DataPlane::stop`]: a stop is never lost to a full mailbox.
     pub stopping: AtomicBool,
     /// Why the node can't go on.
@@ -206,8 +212,8 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let addresses = addresses.map_err(io("starting the resolver"))?;
     let stopping = AtomicBool::new(false);
     let counters = (0..count).map(|_| Arc::default()).collect();
-    let common =
-        Arc::new(Common { plan, addresses, posts, counters, stopping, broken: Latch::default() });
+    let (timings, broken) = (ArrayQueue::new(TIMINGS_MAX), Latch::default());
+    let common = Arc::new(Common { plan, addresses, posts, counters, timings, stopping, broken });
 
     let (ready, opened) = mpsc::channel();
     let mut plane = DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count) };
@@ -279,6 +285,12 @@ impl DataPlane {
     /// The thread that serves an engine.
     pub fn thread_of(&self, engine: u32) -> usize {
         thread_of(engine, self.common.plan.threads)
+    }
+
+    /// The timings that wait now, each with its engine.
+    pub fn take_timings(&self) -> impl Iterator<Item = (u32, Timing)> {
+        let timings = &self.common.timings;
+        std::iter::from_fn(|| timings.pop()).take(timings.len())
     }
 
     /// Tells a thread something. [`DataPlane::thread_of`] names an engine's.

@@ -1,4 +1,4 @@
-//! Logs: on standard error, for people or as JSON. Nothing is logged per request.
+//! Logs: on standard error, for people or as JSON. Nothing is logged per request: of the slow ones, one in a second.
 
 use super::config::{Config, ConfigError, LogFormat};
 use std::io::IsTerminal;

@@ -16,7 +16,6 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// All metrics, as OpenMetrics.
@@ -115,7 +114,7 @@ impl Families<'_> {
 
 type CoreCount = (&'static str, &'static str, fn(&Counters) -> &Count);
 
-const CORE_COUNTERS: [CoreCount; 16] = [
+const CORE_COUNTERS: [CoreCount; 17] = [
     ("core_turns", "Turns of the loop", |c| &c.turns),
     ("core_completions", "Completions of the ring", |c| &c.completions),
     ("core_enters", "System calls of the ring", |c| &c.enters),
@@ -134,6 +133,7 @@ const CORE_COUNTERS: [CoreCount; 16] = [
     ("core_connections_bad", "Connections closed for what they sent", |c| &c.connections_bad),
     ("core_connections_slow", "Connections closed as too slow", |c| &c.connections_slow),
     ("core_notes_dropped", "Notes for the log that were dropped", |c| &c.notes_dropped),
+    ("core_slow_requests", "Requests that took as long as --slow-ms", |c| &c.requests_slow),
 ];
 
 type GroupNumber = (&'static str, &'static str, fn(&GroupStatus) -> u64);
@@ -296,7 +296,10 @@ impl Scrape {
             ("segment_made", n.segments_made),
         ];
         let rows = notes.into_iter().map(|(what, n)| ([("event", what)], n as f64));
-        out.counter("node_events", "What happened, by kind", rows)
+        out.counter("node_events", "What happened, by kind", rows)?;
+        let spans = [("exported", n.spans_exported), ("dropped", n.spans_dropped)];
+        let rows = spans.map(|(state, n)| ([("state", state)], n as f64));
+        out.counter("node_spans", "Spans that the collector took, and that were dropped", rows)
     }
 
     fn cores(&self, out: &mut Families<'_>) -> fmt::Result {
@@ -329,21 +332,13 @@ impl Scrape {
     }
 
     fn requests(&self, out: &mut Families<'_>) -> fmt::Result {
-        let mut kinds = BTreeMap::<_, Histogram>::new();
-        for (kind, latency) in self.gathered.engines.iter().flat_map(|engine| &engine.latencies) {
-            let Some(facts) = wire::Request::facts_of(*kind) else { continue };
-            let all = kinds
-                .entry([("family", facts.family.slug()), ("kind", facts.message.name)])
-                .or_default();
-            all.steps.iter().zip(latency.steps).for_each(|(step, count)| step.add(count));
-            all.sum.add(latency.sum);
-        }
+        let kinds = self.gathered.latencies();
         let what = "From the turn that brought a request to the one that answered or refused it, with its wait";
         out.histogram(
             "request_duration_seconds",
             what,
             1e6,
-            kinds.iter().map(|(labels, it)| (*labels, it)),
+            kinds.iter().map(|(&(family, kind), it)| ([("family", family), ("kind", kind)], it)),
         )
     }
 

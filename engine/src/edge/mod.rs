@@ -45,6 +45,7 @@ pub mod logs;
 pub mod manifest;
 pub mod memory;
 pub mod metrics;
+pub mod otlp;
 pub mod pages;
 pub mod recover;
 pub mod repair;

@@ -104,6 +104,10 @@ pub struct NoteCounts {
     pub journal_full: u64,
     /// Journal segments that were made.
     pub segments_made: u64,
+    /// Spans that the collector took.
+    pub spans_exported: u64,
+    /// Spans that it did not take, or that found no room on their way.
+    pub spans_dropped: u64,
 }
 
 impl Gathered {
@@ -126,6 +130,18 @@ impl Gathered {
         let lacking = self.lacking;
         (lacking > 0)
             .then(|| format!("{lacking} groups that belong here are on their way, or catch up"))
+    }
+
+    /// How long requests took on all engines together, in microseconds, by the names of their family and their kind.
+    pub fn latencies(&self) -> BTreeMap<(&'static str, &'static str), Histogram> {
+        let mut kinds = BTreeMap::<_, Histogram>::new();
+        for (kind, latency) in self.engines.iter().flat_map(|engine| &engine.latencies) {
+            let Some(facts) = wire::Request::facts_of(*kind) else { continue };
+            let all = kinds.entry((facts.family.slug(), facts.message.name)).or_default();
+            all.steps.iter().zip(latency.steps).for_each(|(step, count)| step.add(count));
+            all.sum.add(latency.sum);
+        }
+        kinds
     }
 
     /// Whether some engine has a link to another node, and does not take it for dead.
@@ -179,6 +195,8 @@ pub struct Report<'a> {
     groups: Vec<GroupRow>,
     journals: Vec<JournalRow>,
     cores: Vec<CoreRow>,
+    /// Each kind of request that was answered since the start.
+    requests: Vec<RequestRow>,
     notes: NoteCounts,
     config: &'a Settings,
 }
@@ -345,6 +363,24 @@ struct CoreRow {
     write_bytes: u64,
     batch_frames_mean: u64,
     snapshot_us_max: u64,
+    requests_slow: u64,
+    sync_us: HistogramRow,
+    batch_frames: HistogramRow,
+}
+
+#[derive(Serialize, Debug)]
+struct RequestRow {
+    family: &'static str,
+    kind: &'static str,
+    duration_us: HistogramRow,
+}
+
+/// Counted since the start. The difference of two gives the percentiles of the time between them.
+#[derive(Serialize, Debug)]
+struct HistogramRow {
+    /// Step `i` counts the numbers below `2^i` and not below `2^(i-1)`. Empty steps at the end are left out.
+    steps: Vec<u64>,
+    sum: u64,
 }
 
 impl<'a> Report<'a> {
@@ -392,6 +428,13 @@ impl<'a> Report<'a> {
                 .iter()
                 .enumerate()
                 .map(|(core, c)| core_row(core, c))
+                .collect(),
+            requests: (gathered.latencies().iter())
+                .map(|(&(family, kind), it)| RequestRow {
+                    family,
+                    kind,
+                    duration_us: histogram_row(it),
+                })
                 .collect(),
             notes: gathered.notes,
             config: &facts.settings,
@@ -568,7 +611,16 @@ fn core_row(core: usize, c: &Counters) -> CoreRow {
         write_bytes: c.write_bytes.sum.get(),
         batch_frames_mean: mean(&c.batch_frames),
         snapshot_us_max: c.snapshot_us_max.get(),
+        requests_slow: c.requests_slow.get(),
+        sync_us: histogram_row(&c.sync_us),
+        batch_frames: histogram_row(&c.batch_frames),
     }
+}
+
+fn histogram_row(histogram: &Histogram) -> HistogramRow {
+    let mut steps: Vec<u64> = histogram.steps.iter().map(|step| step.get()).collect();
+    steps.truncate(steps.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1));
+    HistogramRow { steps, sum: histogram.sum.get() }
 }
 
 fn millis(d: Duration) -> u64 {

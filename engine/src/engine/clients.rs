@@ -10,6 +10,7 @@ use crate::machine::ReadAsk;
 use crate::mutant::{self, Mutant};
 use crate::shard::calls::{CallId, Caller};
 use crate::shard::desk::{Desk, Hint};
+use crate::shard::timings::Course;
 use crate::shard::{Proposal, Shard, Shared, Step};
 use crate::time::{Time, millis};
 use alloc::vec::Vec;
@@ -107,8 +108,9 @@ impl Engine {
         let bytes = u32::try_from(bytes).expect("a client's frame is far below 4 GiB");
         let facts = wire::Request::facts_of(header.kind);
         let apart = facts.is_some_and(|facts| facts.apart);
-        let caller =
-            Caller { conn, request: header.request, bytes, apart, kind: header.kind, since };
+        let Header { request, kind, .. } = *header;
+        let mut caller = Caller { conn, request, bytes, apart, kind, since, course: Course::Came };
+        caller.course = self.shared.conns.timings.on_frame(now, caller, &header.trace);
         let admitted = self.shared.conns.admit(caller, facts);
         let mut desk = self.shared.desk(effects);
         // A heartbeat is answered past any credit: a client that asks for too much does not lose its locks.
@@ -126,7 +128,7 @@ impl Engine {
         };
         let route = request.route();
         let level = from_level.max(Level(route.level));
-        let (kind, reads) = (header.kind, facts.reads);
+        let reads = facts.reads;
         let deadline = deadline(since, header.deadline_ms);
         let frame = Frame { caller, kind, reads, level, deadline, body };
         match *request {

@@ -117,7 +117,7 @@ impl Shard {
                     | BackupState::Making { caller: waits, .. }
                     | BackupState::Filing { caller: waits, .. } => {
                         // The request whose place it takes is answered no more.
-                        step.shared.conns.settle(core::mem::replace(waits, caller));
+                        step.shared.conns.forsake(core::mem::replace(waits, caller));
                     }
                     BackupState::Kept { snapshot, touched } => {
                         *touched = step.now;

@@ -1,6 +1,7 @@
 //! Who waits for what: callers of proposals that are not applied yet, and callers whose acquire or
 //! pop waits in the machine. Only a leader has any.
 
+use super::timings::Course;
 use crate::ids::{ConnId, Index, SessionId};
 use crate::secret::Secret;
 use crate::time::Time;
@@ -24,12 +25,15 @@ pub struct Caller {
     pub kind: Kind,
     /// When it came.
     pub since: Time,
+    /// What is known of where its time goes.
+    pub course: Course,
 }
 
 impl Caller {
     /// One that has taken no credit, and whose answer is in no metric.
     pub fn of(conn: ConnId, request: u64) -> Caller {
-        Caller { conn, request, bytes: 0, apart: false, kind: Kind(u16::MAX), since: Time::ZERO }
+        let (kind, since, course) = (Kind(u16::MAX), Time::ZERO, Course::Untimed);
+        Caller { conn, request, bytes: 0, apart: false, kind, since, course }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::calls::Caller;
 use super::latencies::Latencies;
+use super::timings::Timings;
 use crate::ids::{ConnId, GroupId, SessionId};
 use crate::limits::{ANSWER_SMALL_BYTES_MAX, ANSWERS_CLIENT_BYTES_MAX, ANSWERS_TURN_BYTES_MAX};
 use crate::limits::{CREDIT_BYTES, CREDIT_BYTES_RESERVED, CREDIT_FRAMES, CREDIT_FRAMES_RESERVED};
@@ -90,6 +91,8 @@ pub struct Conns {
     answered: usize,
     /// How long answers took.
     pub(crate) latencies: Latencies,
+    /// Where that time went, of some requests.
+    pub(crate) timings: Timings,
 }
 
 impl Conns {
@@ -118,6 +121,7 @@ impl Conns {
         if self.get(id).is_some() {
             self.conns[id.index as usize].open = Open::Closed;
             self.open -= 1;
+            self.timings.on_closed(id);
         }
     }
 
@@ -150,7 +154,7 @@ impl Conns {
         unanswered.frames <= frames && unanswered.bytes <= u64::from(bytes)
     }
 
-    /// A frame is answered, or will never be: its credit comes back. False: the connection is gone.
+    /// A frame is answered: its credit comes back. False: the connection is gone.
     pub fn settle(&mut self, from: Caller) -> bool {
         let Some(conn) = self.get(from.conn) else { return false };
         let (bytes, unanswered) = (u64::from(from.bytes), conn.unanswered_of(from));
@@ -159,6 +163,12 @@ impl Conns {
         unanswered.frames -= 1;
         unanswered.bytes -= bytes;
         true
+    }
+
+    /// A frame will never be answered.
+    pub fn forsake(&mut self, from: Caller) {
+        self.settle(from);
+        self.timings.on_forsaken(from);
     }
 
     /// Much waits for a connection: it has to read first.

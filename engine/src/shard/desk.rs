@@ -56,10 +56,22 @@ impl<'a> Desk<'a> {
 
     /// Answers with a frame of `kind`.
     pub fn reply(&mut self, to: Caller, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+        self.answer(to, kind, None, body);
+    }
+
+    #[inline(always)]
+    fn answer(
+        &mut self,
+        to: Caller,
+        kind: Kind,
+        refusal: Option<Code>,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) {
         if !self.conns.settle(to) {
-            return;
+            return self.conns.timings.on_forsaken(to);
         }
         self.conns.latencies.count(&to);
+        self.conns.timings.on_answered(self.conns.latencies.now, to, refusal);
         wire::frame(self.outbox.to(to.conn.index), &Header::new(kind, to.request), body);
     }
 
@@ -70,7 +82,7 @@ impl<'a> Desk<'a> {
 
     /// The request was refused.
     pub fn error(&mut self, to: Caller, code: Code, hint: Hint) {
-        self.reply(to, Error::KIND, |b| refusal(code, hint).encode(b));
+        self.answer(to, Error::KIND, Some(code), |b| refusal(code, hint).encode(b));
     }
 
     /// The request was refused, for how things stood. Who speaks an older version of the protocol is told no more than
@@ -82,9 +94,9 @@ impl<'a> Desk<'a> {
         let mut bytes = Vec::new();
         detail.encode(&mut bytes);
         assert!(bytes.len() <= DETAIL_BYTES_MAX, "a detail is short");
-        let Error { code, retry_ms, node, engine, text } = refusal(code, Hint::NONE);
-        let error = DetailedError { code, retry_ms, node, engine, text, detail: &bytes };
-        self.reply(to, DetailedError::KIND, |b| error.encode(b));
+        let Error { code: number, retry_ms, node, engine, text } = refusal(code, Hint::NONE);
+        let error = DetailedError { code: number, retry_ms, node, engine, text, detail: &bytes };
+        self.answer(to, DetailedError::KIND, Some(code), |b| error.encode(b));
     }
 
     /// Sends what answers nothing: it carries the id of the request that subscribed to it.
@@ -107,7 +119,7 @@ impl<'a> Desk<'a> {
         assert!(text.len() <= ERROR_TEXT_BYTES_MAX, "an error's text is short");
         let code = Code::LevelTooLow.number();
         let error = Error { code, retry_ms: 0, node: 0, engine: 0, text: text.as_bytes() };
-        self.reply(to, Error::KIND, |b| error.encode(b));
+        self.answer(to, Error::KIND, Some(Code::LevelTooLow), |b| error.encode(b));
     }
 
     /// The value of a line or a lock.

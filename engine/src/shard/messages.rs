@@ -53,6 +53,7 @@ impl Shard {
             return step.desk().delivery(caller, &label, body.payload);
         }
         if self.deliver(step, caller, &wanted) == Served::Later {
+            let caller = step.shared.conns.timings.on_deferred(step.now, caller);
             self.aside.put(Item::Messages { caller, wanted }, &mut step.shared.conns);
         }
     }
@@ -78,7 +79,7 @@ impl Shard {
             (None, _) => {
                 let (wanted, until) = (wanted.clone(), step.now + millis(PAGE_WAIT_MS_MAX));
                 self.cold.push_back(ColdAnswer {
-                    caller,
+                    caller: step.shared.conns.timings.on_deferred(step.now, caller),
                     wanted,
                     pages: core::mem::take(&mut pages),
                     until,

@@ -50,6 +50,7 @@ pub mod stage;
 pub mod state;
 pub mod step;
 mod time;
+pub mod timings;
 mod watches;
 
 #[cfg(test)]
@@ -84,6 +85,7 @@ use snapshots::Snapshots;
 use stage::Stage;
 use state::State;
 pub use step::{Shared, Step};
+use timings::Timings;
 use watches::Watches;
 use wire::message::CachePut;
 use wire::{Code, Kind};
@@ -291,7 +293,8 @@ impl Shard {
         assert!(index > self.applied, "what is proposed is still to be applied");
         step.take_room(proposal.body.len());
         self.note_written(proposal, index);
-        self.calls.propose(index, proposal.caller, proposal.call);
+        let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
+        self.calls.propose(index, caller, proposal.call);
         true
     }
 
@@ -520,12 +523,14 @@ impl Shard {
                 self.watches.on_entry(kind, entry.payload, &applied);
             }
             if let Some((caller, call)) = self.calls.take(index) {
+                let timings = &mut step.shared.conns.timings;
+                let caller = timings.on_applied(step.now, caller, (self.group, index));
                 match applied {
                     Applied::Done(outcome) => self.answer(step, caller, outcome),
                     Applied::Waiting => {
                         // The request whose place it takes is answered no more.
-                        if let Some(replaced) = self.calls.wait(call, caller) {
-                            step.shared.conns.settle(replaced);
+                        if let Some(replaced) = self.calls.wait(call, Timings::on_waiting(caller)) {
+                            step.shared.conns.forsake(replaced);
                         }
                     }
                     Applied::Nothing => panic!("a call's entry has an outcome"),

@@ -1,6 +1,7 @@
 //! `tercet-cost`: makes operations of one kind on one engine, for callgrind to count. See `make cost`.
 
 use clap::{Parser, ValueEnum};
+use engine::edge::config::SLOW_AFTER_DEFAULT;
 use engine::effects::Effects;
 use engine::engine::{Disk, Engine, EngineConfig, Founder, Input};
 use engine::ids::{ClusterId, ConnId, Incarnation, NodeId};
@@ -8,6 +9,7 @@ use engine::level::{Kinds, Level};
 use engine::raft::ReadMode;
 use engine::secret::Secret;
 use engine::time::{Duration, Time};
+use engine::timing::{Observed, Traced};
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::*;
@@ -357,6 +359,8 @@ fn config() -> EngineConfig {
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
         queue_budget: engine::engine::QueueBudget::AMPLE,
+        // As a node that is told nothing.
+        observed: Observed { slow_after: Some(SLOW_AFTER_DEFAULT), traced: Traced::None },
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT_BYTES,

@@ -47,6 +47,7 @@ mod seats;
 mod signs;
 mod stranger;
 mod stages;
+mod timings;
 mod together;
 mod topics;
 mod twin;

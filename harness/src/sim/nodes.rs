@@ -8,6 +8,7 @@ use super::reader::{READER, keep_last_words};
 use super::seats::SeatId;
 use super::signs::Signs;
 use super::stranger::STRANGER;
+use super::timings;
 use super::watch::Did;
 use super::{Event, FOUNDERS, Failure, Incoming, World};
 use engine::effects::{Effects, News, Note};
@@ -233,6 +234,7 @@ impl World {
         for (engine, frame) in effects.across.drain(..) {
             self.send_across(at, engine, frame);
         }
+        effects.timings.drain(..).for_each(timings::judge);
         self.on_notes(at, &mut effects.notes);
     }
 
@@ -463,6 +465,7 @@ impl World {
             segments_max: self.temper.segments_max,
             cache_bytes_max: self.temper.lines_bytes_max,
             queue_budget: self.paging.memory,
+            observed: timings::observed(self.options.seed),
         }
     }
 

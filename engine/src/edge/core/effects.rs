@@ -2,10 +2,11 @@
 
 use super::seat::Seat;
 use super::{Broken, Core, Op, token};
-use crate::edge::bridge::{Fatal, ToCore};
+use crate::edge::bridge::{Fatal, TIMINGS_MAX, ToCore};
 use crate::edge::clock;
 use crate::edge::data::thread_of;
 use crate::edge::net::{Crowd, Role};
+use crate::edge::otlp::spans_of;
 use crate::effects::News;
 use crate::engine::Input;
 use crate::ids::NodeId;
@@ -28,6 +29,9 @@ impl Core {
             started.map_err(|fatal| (seat.index, fatal))?;
             self.queue_peers(now, at);
             self.queue_clients(now, at).map_err(|error| self.ring_failed(error))?;
+            if !self.seats[at].effects.timings.is_empty() {
+                self.hand_over_timings(at);
+            }
             self.hand_over(now, at).map_err(|error| self.ring_failed(error))?;
         }
         self.tell_crowd(now);
@@ -110,6 +114,22 @@ impl Core {
         }
         self.indices = slow;
         Ok(())
+    }
+
+    /// Hands the control plane the timings of the answers that were just queued. The clock is read once more for them: so
+    /// their last part holds the work of this turn.
+    fn hand_over_timings(&mut self, at: usize) {
+        let (seat, waiting, now) = (&mut self.seats[at], &self.common.timings, clock::now());
+        for mut timing in seat.effects.timings.drain(..) {
+            timing.ended = now;
+            self.counters.requests_slow.add(timing.is_slow.into());
+            let spans = spans_of(&timing);
+            // After a stall all are slow. They are counted, and leave room for those that are traced.
+            let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
+            if may_wait && waiting.push((seat.index, timing)).is_err() {
+                self.counters.spans_dropped.add(spans);
+            }
+        }
     }
 
     /// Hands the rest over to the control plane, and leaders and nodes on to the other engines.

@@ -107,6 +107,7 @@ fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
         queue_budget: crate::engine::QueueBudget::AMPLE,
+        observed: crate::timing::Observed::NOTHING,
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT,

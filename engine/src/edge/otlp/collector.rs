@@ -1,0 +1,122 @@
+//! Where spans go, and the one kind of request that brings them there.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::str::FromStr;
+use std::time::Duration;
+
+/// Where OTLP over HTTP listens, if no port is named.
+const PORT: u16 = 4318;
+/// Where it takes spans, if no path is named.
+const PATH: &str = "/v1/traces";
+/// How long a collector may be silent: to a connect, to a write, or before its answer.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// How much of an answer's first line is read, in bytes.
+const STATUS_LINE_BYTES_MAX: u64 = 200;
+
+/// A collector's URL.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Collector {
+    /// "host:port".
+    address: String,
+    path: String,
+}
+
+impl Collector {
+    /// Posts a document, on a connection of its own.
+    pub(super) fn post(&self, json: &[u8]) -> io::Result<()> {
+        let Collector { address, path } = self;
+        let mut stream = self.connect()?;
+        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        stream.set_read_timeout(Some(SILENCE_MAX))?;
+        let head = format!(
+            "POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+            json.len()
+        );
+        stream.write_all(&[head.as_bytes(), json].concat()).map_err(as_silence)?;
+        let (mut answer, mut line) = (BufReader::new(stream).take(STATUS_LINE_BYTES_MAX), vec![]);
+        answer.read_until(b'\n', &mut line).map_err(as_silence)?;
+        match line.split(|byte| *byte == b' ').nth(1) {
+            Some([b'2', _, _]) if line.starts_with(b"HTTP/") => Ok(()),
+            _ => {
+                let said = line.trim_ascii().escape_ascii();
+                Err(io::Error::other(format!("it answers \"{said}\"")))
+            }
+        }
+    }
+
+    /// To the first of its addresses that answers.
+    fn connect(&self) -> io::Result<TcpStream> {
+        let mut connected = Err(io::Error::other("its name has no address"));
+        for address in self.address.to_socket_addrs()? {
+            connected = connected.or_else(|_| TcpStream::connect_timeout(&address, SILENCE_MAX));
+        }
+        connected
+    }
+}
+
+/// The system's words for a socket's timeout say nothing to people.
+fn as_silence(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::WouldBlock => io::Error::other(format!("it is silent for {SILENCE_MAX:?}")),
+        _ => error,
+    }
+}
+
+impl FromStr for Collector {
+    type Err = String;
+
+    fn from_str(url: &str) -> Result<Collector, String> {
+        let wrong = |why: &str| format!("{url:?} {why}; write http://HOST:{PORT}");
+        let uri: hyper::Uri = url.parse().map_err(|_| wrong("is no URL"))?;
+        let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+            return Err(wrong("is not plain HTTP, and nothing else is spoken"));
+        };
+        let (host, port) = (authority.host(), authority.port_u16());
+        let address = format!("{host}:{}", port.unwrap_or(PORT));
+        if host.is_empty() || ![host, &address].contains(&authority.as_str()) {
+            return Err(wrong("has not just a host and a port"));
+        }
+        let path = uri.path_and_query().map(|it| it.as_str()).filter(|path| *path != "/");
+        Ok(Collector { address, path: path.unwrap_or(PATH).to_owned() })
+    }
+}
+
+impl fmt::Display for Collector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "http://{}{}", self.address, self.path)
+    }
+}
+
+impl TryFrom<String> for Collector {
+    type Error = String;
+
+    fn try_from(url: String) -> Result<Collector, String> {
+        url.parse()
+    }
+}
+
+impl From<Collector> for String {
+    fn from(collector: Collector) -> String {
+        collector.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_gets_the_usual_port_and_path_or_is_refused() {
+        let read = |url: &str| url.parse::<Collector>().map(String::from);
+        assert_eq!(read("http://jaeger").unwrap(), "http://jaeger:4318/v1/traces");
+        assert_eq!(read("http://[::1]:9/").unwrap(), "http://[::1]:9/v1/traces");
+        assert_eq!(read("http://a:80/otlp/v1/traces").unwrap(), "http://a:80/otlp/v1/traces");
+        for url in ["", "a:4318", "https://a", "http://me:word@a", "http://a:99999", "http://:1"] {
+            assert!(read(url).unwrap_err().contains("write http://HOST:4318"), "{url}");
+        }
+    }
+}

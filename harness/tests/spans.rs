@@ -1,0 +1,240 @@
+//! Spans and slow requests, of real nodes.
+
+use crate::common::{servers, three_nodes};
+use client::Client;
+use harness::cluster::ask::http_get;
+use harness::cluster::{Cluster, ClusterConfig};
+use rustix::process::Signal;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+const LONG: Duration = Duration::from_secs(60);
+
+#[test]
+fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
+    let collector = Collector::new();
+    let (mut cluster, client) = start("spans", &["--otlp", &collector.url, "--trace-one-in", "0"]);
+    let guard = client.lock("held").acquire().wait().unwrap();
+    let begun = unix_ns();
+    client::traced([1; 16], || client.cache().put("a", "x").wait()).unwrap();
+    let ended = unix_ns();
+    client::traced([2; 16], || client.cache().get("absent").wait()).unwrap();
+    let waiter = client::traced([3; 16], || client.lock("held").wait(LONG).acquire());
+    eventually("it waits", || client.locks().show("held").wait().unwrap().waiters == 1);
+    let waits = Instant::now();
+    client.cache().put("b", "x").wait().unwrap();
+    let waited = waits.elapsed();
+    guard.release().wait().unwrap();
+    drop(waiter.wait().unwrap());
+
+    // A try that met an election has spans too.
+    let is_last = |it: &Value| it["name"] == "LockAcquireFor" && has(it, "tercet.index");
+    let spans = collector.spans_until(|spans| spans.iter().any(is_last));
+    let traces: BTreeSet<_> = spans.iter().map(|it| it["traceId"].as_str().unwrap()).collect();
+    assert!(traces.iter().eq(&["01", "02", "03"].map(|byte| byte.repeat(16))), "{traces:?}");
+
+    let (put, parts) = last_try(&spans, "CachePut");
+    assert_eq!(names(&parts), ["edge", "propose", "commit", "apply", "reply"]);
+    assert!(took(parts[2]) > Duration::ZERO, "a commit takes more than one turn");
+    // The node reads two clocks, one after the other, to learn the calendar.
+    let slack = Duration::from_secs(1).as_nanos();
+    assert!(begun - slack < times(put).0 && times(put).1 < ended + slack, "{put}");
+    let (get, parts) = last_try(&spans, "CacheGet");
+    assert_eq!(names(&parts), ["edge", "read", "reply"]);
+    assert!(has(get, "tercet.refused") && get["status"].is_null(), "a miss is no failure: {get}");
+    let (_, parts) = last_try(&spans, "LockAcquireFor");
+    assert!(took(parts[3]) >= waited, "the wait in line is in {}", parts[3]);
+
+    let exported = || sum(&cluster, "tercet_node_spans_total{state=\"exported\"}");
+    eventually("they are counted", || exported() >= spans.len() as f64);
+    assert_eq!(sum(&cluster, "tercet_node_spans_total{state=\"dropped\"}"), 0.0);
+    client.close();
+    cluster.stop().expect("the nodes stop");
+}
+
+#[test]
+fn a_collector_that_hangs_or_fails_holds_no_call_up_and_is_logged_once() {
+    let collector = Collector::new();
+    let config = ClusterConfig { nodes: 1, ..three_nodes("spans-lost") };
+    let (mut cluster, client) =
+        start_as(config, &["--otlp", &collector.url, "--trace-one-in", "1"]);
+    let put = || client.cache().put("a", "x").wait().expect("it is answered");
+    let dropped = || sum(&cluster, "tercet_node_spans_total{state=\"dropped\"}");
+    put();
+    let (_, unanswered) = collector.posts.recv_timeout(LONG).expect("it is sampled");
+    assert!((0..20).all(|_| put() > 0), "calls go on while the post hangs");
+    drop(unanswered);
+    for _ in 0..2 {
+        let before = dropped();
+        put();
+        answer(&collector.posts.recv_timeout(LONG).unwrap().1, "503 Service Unavailable");
+        eventually("the loss is counted", || dropped() > before);
+    }
+    put();
+    collector.spans_until(|spans| !spans.is_empty());
+    eventually("its end is logged", || log(&cluster, 1).contains("takes spans again"));
+    assert_eq!(log(&cluster, 1).matches("spans are dropped").count(), 1);
+
+    put();
+    let _unanswered = collector.posts.recv_timeout(LONG).unwrap();
+    client.close();
+    assert_eq!(cluster.stop().expect("the node stops"), [0; 0], "it was not killed");
+}
+
+#[test]
+fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() {
+    const PUTS: u64 = 50;
+    const SLOW: Duration = Duration::from_millis(300);
+    let collector = Collector::new();
+    let patient = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "3100"];
+    let logged = ["--slow-ms", "300", "--log-format", "json", "--otlp", &collector.url];
+    let (mut cluster, client) = start("slow", &[&patient[..], &logged].concat());
+    let leader = cluster.leader_of(0).expect("it was just written to");
+    let followers = |signal| {
+        (1..=3).filter(|it| *it != leader).for_each(|it| cluster.signal(it, signal).unwrap());
+    };
+    let last_index = || cluster.status(leader)?["groups"][1]["last_index"].as_u64();
+
+    followers(Signal::STOP);
+    let put = |_| client::traced([7; 16], || client.cache().put("a", "x").send());
+    let puts: Vec<_> = (0..PUTS).map(put).collect();
+    eventually("they are proposed", || last_index() > Some(PUTS));
+    // The fault itself: no majority for so long.
+    std::thread::sleep(2 * SLOW);
+    followers(Signal::CONT);
+    assert!(puts.into_iter().all(|put| put.wait().is_ok()));
+
+    let lines = || -> Vec<Value> {
+        let log = log(&cluster, leader);
+        let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.filter(|line| line["trace"] == "07".repeat(16)).collect()
+    };
+    let told = || lines().iter().map(|line| line["slowest_of"].as_u64().unwrap()).sum::<u64>();
+    eventually("all are told of", || told() >= PUTS);
+    assert!(lines().len() <= 3, "{:?}", lines());
+    let line = &lines()[0];
+    let ms = |part: &str| line[format!("{part}_ms")].as_f64().expect(part);
+    assert!(line["kind"] == "CachePut" && line["group"] == 1 && ms("commit") >= 300.0, "{line}");
+    let parts: f64 = ["edge", "propose", "commit", "apply", "reply"].map(ms).iter().sum();
+    assert!((parts - ms("total")).abs() < 0.01, "{line}");
+    assert!(sum(&cluster, "tercet_core_slow_requests_total") >= PUTS as f64);
+    client.close();
+    cluster.stop().expect("the nodes stop");
+}
+
+fn start(test: &str, flags: &[&str]) -> (Cluster, Client) {
+    start_as(three_nodes(test), flags)
+}
+
+/// Nodes, and a client whose session is open.
+fn start_as(config: ClusterConfig, flags: &[&str]) -> (Cluster, Client) {
+    let flags = flags.iter().map(ToString::to_string).collect();
+    let cluster = Cluster::start(ClusterConfig { flags, ..config }).expect("the nodes start");
+    let client = client::Config::new(servers(&cluster)).deadline(LONG).connect();
+    let client = client.expect("the cluster answers");
+    client.cache().put("first", "x").wait().expect("it is answered");
+    (cluster, client)
+}
+
+/// Takes posts, and leaves their answers to the test.
+struct Collector {
+    url: String,
+    posts: Receiver<(Value, TcpStream)>,
+}
+
+impl Collector {
+    fn new() -> Collector {
+        let listener = TcpListener::bind("127.0.0.91:0").expect("a port is free");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let (to, posts) = channel();
+        std::thread::spawn(move || listener.incoming().flatten().try_for_each(|it| take(it, &to)));
+        Collector { url, posts }
+    }
+
+    /// Accepts spans until it has those that are awaited.
+    fn spans_until(&self, are_there: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+        let mut spans = Vec::new();
+        while !are_there(&spans) {
+            let (document, stream) = self.posts.recv_timeout(LONG).expect("spans come");
+            answer(&stream, "200 OK");
+            let posted = &document["resourceSpans"][0]["scopeSpans"][0]["spans"];
+            spans.extend_from_slice(posted.as_array().expect("a post has spans"));
+        }
+        spans
+    }
+}
+
+/// Reads one post. None: the test or the node is gone.
+fn take(stream: TcpStream, to: &Sender<(Value, TcpStream)>) -> Option<()> {
+    let mut reader = BufReader::new(stream);
+    let lines = reader.by_ref().lines().map_while(Result::ok);
+    let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+    assert_eq!(head.first()?, "POST /v1/traces HTTP/1.1");
+    assert!(head.iter().any(|line| line == "Content-Type: application/json"));
+    let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+    let document = serde_json::from_reader(reader.by_ref().take(length?)).ok()?;
+    to.send((document, reader.into_inner())).ok()
+}
+
+fn answer(mut stream: &TcpStream, status: &str) {
+    write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").ok();
+}
+
+/// The last span of a kind of request, and its parts, which have to fill it without a gap.
+fn last_try<'a>(spans: &'a [Value], kind: &str) -> (&'a Value, Vec<&'a Value>) {
+    let whole = spans.iter().rfind(|it| it["name"] == kind).expect(kind);
+    let parts: Vec<_> = spans.iter().filter(|it| it["parentSpanId"] == whole["spanId"]).collect();
+    let end = parts.iter().fold(times(whole).0, |at, part| {
+        assert!(times(part).0 == at && part["traceId"] == whole["traceId"], "{part} in {whole}");
+        times(part).1
+    });
+    assert_eq!(end, times(whole).1);
+    (whole, parts)
+}
+
+fn names<'a>(spans: &[&'a Value]) -> Vec<&'a str> {
+    spans.iter().filter_map(|span| span["name"].as_str()).collect()
+}
+
+fn has(span: &Value, attribute: &str) -> bool {
+    span["attributes"].as_array().is_some_and(|all| all.iter().any(|it| it["key"] == attribute))
+}
+
+fn times(span: &Value) -> (u128, u128) {
+    let read = |field| span[field].as_str().and_then(|it| it.parse().ok()).expect("it is digits");
+    (read("startTimeUnixNano"), read("endTimeUnixNano"))
+}
+
+fn took(span: &Value) -> Duration {
+    Duration::from_nanos((times(span).1 - times(span).0) as u64)
+}
+
+fn unix_ns() -> u128 {
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_nanos()
+}
+
+/// Of all nodes' metrics that begin so.
+fn sum(cluster: &Cluster, metric: &str) -> f64 {
+    let scrape = |node: &harness::cluster::Process| http_get(node.http, "/metrics", LONG);
+    let all = cluster.nodes().iter().flat_map(|it| scrape(it).expect("it answers").1);
+    let all = String::from_utf8(all.collect()).expect("it is text");
+    let rows = all.lines().filter(|line| line.starts_with(metric));
+    let numbers = rows.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    numbers.reduce(|a, b| a + b).expect("there is such a metric")
+}
+
+fn log(cluster: &Cluster, node: u32) -> String {
+    std::fs::read_to_string(&cluster.nodes()[node as usize - 1].log).expect("it has a log")
+}
+
+fn eventually(what: &str, holds: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < LONG, "{what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
