@@ -168,7 +168,7 @@ pub use self::{
     transaction::Transaction,
 };
 
-/// What README.md, docs/clients.md, docs/locks.md, docs/recipes.md, docs/queues.md and docs/cache.md show compiles.
+/// What README.md, docs/clients.md, docs/locks.md, docs/recipes.md, docs/queues.md, docs/cache.md and docs/monitoring.md show compiles.
 #[cfg(all(doctest, feature = "edge"))]
 #[doc = include_str!("../../README.md")]
 #[doc = include_str!("../../docs/clients.md")]
@@ -176,4 +176,5 @@ pub use self::{
 #[doc = include_str!("../../docs/recipes.md")]
 #[doc = include_str!("../../docs/cache.md")]
 #[doc = include_str!("../../docs/queues.md")]
+#[doc = include_str!("../../docs/monitoring.md")]
 mod pages {}

@@ -9,3 +9,4 @@ mod looks;
 mod run;
 mod series;
 mod tool;
+mod top;

@@ -24,4 +24,5 @@ mod recover;
 mod restarts;
 mod sim;
 mod spans;
+mod top;
 mod upgrade;

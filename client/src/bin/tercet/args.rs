@@ -2,9 +2,11 @@
 
 mod cache;
 pub mod queue;
+mod top;
 pub mod topic;
 
 pub use cache::{Cache, EVICTIONS, Namespace, PolicyChange, Rounds, SHARINGS};
+pub use top::Top;
 
 use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use client::words::duration;
@@ -75,6 +77,7 @@ impl Common {
 pub enum Command {
     /// Show the nodes, which of them answer, and who leads which shards
     Status(Status),
+    Top(Top),
     /// Acquire and release locks, or run a command under one
     #[command(subcommand)]
     Lock(Lock),

@@ -2,7 +2,7 @@
 
 mod force;
 mod graph;
-mod past;
+pub mod past;
 pub mod see;
 mod why;
 

@@ -13,6 +13,7 @@ mod queue;
 mod run;
 mod signals;
 mod status;
+mod top;
 mod tree;
 
 use args::{Args, Command};
@@ -25,6 +26,7 @@ fn main() -> ExitCode {
     let output = Output::new(args.common.json);
     let done = match args.command {
         Command::Status(status) => status::status(&args.common, &status, &output),
+        Command::Top(top) => top::top(&args.common, top, &output),
         Command::Lock(lock) => lock::lock(&args.common, lock, &output),
         Command::Queue(queue) => queue::queue(&args.common, *queue, &output),
         Command::Cluster(cluster) => cluster::cluster(&args.common, &cluster, &output),

@@ -43,7 +43,7 @@ pub fn let_end() {
 }
 
 /// Ends this process as the signal would have ended it.
-fn end_by(signal: i32) -> ! {
+pub fn end_by(signal: i32) -> ! {
     // It returns only if the signal can't be raised.
     let _alive = emulate_default_handler(signal);
     std::process::exit(128 + signal)

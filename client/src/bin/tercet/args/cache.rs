@@ -207,10 +207,10 @@ pub struct Rounds {
 
 impl Rounds {
     /// Their numbers from 1 on, each when its time has come.
-    pub fn each(&self) -> impl Iterator<Item = u64> {
-        let mut last = Instant::now();
+    pub fn each(&self) -> impl Iterator<Item = u64> + use<> {
+        let (every, mut last) = (self.every, Instant::now());
         (1..=self.count.unwrap_or(u64::MAX)).inspect(move |_| {
-            std::thread::sleep(self.every.saturating_sub(last.elapsed()));
+            std::thread::sleep(every.saturating_sub(last.elapsed()));
             last = Instant::now();
         })
     }

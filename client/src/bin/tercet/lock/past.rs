@@ -148,7 +148,7 @@ pub fn top(common: &Common, count: usize, output: &Output) -> Done {
 }
 
 /// What all shards say.
-fn all<T>(shards: Vec<Pending<Vec<T>>>) -> Result<Vec<T>, Error> {
+pub fn all<T>(shards: Vec<Pending<Vec<T>>>) -> Result<Vec<T>, Error> {
     let mut all = Vec::new();
     for shard in shards {
         all.extend(shard.wait()?);

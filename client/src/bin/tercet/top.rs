@@ -1,0 +1,35 @@
+//! `tercet top`: the cluster, live.
+//!
+//! Each round takes a [`sample`] of what the nodes have counted. Two samples make a [`frame`], which is a JSON document. People get
+//! its [`text`], on a terminal's whole [`screen`] or line after line. It needs only the nodes' ports for clients.
+
+mod frame;
+mod sample;
+mod screen;
+mod text;
+
+use crate::Done;
+use crate::args::{Common, Rounds, Top};
+use crate::output::Output;
+use sample::Sampler;
+use std::process::ExitCode;
+
+pub fn top(common: &Common, top: Top, output: &Output) -> Done {
+    let rounds = Rounds { count: top.rounds.count.or(top.once.then_some(1)), ..top.rounds };
+    let mut sampler = Sampler::connect(common)?;
+    let mut before = sampler.take();
+    let frames = rounds.each().map(move |_| {
+        let now = sampler.take();
+        let frame = frame::between(&before, &now, top.names);
+        before = now;
+        frame
+    });
+    if rounds.count.is_none() && !output.json && screen::is_there() {
+        screen::show(frames, output)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    for frame in frames {
+        output.result(&frame, &(text::lines(&frame, usize::MAX, output).join("\n") + "\n"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,260 @@
+//! What happened between two samples, as a document.
+//!
+//! A node counts from its own start on. So each node is compared with itself, and one that was restarted has no rates for a round.
+
+use super::sample::{ASKED, Listed, Sample, rows};
+use crate::output::name;
+use client::locks::Busy;
+use client::namespaces::Namespace;
+use client::survey::Node;
+use client::topic::Stats;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use wire::Request;
+use wire::request::Family;
+
+/// The frame, with the `names` hottest of each kind.
+pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
+    let seconds = (now.at - before.at).as_secs_f64();
+    let mut kinds = BTreeMap::<&str, Histogram>::new();
+    let mut nodes = Vec::new();
+    for node in &now.view.nodes {
+        let lives = now.statuses.get(&node.id).zip(before.statuses.get(&node.id));
+        let more = lives.and_then(|(now, before)| More::between(before, now));
+        nodes.push(node_row(node, now, more.as_ref(), seconds));
+        for (kind, took) in more.iter().flat_map(|more| &more.kinds) {
+            kinds.entry(kind).or_default().add(took);
+        }
+    }
+    let requests = kinds.iter().map(|(kind, took)| request_row(kind, took, seconds));
+    let mut unknown = Map::new();
+    let mut known = |what: &str, found: Listed<Row>| match found {
+        Ok(rows) => hottest(rows, names),
+        Err(why) => {
+            unknown.insert(what.into(), json!(why));
+            Vec::new()
+        }
+    };
+    let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
+    let listed = (now.listed_at - before.listed_at).as_secs_f64();
+    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed);
+    let namespaces =
+        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed);
+    json!({
+        "cluster": now.view.cluster,
+        "state": now.view.state().name(),
+        "shards": now.view.groups.len() - 1,
+        "seconds": seconds,
+        "nodes": nodes,
+        "requests": hottest(requests.collect(), usize::MAX),
+        "locks": known("locks", locks),
+        "queues": known("queues", queues),
+        "namespaces": known("namespaces", namespaces),
+        "unknown": unknown,
+    })
+}
+
+/// How hot something is, and what is shown of it.
+type Row = (f64, Value);
+
+fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
+    rows.retain(|(heat, _)| *heat > 0.0);
+    rows.sort_by(|a, b| b.0.total_cmp(&a.0));
+    rows.into_iter().take(count).map(|(_, row)| row).collect()
+}
+
+/// A row for each name of `now`, which is told what the name was before, if it was.
+fn compare<T>(
+    before: &Listed<T>,
+    now: &Listed<T>,
+    name_of: fn(&T) -> &[u8],
+    row: fn(Option<&T>, &T, f64) -> Row,
+    seconds: f64,
+) -> Listed<Row> {
+    let (now, before) = (now.as_ref()?, before.as_ref()?);
+    let before: BTreeMap<_, _> = before.iter().map(|it| (name_of(it), it)).collect();
+    Ok(now.iter().map(|it| row(before.get(name_of(it)).copied(), it, seconds)).collect())
+}
+
+fn node_row(node: &Node, now: &Sample, more: Option<&More>, seconds: f64) -> Value {
+    let journals = now.statuses.get(&node.id).map(|status| rows(&status["journals"]));
+    let answered = |more: &More| more.kinds.values().map(Histogram::count).sum::<u64>();
+    json!({
+        "id": node.id,
+        "address": node.address,
+        "up": node.error.is_none(),
+        "phi": node.phi,
+        "leads": now.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len(),
+        "connections": journals.map(|journals| total(journals, "connections")),
+        "requests_per_s": more.map(|more| answered(more) as f64 / seconds),
+        "slow_per_s": more.map(|more| more.slow as f64 / seconds),
+        "syncs_per_s": more.map(|more| more.syncs.count() as f64 / seconds),
+        "sync_p99_below_us": more.and_then(|more| more.syncs.below(0.99)),
+    })
+}
+
+fn request_row(kind: &str, took: &Histogram, seconds: f64) -> Row {
+    let rate = took.count() as f64 / seconds;
+    let row = json!({
+        "kind": kind,
+        "per_s": rate,
+        "mean_us": took.sum.checked_div(took.count()),
+        "p50_below_us": took.below(0.5),
+        "p99_below_us": took.below(0.99),
+        "max_below_us": took.below(1.0),
+    });
+    (rate, row)
+}
+
+/// As `tercet lock top` has it: of the last grants that the leader remembers, not of this round.
+fn lock_row(lock: &Busy) -> Row {
+    let row = json!({
+        "lock": name(&lock.name),
+        "is_cut": lock.is_cut,
+        "grants_per_s": lock.rate(),
+        "waits": lock.waits,
+        "wait_us": lock.wait().map(|wait| wait.as_micros() as u64),
+    });
+    (lock.rate(), row)
+}
+
+/// A queue counts only while it is there: a plain one is gone with its last message.
+fn queue_row(before: Option<&Stats>, now: &Stats, seconds: f64) -> Row {
+    let (then, total) = (before.map(|it| it.total.totals).unwrap_or_default(), &now.total);
+    let pushed = total.totals.pushed.saturating_sub(then.pushed) as f64 / seconds;
+    let acked = total.totals.acked.saturating_sub(then.acked) as f64 / seconds;
+    let row = json!({
+        "queue": name(&now.name),
+        "pushed_per_s": pushed,
+        "acked_per_s": acked,
+        "ready": total.ready,
+        "in_flight": total.in_flight,
+        "dead": total.dead,
+    });
+    (pushed + acked, row)
+}
+
+fn namespace_row(before: Option<&Namespace>, now: &Namespace, seconds: f64) -> Row {
+    let (hits, misses) = before.map_or((0, 0), |it| (it.hits, it.misses));
+    let hits = now.hits.saturating_sub(hits) as f64 / seconds;
+    let misses = now.misses.saturating_sub(misses) as f64 / seconds;
+    let row = json!({ "namespace": name(&now.name), "hits_per_s": hits, "misses_per_s": misses });
+    (hits + misses, row)
+}
+
+/// What one node counted more.
+struct More {
+    /// How long requests took, by kind.
+    kinds: BTreeMap<&'static str, Histogram>,
+    syncs: Histogram,
+    slow: u64,
+}
+
+impl More {
+    /// None: these are two lives of the node, or its version does not tell.
+    fn between(before: &Value, now: &Value) -> Option<More> {
+        let is_older = now["uptime_ms"].as_u64() >= before["uptime_ms"].as_u64();
+        if now["pid"] != before["pid"] || !is_older || !now["requests"].is_array() {
+            return None;
+        }
+        let took = |status: &Value, kind: &str| {
+            let rows = rows(&status["requests"]).iter().filter(|row| row["kind"] == kind);
+            Histogram::of(rows.map(|row| &row["duration_us"]))
+        };
+        let kinds = shown().map(|kind| Some((kind, took(now, kind).since(&took(before, kind))?)));
+        let [then, cores] = [before, now].map(|status| rows(&status["cores"]));
+        let syncs = |cores: &[Value]| Histogram::of(cores.iter().map(|core| &core["sync_us"]));
+        Some(More {
+            kinds: kinds.collect::<Option<_>>()?,
+            syncs: syncs(cores).since(&syncs(then))?,
+            slow: total(cores, "requests_slow").checked_sub(total(then, "requests_slow"))?,
+        })
+    }
+}
+
+/// The names of the kinds that are shown: what programs ask of shards.
+fn shown() -> impl Iterator<Item = &'static str> {
+    let kinds = (0..wire::peer::PEER_FIRST.0).map(wire::Kind).filter(|it| !ASKED.contains(it));
+    let of_shards = kinds
+        .filter_map(Request::facts_of)
+        .filter(|facts| !matches!(facts.family, Family::Connection | Family::Admin));
+    of_shards.map(|facts| facts.message.name)
+}
+
+fn total(rows: &[Value], field: &str) -> u64 {
+    rows.iter().filter_map(|row| row[field].as_u64()).sum()
+}
+
+/// As a node's status has it: step `i` counts the numbers below `2^i` and not below `2^(i-1)`.
+#[derive(Default)]
+struct Histogram {
+    steps: [u64; 32],
+    sum: u64,
+}
+
+impl Histogram {
+    /// The sum of some.
+    fn of<'a>(told: impl Iterator<Item = &'a Value>) -> Histogram {
+        let mut all = Histogram::default();
+        for one in told {
+            let number = |it: &Value| it.as_u64().unwrap_or_default();
+            let steps = std::array::from_fn(|step| number(&one["steps"][step]));
+            all.add(&Histogram { steps, sum: number(&one["sum"]) });
+        }
+        all
+    }
+
+    fn add(&mut self, other: &Histogram) {
+        self.steps.iter_mut().zip(other.steps).for_each(|(step, more)| *step += more);
+        self.sum += other.sum;
+    }
+
+    /// None: it had more before.
+    fn since(mut self, before: &Histogram) -> Option<Histogram> {
+        for (step, then) in self.steps.iter_mut().zip(before.steps) {
+            *step = step.checked_sub(then)?;
+        }
+        Some(Histogram { sum: self.sum.checked_sub(before.sum)?, ..self })
+    }
+
+    fn count(&self) -> u64 {
+        self.steps.iter().sum()
+    }
+
+    /// The least power of two that such a share of the numbers is below. None: there is no number.
+    fn below(&self, share: f64) -> Option<u64> {
+        let (wanted, mut seen) = ((self.count() as f64 * share).ceil().max(1.0) as u64, 0);
+        let step = self.steps.iter().position(|count| {
+            seen += count;
+            seen >= wanted
+        });
+        step.map(|step| 1 << step)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(uptime_ms: u64, steps: &[u64]) -> Value {
+        let row = |kind| json!({ "kind": kind, "duration_us": { "steps": steps, "sum": 0 } });
+        let requests = ["CachePut", "Heartbeat", "LockJournal"].map(row);
+        json!({ "pid": 1, "uptime_ms": uptime_ms, "requests": requests })
+    }
+
+    #[test]
+    fn percentiles_are_those_of_the_round_and_not_of_the_nodes_life() {
+        let (before, now) = (status(1, &[5_000, 0, 2]), status(2, &[5_000, 0, 101, 0, 0, 1]));
+        let more = More::between(&before, &now).unwrap();
+        let took = &more.kinds["CachePut"];
+        assert_eq!([0.5, 0.99, 1.0].map(|share| took.below(share)), [Some(4), Some(4), Some(32)]);
+        assert_eq!(more.kinds.values().map(Histogram::count).sum::<u64>(), 100, "only the puts");
+        assert_eq!(more.syncs.below(0.5), None);
+    }
+
+    #[test]
+    fn a_node_that_was_restarted_has_no_rates() {
+        assert!(More::between(&status(9, &[1]), &status(2, &[7])).is_none());
+        assert!(More::between(&status(1, &[7]), &status(2, &[1])).is_none());
+    }
+}

@@ -1,0 +1,122 @@
+//! A terminal's whole screen, for as long as frames are shown. It is given back as it was: after q, before a signal ends the
+//! process, and while the process is suspended.
+
+use super::text;
+use crate::output::{Failure, Output};
+use crate::signals::{ENDING, end_by, heeded};
+use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
+use serde_json::Value;
+use signal_hook::consts::{SIGTSTP, SIGWINCH};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
+use std::io::{self, IsTerminal, Read, Write};
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+/// To the alternate screen, without a cursor, and long lines are cut.
+const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
+/// The reverse.
+const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
+/// The height of a terminal that does not tell its own.
+const HEIGHT: usize = 24;
+
+enum Event {
+    Frame(Value),
+    Signal(i32),
+    Quit,
+}
+
+/// Whether somebody sits at a terminal that can show a screen.
+pub fn is_there() -> bool {
+    let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+    io::stdin().is_terminal() && io::stdout().is_terminal() && !is_dumb
+}
+
+/// Shows each frame in place of the one before, until q is pressed. Frames are made on a thread of their own: a node that does not
+/// answer delays no key.
+pub fn show(
+    frames: impl Iterator<Item = Value> + Send + 'static,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut signals = Signals::new(heeded(&[&ENDING[..], &[SIGTSTP, SIGWINCH]].concat())?)?;
+    let mut screen = Screen::enter()?;
+    let (to, events) = sync_channel(0);
+    tell(&to, frames.map(Event::Frame));
+    tell(&to, std::iter::from_fn(move || signals.forever().next()).map(Event::Signal));
+    tell(&to, std::iter::once_with(await_quit));
+    let mut frame = None;
+    loop {
+        screen.draw(frame.as_ref(), output)?;
+        match events.recv().expect("a sender is kept here") {
+            Event::Frame(newer) => frame = Some(newer),
+            Event::Quit => return Ok(()),
+            Event::Signal(SIGWINCH) => {}
+            Event::Signal(SIGTSTP) => {
+                drop(screen);
+                emulate_default_handler(SIGTSTP)?;
+                screen = Screen::enter()?;
+            }
+            Event::Signal(signal) => {
+                drop(screen);
+                end_by(signal);
+            }
+        }
+    }
+}
+
+/// Sends events from a thread of their own, while they are heard.
+fn tell(to: &SyncSender<Event>, mut events: impl Iterator<Item = Event> + Send + 'static) {
+    let to = to.clone();
+    std::thread::spawn(move || events.try_for_each(|event| to.send(event)));
+}
+
+/// Waits for q, or for the terminal's end.
+fn await_quit() -> Event {
+    let mut keys = io::stdin().lock().bytes().map_while(Result::ok);
+    keys.find(|key| key.eq_ignore_ascii_case(&b'q'));
+    Event::Quit
+}
+
+/// The terminal is ours while this lives.
+struct Screen {
+    before: Termios,
+}
+
+impl Screen {
+    /// Keys come at once and are not shown. Ctrl-C and Ctrl-Z stay signals.
+    fn enter() -> io::Result<Screen> {
+        let screen = Screen { before: termios::tcgetattr(io::stdin())? };
+        let mut modes = screen.before.clone();
+        modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+        modes.special_codes[SpecialCodeIndex::VMIN] = 1;
+        modes.special_codes[SpecialCodeIndex::VTIME] = 0;
+        termios::tcsetattr(io::stdin(), OptionalActions::Now, &modes)?;
+        put(ENTER)?;
+        Ok(screen)
+    }
+
+    /// Writes over what stands there, so that nothing flickers.
+    fn draw(&self, frame: Option<&Value>, output: &Output) -> io::Result<()> {
+        let told = termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_row));
+        let height = if told == 0 { HEIGHT } else { told };
+        let mut lines = match frame {
+            Some(frame) => text::lines(frame, height - 1, output),
+            None => vec![String::from("the first round is being measured")],
+        };
+        lines.resize(height - 1, String::new());
+        lines.push(String::from("q quits"));
+        put(&format!("\x1b[H{}\x1b[K", lines.join("\x1b[K\r\n")))
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        // A terminal that is gone needs neither.
+        let _gone = put(LEAVE);
+        let _gone = termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
+    }
+}
+
+fn put(text: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes()).and_then(|()| out.flush())
+}
