@@ -157,15 +157,9 @@ impl Gateway {
         futures_lite::future::or(wait, stops).await
     }
 
-    /// Runs a task to its end, also when whoever waits for it goes away.
-    pub async fn to_the_end<T: 'static>(task: impl Future<Output = T> + 'static) -> T {
-        let (tell, told) = async_channel::bounded(1);
-        http::spawn(async move { drop(tell.try_send(task.await)) });
-        match told.recv().await {
-            Ok(outcome) => outcome,
-            // The executor ends, and this task with it.
-            Err(_) => std::future::pending().await,
-        }
+    /// Whether a request may be done whose answer may be large, and can't be refused afterwards.
+    pub fn has_room_for_answers(&self) -> Result<(), Problem> {
+        if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
     }
 
     async fn link(&self) -> Result<&Link, Problem> {

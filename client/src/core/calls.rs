@@ -446,8 +446,7 @@ impl<A: Ask> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(Seated { sequence, life }) = call.seated else { return };
         let is_over = life != self.sessions[call.session.0 as usize].life;
-        let is_shared = self.guests.is_repeated(call.session);
-        if !wire::Call::is_apart(sequence) || call.ask.wait_ms() == 0 || is_over || is_shared {
+        if !wire::Call::is_apart(sequence) || call.ask.wait_ms() == 0 || is_over {
             return;
         }
         call.ask.set_wait_ms(0);

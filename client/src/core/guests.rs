@@ -16,7 +16,8 @@
 //!
 //! # Invariants
 //! - Runs of different nodes have no sequence in common, unless their ids differ by a multiple of [`NODES`].
-//! - No clock decides whether a call is done once. A gateway whose calendar is behind waits until it has caught up.
+//! - Calendars need not agree: a gateway whose calendar is behind waits until it has caught up. Only one that is set back to the very
+//!   millisecond of a session's last run would use a sequence twice.
 //! - A call that may have been done is never numbered anew.
 
 use super::ask::Ask;
@@ -48,8 +49,8 @@ const SWEEP_MIN: usize = 64;
 pub enum Numbering {
     /// In runs: each call is another one.
     Runs,
-    /// From 1 on: whoever makes the same call in the same session has the same answer. Since another may have that answer, nothing
-    /// is given back or cancelled.
+    /// From 1 on: whoever makes the same call in the same session has the same answer. Not for a call that waits, or
+    /// that brings what is given back: another caller may have that.
     Repeated,
 }
 
@@ -96,7 +97,7 @@ impl Guests {
         self.stays.contains_key(&key)
     }
 
-    pub fn is_repeated(&self, key: SessionKey) -> bool {
+    fn is_repeated(&self, key: SessionKey) -> bool {
         self.stays.get(&key).is_some_and(|stay| stay.numbering == Numbering::Repeated)
     }
 }

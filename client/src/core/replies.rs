@@ -175,8 +175,7 @@ impl<A: Ask> Core<A> {
 
     /// Gives back what an answer brought and nobody took, unless its session has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: Standing) {
-        let is_ours = self.session_id(session) == standing.session;
-        if self.phase == Phase::Running && is_ours && !self.guests.is_repeated(session) {
+        if self.phase == Phase::Running && self.session_id(session) == standing.session {
             let order = Order {
                 ask,
                 session,

@@ -53,6 +53,8 @@ pub const CONNECTIONS_DEFAULT: u32 = 10_000 + SEATS_RESERVED as u32;
 pub const GATHERED_FOR: Duration = Duration::from_millis(20);
 /// What watchers ask.
 pub const WATCHED: [&str; 4] = ["/status", "/metrics", "/livez", "/readyz"];
+/// What is said while [`Site::is_clogged`].
+pub const CLOGGED: &str = "too many large answers wait to be read. Try again, or ask another node";
 /// The rest after an accept that failed, most likely for want of a descriptor.
 const ACCEPT_REST: Duration = Duration::from_millis(100);
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -109,6 +111,11 @@ impl Site {
     /// Waits until the node stops.
     pub async fn stopping(&self) {
         let _closed = self.stop.acquire(1).await;
+    }
+
+    /// Whether more than [`ANSWERS_BYTES_MAX`] of answers wait to be written.
+    pub fn is_clogged(&self) -> bool {
+        self.seats.is_clogged()
     }
 
     /// Whether the front owes anybody an answer.

@@ -64,7 +64,7 @@ fn a_foreign_page_changes_nothing_unless_its_origin_is_named(any: &Balancer) {
 
 /// Whatever is answered is no 5xx, and each refusal is a problem document.
 pub fn mangled_requests_end_no_node(any: &Balancer, count: u64) {
-    const SESSION: &str = "0123456789abcdef0123456789abcdef";
+    const SESSION: &str = "6874747089abcdef0123456789abcdef";
     let good = [
         "PUT /v1/cache/fuzz?ttl=1.5s HTTP/1.1\r\nIf-Match: \"7\"\r\nTercet-Lock: a\r\nTercet-Fence: 1\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nab\r\n0\r\n\r\n".into(),
         "POST /v1/queues/fuzz/push?delay=1d HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: 43\r\n\r\n{\"messages\":[{\"payload\":\"x\",\"ttl\":\"9999\"}]}".into(),

@@ -10,6 +10,7 @@ pub fn keep_their_promises(any: &Balancer) {
     who_waits_longer_than_its_ttl_still_gets_the_lock(any);
     who_hangs_up_leaves_the_line(any);
     a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any);
+    a_repeated_acquire_is_tried_anew_and_has_the_lease_that_it_is_told(any);
     a_closed_session_frees_its_locks_and_is_not_renewed(any);
     the_younger_transaction_of_a_circle_is_refused(any);
     one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any);
@@ -92,12 +93,28 @@ fn a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any: &Balanc
         let lost = any.begin(&line);
         waiters(any, name, 1);
         drop(lost);
+        waiters(any, name, 0);
         any.is(204, &format!("POST /v1/locks/{name}/release?token={before}"), "");
         let tokens = [0, 1, 2].map(|_| any.is(200, &line, "").text("/token"));
         assert!(tokens.iter().all(|token| *token == tokens[0]), "{tokens:?}");
         any.is(204, &format!("POST /v1/locks/{name}/release?token={}", tokens[0]), "");
         assert_eq!(any.is(200, &format!("GET /v1/locks/{name}"), "").json()["holders"], 0);
     }
+}
+
+fn a_repeated_acquire_is_tried_anew_and_has_the_lease_that_it_is_told(any: &Balancer) {
+    let line = "POST /v1/locks/leased?lease=1m\nIdempotency-Key: 8";
+    let before = any.is(200, "POST /v1/locks/leased", "").text("/token");
+    any.fails(409, "lock-held", line, "");
+    any.is(204, &format!("POST /v1/locks/leased/release?token={before}"), "");
+    any.is(200, line, "");
+    let left =
+        |answer: &super::Answer| answer.json()["held"][0]["left_ms"].as_u64().expect("it is held");
+    any.until("GET /v1/locks/leased", |answer| left(answer) < 59_000);
+    let sent = Instant::now();
+    any.is(200, line, "");
+    let left = Duration::from_millis(left(&any.is(200, "GET /v1/locks/leased", "")));
+    assert!(sent.elapsed() + left > Duration::from_millis(59_500), "{left:?}");
 }
 
 fn a_closed_session_frees_its_locks_and_is_not_renewed(any: &Balancer) {
@@ -111,7 +128,7 @@ fn a_closed_session_frees_its_locks_and_is_not_renewed(any: &Balancer) {
     for name in names {
         any.is(200, &format!("POST /v1/locks/{name}"), "");
     }
-    for gone in [&*session, "0123456789abcdef0123456789abcdef"] {
+    for gone in [&*session, "6874747089abcdef0123456789abcdef"] {
         any.fails(404, "session-unknown", &format!("POST /v1/sessions/{gone}/renew"), "");
         any.fails(404, "session-unknown", &format!("POST /v1/locks/g?session={gone}"), "");
         any.fails(

@@ -9,6 +9,7 @@ pub fn keep_their_promises(any: &Balancer) {
     a_repeated_push_queues_nothing_more(any);
     a_poll_that_hangs_up_takes_nothing(any);
     messages_go_back_when_their_session_ends(any);
+    a_receipt_gives_no_power_over_the_node_s_session(any);
     a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any);
     a_full_queue_says_when_to_come_again(any);
     a_schedule_pushes_until_it_is_deleted(any);
@@ -68,6 +69,13 @@ fn messages_go_back_when_their_session_ends(any: &Balancer) {
         any.is(200, "POST /v1/queues/held/pop?wait=50s", "").json()["messages"][0]["delivery"],
         2
     );
+}
+
+fn a_receipt_gives_no_power_over_the_node_s_session(any: &Balancer) {
+    any.is(200, "POST /v1/queues/safe/push", "work");
+    let receipt = any.is(200, "POST /v1/queues/safe/pop", "").text("/messages/0/receipt");
+    any.fails(404, "session-unknown", &format!("DELETE /v1/sessions/{}", &receipt[..32]), "");
+    any.is(204, &format!("POST /v1/queues/safe/ack?receipt={receipt}"), "");
 }
 
 fn a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any: &Balancer) {

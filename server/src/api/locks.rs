@@ -6,7 +6,6 @@ use super::Problem;
 use super::route::{Ask, Document, Route};
 use super::sessions::{self, Key, SessionId};
 use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis, textual};
-use client::core::Numbering;
 use client::guest::Guest;
 use client::{Lock, LockGuard};
 use engine::edge::http::{sleep, spawn};
@@ -67,7 +66,7 @@ struct Token {
 }
 textual!(Token, {
     "pattern": "^[0-9a-f]{32}\\.[0-9]{1,20}\\.[lsk]$",
-    "examples": ["5f0c1e7a9b3d4c2e8a6f7b1d0e9c3a45.42.l"],
+    "examples": ["687474709b3d4c2e8a6f7b1d0e9c3a45.42.l"],
 });
 
 /// Whose the session of a grant is.
@@ -169,6 +168,16 @@ impl Acquire {
         Err(Problem::unfit(why))
     }
 
+    fn lock(&self, ask: &Ask, guest: &Guest) -> Lock {
+        let name = &self.name.0;
+        match (self.transaction, ask.fingerprint) {
+            (Some(Decimal(number)), _) => guest.lock_in(name, number, number),
+            // What a transaction holds it is granted again, under the same fence.
+            (_, Some(print)) => guest.lock_in(name, u128::from_be_bytes(print) as u64 | 1, 0),
+            (None, None) => guest.lock(name),
+        }
+    }
+
     async fn of(&self, mut lock: Lock) -> Result<LockGuard, Problem> {
         if self.shared == Some(true) {
             lock = lock.shared();
@@ -200,15 +209,8 @@ impl Acquire {
 async fn acquire(ask: Ask, asked: Acquire, (): ()) -> Result<Grant, Problem> {
     asked.vet(&ask)?;
     let Some(session) = asked.session else { return acquire_alone(&ask, asked).await };
-    let (guest, name) = (session.guest(&ask).await?, &asked.name.0);
-    let (lock, holder) = match (asked.transaction, ask.fingerprint) {
-        (Some(Decimal(number)), _) => (guest.lock_in(name, number, number), Holder::Session),
-        // What a transaction holds it is granted again, under the same fence.
-        (_, Some(print)) => {
-            (guest.lock_in(name, u128::from_be_bytes(print) as u64 | 1, 0), Holder::Keyed)
-        }
-        (None, None) => (guest.lock(name), Holder::Session),
-    };
+    let lock = asked.lock(&ask, &session.guest(&ask).await?);
+    let holder = if ask.fingerprint.is_some() { Holder::Keyed } else { Holder::Session };
     let guard = ask.gateway.unless_stopping(asked.of(lock)).await?;
     Ok(asked.grant(guard, holder, None))
 }
@@ -216,9 +218,7 @@ async fn acquire(ask: Ask, asked: Acquire, (): ()) -> Result<Grant, Problem> {
 /// Acquires in a session that is opened for it. The caller does not know that yet, so it is renewed here while the lock is waited for.
 async fn acquire_alone(ask: &Ask, asked: Acquire) -> Result<Grant, Problem> {
     let (came, ttl) = (Instant::now(), asked.ttl.map_or(sessions::TTL, |ttl| ttl.0));
-    let numbering = if ask.fingerprint.is_some() { Numbering::Repeated } else { Numbering::Runs };
-    let guest = ask.gateway.guest(SessionId::for_request(ask).0, numbering).await?;
-    let guest = guest.only_for(&asked.name.0);
+    let guest = SessionId::for_request(ask).guest(ask).await?.only_for(&asked.name.0);
     sessions::begin(ask, &guest, ttl).await?;
     let renewed = Cell::new(came);
     let renews = async {
@@ -231,24 +231,15 @@ async fn acquire_alone(ask: &Ask, asked: Acquire) -> Result<Grant, Problem> {
             }
         }
     };
-    let waits = futures_lite::future::or(asked.of(guest.lock(&asked.name.0)), renews);
+    let waits = futures_lite::future::or(asked.of(asked.lock(ask, &guest)), renews);
     let guard = ask.gateway.unless_stopping(waits).await.inspect_err(|_| {
-        if numbering == Numbering::Runs {
-            close_later(&guest);
+        // A repetition would have a use for the session. If this fails, it ends by its time.
+        if ask.fingerprint.is_none() {
+            let closes = guest.close();
+            spawn(async move { drop(closes.await) });
         }
     })?;
-    let grant = asked.grant(guard, Holder::Lock, Some(renewed.get() - came + ttl));
-    if numbering == Numbering::Repeated {
-        // It may be the answer of long ago.
-        guest.holds(&grant.name.0, grant.fence.0).await?;
-    }
-    Ok(grant)
-}
-
-/// Nobody waits for that: if it fails, the session ends by its time.
-fn close_later(guest: &Guest) {
-    let closes = guest.close();
-    spawn(async move { drop(closes.await) });
+    Ok(asked.grant(guard, Holder::Lock, Some(renewed.get() - came + ttl)))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -278,7 +269,7 @@ async fn release(ask: Ask, held: Held, (): ()) -> Result<(), Problem> {
     let release = || guest.release(&held.name.0, held.token.fence);
     release().await?;
     match held.token.holder {
-        Holder::Lock => close_later(&guest),
+        Holder::Lock => guest.close().await?,
         Holder::Session => {}
         Holder::Keyed => {
             for _ in 0..REPETITIONS_MAX {

@@ -12,6 +12,7 @@ use super::values::{
     self, Bytes, Decimal, Encoding, Label, Name, Prefer, Priority, Span, Within, choice, millis,
     small, textual,
 };
+use client::core::Numbering;
 use client::topic::{self, Consume, Fate, Letter, Outgoing, Verdict};
 use engine::edge::http::{Answer, respond};
 use hyper::StatusCode;
@@ -361,6 +362,7 @@ async fn pop(ask: Ask, pop: Pop, (): ()) -> Result<Popped, Problem> {
     if is_raw && most > 1 {
         return Err(Problem::unfit("several messages need Accept: application/json"));
     }
+    ask.gateway.has_room_for_answers()?;
     let topic = match pop.session {
         None => ask.gateway.topic(&pop.topic.0).await?,
         Some(session) => session.guest(&ask).await?.topic(&pop.topic.0).as_it_is(),
@@ -427,7 +429,8 @@ impl Receipt {
             Verdict::Ack => queue.ack(id.id, delivery).await?,
             Verdict::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
             _ => {
-                self.session.guest(ask).await?.topic(&topic.0).settle(id, delivery, verdict).await?
+                let guest = ask.gateway.guest(self.session.0, Numbering::Runs).await?;
+                guest.topic(&topic.0).settle(id, delivery, verdict).await?;
             }
         }
         Ok(())

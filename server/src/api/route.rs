@@ -146,7 +146,7 @@ impl Route {
         self.path.split('/').all(fits) && given.next().is_none()
     }
 
-    /// Answers a request. One with an `Idempotency-Key` is not given up with its caller, who may come again for the answer.
+    /// Answers a request.
     pub async fn serve(
         &self,
         gateway: &Rc<Gateway>,
@@ -157,11 +157,7 @@ impl Route {
         let body = share.read(body).await?;
         let (trace, fingerprint) = (trace_id(&head), fingerprint(&head, &body));
         let mut run = (self.run)(Ask { gateway: Rc::clone(gateway), head, fingerprint }, body);
-        let run = poll_fn(move |context| {
-            let _until_the_end = &share;
-            client::traced(trace, || run.as_mut().poll(context))
-        });
-        if fingerprint.is_some() { Gateway::to_the_end(run).await } else { run.await }
+        poll_fn(|context| client::traced(trace, || run.as_mut().poll(context))).await
     }
 }
 

@@ -18,6 +18,9 @@ pub const TTL: Duration = Duration::from_secs(30);
 /// How long the answer to a request with an `Idempotency-Key` is remembered at least, where a session does that.
 pub const KEY_REMEMBERED: Duration = Duration::from_secs(120);
 
+/// How the id of each session begins that HTTP makes.
+const MARK: &[u8] = b"http";
+
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new(
@@ -49,7 +52,7 @@ pub fn routes() -> Vec<Route> {
 /// A session's id. Whoever knows it may act for the session.
 #[derive(Clone, Copy)]
 pub struct SessionId(pub [u8; 16]);
-textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["5f0c1e7a9b3d4c2e8a6f7b1d0e9c3a45"] });
+textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["687474709b3d4c2e8a6f7b1d0e9c3a45"] });
 
 /// What the header `Idempotency-Key` says. Only the request's fingerprint is used.
 pub type Key = Option<Bytes<1, 255>>;
@@ -57,15 +60,20 @@ pub type Key = Option<Bytes<1, 255>>;
 impl SessionId {
     /// One for a request: the same for each repetition under its `Idempotency-Key`, else by chance.
     pub fn for_request(ask: &Ask) -> SessionId {
-        SessionId(ask.fingerprint.unwrap_or_else(|| {
+        let mut id = ask.fingerprint.unwrap_or_else(|| {
             let mut id = [0; 16];
             getrandom::fill(&mut id).expect("Linux gives random bytes once it has booted");
             id
-        }))
+        });
+        id[..MARK.len()].copy_from_slice(MARK);
+        SessionId(id)
     }
 
-    /// The session, for calls that are each another one.
+    /// The session, if it is one that HTTP made. Those of gateways stand in receipts, and are nobody else's to use or to end.
     pub async fn guest(self, ask: &Ask) -> Result<Guest, Problem> {
+        if !self.0.starts_with(MARK) {
+            return Err(Problem::of(Code::SessionUnknown, "no such session was opened over HTTP"));
+        }
         ask.gateway.guest(self.0, Numbering::Runs).await
     }
 }

@@ -2,7 +2,7 @@
 
 use super::io::Socket;
 use super::seats::{Ousted, Seat};
-use super::{Answer, Body, Front, HEAD_WITHIN, Site, WATCHED, problem, sleep, watched};
+use super::{Answer, Body, CLOGGED, Front, HEAD_WITHIN, Site, WATCHED, problem, sleep, watched};
 use futures_lite::future::or;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use glommio::net::TcpStream;
@@ -83,9 +83,7 @@ async fn answer(seat: &Seat, site: &Site, front: &Front, request: Request<Incomi
     let answer = front(request).await;
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
     match () {
-        () if is_large && is_safe && site.seats.is_clogged() => {
-            busy("too many large answers wait to be read. Try again, or ask another node")
-        }
+        () if is_large && is_safe && site.is_clogged() => busy(CLOGGED),
         () if site.seats.is_closed() => closing(answer),
         () => answer,
     }
@@ -130,7 +128,21 @@ impl hyper::body::Body for Seated {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        Pin::new(&mut self.body).poll_frame(context)
+        let is_stream = self.body.bytes().is_none();
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if !is_stream {
+            return frame;
+        }
+        // hyper asks for a piece when it has written nearly all before.
+        let bytes = match &frame {
+            Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
+            _ => 0,
+        };
+        self.seat.weigh(bytes);
+        match bytes > SMALL_BYTES_MAX && self.seat.is_clogged() {
+            true => Poll::Ready(Some(Err(io::Error::other(CLOGGED)))),
+            false => frame,
+        }
     }
 
     fn is_end_stream(&self) -> bool {

@@ -175,6 +175,10 @@ impl Seat {
         all.set(all.get() + bytes - self.answer_bytes.replace(bytes));
     }
 
+    pub fn is_clogged(&self) -> bool {
+        self.seats.is_clogged()
+    }
+
     /// hyper has all of the answer.
     pub fn on_answered(&self) {
         self.exchange.set(Exchange::Answered);
