@@ -13,7 +13,7 @@ CARGO  ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 TOOLS  := $(abspath $(TARGET))/tools
 BENCH  := $(TARGET)/release/tercet-bench
-# The three-node cluster of docker/, by whichever compose this machine has. The old one reads the seccomp
+# The cluster of docker/, by whichever compose this machine has. The old one reads the seccomp
 # profile relative to where it is called, the new one relative to its file: in docker/ both find it.
 COMPOSE = cd docker && $$(docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) \
 	-f compose.yaml
@@ -27,6 +27,10 @@ T     ?= 60
 SCOPE ?=
 STATES ?=
 IMAGE ?= tercet:latest
+# Of compose: monitoring, full, or both.
+PROFILE ?=
+# An image is made of what `make release` built, and nothing is compiled in Docker.
+PREBUILT ?=
 TABLE ?=
 TOPICS ?=
 EXAMPLES ?= 100
@@ -77,6 +81,18 @@ watchers: release ## Measure locks beside 1,000 streams of events and a scrape e
 .PHONY: run
 run: release ## Start three local nodes until Ctrl-C
 	$(BENCH) nodes
+
+# It builds what `make test` builds, so after that it builds nothing.
+.PHONY: demo
+demo: ## Walk through failover, a deadlock, dead letters, a near cache and a rolling restart (QUICK=1: unattended)
+	$(CARGO) build --workspace --all-features --bins --examples
+	QUICK=$(QUICK) docs/demo.sh "$(TARGET)/debug"
+
+.PHONY: demo-record
+demo-record: ## Run the demo, and write docs/demo.svg of it
+	$(CARGO) build --workspace --all-features --bins --examples
+	QUICK=1 docs/demo.sh "$(TARGET)/debug" | tee "$(TARGET)/demo.txt"
+	.ci/record <"$(TARGET)/demo.txt" >docs/demo.svg
 
 .PHONY: cost
 cost: ## Count the instructions of each operation in the pure core (needs valgrind); fails when one rose by 3 %
@@ -238,20 +254,32 @@ tools: ## Install the developers' tools (cargo-deny, inferno) under the target d
 clean: ## Remove what was built and what was measured but not kept
 	$(CARGO) clean
 
-# ---- Docker ----
+# ---- Deploy ----
 
 .PHONY: docker
-docker: ## Build the image (where none can be pulled: make base-images first)
-	docker build -f docker/Dockerfile -t $(IMAGE) .
+docker: $(if $(PREBUILT),release) ## Build the image (PREBUILT=1: of this machine's build, with no other image)
+	$(if $(PREBUILT),docker/prebuilt.sh "$(TARGET)/release" $(IMAGE),docker build -f docker/Dockerfile -t $(IMAGE) .)
 
 .PHONY: base-images
-base-images: ## Make the image's base images from this machine's own files
+base-images: ## Make the image that `make docker` builds in, from this machine's own files
 	docker/base-images.sh
 
 .PHONY: up
-up: ## Start three nodes in containers
-	$(COMPOSE) up -d --no-build
+up: ## Start three nodes in containers (PROFILE=monitoring; PROFILE=full: nine)
+	$(COMPOSE) $(addprefix --profile ,$(PROFILE)) up -d --no-build
 
 .PHONY: down
 down: ## Stop the containers; their volumes stay
-	$(COMPOSE) down
+	$(COMPOSE) --profile monitoring --profile full down
+
+.PHONY: compose-test
+compose-test: $(if $(PREBUILT),release) ## Build the image and bring compose up from a clean clone, three nodes and nine (PREBUILT=1)
+	.ci/compose $(if $(PREBUILT),"$(TARGET)/release")
+
+.PHONY: deb
+deb: release ## Build the Debian package: programs, unit, manual and completions
+	.ci/deb "$(TOOLS)" "$(TARGET)/release"
+
+.PHONY: deploy-test
+deploy-test: release ## Check Kubernetes' manifests, the Debian package and its unit (needs python3-venv and systemd)
+	.ci/deploy "$(TOOLS)" "$(TARGET)/release"

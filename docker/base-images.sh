@@ -1,16 +1,14 @@
 #!/usr/bin/env bash
-# Makes the Dockerfile's two base images out of this machine's own files, for a machine whose Docker
+# Makes the Dockerfile's build image out of this machine's own files, for a machine whose Docker
 # engine has no images and can't pull any.
 #
-#   usage: docker/base-images.sh [BUILD_IMAGE [RUN_IMAGE]]
+#   usage: docker/base-images.sh [BUILD_IMAGE]
 #
 # The build image holds the C tool chain as the Debian packages installed here bring it, the Rust tool
-# chain in use, and cargo's downloaded crates with what this machine tells cargo and TLS. The run
-# image holds the C library, bash and what a process expects of /etc. Both are selections: nothing
-# else of the machine goes in. An image that is there already is left alone.
+# chain in use, and cargo's downloaded crates with what this machine tells cargo and TLS. It is a
+# selection: nothing else of the machine goes in. An image that is there already is left alone.
 set -euo pipefail
 build=${1:-rust:1-bookworm}
-run=${2:-debian:bookworm-slim}
 
 command -v dpkg-query >/dev/null || { echo "base-images: this needs a Debian machine" >&2; exit 1; }
 work=$(mktemp -d)
@@ -42,7 +40,7 @@ pack() {
 
 # What any process expects of /etc and around it.
 common() {
-    files_of libc6 libgcc-s1 libstdc++6 bash base-files base-passwd
+    files_of libc6 libc-bin libgcc-s1 libstdc++6 bash base-files base-passwd
     printf '%s\n' /etc/nsswitch.conf /etc/ld.so.conf /etc/ld.so.cache /etc/os-release \
         /etc/debian_version /usr/bin/sh /usr/bin/dash /tmp /var /var/tmp /var/lib /root /run
     find /etc/ld.so.conf.d 2>/dev/null || true
@@ -56,13 +54,6 @@ toolchain() {
 }
 
 have() { docker image inspect "$1" >/dev/null 2>&1; }
-
-if have "$run"; then
-    echo "base-images: $run is there"
-else
-    common | pack | docker import -c 'LABEL org.tercet.base=local' -c 'CMD ["/bin/bash"]' - "$run" >/dev/null
-    echo "base-images: made $run"
-fi
 
 if have "$build"; then
     echo "base-images: $build is there"

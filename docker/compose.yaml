@@ -1,96 +1,225 @@
-# Three nodes of one cluster, each with a volume of its own. From the tree's root:
+# One cluster, each node with a volume of its own. docs/deploy.md says more. In this directory:
 #
-#   docker compose -f docker/compose.yaml up -d
-#   docker compose -f docker/compose.yaml ps          # three times "healthy"
+#   docker compose up -d                          # three nodes
+#   docker compose --profile monitoring up -d     # and Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000
+#   docker compose --profile full up -d           # and six nodes more, which join while the cluster serves
 #
-# The old docker-compose (v1) reads the seccomp profile relative to where it is called: call it in docker/, as
-# `make up` does. HTTP is at 127.0.0.1:7481 to 7483. A client that begins at 127.0.0.1:7401 to 7403 is told where everything is and goes on
-# to the nodes' own addresses: so these are numbers of a network of their own, which a Linux machine reaches too. (A machine
-# that runs Docker inside a virtual one does not: there, run clients in a container of this network.) If
-# the network is taken, name another: TERCET_NET=10.99.0.
-#
-# With --profile monitoring there are Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3000, too.
-version: "3.8"
+# Node N has HTTP at 127.0.0.1:748N. A client that begins at 127.0.0.1:740N is told where everything is, and goes on to the
+# nodes' own addresses. So these are numbers, which a Linux machine reaches too. (Where Docker runs inside a virtual machine,
+# use HTTP, or run clients in this network.) Settings: tercet.toml and .env.example.
 
-x-node: &node
-  image: ${TERCET_IMAGE:-tercet:latest}
-  build:
-    context: ..
-    dockerfile: docker/Dockerfile
-    args:
-      BUILD_IMAGE: ${BUILD_IMAGE:-rust:1-bookworm}
-      RUN_IMAGE: ${RUN_IMAGE:-debian:bookworm-slim}
-  restart: unless-stopped
+x-hardened: &hardened
   read_only: true
   cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-node: &node
+  <<: *hardened
+  image: &image ${TERCET_IMAGE:-tercet:latest}
+  restart: unless-stopped
   security_opt:
     - no-new-privileges:true
-    # Docker's own profile forbids io_uring.
+    # Docker's own profile forbids io_uring. This one allows it, and fewer calls in all.
     - seccomp:./seccomp.json
   ulimits:
-    # What the rings may lock. More than the Docker engine itself may have can't be given.
     memlock: ${TERCET_MEMLOCK:-8388608}
   stop_grace_period: 20s
 
+x-file: &file ${TERCET_TOML:-./tercet.toml}:/etc/tercet/tercet.toml:ro
+
+# A name without a value is handed on if the shell or .env sets it.
 x-environment: &environment
   TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,2=${TERCET_NET:-172.31.74}.12:7400,3=${TERCET_NET:-172.31.74}.13:7400
-  TERCET_CORES: ${TERCET_CORES:-1}
-  # Containers share the machine's CPUs.
-  TERCET_PIN: ${TERCET_PIN:-none}
-  TERCET_LOG: ${TERCET_LOG:-info}
+# make docs: settings
+  TERCET_ENGINES:
+  TERCET_SHARDS:
+  TERCET_HTTP_CONNECTIONS:
+  TERCET_CORS_ORIGINS:
+  TERCET_CORES:
+  TERCET_PIN:
+  TERCET_WAL:
+  TERCET_SEGMENT_SIZE:
+  TERCET_SEGMENTS_MAX:
+  TERCET_CACHE_SIZE:
+  TERCET_QUEUE_MEMORY:
+  TERCET_QUEUE_DISK:
+  TERCET_ELECTION_TIMEOUT_MIN_MS:
+  TERCET_ELECTION_TIMEOUT_MAX_MS:
+  TERCET_HEARTBEAT_MS:
+  TERCET_LEVEL_MAX:
+  TERCET_READS:
+  TERCET_LOG:
+  TERCET_LOG_FORMAT:
+  TERCET_SLOW_MS:
+  TERCET_OTLP:
+  TERCET_TRACE_ONE_IN:
+# end
+
+# Adds a node to the cluster, and ends. A node that belongs to it already is left alone.
+x-add: &add
+  <<: *hardened
+  image: *image
+  profiles: [full]
+  entrypoint: [tercet, cluster, add-node, --no-wait]
+  environment:
+    TERCET_SERVERS: ${TERCET_NET:-172.31.74}.11:7400,${TERCET_NET:-172.31.74}.12:7400,${TERCET_NET:-172.31.74}.13:7400
+  # The cluster or the node may not be there yet.
+  restart: on-failure:20
+  healthcheck: { disable: true }
+  networks: [tercet]
 
 services:
   tercet1:
     <<: *node
-    hostname: tercet1
-    environment: { <<: *environment, TERCET_NODE: 1 }
-    ports: ["127.0.0.1:7401:7400", "127.0.0.1:7481:7480"]
-    volumes: ["tercet1:/var/lib/tercet"]
+    build:
+      context: ..
+      dockerfile: docker/Dockerfile
+      args: { BUILD_IMAGE: "${BUILD_IMAGE:-rust:1-bookworm}" }
+    environment:
+      <<: *environment
+      TERCET_NODE: 1
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.11:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7401:7400", "${TERCET_PUBLISH:-127.0.0.1}:7481:7480"]
+    volumes: ["tercet1:/var/lib/tercet", *file]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.11" } }
   tercet2:
     <<: *node
-    hostname: tercet2
-    environment: { <<: *environment, TERCET_NODE: 2 }
-    ports: ["127.0.0.1:7402:7400", "127.0.0.1:7482:7480"]
-    volumes: ["tercet2:/var/lib/tercet"]
+    environment:
+      <<: *environment
+      TERCET_NODE: 2
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.12:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7402:7400", "${TERCET_PUBLISH:-127.0.0.1}:7482:7480"]
+    volumes: ["tercet2:/var/lib/tercet", *file]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.12" } }
   tercet3:
     <<: *node
-    hostname: tercet3
-    environment: { <<: *environment, TERCET_NODE: 3 }
-    ports: ["127.0.0.1:7403:7400", "127.0.0.1:7483:7480"]
-    volumes: ["tercet3:/var/lib/tercet"]
+    environment:
+      <<: *environment
+      TERCET_NODE: 3
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.13:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7403:7400", "${TERCET_PUBLISH:-127.0.0.1}:7483:7480"]
+    volumes: ["tercet3:/var/lib/tercet", *file]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.13" } }
 
+  # All processes of a user share what may be locked, also across containers: so each of these is another user.
+  tercet4:
+    <<: *node
+    profiles: [full]
+    user: "10004:10001"
+    environment:
+      <<: *environment
+      TERCET_NODE: 4
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.14:7400
+      TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,4=${TERCET_NET:-172.31.74}.14:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7404:7400", "${TERCET_PUBLISH:-127.0.0.1}:7484:7480"]
+    volumes: ["tercet4:/var/lib/tercet", *file]
+    networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.14", aliases: [tercet-full] } }
+  tercet5:
+    <<: *node
+    profiles: [full]
+    user: "10005:10001"
+    environment:
+      <<: *environment
+      TERCET_NODE: 5
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.15:7400
+      TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,5=${TERCET_NET:-172.31.74}.15:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7405:7400", "${TERCET_PUBLISH:-127.0.0.1}:7485:7480"]
+    volumes: ["tercet5:/var/lib/tercet", *file]
+    networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.15", aliases: [tercet-full] } }
+  tercet6:
+    <<: *node
+    profiles: [full]
+    user: "10006:10001"
+    environment:
+      <<: *environment
+      TERCET_NODE: 6
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.16:7400
+      TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,6=${TERCET_NET:-172.31.74}.16:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7406:7400", "${TERCET_PUBLISH:-127.0.0.1}:7486:7480"]
+    volumes: ["tercet6:/var/lib/tercet", *file]
+    networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.16", aliases: [tercet-full] } }
+  tercet7:
+    <<: *node
+    profiles: [full]
+    user: "10007:10001"
+    environment:
+      <<: *environment
+      TERCET_NODE: 7
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.17:7400
+      TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,7=${TERCET_NET:-172.31.74}.17:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7407:7400", "${TERCET_PUBLISH:-127.0.0.1}:7487:7480"]
+    volumes: ["tercet7:/var/lib/tercet", *file]
+    networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.17", aliases: [tercet-full] } }
+  tercet8:
+    <<: *node
+    profiles: [full]
+    user: "10008:10001"
+    environment:
+      <<: *environment
+      TERCET_NODE: 8
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.18:7400
+      TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,8=${TERCET_NET:-172.31.74}.18:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7408:7400", "${TERCET_PUBLISH:-127.0.0.1}:7488:7480"]
+    volumes: ["tercet8:/var/lib/tercet", *file]
+    networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.18", aliases: [tercet-full] } }
+  tercet9:
+    <<: *node
+    profiles: [full]
+    user: "10009:10001"
+    environment:
+      <<: *environment
+      TERCET_NODE: 9
+      TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.19:7400
+      TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,9=${TERCET_NET:-172.31.74}.19:7400
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7409:7400", "${TERCET_PUBLISH:-127.0.0.1}:7489:7480"]
+    volumes: ["tercet9:/var/lib/tercet", *file]
+    networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.19", aliases: [tercet-full] } }
+
+  add4: { <<: *add, depends_on: [tercet4], command: ["${TERCET_NET:-172.31.74}.14:7400"] }
+  add5: { <<: *add, depends_on: [tercet5], command: ["${TERCET_NET:-172.31.74}.15:7400"] }
+  add6: { <<: *add, depends_on: [tercet6], command: ["${TERCET_NET:-172.31.74}.16:7400"] }
+  add7: { <<: *add, depends_on: [tercet7], command: ["${TERCET_NET:-172.31.74}.17:7400"] }
+  add8: { <<: *add, depends_on: [tercet8], command: ["${TERCET_NET:-172.31.74}.18:7400"] }
+  add9: { <<: *add, depends_on: [tercet9], command: ["${TERCET_NET:-172.31.74}.19:7400"] }
+
   prometheus:
+    <<: *hardened
     profiles: [monitoring]
     image: ${PROMETHEUS_IMAGE:-prom/prometheus:v2.53.0}
     restart: unless-stopped
-    cap_drop: [ALL]
-    ports: ["127.0.0.1:9090:9090"]
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:9090:9090"]
     volumes: ["./monitoring:/etc/prometheus:ro", "prometheus:/prometheus"]
     networks: [tercet]
   grafana:
+    <<: *hardened
     profiles: [monitoring]
     image: ${GRAFANA_IMAGE:-grafana/grafana:11.1.0}
     restart: unless-stopped
-    cap_drop: [ALL]
     environment:
       # Anybody on this machine may look.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/provisioning/dashboards/tercet.json
-    ports: ["127.0.0.1:3000:3000"]
-    volumes: ["./monitoring/grafana:/etc/grafana/provisioning:ro"]
+    ports: ["${TERCET_PUBLISH:-127.0.0.1}:3000:3000"]
+    volumes: ["./monitoring/grafana:/etc/grafana/provisioning:ro", "grafana:/var/lib/grafana"]
+    tmpfs: [/tmp]
     networks: [tercet]
 
 networks:
   tercet:
     ipam:
       config:
-        - subnet: ${TERCET_NET:-172.31.74}.0/24
+        # Who has no address of its own gets one above the nodes'.
+        - { subnet: "${TERCET_NET:-172.31.74}.0/24", ip_range: "${TERCET_NET:-172.31.74}.128/25", gateway: "${TERCET_NET:-172.31.74}.1" }
 
 volumes:
   tercet1:
   tercet2:
   tercet3:
+  tercet4:
+  tercet5:
+  tercet6:
+  tercet7:
+  tercet8:
+  tercet9:
   prometheus:
+  grafana:

@@ -514,3 +514,18 @@ fn ended_by(child: &mut Child) -> Option<i32> {
         std::thread::sleep(Duration::from_millis(5));
     }
 }
+
+#[test]
+fn the_manual_and_the_completions_know_every_command_and_need_no_cluster() {
+    let tool = || Command::new(env!("CARGO_BIN_EXE_tercet"));
+    let dir = format!("{}/man-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    assert!(tool().args(["man", &dir]).status().unwrap().success());
+    let page = std::fs::read_to_string(format!("{dir}/tercet-lock-run.1")).unwrap();
+    assert!(page.contains("TERCET_LOCK_FENCE"), "{page}");
+    std::fs::remove_dir_all(dir).unwrap();
+
+    let asks = "source <($0 completions bash); COMP_WORDS=(tercet queue redr) COMP_CWORD=2
+        _tercet tercet redr queue; echo $COMPREPLY";
+    let completed = Command::new("bash").args(["-c", asks]).arg(tool().get_program()).output();
+    assert_eq!(completed.unwrap().stdout, b"redrive\n");
+}

@@ -7,3 +7,6 @@ scrape_configs:
   - job_name: tercet
     static_configs:
       - targets: ["tercet1:7480", "tercet2:7480", "tercet3:7480"]
+    # The nodes of the profile `full`, as far as they run: one that is down is no target, and raises no TercetNodeDown.
+    dns_sd_configs:
+      - { names: [tercet-full], type: A, port: 7480, refresh_interval: 10s }

@@ -3,6 +3,8 @@
 
 mod gateway;
 mod api;
+mod health;
+mod manual;
 
 use clap::Parser;
 use engine::edge::birth::{self, BirthError, Newborn};
@@ -81,6 +83,10 @@ enum Failure {
     Restore(#[from] RestoreError),
     #[error(transparent)]
     Recover(#[from] RecoverError),
+    #[error(transparent)]
+    Unready(#[from] health::Unready),
+    #[error(transparent)]
+    Unwritten(#[from] manual::Unwritten),
 }
 
 impl Failure {
@@ -108,6 +114,7 @@ impl Failure {
             Failure::Fatal(Fatal::DiskFull(_)) => EXIT_DISK_FULL,
             Failure::Fatal(_) => 74,
             Failure::Config(_) => 78,
+            Failure::Unready(_) | Failure::Unwritten(_) => 1,
         }
     }
 }
@@ -140,7 +147,15 @@ fn abort_on_panic() {
 }
 
 fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
+    match &arguments.command {
+        Some(Command::Completions { shell }) => return Ok(manual::completions(*shell)?),
+        Some(Command::Man { dir }) => return Ok(manual::pages(dir)?),
+        _ => {}
+    }
     let config = Config::load(arguments)?;
+    if arguments.check_ready {
+        return Ok(health::check(config.http)?);
+    }
     if arguments.check_config {
         let text = toml::to_string(&config.settings()).expect("settings are plain values");
         print!("{text}");

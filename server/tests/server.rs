@@ -8,13 +8,13 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// How long anything may take here.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A directory that is removed with the test.
-struct Place(PathBuf);
+pub struct Place(pub PathBuf);
 
 impl Place {
-    fn new(name: &str) -> Place {
+    pub fn new(name: &str) -> Place {
         let name = format!("tercetd-{name}-{}", std::process::id());
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         std::fs::create_dir_all(&path).unwrap();
@@ -31,7 +31,7 @@ impl Drop for Place {
 
 /// Addresses that are this process's until it ends, also while no node listens there. They are bound and do not listen:
 /// a node may still bind them by their numbers, and nobody gets them who asks for any port.
-fn free<const N: usize>() -> [SocketAddr; N] {
+pub fn free<const N: usize>() -> [SocketAddr; N] {
     std::array::from_fn(|_| {
         let (inet, stream) = (AddressFamily::INET, SocketType::STREAM);
         let socket = net::socket_with(inet, stream, SocketFlags::CLOEXEC, None).unwrap();
@@ -43,14 +43,14 @@ fn free<const N: usize>() -> [SocketAddr; N] {
     })
 }
 
-fn tercetd(arguments: &[&str]) -> Command {
+pub fn tercetd(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tercetd"));
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
 /// A running node, killed with the test.
-struct Node {
+pub struct Node {
     child: Child,
     http: SocketAddr,
     /// Where its log is.
@@ -58,7 +58,7 @@ struct Node {
 }
 
 impl Node {
-    fn start(data_dir: &Path, listen: SocketAddr, http: SocketAddr, more: &[&str]) -> Node {
+    pub fn start(data_dir: &Path, listen: SocketAddr, http: SocketAddr, more: &[&str]) -> Node {
         let (listen, at) = (listen.to_string(), http.to_string());
         let dir = data_dir.to_str().unwrap();
         let mut command = tercetd(&["--data-dir", dir, "--listen", &listen, "--http", &at]);
@@ -67,7 +67,7 @@ impl Node {
     }
 
     /// Its log is beside its data.
-    fn spawn(mut command: Command, data_dir: &Path, http: SocketAddr) -> Node {
+    pub fn spawn(mut command: Command, data_dir: &Path, http: SocketAddr) -> Node {
         let log = data_dir.with_extension("log");
         let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
         command.stdout(Stdio::null()).stderr(file);
@@ -75,11 +75,11 @@ impl Node {
     }
 
     /// Asks until a path is answered with 200, and gives the body.
-    fn wait_for(&mut self, path: &str) -> String {
+    pub fn wait_for(&mut self, path: &str) -> String {
         self.wait_until(path, 200, "")
     }
 
-    fn wait_unready(&mut self, why: &str) {
+    pub fn wait_unready(&mut self, why: &str) {
         self.wait_until("/readyz", 503, why);
     }
 
@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Asks the node to stop, and gives its exit code.
-    fn stop(mut self) -> Option<i32> {
+    pub fn stop(mut self) -> Option<i32> {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
         self.child.wait().unwrap().code()

@@ -97,6 +97,7 @@ SIGNALS:
 
 EXIT CODES:
    0  stopped in order
+   1  --check-ready: the node is not ready; man, completions: writing failed
    2  a flag is not known or malformed
   28  the disk is full (E202; also E127, E153 and E306, if that is why)
   65  restore, recover: the backup is damaged, or of another version or cluster (E125, E126, E154)
@@ -124,9 +125,15 @@ pub struct Arguments {
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Read what nothing else sets from this TOML file. The image has its settings there.
+    #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
+    pub defaults: Option<PathBuf>,
     /// Check the configuration, print what it amounts to, and exit.
     #[arg(long)]
     pub check_config: bool,
+    /// Ask the node that runs with this configuration whether it is ready, and exit: a health check.
+    #[arg(long, conflicts_with = "check_config")]
+    pub check_ready: bool,
     /// The settings.
     #[command(flatten)]
     pub settings: Settings,
@@ -151,6 +158,16 @@ pub enum Command {
     /// writes FILE only with --accept-loss. `tercetd restore FILE` makes a new cluster of it. Refused as long as the
     /// other nodes that the directory knows answer and are a majority.
     Recover(RecoverArguments),
+    /// Print what completes this program's flags in a shell
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Write this program's manual pages
+    Man {
+        /// Where to; made if it is not there.
+        dir: PathBuf,
+    },
 }
 
 /// What a recovery is told.
@@ -171,6 +188,9 @@ pub struct RecoverArguments {
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Read what nothing else sets from this TOML file. The image has its settings there.
+    #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
+    pub defaults: Option<PathBuf>,
     /// The settings.
     #[command(flatten)]
     pub settings: Settings,
@@ -185,6 +205,9 @@ pub struct RestoreArguments {
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Read what nothing else sets from this TOML file. The image has its settings there.
+    #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
+    pub defaults: Option<PathBuf>,
     /// The settings.
     #[command(flatten)]
     pub settings: Settings,
@@ -408,20 +431,17 @@ impl Config {
     /// # Errors
     /// [`ConfigError`], in one line.
     pub fn load(arguments: &Arguments) -> Result<Config, ConfigError> {
-        let (path, settings) = match &arguments.command {
-            Some(Command::Restore(restore)) => (&restore.config, &restore.settings),
-            Some(Command::Recover(recover)) => (&recover.config, &recover.settings),
-            None => (&arguments.config, &arguments.settings),
+        let (files, mut settings) = match &arguments.command {
+            Some(Command::Restore(it)) => ([&it.config, &it.defaults], it.settings.clone()),
+            Some(Command::Recover(it)) => ([&it.config, &it.defaults], it.settings.clone()),
+            _ => ([&arguments.config, &arguments.defaults], arguments.settings.clone()),
         };
-        let file = match path {
-            Some(path) => {
-                let text = std::fs::read_to_string(path)
-                    .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
-                read_file(path, &text)?
-            }
-            None => Settings::default(),
-        };
-        Config::resolve(settings.clone().over(file))
+        for path in files.into_iter().flatten() {
+            let text = std::fs::read_to_string(path)
+                .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
+            settings = settings.over(read_file(path, &text)?);
+        }
+        Config::resolve(settings)
     }
 
     /// Fills the defaults in and checks the whole.

@@ -17,6 +17,7 @@
 
 mod pages;
 mod questions;
+mod systemd;
 mod timings;
 mod works;
 
@@ -156,6 +157,7 @@ pub fn start(http: Port, startup: Startup) -> Result<ControlPlane, String> {
 async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<Fatal> {
     let site = Rc::new(Site::new(startup, &http));
     let answering = glommio::spawn_local(http::serve(http, Rc::clone(&site)));
+    let telling = glommio::spawn_local(systemd::keep_told(Rc::clone(&site)));
     let ended = loop {
         match given.try_recv() {
             Ok(setup) => break run(setup, &site).await,
@@ -163,6 +165,7 @@ async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<
             Err(TryRecvError::Empty) => glommio::timer::sleep(LOOK_EVERY).await,
         }
     };
+    telling.cancel().await;
     answering.cancel().await;
     ended
 }
@@ -264,6 +267,7 @@ enum Leave {
 /// Has every group handed over. The node stops once others lead them and HTTP has answered, or the time is over.
 async fn resign(state: Rc<State>, site: Rc<Site>, stop: Stop, within: Duration) {
     info!("stopping");
+    systemd::tell_stopping();
     site.stop();
     let stays_until = Instant::now() + REDIRECTS_FOR;
     let handed_over = async {

@@ -7,7 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories of the workspace that are read; what is built or measured is not.
-const ROOTS: &[&str] = &["wire", "client", "engine", "server", "harness", "docs", "docker", ".ci"];
+const ROOTS: &[&str] =
+    &["wire", "client", "engine", "server", "harness", "docs", "docker", "deploy", ".ci"];
 /// Files beside them.
 const FILES: &[&str] = &[
     "Cargo.toml",

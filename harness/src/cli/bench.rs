@@ -1,6 +1,7 @@
 //! What `run` and `suite` share: a cluster, loads one after the other, their floors, the report.
 
 use super::{ClusterArguments, Failure, ReadsChoice, WalChoice};
+use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
 use crate::cluster::place::{Placement, place};
 use crate::cluster::weigh::Weight;
@@ -89,11 +90,24 @@ pub(super) fn cluster_config(
     (config, placement)
 }
 
+/// How the nodes are run.
+#[derive(Clone, Copy)]
+pub(super) enum Runner<'a> {
+    /// Not at all: the floor alone needs no cluster.
+    Nothing,
+    /// As processes of this machine.
+    Local,
+    /// In containers of this image.
+    Docker(&'a str),
+}
+
 /// A cluster under measurement. One serves all scenarios of a run.
 pub(super) struct Bench {
     // First, so that the cluster finds its directory empty of it.
     floors: FloorMeter,
     cluster: Option<Cluster>,
+    // After the cluster, which stops its nodes in order.
+    _containers: Option<Containers>,
     placement: Placement,
     report: ClusterReport,
     interrupted: Arc<AtomicBool>,
@@ -104,13 +118,14 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    /// Starts the cluster when there is anything to load; the floor alone needs none.
+    /// Starts the cluster, if there is to be one.
     pub fn start(
         arguments: &ClusterArguments,
         flags: Vec<String>,
-        needs_cluster: bool,
+        runner: Runner,
         floor_length: Duration,
     ) -> Result<Bench, Failure> {
+        let interrupted = interrupts();
         let data_dir = data_dir(arguments)?;
         let (config, placement) = cluster_config(arguments, &data_dir);
         let floor_dir = data_dir.join("floor");
@@ -134,7 +149,15 @@ impl Bench {
             ..ClusterReport::default()
         };
         let floors = FloorMeter::new(floor_dir, config.nodes, writer, floor_length);
-        let cluster = if needs_cluster { Some(Cluster::start(config)?) } else { None };
+        let (cluster, _containers) = match runner {
+            Runner::Nothing => (None, None),
+            Runner::Local => (Some(Cluster::start(config)?), None),
+            Runner::Docker(image) => {
+                report.placement += &format!("; nodes in containers of {image}");
+                let containers = Containers::new(image)?;
+                (Some(containers.start(config)?), Some(containers))
+            }
+        };
         if let Some(cluster) = &cluster {
             report.startup_ms = cluster.nodes().iter().map(|node| node.startup_ms).collect();
             report.leaders_ms = cluster.leaders_ms;
@@ -149,10 +172,11 @@ impl Bench {
         }
         Ok(Bench {
             cluster,
+            _containers,
             floors,
             placement,
             report,
-            interrupted: interrupts(),
+            interrupted,
             disk,
             flags,
             scenarios: Vec::new(),

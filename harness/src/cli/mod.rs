@@ -86,6 +86,9 @@ EXAMPLES:
       tercet-bench run --queues
       tercet-bench queue-backlog
 
+  The same with nodes in containers, after `make docker`:
+      tercet-bench run --docker --scenario locks
+
   Two builds of the server against each other, measured in turns:
       tercet-bench pair --before old/tercetd --after target/release/tercetd
 
@@ -245,6 +248,10 @@ struct RunArguments {
     /// Write the figures here.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Run each node in a container of this image, in a network of their own. The load comes from this machine.
+    #[arg(long, value_name = "IMAGE", num_args = 0..=1, conflicts_with = "tercetd")]
+    #[arg(default_missing_value = "tercet:latest")]
+    docker: Option<String>,
 }
 
 #[derive(Args, Debug)]

@@ -1,6 +1,6 @@
 //! `tercet-bench run`: scenarios at one shape.
 
-use super::bench::{Bench, write};
+use super::bench::{Bench, Runner, write};
 use super::suite::QUEUES;
 use super::{Failure, RunArguments};
 use crate::load::{LoadConfig, Owners};
@@ -24,8 +24,12 @@ pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, F
     } else {
         arguments.scenario.iter().map(cell).collect()
     };
-    let needs_cluster = cells.iter().any(|it| it.0 != Scenario::Floor);
-    let mut bench = Bench::start(&arguments.cluster, flags, needs_cluster, FLOOR_LENGTH)?;
+    let runner = match &arguments.docker {
+        _ if cells.iter().all(|it| it.0 == Scenario::Floor) => Runner::Nothing,
+        Some(image) => Runner::Docker(image),
+        None => Runner::Local,
+    };
+    let mut bench = Bench::start(&arguments.cluster, flags, runner, FLOOR_LENGTH)?;
     bench.idle(IDLE_LENGTH);
     for (scenario, (connections, depth), payload_bytes) in cells {
         bench.load(LoadConfig {

@@ -4,7 +4,7 @@
 //! them meets a journal that was reused many times, and its size, a node's memory and its start
 //! after all that can be told.
 
-use super::bench::{Bench, write};
+use super::bench::{Bench, Runner, write};
 use super::{Failure, SuiteArguments};
 use crate::load::{LoadConfig, Owners};
 use crate::report::{ScenarioReport, markdown, picture, table};
@@ -109,7 +109,7 @@ const QUICK_PACE: Pace = Pace {
 /// Runs it. Gives the number of broken promises.
 pub(super) fn suite(arguments: &SuiteArguments, flags: Vec<String>) -> Result<u64, Failure> {
     let pace = if arguments.quick { QUICK_PACE } else { FULL_PACE };
-    let mut bench = Bench::start(&arguments.cluster, flags, true, pace.floor)?;
+    let mut bench = Bench::start(&arguments.cluster, flags, Runner::Local, pace.floor)?;
     bench.idle(pace.idle);
     let mut warmup = pace.warmup_first;
     for (connections, depth, scenarios, names) in SHAPES {

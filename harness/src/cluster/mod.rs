@@ -16,6 +16,7 @@ pub mod ask;
 mod config;
 mod homes;
 pub mod http;
+pub mod containers;
 pub mod launch;
 pub mod place;
 mod system;
@@ -66,6 +67,8 @@ pub struct Process {
     /// From its start to readiness, the last time, in milliseconds.
     pub startup_ms: f64,
     child: Option<Child>,
+    /// The process that serves, where the child only stands for it: in a container.
+    server: Option<u32>,
     started: Instant,
 }
 
@@ -79,6 +82,7 @@ impl Process {
             log: dir.join(format!("node-{node}.log")),
             startup_ms: 0.0,
             child: None,
+            server: None,
             started: Instant::now(),
         }
     }
@@ -355,7 +359,7 @@ impl Cluster {
 
     /// What each node has used so far, by id; zero where it does not run.
     pub fn weights(&self) -> Vec<Weight> {
-        let weight = |node: &Process| node.child.as_ref().map(|child| Weight::of(child.id()));
+        let weight = |node: &Process| node.server.or(self.pid(node.node)).map(Weight::of);
         self.nodes.iter().map(|node| weight(node).unwrap_or_default()).collect()
     }
 

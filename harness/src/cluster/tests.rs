@@ -23,6 +23,7 @@ fn cluster() -> Cluster {
         log: PathBuf::from("nowhere.log"),
         startup_ms: 0.0,
         child: None,
+        server: None,
         started: Instant::now(),
     };
     let (tercetd, peers, nodes) = (PathBuf::new(), "1=a,2=b".into(), vec![node(1), node(2)]);

@@ -6,6 +6,7 @@
 //!
 //! What it can't see: whether a sentence is true.
 
+mod compose;
 mod links;
 mod mutants;
 mod names;

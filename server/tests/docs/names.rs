@@ -13,6 +13,7 @@ const ROOTS: &[&str] = &[
     "harness/",
     "fuzz/",
     "docker/",
+    "deploy/",
     "docs/",
     "bench-reports/",
     ".ci/",

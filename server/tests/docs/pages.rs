@@ -77,12 +77,14 @@ pub fn cells(line: &str) -> Option<Vec<String>> {
     (!rule).then_some(row)
 }
 
-/// The part of a page between `<!-- make docs: NAME -->` and `<!-- end -->`, and where it lies.
+/// Where the part of a page lies that is between `<!-- make docs: NAME -->` and `<!-- end -->`. A file that is no
+/// Markdown has the same words in its comments: `# make docs: NAME` and `# end`.
 fn part(page: &Page, name: &str) -> std::ops::Range<usize> {
-    let mark = format!("<!-- make docs: {name} -->\n");
+    let (open, close) = if page.path.ends_with(".md") { ("<!-- ", " -->") } else { ("# ", "") };
+    let mark = format!("{open}make docs: {name}{close}\n");
     let start = page.text.find(&mark).unwrap_or_else(|| panic!("{} has no {mark}", page.path));
     let start = start + mark.len();
-    let length = page.text[start..].find("<!-- end -->").expect("the part ends");
+    let length = page.text[start..].find(&format!("{open}end{close}")).expect("the part ends");
     start..start + length
 }
 

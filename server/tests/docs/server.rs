@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// A setting's help, and its default: what stands behind it in brackets.
-fn help(arg: &Arg) -> (String, String) {
+pub fn help(arg: &Arg) -> (String, String) {
     let help = arg.get_help().expect("every setting has a help").to_string().replace('\n', " ");
     match help.split_once(" [default: ") {
         Some((what, default)) => {

@@ -93,6 +93,18 @@ pub enum Command {
     /// wanted and watch until it is so; one that was interrupted is simply run again.
     #[command(subcommand)]
     Cluster(Cluster),
+    /// Print what completes this tool's commands in a shell
+    #[command(after_help = "Example:\n  source <(tercet completions bash)")]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write a manual page for each command
+    #[command(after_help = "Example:\n  tercet man ~/.local/share/man/man1 && man tercet-lock-run")]
+    Man {
+        /// Where to; made if it is not there
+        dir: PathBuf,
+    },
 }
 
 /// Show the nodes, which of them answer, and who leads which shards

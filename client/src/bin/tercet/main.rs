@@ -8,6 +8,7 @@ mod cache;
 mod cluster;
 mod keep;
 mod lock;
+mod manual;
 mod output;
 mod queue;
 mod run;
@@ -31,6 +32,8 @@ fn main() -> ExitCode {
         Command::Queue(queue) => queue::queue(&args.common, *queue, &output),
         Command::Cluster(cluster) => cluster::cluster(&args.common, &cluster, &output),
         Command::Cache(cache) => cache::cache(&args.common, cache, &output),
+        Command::Completions { shell } => manual::completions(shell),
+        Command::Man { dir } => manual::pages(&dir),
     };
     match done {
         Ok(code) => code,

@@ -103,6 +103,11 @@ fn contradictions_are_refused_in_one_line() {
 }
 
 #[test]
+fn a_peer_that_is_named_again_at_the_same_address_counts_once() {
+    assert_eq!("1=a:1,2=b:1,1=a:1".parse::<Peers>(), "1=a:1,2=b:1".parse());
+}
+
+#[test]
 fn malformed_values_are_refused() {
     for peers in ["1", "0=a:1", "x=a:1", "1=a", "1=a:0", "1=:5", "1=a:1,1=b:1", "1=a:1,2=a:1"] {
         assert!(peers.parse::<Peers>().is_err(), "{peers}");

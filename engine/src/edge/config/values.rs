@@ -55,6 +55,10 @@ impl FromStr for Peers {
                 .ok_or_else(|| format!("\"{id}\" is not a node id; ids are numbers from 1"))?;
             let address = address.trim();
             host_port(address)?;
+            // So one template serves all nodes: the founders, and the node itself.
+            if peers.get(&NodeId(id)).is_some_and(|known| known == address) {
+                continue;
+            }
             if peers.values().any(|known| known == address) {
                 return Err(format!("{address} is given to two nodes"));
             }

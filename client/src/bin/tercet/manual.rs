@@ -1,0 +1,26 @@
+//! `tercet completions` and `tercet man`: what follows from the declaration of the command line.
+
+use crate::Done;
+use crate::args::Args;
+use crate::output::{Failure, exit};
+use clap::CommandFactory;
+use clap_complete::Shell;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+
+pub fn completions(shell: Shell) -> Done {
+    // Into memory first: the generator panics where it can't write.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), "tercet", &mut script);
+    io::stdout().write_all(&script)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn pages(dir: &Path) -> Done {
+    let written =
+        std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Args::command(), dir));
+    written.map(|()| ExitCode::SUCCESS).map_err(|why| {
+        Failure::Other(exit::FAILED, format!("no pages can be written to {}: {why}", dir.display()))
+    })
+}

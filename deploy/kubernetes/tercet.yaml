@@ -1,0 +1,143 @@
+# Three nodes, for Kubernetes 1.31 or newer. docs/deploy.md says what each machine needs before:
+#
+#   kubectl apply -f deploy/kubernetes/tercet.yaml
+
+# Gives each pod its name, for nodes and clients alike.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tercet-nodes
+spec:
+  clusterIP: None
+  # No founder is ready before it has found the others.
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: tercet }
+  ports:
+    - { name: wire, port: 7400 }
+---
+# Some node that is ready: where clients begin, and HTTP.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tercet
+spec:
+  selector: { app.kubernetes.io/name: tercet }
+  ports:
+    - { name: wire, port: 7400 }
+    - { name: http, port: 7480 }
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: tercet
+data:
+  tercet.toml: |
+    # As many as the container asks for.
+    cores = 2
+    # Pods share a machine's CPUs, unless its kubelet gives out whole ones.
+    pin = "none"
+    # Decided at the birth: enough for nine such nodes.
+    shards = 18
+    log-format = "json"
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: tercet
+spec:
+  # A shard has three voters, however many nodes there are.
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: tercet }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: tercet
+spec:
+  serviceName: tercet-nodes
+  replicas: 3
+  # A pod's number is its node's id.
+  ordinals: { start: 1 }
+  # In order, the second would wait for the first to be ready, and that one for the second.
+  # An update still takes one pod at a time, and the next once that is ready.
+  podManagementPolicy: Parallel
+  # The others may know its old address for as long as the cluster's DNS keeps an answer.
+  minReadySeconds: 30
+  selector:
+    matchLabels: { app.kubernetes.io/name: tercet }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: tercet }
+    spec:
+      automountServiceAccountToken: false
+      # They would be named TERCET_*, as settings are.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 30
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: tercet }
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        # RuntimeDefault forbids io_uring. This is docker/seccomp.json, in the kubelet's directory seccomp/.
+        seccompProfile: { type: Localhost, localhostProfile: tercet.json }
+      containers:
+        - name: tercet
+          image: tercet:latest
+          imagePullPolicy: IfNotPresent
+          env:
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - name: DOMAIN
+              value: tercet-nodes.$(NAMESPACE).svc
+            - name: TERCET_NODE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: TERCET_ADVERTISE
+              value: tercet-$(TERCET_NODE).$(DOMAIN):7400
+            # The founders, and the node itself: a fourth pod waits to be added.
+            - name: TERCET_PEERS
+              value: 1=tercet-1.$(DOMAIN):7400,2=tercet-2.$(DOMAIN):7400,3=tercet-3.$(DOMAIN):7400,$(TERCET_NODE)=$(TERCET_ADVERTISE)
+          ports:
+            - { name: wire, containerPort: 7400 }
+            - { name: http, containerPort: 7480 }
+          # It answers from the first moment, also while journals are read: no startup probe is needed.
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 2
+          lifecycle:
+            # The service stops sending anybody here. Then comes SIGTERM, and the node hands every group over.
+            preStop: { sleep: { seconds: 5 } }
+          resources:
+            # No limit of CPU time: a leader that is throttled looks dead.
+            requests: { cpu: "2", memory: 4Gi }
+            limits: { memory: 4Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/tercet }
+            - { name: settings, mountPath: /etc/tercet, readOnly: true }
+      volumes:
+        - name: settings
+          configMap: { name: tercet }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 20Gi }

@@ -1,0 +1,138 @@
+//! Nodes in containers: the image as it is shipped, as hardened as compose runs it.
+//!
+//! # How it works
+//!
+//! Each node's [`Home`] is entered by `docker run`, which stays and hands signals on. So a [`Cluster`] starts and stops
+//! these nodes as it does any. They have a network of their own that leads nowhere, and this machine reaches it.
+//! Their data lies where that of local nodes does, so both are measured on the same disk.
+//!
+//! # Left out
+//!
+//! SIGKILL ends `docker run`, and not its container: faults are for `chaos`. Docker must run on this very machine.
+
+use super::{Cluster, ClusterConfig, ClusterError, Home};
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Docker's own profile forbids io_uring.
+const SECCOMP: &str = include_str!("../../../docker/seccomp.json");
+/// The server, in the image.
+const TERCETD: &str = "/usr/bin/tercetd";
+/// Addresses of the network that stand before the nodes'.
+const ADDRESSES_BEFORE: u32 = 10;
+
+/// A network, and the containers in it. Dropping it removes them.
+#[derive(Debug)]
+pub struct Containers {
+    image: String,
+    /// Of the network, and how those of the containers begin.
+    name: String,
+    network: Ipv4Addr,
+}
+
+impl Containers {
+    /// Makes the network.
+    ///
+    /// # Errors
+    /// [`ClusterError::Io`], with what Docker says.
+    pub fn new(image: &str) -> Result<Containers, ClusterError> {
+        docker(&["image", "inspect", image]).map_err(|why| ClusterError::Io {
+            what: format!("looking for the image {image}, which `make docker` builds"),
+            why: io::Error::other(why),
+        })?;
+        let name = format!("tercet-bench-{}", std::process::id());
+        // Docker knows which subnet is free, but gives fixed addresses only in one that it was told.
+        docker(&["network", "create", "--internal", &name])?;
+        let subnet = docker(&["network", "inspect", "-f{{(index .IPAM.Config 0).Subnet}}", &name]);
+        docker(&["network", "rm", &name])?;
+        let subnet = subnet?;
+        let network = parsed(subnet.split('/').next().unwrap_or_default())?;
+        docker(&["network", "create", "--internal", "--subnet", &subnet, &name])?;
+        Ok(Containers { image: image.to_owned(), name, network })
+    }
+
+    /// Starts a cluster there. Drop it before this.
+    ///
+    /// # Errors
+    /// [`ClusterError`].
+    pub fn start(&self, mut config: ClusterConfig) -> Result<Cluster, ClusterError> {
+        let io = |why| ClusterError::Io { what: "preparing the nodes' directory".into(), why };
+        config.data_dir = config.data_dir.canonicalize().map_err(io)?;
+        let seccomp = config.data_dir.join("seccomp.json");
+        std::fs::write(&seccomp, SECCOMP).map_err(io)?;
+        config.tercetd = Some(PathBuf::from(TERCETD));
+        config.homes = (1..=config.nodes).map(|it| self.home(it, &config, &seccomp)).collect();
+        let started = Cluster::start(config);
+        std::fs::remove_file(&seccomp).map_err(io)?;
+        let mut cluster = started?;
+        for process in &mut cluster.nodes {
+            let pid = docker(&["inspect", "-f{{.State.Pid}}", &self.container(process.node)])?;
+            process.server = Some(parsed(&pid)?);
+        }
+        Ok(cluster)
+    }
+
+    fn home(&self, node: u32, config: &ClusterConfig, seccomp: &Path) -> Home {
+        let ip = Ipv4Addr::from_bits(self.network.to_bits() + ADDRESSES_BEFORE + node);
+        let (user, group) = (rustix::process::getuid(), rustix::process::getgid());
+        let dir = config.data_dir.display();
+        let hardened =
+            "docker run --rm --read-only --cap-drop=ALL --security-opt=no-new-privileges";
+        let mut enter: Vec<String> = hardened.split(' ').map(String::from).collect();
+        enter.extend([
+            format!("--security-opt=seccomp={}", seccomp.display()),
+            format!("--name={}", self.container(node)),
+            format!("--network={}", self.name),
+            format!("--ip={ip}"),
+            // What the nodes write is ours to remove.
+            format!("--user={}:{}", user.as_raw(), group.as_raw()),
+            format!("--volume={dir}:{dir}"),
+            // It would take CPU time from what is measured.
+            "--no-healthcheck".into(),
+            "--entrypoint=".into(),
+            self.image.clone(),
+        ]);
+        Home { ip: ip.into(), enter }
+    }
+
+    fn container(&self, node: u32) -> String {
+        format!("{}-{node}", self.name)
+    }
+
+    fn remove(&self) -> Result<(), ClusterError> {
+        let left = docker(&["ps", "-aq", &format!("--filter=network={}", self.name)])?;
+        for container in left.lines() {
+            // It may be removing itself. If it stays, so does the network, and that is told.
+            let _ = docker(&["rm", "--force", "--volumes", container]);
+        }
+        docker(&["network", "rm", &self.name]).map(drop)
+    }
+}
+
+impl Drop for Containers {
+    fn drop(&mut self) {
+        if let Err(error) = self.remove() {
+            eprintln!("Docker's network {} is left over: {error}", self.name);
+        }
+    }
+}
+
+/// What a command of Docker prints.
+fn docker(words: &[&str]) -> Result<String, ClusterError> {
+    let failed = |why| ClusterError::Io { what: format!("docker {}", words.join(" ")), why };
+    let ended = Command::new("docker").args(words).output().map_err(failed)?;
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    match ended.status.success() {
+        true => Ok(text(&ended.stdout)),
+        false => Err(failed(io::Error::other(text(&ended.stderr)))),
+    }
+}
+
+fn parsed<T: std::str::FromStr>(said: &str) -> Result<T, ClusterError> {
+    said.parse().map_err(|_| ClusterError::Io {
+        what: format!("reading {said:?}, which Docker said"),
+        why: io::ErrorKind::InvalidData.into(),
+    })
+}

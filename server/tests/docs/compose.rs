@@ -1,0 +1,42 @@
+//! Every setting of the server stands in `docker/.env.example`, and compose hands it to the nodes.
+
+use super::pages::hold;
+use super::server::help;
+use clap::{Arg, CommandFactory};
+use engine::edge::config::Arguments;
+
+/// What compose or the image decides: ports, volumes and the other nodes rely on these.
+const DECIDED: &[&str] =
+    &["config", "defaults", "node", "peers", "data-dir", "listen", "advertise", "http"];
+
+/// Each setting with its name in the environment.
+fn settings() -> Vec<(Arg, String)> {
+    let named = |arg: &Arg| Some((arg.clone(), arg.get_env()?.to_str()?.to_owned()));
+    Arguments::command().get_arguments().filter_map(named).collect()
+}
+
+fn is_decided(arg: &Arg) -> bool {
+    arg.get_long().is_some_and(|name| DECIDED.contains(&name))
+}
+
+#[test]
+fn every_setting_stands_in_the_example_of_an_environment() {
+    let entry = |(arg, name): &(Arg, String)| {
+        let (what, default) = help(arg);
+        let value = arg.get_value_names().map_or("", |names| names[0].as_str());
+        format!("\n# {what}.\n# Default: {default}.\n#{name}={value}\n")
+    };
+    let (decided, free): (Vec<_>, Vec<_>) =
+        settings().into_iter().partition(|it| is_decided(&it.0));
+    assert_eq!(decided.len(), DECIDED.len(), "each of them is a setting");
+    hold("docker/.env.example", "settings", |_| free.iter().map(entry).collect());
+    hold("docker/.env.example", "decided", |_| decided.iter().map(entry).collect());
+}
+
+#[test]
+fn compose_hands_every_setting_to_the_nodes_that_it_does_not_decide() {
+    let free = settings().into_iter().filter(|(arg, _)| !is_decided(arg));
+    hold("docker/compose.yaml", "settings", |_| {
+        free.map(|(_, name)| format!("  {name}:\n")).collect()
+    });
+}
