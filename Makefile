@@ -152,6 +152,17 @@ adding: ## Add a kind of request to a copy of the tree, as docs/adding-a-request
 tidy: ## Check what rustfmt and clippy cannot
 	$(CARGO) test --workspace --all-features --test tidy
 
+.PHONY: console-test
+console-test: ## Drive the console of three real nodes in headless Chromium (needs chromium-driver)
+	$(CARGO) test --workspace --all-features --test main -- --ignored --nocapture --test-threads 1 console::
+
+.PHONY: console-pictures
+console-pictures: ## Take the pictures of docs/console.md anew (needs chromium-driver and pngquant)
+	mkdir -p "$(TARGET)/console"
+	TERCET_PICTURES="$(abspath $(TARGET))/console" $(MAKE) console-test
+	for picture in $$(grep -oE 'console/[a-z-]+\.png' docs/console.md); do \
+		pngquant --force --strip --nofs --output "docs/$$picture" 64 "$(TARGET)/$$picture"; done
+
 .PHONY: chaos
 chaos: release ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; as root)
 	$(BENCH) chaos --nodes 3 --minutes 6 --seed $(SEED) --json "$(REPORTS)/chaos/3-nodes.json"

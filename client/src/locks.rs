@@ -219,6 +219,12 @@ impl List {
         self
     }
 
+    /// Only what lies in one of the cluster's shards. So one that does not answer can be left out.
+    pub fn shard(mut self, shard: u32) -> List {
+        self.pages.shard = Some(shard);
+        self
+    }
+
     /// Asks for the next page.
     pub fn page(mut self) -> Pending<Page> {
         let (shard, cursor) = self.pages.next();

@@ -22,6 +22,8 @@ pub(crate) struct Pages {
     pub handle: Arc<Handle>,
     /// Only what has a name that begins so.
     pub prefix: Vec<u8>,
+    /// Only what lies in this shard.
+    pub shard: Option<u32>,
     /// The shard, and the cursor there. None: it did not begin.
     at: Option<(u32, u64)>,
     /// What stood in earlier pages of this shard, each by a hash of its own.
@@ -32,13 +34,13 @@ pub(crate) struct Pages {
 impl Pages {
     pub fn new(handle: Arc<Handle>) -> Pages {
         let (told, hash) = (HashSet::new(), RandomState::new());
-        Pages { handle, prefix: Vec::new(), at: None, told, hash }
+        Pages { handle, prefix: Vec::new(), shard: None, at: None, told, hash }
     }
 
     /// The shards in which names may begin with the prefix, the first and the last. What stands in braces decides the shard of
     /// all names that begin so.
     pub fn shards(&self) -> (u32, u32) {
-        shards_of(&self.handle, &self.prefix)
+        self.shard.map_or_else(|| shards_of(&self.handle, &self.prefix), |shard| (shard, shard))
     }
 
     /// The next page: its shard, and where it begins there.

@@ -5,6 +5,7 @@ mod cache_tool;
 mod clients;
 mod coherence;
 mod common;
+mod console;
 mod damage;
 mod full_disk;
 mod http;

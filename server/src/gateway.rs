@@ -8,6 +8,7 @@
 //! - The gateway keeps nothing that a caller needs later. Sessions, tokens and receipts are good at every node.
 
 use crate::api::{self, Api, Problem};
+use crate::console::{Console, Setting};
 use async_lock::{OnceCell, Semaphore};
 use client::core::Numbering;
 use client::guest::Guest;
@@ -39,6 +40,8 @@ pub struct Gateway {
     site: Rc<Site>,
     /// What the API keeps between requests.
     pub api: Api,
+    /// What those share who look at the console.
+    pub console: Console,
     link: OnceCell<Link>,
     near: OnceCell<NearCache>,
     topics: RefCell<HashMap<Vec<u8>, Topic>>,
@@ -54,10 +57,11 @@ struct Link {
 }
 
 /// Answers all paths of a node but those of watchers. `origins`: as `--cors-origins`.
-pub fn front(site: Rc<Site>, origins: &str) -> Front {
+pub fn front(site: Rc<Site>, origins: &str, settings: Vec<Setting>) -> Front {
     let gateway = Rc::new(Gateway {
         site,
         api: Api::new(origins),
+        console: Console::new(settings),
         link: OnceCell::new(),
         near: OnceCell::new(),
         topics: RefCell::default(),

@@ -3,6 +3,7 @@
 
 mod gateway;
 mod api;
+mod console;
 mod health;
 mod manual;
 
@@ -214,10 +215,11 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it asks its peers for their cluster");
     let origins = config.cors_origins.clone().unwrap_or_default();
+    let settings = console::Setting::all(&config);
     let port = Port {
         listener: asked,
         connections: http_connections(&config) as usize,
-        front: Box::new(move |site| gateway::front(site, &origins)),
+        front: Box::new(move |site| gateway::front(site, &origins, settings)),
     };
     let control = control::start(port, startup.clone()).map_err(Failure::System)?;
     let (post, inbox) =

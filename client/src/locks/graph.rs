@@ -50,6 +50,15 @@ impl Locks {
 }
 
 impl Graph {
+    /// The same, as if each client had one transaction. A circle of clients is no deadlock that the cluster breaks: another thread of
+    /// one of them may go on. If none does, it lasts until a wait's time is over.
+    #[must_use]
+    pub fn by_client(mut self) -> Graph {
+        let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
+        parties.for_each(|party| party.transaction = 0);
+        Graph { circles: circles(&edges(&self.locks)), ..self }
+    }
+
     /// Who waits, for whom, and for which lock.
     pub fn waits(&self) -> impl Iterator<Item = (&Party, &Party, &[u8])> {
         self.locks.iter().flat_map(|(name, lock)| {

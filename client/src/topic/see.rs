@@ -53,19 +53,33 @@ impl Topics {
 
     /// Those whose names begin so, by name.
     pub fn list(&self, prefix: impl Into<Vec<u8>>) -> Several<Vec<Stats>> {
+        let prefix = prefix.into();
+        let (first, last) = shards_of(&self.handle, &prefix);
+        self.list_some(prefix, (first..=last).collect(), usize::MAX)
+    }
+
+    /// The same of some of the cluster's shards. It ends with the page that brings `partitions_max` partitions together. A topic's
+    /// sum is of the partitions that were found.
+    pub fn list_some(
+        &self,
+        prefix: impl Into<Vec<u8>>,
+        shards: Vec<u32>,
+        partitions_max: usize,
+    ) -> Several<Vec<Stats>> {
         let (handle, prefix) = (Arc::clone(&self.handle), prefix.into());
         Several::new(async move {
             let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
-            let ((mut shard, last), mut cursor) = (shards_of(&handle, &prefix), 0);
-            while shard <= last {
+            let (mut at, mut cursor, mut partitions) = (0, 0, 0);
+            while let Some(&shard) = shards.get(at).filter(|_| partitions < partitions_max) {
                 let op = Op::new(QueueList { cursor, prefix: &prefix });
                 let page =
                     handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of)).await?;
                 for row in page.rows::<Standing<'_>>()? {
                     let topic = partition::topic(row.name, row.partition).to_vec();
                     found.entry(topic).or_default().insert(row.partition, nameless(row));
+                    partitions += 1;
                 }
-                (shard, cursor) = (shard + u32::from(page.cursor == 0), page.cursor);
+                (at, cursor) = (at + usize::from(page.cursor == 0), page.cursor);
             }
             Ok(found
                 .into_iter()

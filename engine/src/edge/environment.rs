@@ -151,6 +151,12 @@ pub fn disk_bytes(dir: &Path) -> u64 {
     size.ok().filter(|size| *size > 0).unwrap_or(u64::MAX)
 }
 
+/// What is left of a directory's file system, in bytes, if it says so.
+pub fn disk_free_bytes(dir: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
+    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 /// The lowest limit of some control groups and of those above them, of either version.
 fn memory_limit(root: &Path, groups: &str) -> u64 {
     let groups = groups

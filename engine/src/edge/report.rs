@@ -6,6 +6,7 @@
 use super::bridge::Fatal;
 use super::config::Settings;
 use super::counters::{Counters, FAMILIES, Histogram};
+use super::environment::disk_free_bytes;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;
 use crate::machine::meta::{self, Meta};
@@ -184,6 +185,8 @@ pub struct Report<'a> {
     shards: u32,
     writer: &'a str,
     writer_why: &'a str,
+    /// What is left of the data directory's file system.
+    disk_free_bytes: Option<u64>,
     /// The cluster's nodes.
     members: Vec<MemberRow>,
     /// How many changes of the nodes are known here.
@@ -410,6 +413,7 @@ impl<'a> Report<'a> {
             shards: facts.shards,
             writer: facts.writer,
             writer_why: &facts.writer_why,
+            disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),
             members: gathered.nodes.nodes().map(member_row).collect(),
             nodes_epoch: gathered.nodes.epoch(),
             level: gathered.nodes.level().0,

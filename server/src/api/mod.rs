@@ -28,6 +28,7 @@ pub mod events;
 
 pub use problem::Problem;
 
+use crate::console;
 use crate::gateway::Gateway;
 use engine::edge::http::{Answer, nothing, respond};
 use hyper::body::Incoming;
@@ -97,6 +98,12 @@ async fn dispatch(gateway: &Rc<Gateway>, head: Parts, body: Incoming) -> Result<
             Method::GET => reference(api, path),
             _ => other_method(&head, [&Method::GET]),
         });
+    }
+    if path == "/" || path == "/console" || path.starts_with("/console/") {
+        return match *method {
+            Method::GET => console::answer(gateway, &head).await,
+            _ => Ok(other_method(&head, [&Method::GET])),
+        };
     }
     let here = || api.routes.iter().filter(|route| route.matches(path));
     if let Some(route) = here().find(|route| route.method == method) {

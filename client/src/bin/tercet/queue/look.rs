@@ -1,12 +1,12 @@
 //! What `tercet queue` shows.
 
-use super::shown::{self, HEAD, word};
+use super::shown::{self, HEAD};
 use super::topic;
 use crate::args::topic::Look;
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
 use client::topic::{Event, MessageId, Reader, Selection, Share, Side, Stats, Topic, Totals};
-use client::words::span;
+use client::words::{span, word};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStringExt;
 use std::time::{Duration, Instant, SystemTime};

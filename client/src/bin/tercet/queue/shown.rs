@@ -2,7 +2,7 @@
 
 use crate::output::{add_bytes, name};
 use client::topic::{Event, Halt, Letter, MessageId, Policy, Scheduled, Standing, Transition};
-use client::words::span;
+use client::words::{span, word};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -27,16 +27,6 @@ pub fn with_payload(mut document: Value, payload: &[u8]) -> Value {
 /// An id as the tool takes it: a number in partition 0, else text.
 pub fn id_of(id: MessageId) -> Value {
     if id.partition == 0 { json!(id.id) } else { json!(id.to_string()) }
-}
-
-/// The word for a choice: `TimedOut` is `timed-out`.
-pub fn word(choice: impl std::fmt::Debug) -> String {
-    let mut word = String::new();
-    for letter in format!("{choice:?}").chars() {
-        word.extend((letter.is_ascii_uppercase() && !word.is_empty()).then_some('-'));
-        word.push(letter.to_ascii_lowercase());
-    }
-    word
 }
 
 /// A flat document, a line for each field.

@@ -1,0 +1,326 @@
+//! The console of three real nodes, in a real browser. With TERCET_PICTURES=DIR the pages' pictures are written there.
+
+mod browser;
+mod shop;
+
+use crate::common::{program, servers, three_nodes};
+use browser::{Browser, ENTER, ESCAPE, LONG, TAB};
+use client::Client;
+use client::topic::{Consume, Policy};
+use harness::cluster::ask::http_get;
+use harness::cluster::{Cluster, ClusterConfig};
+use rustix::process::Signal;
+use serde_json::json;
+use shop::Shop;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+/// Each page, and what some parts of it show of the shop.
+const PAGES: [(&str, &[(&str, &str)]); 10] = [
+    (
+        "locks",
+        &[("#held-locks", "jobs/nightly"), ("#busiest", "cart/"), ("#deadlocks-broken", "stock/")],
+    ),
+    (
+        "lock?name=accounts/1042",
+        &[("#line", "reports"), ("#why-it-is-not-free", "a circle"), ("#journal", "released")],
+    ),
+    ("graph", &[("#clients", "2 clients wait for each other"), ("#waits", "in a circle")]),
+    (
+        "queues",
+        &[
+            ("#queues-and-topics", "paused"),
+            ("#queues-and-topics", "240"),
+            ("#queues-and-topics", "/s"),
+        ],
+    ),
+    ("queue?name=mail", &[("#dead-letters", "ada@example.com"), ("#messages", "in-flight")]),
+    (
+        "cache",
+        &[("#lines", "shared by"), ("#lines-by-near-cache dd", "E"), ("#namespaces", "write-back")],
+    ),
+    ("line?name=price/jam", &[("#state", "write-through")]),
+    ("performance", &[("#requests-by-kind", "Lock"), ("#frames-in-a-batch", "%")]),
+    (
+        "cluster",
+        &[("#health", "Healthy"), ("#nodes", "Node 3"), ("#leaders-and-replicas", "follower")],
+    ),
+    ("node", &[("#configuration", "environment"), ("#configuration", ".toml"), ("#log", "INFO")]),
+];
+/// What would run, if it were taken for markup or by a shell. It has a byte that is no UTF-8, and a letter that turns text around.
+const HOSTILE: &[u8] =
+    b"-\"'><img src=x onerror=alert(1)></text></svg><script>alert(1)</script>\n\ndata: $(exit)&%2F?#\xff\xe2\x80\xae";
+const HOSTILE_SHOWN: &str = r#"-"'><img src=x onerror=alert(1)></text></svg><script>alert(1)</script>\n\ndata: $(exit)&%2F?#\xff\u{202e}"#;
+
+/// Three nodes, a browser that looks at the first, and a client. The nodes end last.
+struct Scene {
+    client: Client,
+    browser: Browser,
+    cluster: Cluster,
+}
+
+impl Scene {
+    fn new(test: &str) -> Scene {
+        let mut config = three_nodes(test);
+        // A picture shows the directory, and is not to show whose machine it was.
+        if std::env::var_os("TERCET_PICTURES").is_some() {
+            config.data_dir = std::env::temp_dir().join(format!("{test}-{}", std::process::id()));
+        }
+        // One setting comes from a file, and one from the environment.
+        let [file, starter] = ["toml", "sh"].map(|it| config.data_dir.with_extension(it));
+        let script = format!(
+            "#!/bin/sh\nTERCET_READS=lease exec '{}' --config '{}' \"$@\"",
+            program("tercetd").display(),
+            file.display()
+        );
+        // What this process had open for writing could not be run while another thread forks.
+        let write = r#"echo 'segments-max = 8' >"$1" && printf %s "$0" >"$2" && chmod +x "$2""#;
+        let written =
+            Command::new("sh").args(["-c", write, &script]).args([&file, &starter]).status();
+        assert!(written.is_ok_and(|it| it.success()));
+        let config = ClusterConfig { shards: Some(6), tercetd: Some(starter), ..config };
+        let cluster = Cluster::start(config).expect("three nodes start");
+        let client = shop::connect(&servers(&cluster)).expect("a client connects");
+        Scene { client, browser: Browser::start(), cluster }
+    }
+
+    fn open(&self, page: &str) {
+        self.browser.open(&format!("http://{}/console/{page}", self.cluster.nodes()[0].http));
+    }
+
+    /// Writes the picture of a whole page, if pictures are asked for.
+    fn picture(&self, name: &str, width: u64) {
+        let Some(dir) = std::env::var_os("TERCET_PICTURES") else { return };
+        self.browser.resize(width, 400);
+        let height = self.browser.eval("document.documentElement.scrollHeight").as_u64();
+        self.browser.resize(width, height.expect("it is a number").min(1500));
+        self.browser.screenshot(&Path::new(&dir).join(name).with_extension("png"));
+    }
+
+    /// Nothing reaches out of a narrow window, but what scrolls by itself.
+    fn assert_fits(&self, page: &str) {
+        self.browser.resize(360, 740);
+        let cut = "[document.documentElement, ...document.querySelectorAll('.card, .tile, dialog, .scrolls:has(.rows)')]\
+            .filter(it => it.scrollWidth > it.clientWidth).map(it => it.id || it.className || it.tagName)";
+        assert_eq!(self.browser.eval(cut), json!([]), "too wide on {page}");
+        self.browser.resize(1280, 800);
+    }
+
+    /// Confirms an action. Gives the command that was shown.
+    fn confirm(&self, verb: &str) -> String {
+        self.browser.click(&format!("[aria-label^='{verb}']"));
+        let [title, command] =
+            ["#confirm-title", "#confirm-command"].map(|it| self.browser.text(it));
+        self.browser.click("#confirm-do");
+        self.browser.until_shown("#done", &format!("Done: {}", title.trim_end_matches('?')));
+        command
+    }
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
+fn every_page_shows_the_cluster_light_and_dark_narrow_and_to_screen_readers() {
+    let scene = Scene::new("console-pages");
+    let (browser, _shop) = (&scene.browser, Shop::open(&servers(&scene.cluster)).unwrap());
+    for (page, shown) in PAGES {
+        scene.open(page);
+        shown.iter().for_each(|(part, text)| browser.until_shown(part, text));
+        assert_eq!(browser.nameless(), [""; 0], "on {page}");
+        let name = page.split('?').next().unwrap();
+        let grounds = ["dark", "light"].map(|scheme| {
+            browser.prefer(scheme);
+            assert_eq!(
+                browser.eval(&format!("({})", include_str!("contrast.js"))),
+                json!([]),
+                "{scheme} {page}"
+            );
+            scene.picture(&format!("{name}-{scheme}"), 1280);
+            browser.eval("getComputedStyle(document.body).backgroundColor")
+        });
+        assert_ne!(grounds[0], grounds[1]);
+        scene.picture(&format!("{name}-narrow"), 360);
+        scene.assert_fits(page);
+    }
+    browser.click("#freeze");
+    let frozen = browser.text("main");
+    browser.until("performance.now() > (window.frozenAt ??= performance.now()) + 1000");
+    assert_eq!(browser.text("main"), frozen, "the uptime stands still");
+    browser.click("#theme");
+    scene.open("cluster");
+    assert_eq!(
+        browser.eval("getComputedStyle(document.body).colorScheme"),
+        "dark",
+        "a choice is kept"
+    );
+    assert_eq!(browser.complaints(), json!([]));
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
+fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
+    let scene = Scene::new("console-<img src=x onerror=alert(3)>");
+    let (browser, client) = (&scene.browser, &scene.client);
+    shop::deadlock(client, [HOSTILE, &[HOSTILE, b"2"].concat()]).unwrap();
+    let (other, note) =
+        (shop::connect(&servers(&scene.cluster)).unwrap(), "<img src=x onerror=alert(2)>");
+    let _held = client.lock(HOSTILE).note(note).wait(LONG).acquire().wait().unwrap();
+    let _waits = other.lock(HOSTILE).note(note).wait(5 * LONG).acquire();
+    let topic = client.topic(HOSTILE);
+    topic.send_all([HOSTILE; 2]).wait().unwrap();
+    topic.pop(Consume::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
+    client.cache().put(HOSTILE, HOSTILE).wait().unwrap();
+    let check = |page: &str| {
+        browser.until_shown("main", HOSTILE_SHOWN);
+        let planted = "document.querySelectorAll('main img, body script, [onerror]').length";
+        assert_eq!(browser.eval(planted), 0, "on {page}");
+        scene.assert_fits(page);
+    };
+    for list in ["graph", "locks", "queues", "cache?prefix=-%22%27%3E%3Cimg"] {
+        scene.open(list);
+        check(list);
+        browser.click("td a.name");
+        browser.until_shown("h1", HOSTILE_SHOWN);
+        browser.until("'live' in document.documentElement.dataset");
+        check(&format!("what {list} leads to"));
+    }
+    let command = scene.confirm("Delete");
+    scene.open("node");
+    browser.until_shown("#configuration", "<img src=x onerror=alert(3)>");
+    assert_eq!(client.cache().get(HOSTILE).wait().unwrap(), None);
+    client.cache().put(HOSTILE, "again").wait().unwrap();
+    let command = command.replacen("tercet", program("tercet").to_str().unwrap(), 1);
+    assert!(
+        Command::new("bash").args(["-c", &command]).output().unwrap().status.success(),
+        "{command}"
+    );
+    assert_eq!(client.cache().get(HOSTILE).wait().unwrap(), None, "{command} does the same");
+    assert_eq!(browser.complaints(), json!([]));
+    // What had become markup all the same would not run.
+    browser.eval(
+        "document.body.insertAdjacentHTML('beforeend', '<img src=x onerror=\"window.ran=1\">')",
+    );
+    browser.until("document.body.lastChild.complete");
+    assert_eq!(browser.eval("window.ran"), json!(null));
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
+fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
+    let scene = Scene::new("console-actions");
+    let (browser, client) = (&scene.browser, &scene.client);
+    scene.open("locks");
+    browser.until_shown("#held-locks", "No lock is held");
+    let _held = ["backup", "jobs/nightly"].map(|name| client.lock(name).acquire().wait().unwrap());
+    browser.press("/jobs");
+    browser.until_shown("#held-locks", "backup");
+    browser.press(ENTER);
+    browser
+        .until("location.search == '?prefix=jobs' && 'live' in document.documentElement.dataset");
+    browser.press(&[TAB, ENTER].concat());
+    browser.tab_to("td a");
+    browser.press(ENTER);
+    browser.until_shown("h1", "jobs/nightly");
+    browser.tab_to(".act");
+    browser.press(&[ENTER, "never mind", ESCAPE].concat());
+    assert_eq!(client.locks().show("jobs/nightly").wait().unwrap().holders, 1);
+    browser.press(&[ENTER, "web-3 is gone"].concat());
+    assert!(browser.text("#confirm-command").ends_with("--reason='web-3 is gone' jobs/nightly"));
+    assert_eq!(browser.nameless(), [""; 0]);
+    scene.picture("confirm", 1280);
+    browser.press(ENTER);
+    browser.until_shown("#journal", "it was taken away");
+
+    let mail = client.topic("mail");
+    mail.create(Policy::DEFAULT).wait().unwrap();
+    mail.send("hello").wait().unwrap();
+    mail.pop(Consume::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
+    scene.open("queue?name=mail");
+    for (verb, wanted) in [
+        ("Redrive", (1, 0, false)),
+        ("Pause", (1, 0, true)),
+        ("Resume", (1, 0, false)),
+        ("Purge", (0, 0, false)),
+    ] {
+        assert!(scene.confirm(verb).ends_with(&format!("queue {} mail", verb.to_lowercase())));
+        let total = mail.stats().wait().unwrap().total;
+        assert_eq!((total.ready, total.dead, total.policy.paused), wanted, "after {verb}");
+    }
+    scene.open("cluster");
+    // The groups are with their preferred leaders: nothing moves by itself any more.
+    browser.until("[...document.querySelectorAll('#nodes [data-column=Leads]')].every(it => it.innerText == 2)");
+    let command = scene.confirm("follower");
+    let (group, node) = command.split_once("transfer-leader ").unwrap().1.split_once(' ').unwrap();
+    browser.until(&format!(
+        "document.querySelector('.map').rows[{node}].cells[{group} + 1].matches('.is-leader')"
+    ));
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
+fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority() {
+    let mut scene = Scene::new("console-faults");
+    scene.open("cluster");
+    let leads = "document.querySelector('.map tbody tr:nth-child(2) .is-leader')";
+    scene.browser.until(leads);
+    scene.browser.until_shown("#health", "Healthy");
+    // The browser's own clock says when: a look by the driver takes its time.
+    let is_shown = format!("!{leads} && health.innerText.includes('Node 2 at')");
+    scene.browser.eval(&format!(
+        "new MutationObserver(() => {is_shown} && (window.shown ??= Date.now()))\
+            .observe(document.body, {{ subtree: true, childList: true, attributes: true }})"
+    ));
+    let killed = UNIX_EPOCH.elapsed().unwrap();
+    scene.cluster.kill(2).unwrap();
+    scene.browser.until("window.shown && document.querySelectorAll('.is-leader').length == 7");
+    let shown =
+        Duration::from_millis(scene.browser.eval("window.shown").as_u64().unwrap()) - killed;
+    println!("the death was shown after {} ms", shown.as_millis());
+    assert!(shown < Duration::from_secs(2));
+    scene.picture("failover", 1280);
+
+    // A node that stands still refuses nothing: it is waited for.
+    scene.cluster.signal(3, Signal::STOP).unwrap();
+    let stopped = Instant::now();
+    scene.browser.until_shown("#health", "Node 3 at");
+    println!("a node that stands still was shown after {} ms", stopped.elapsed().as_millis());
+    scene.browser.until_shown("#health", "No majority");
+    scene.cluster.kill(3).unwrap();
+    for page in ["locks", "queue?name=mail", "cache"] {
+        scene.open(page);
+        scene.browser.until_shown(".lacks", "Nobody leads shards 0-5");
+    }
+    scene.open("node");
+    scene.cluster.kill(1).unwrap();
+    scene.browser.until_shown("#lost", "Node 1 is not heard");
+    (1..=3).for_each(|node| scene.cluster.spawn(node, &[]).unwrap());
+    scene.browser.until_shown("#health", "Healthy");
+}
+
+#[test]
+fn viewers_share_a_page_and_only_so_many_different_ones_are_open() {
+    let cluster = Cluster::start(three_nodes("console-viewers")).expect("three nodes start");
+    let http = cluster.nodes()[0].http;
+    let follow = |prefix: u32| {
+        let mut stream = TcpStream::connect(http).unwrap();
+        stream.set_read_timeout(Some(LONG)).unwrap();
+        write!(stream, "GET /console/live/queues?prefix={prefix} HTTP/1.1\r\nHost: {http}\r\n\r\n")
+            .unwrap();
+        let mut stream = BufReader::new(stream);
+        let mut status = String::new();
+        stream.read_line(&mut status).unwrap();
+        assert!(status.contains("200"), "{status}");
+        stream
+    };
+    let viewers: Vec<_> = (0..64).map(|viewer| follow(viewer % 32)).collect();
+    let status = |page: &str| http_get(http, &format!("/console/{page}"), LONG).unwrap().0;
+    assert_eq!((status("queues?prefix=7"), status("node")), (200, 429));
+    drop(viewers);
+    let begun = Instant::now();
+    while status("node") != 200 {
+        assert!(begun.elapsed() < LONG, "a page that nobody looks at is still painted");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}

@@ -1,0 +1,62 @@
+//! A value that one task makes again and again, for as long as anybody holds its feed.
+//!
+//! Only the newest value is kept. Whoever reads slowly misses some, and nothing piles up.
+
+use engine::edge::http::spawn;
+use event_listener::Event;
+use futures_lite::{Stream, stream};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+pub struct Feed<T> {
+    newest: RefCell<Option<Rc<T>>>,
+    /// How many values there were.
+    count: Cell<u64>,
+    made: Event,
+}
+
+impl<T: 'static> Feed<T> {
+    /// Calls `make`, which sets the pace, until nobody has held the feed for `linger`.
+    pub fn start(linger: Duration, mut make: impl AsyncFnMut() -> T + 'static) -> Rc<Feed<T>> {
+        let (newest, count, made) = Default::default();
+        let feed = Rc::new(Feed { newest, count, made });
+        let own = Rc::clone(&feed);
+        spawn(async move {
+            let mut held = Instant::now();
+            loop {
+                own.newest.replace(Some(Rc::new(make().await)));
+                own.count.set(own.count.get() + 1);
+                own.made.notify(usize::MAX);
+                if Rc::strong_count(&own) > 1 {
+                    held = Instant::now();
+                } else if held.elapsed() >= linger {
+                    break;
+                }
+            }
+        });
+        feed
+    }
+
+    /// The newest value. It waits for the first one.
+    pub async fn newest(&self) -> Rc<T> {
+        self.after(&mut 0).await
+    }
+
+    /// The newest value once there were more than `seen`, which is counted up to it.
+    pub async fn after(&self, seen: &mut u64) -> Rc<T> {
+        while self.count.get() == *seen {
+            self.made.listen().await;
+        }
+        *seen = self.count.get();
+        self.newest.borrow().clone().expect("one was counted")
+    }
+
+    /// The newest value, and later ones as they come.
+    pub fn follow(self: Rc<Self>) -> impl Stream<Item = Rc<T>> {
+        stream::unfold((self, 0), async |(feed, mut seen)| {
+            let value = feed.after(&mut seen).await;
+            Some((value, (feed, seen)))
+        })
+    }
+}

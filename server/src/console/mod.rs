@@ -1,0 +1,181 @@
+//! The console: what the cluster knows, for people with a browser. docs/console.md shows its pages.
+//!
+//! | path | answer |
+//! |---|---|
+//! | `/console/PAGE` | a whole page, which needs no script to be read |
+//! | `/console/live/PAGE` | the same page again and again, as server-sent events |
+//! | `/console/assets/FILE` | the style sheet, the script and the icon |
+//!
+//! # How it works
+//! The [`pulse`] asks all nodes for their status twice a second. A page ([`pages`]) takes the newest pulse, asks the cluster for
+//! the rest as any client would, and lays it out as a [`sheet`]. Templates make HTML of that. The script only mends what is shown
+//! by what comes, and calls the HTTP API when somebody has confirmed an action.
+//!
+//! # Invariants
+//! - Nothing runs while nobody looks. All who look at one page share one [`feed`], and [`limits`] bounds what that costs.
+//! - No name becomes markup: templates escape all text, and the policy lets no script or style run that is not an asset.
+//! - The console changes nothing itself.
+//!
+//! # Left out
+//! Who may look, and who may act: whoever reaches the HTTP port. History beyond a minute: that is Prometheus' work.
+
+mod limits;
+mod feed;
+mod pulse;
+mod spread;
+mod show;
+mod sheet;
+mod draw;
+mod pages;
+mod settings;
+
+pub use settings::Setting;
+
+use crate::api::{Problem, events};
+use crate::gateway::Gateway;
+use askama::Template;
+use engine::edge::http::{Answer, nothing, respond, sleep};
+use feed::Feed;
+use futures_lite::{StreamExt, future};
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use limits::{PAGE_EVERY, PAGE_LINGER, PAGES_MAX, PULSE_LINGER};
+use pages::{Page, Painter, SECTIONS};
+use pulse::{Pulse, Taker};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use wire::Code;
+
+/// What a page may load and do: what this node serves, and nothing that stands in the page itself.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+const HTML: &str = "text/html; charset=utf-8";
+/// Each file's name, its type and its text.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
+    ("console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+/// What those share who look.
+pub struct Console {
+    settings: Vec<Setting>,
+    pulse: RefCell<Weak<Feed<Pulse>>>,
+    pages: RefCell<BTreeMap<Page, Weak<Feed<Painted>>>>,
+}
+
+/// A page's sheet, made once for all who look at it.
+struct Painted {
+    html: String,
+    event: Bytes,
+}
+
+/// What stands around a sheet.
+#[derive(Template)]
+#[template(path = "console/frame.html", whitespace = "minimize")]
+struct Frame<'a> {
+    page: &'a Page,
+    pulse: &'a Pulse,
+    sheet: &'a str,
+}
+
+impl Console {
+    /// One at which nobody looks yet.
+    pub fn new(settings: Vec<Setting>) -> Console {
+        Console { settings, pulse: RefCell::default(), pages: RefCell::default() }
+    }
+}
+
+/// Answers a GET of `/`, or of what begins with `/console`.
+pub async fn answer(gateway: &Rc<Gateway>, head: &Parts) -> Result<Answer, Problem> {
+    let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
+    let path = path.strip_prefix("/console").unwrap_or(path).trim_start_matches('/');
+    let mut answer = match path.split_once('/') {
+        _ if path.is_empty() => Ok(to_first_page()),
+        Some(("assets", name)) => asset(name),
+        Some(("live", page)) => live(gateway, page, query),
+        _ => whole(gateway, path, query).await,
+    }?;
+    answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    Ok(answer)
+}
+
+fn to_first_page() -> Answer {
+    let mut answer = nothing(StatusCode::FOUND);
+    answer.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/console/cluster"));
+    answer
+}
+
+fn asset(name: &str) -> Result<Answer, Problem> {
+    let (_, kind, text) = ASSETS.iter().find(|it| it.0 == name).ok_or_else(|| unknown(name))?;
+    Ok(respond(StatusCode::OK, kind, *text))
+}
+
+async fn whole(gateway: &Rc<Gateway>, page: &str, query: &str) -> Result<Answer, Problem> {
+    let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
+    let (pulse, sheet) = (pulse(gateway)?, sheet(gateway, &page)?);
+    let sheet = sheet.newest().await;
+    let frame = Frame { page: &page, pulse: &*pulse.newest().await, sheet: &sheet.html };
+    Ok(respond(StatusCode::OK, HTML, frame.to_string()))
+}
+
+/// The cluster's health with each pulse, and the sheet whenever it has changed.
+fn live(gateway: &Rc<Gateway>, page: &str, query: &str) -> Result<Answer, Problem> {
+    let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
+    let health = pulse(gateway)?.follow().map(|pulse| pulse.event.clone());
+    let mut told = Bytes::new();
+    let sheets = sheet(gateway, &page)?.follow().filter_map(move |sheet| {
+        (std::mem::replace(&mut told, sheet.event.clone()) != told).then(|| told.clone())
+    });
+    events::stream(gateway, health.or(sheets))
+}
+
+/// The pulse, which begins now if nobody looked.
+fn pulse(gateway: &Rc<Gateway>) -> Result<Rc<Feed<Pulse>>, Problem> {
+    let facts = Rc::clone(&gateway.serving()?.facts);
+    let mut pulse = gateway.console.pulse.borrow_mut();
+    Ok(pulse.upgrade().unwrap_or_else(|| {
+        let mut taker = Taker::new(Rc::clone(gateway), facts);
+        let feed = Feed::start(PULSE_LINGER, async move || taker.take().await);
+        *pulse = Rc::downgrade(&feed);
+        feed
+    }))
+}
+
+/// A page's sheet, which is painted from now on if nobody looked at it.
+fn sheet(gateway: &Rc<Gateway>, page: &Page) -> Result<Rc<Feed<Painted>>, Problem> {
+    let mut pages = gateway.console.pages.borrow_mut();
+    if let Some(feed) = pages.get(page).and_then(Weak::upgrade) {
+        return Ok(feed);
+    }
+    pages.retain(|_, feed| feed.strong_count() > 0);
+    if pages.len() >= PAGES_MAX {
+        return Err(too_many());
+    }
+    let (pulses, mut painter) = (pulse(gateway)?, Painter::new(Rc::clone(gateway), page.clone()));
+    let (asks, mut seen) = (page.asks_shards(), 0);
+    let feed = Feed::start(PAGE_LINGER, async move || {
+        let rest = if asks && seen > 0 { PAGE_EVERY } else { Default::default() };
+        future::zip(sleep(rest), pulses.after(&mut seen)).await;
+        let html = painter.paint(&*pulses.newest().await).await.to_string();
+        Painted { event: events::event("sheet", &html), html }
+    });
+    pages.insert(page.clone(), Rc::downgrade(&feed));
+    Ok(feed)
+}
+
+fn unknown(what: &str) -> Problem {
+    let detail =
+        format!("the console has no \"{what}\", or its name is missing. Begin at /console");
+    Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, detail)
+}
+
+fn too_many() -> Problem {
+    let detail = format!(
+        "{PAGES_MAX} different pages of this node's console are open. Close some, or use another node"
+    );
+    Problem::of(Code::Busy, detail)
+}

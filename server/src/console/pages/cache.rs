@@ -1,0 +1,221 @@
+//! The cache: its lines, which near caches have them, and what keeping those fresh costs.
+
+use super::{Look, Page, in_api, with_prefix};
+use crate::console::limits::ROWS_MAX;
+use crate::console::pulse::{Counted, Pulse};
+use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Square, Tile, Tone};
+use crate::console::show;
+use client::lines::{List, Listed};
+use client::namespaces::Namespace;
+use client::words::word;
+use futures_lite::future::zip;
+use std::collections::BTreeMap;
+use wire::message::CacheState;
+
+const MAP: &str = "Lines by near cache";
+
+pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
+    let ((map, lines), namespaces) = zip(lines(look, prefix), namespaces(look)).await;
+    let pulse = look.pulse;
+    let (hits, misses) = (pulse.rates(Counted::Hits), pulse.rates(Counted::Misses));
+    let reads = hits.iter().zip(&misses).map(|((at, hits), (_, misses))| (*at, hits + misses));
+    let reads: Vec<_> = reads.collect();
+    let hit_rate =
+        hits.last().zip(reads.last()).map(|(hits, reads)| show::percent(hits.1, reads.1));
+    Sheet {
+        lead: String::from("A read that a near cache serves never comes here, and is not counted."),
+        search: Search::new("Keys that begin with", prefix),
+        tiles: vec![
+            Tile::count("Lines", pulse.led("lines")).note(format!(
+                "{}, {} evicted",
+                show::bytes(pulse.led("line_bytes") as f64),
+                show::count(pulse.led("evictions"))
+            )),
+            Tile::count("Copies", pulse.led("copies"))
+                .note(format!("owned lines: {}", show::count(pulse.led("lines_owned")))),
+            Tile::new("Hit rate", show::or_nothing(hit_rate)).note("of the reads just now"),
+            Tile::course("Reads", &reads, show::rate),
+            Tile::course("Invalidations", &pulse.rates(Counted::Invalidations), show::rate),
+        ],
+        cards: vec![
+            map,
+            staleness(pulse),
+            namespaces,
+            lines.command(with_prefix("cache ls", prefix)),
+        ],
+        ..Sheet::default()
+    }
+}
+
+pub async fn one(look: &Look<'_>, key: &[u8]) -> Sheet {
+    let shard = wire::name::shard(key, look.pulse.facts.shards);
+    let sheet = Sheet { kind: Some("Cache line"), ..Sheet::default() };
+    let line = match look.ask(async |client| client.cache().show(key).await).await {
+        Ok(line) => line,
+        Err(why) => return Sheet { cards: vec![Card::failed("State", why)], ..sheet },
+    };
+    let time = |ms| Cell::text(show::millis(ms));
+    let facts = vec![
+        ("State", state(&line)),
+        ("Its owner, or one with a copy", agent(&line)),
+        ("Its owner's lease ends in", time(line.owned_ms)),
+        ("A write has waited for", time(line.waited_ms)),
+        ("Its namespace is", Cell::text(word(line.sharing))),
+        ("Too restless to be copied", Cell::text(if line.restless > 0 { "yes" } else { "no" })),
+    ];
+    let why = format!("cache why {}", show::argument(key));
+    let is = if line.version > 0 { "It lies" } else { "It is not in the cache. It would lie" };
+    Sheet {
+        lead: format!(
+            "{is} in shard {shard}. Its value is not shown: a read would take the line from its owner."
+        ),
+        actions: delete(key).filter(|_| line.version > 0).into_iter().collect(),
+        tiles: vec![
+            Tile::new("Version", line.version.to_string()),
+            Tile::count("Copies", line.copies),
+            Tile::new("Expires in", show::millis(line.left_ms)),
+        ],
+        cards: vec![Card::new("State", Content::Facts(facts)).command(why)],
+        ..sheet
+    }
+}
+
+/// The map, and the table of the same lines.
+async fn lines(look: &Look<'_>, prefix: &[u8]) -> (Card, Card) {
+    let page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
+    let mut found =
+        look.list(|it, shard| it.cache().list().prefix(prefix).shard(shard), page).await;
+    found.rows.sort_by(|a, b| a.key.cmp(&b.key));
+    let mut states = Vec::new();
+    let shown = look.ask(async |client| {
+        let lines = found.rows.iter().take(ROWS_MAX);
+        for asked in lines.map(|line| client.cache().show(&line.key)).collect::<Vec<_>>() {
+            states.push(asked.await?);
+        }
+        Ok(())
+    });
+    let unknown = shown.await.err();
+    let row = |(at, line): (usize, &Listed)| {
+        let [state, agent] = match states.get(at) {
+            Some(known) => [state(known), agent(known)],
+            None => [Cell::badge("not known", Tone::Plain), Cell::text(show::NOTHING)],
+        };
+        let bytes = Cell::number(show::bytes(line.value_bytes.into()));
+        let (version, left) = (Cell::number(line.version), Cell::number(show::span(line.left)));
+        vec![
+            Cell::name(&line.key, Page::Line),
+            state,
+            agent,
+            version,
+            bytes,
+            left,
+            Cell::action(delete(&line.key)),
+        ]
+    };
+    let columns = ["Key", "State", "Near cache", "Version", "Size", "Expires in", "Action"];
+    let table = Card::table("Lines", &columns, found.rows.iter().enumerate().map(row));
+    let table = table.missing(found.missing).or_empty(match prefix {
+        [] => "The cache is empty. Try tercet cache put config/colour blue",
+        _ => "No key begins so.",
+    });
+    (map(&found.rows, &states).missing(unknown), table)
+}
+
+/// A square for each line, in the row of the near cache that its shard names.
+fn map(lines: &[Listed], states: &[CacheState]) -> Card {
+    let mut rows = BTreeMap::<_, Vec<Square>>::new();
+    for (line, state) in lines.iter().zip(states) {
+        let (letter, what, _) = mesi(state);
+        let title = format!("{}: {what}", show::name(&line.key));
+        let square = Square {
+            letter,
+            key: show::short(&show::name(&line.key), 24),
+            title,
+            to: Page::Line(line.key.clone()),
+        };
+        rows.entry((state.agent == 0, state.agent)).or_default().push(square);
+    }
+    let row = |((is_nobody, agent), squares): ((bool, u64), _)| match is_nobody {
+        true => (String::from("in no near cache"), squares),
+        false => (format!("{agent:016x}"), squares),
+    };
+    let content = match rows.is_empty() {
+        true => Content::Empty("Each line stands here, in the row of the near cache that has it."),
+        false => Content::Squares(rows.into_iter().map(row).collect()),
+    };
+    Card::new(MAP, content).note(
+        "The lines of the table below. A shared one stands with one of those who have a copy. Only its owner knows whether a line is modified.",
+    )
+}
+
+/// A line's state in MESI, as its shard sees it: a letter, words and a tone.
+fn mesi(line: &CacheState) -> (&'static str, String, Tone) {
+    match line {
+        CacheState { owned_ms: 1.., .. } => ("E", String::from("owned"), Tone::Warn),
+        CacheState { copies: 1.., .. } => ("S", format!("shared by {}", line.copies), Tone::Info),
+        _ => ("I", String::from("no copy"), Tone::Plain),
+    }
+}
+
+fn state(line: &CacheState) -> Cell {
+    let (_, what, tone) = mesi(line);
+    Cell::badge(what, tone)
+}
+
+fn agent(line: &CacheState) -> Cell {
+    Cell::code(show::or_nothing((line.agent > 0).then(|| format!("{:016x}", line.agent))))
+}
+
+fn delete(key: &[u8]) -> Option<Action> {
+    Some(Action {
+        verb: "Delete",
+        title: format!("Delete line {}", show::name(key)),
+        consequence: "It is gone for all, and near caches drop their copies.",
+        method: "DELETE",
+        url: in_api("cache", key)?,
+        command: String::from("cache del"),
+        last_words: show::argument(key),
+        care: Care::Destroys,
+    })
+}
+
+fn staleness(pulse: &Pulse) -> Card {
+    let lag = pulse.nodes.values().flat_map(|said| said.lags.values()).max().copied();
+    let wait = pulse.led("waited_ms") as f64 * 1e3 / pulse.led("drops").max(1) as f64;
+    let facts = vec![
+        ("Copies that were to be dropped", Cell::count(pulse.led("invalidations"))),
+        (
+            "Of them, waited out to their lease's end",
+            Cell::alarm(pulse.led("timed_out"), Tone::Warn),
+        ),
+        ("Mean wait of a write for that", Cell::number(show::micros(wait))),
+        ("Lines lost with their owners", Cell::alarm(pulse.led("lines_lost"), Tone::Bad)),
+        ("Entries that the slowest replica lacks", Cell::count(lag.unwrap_or(0))),
+    ];
+    Card::new("Staleness", Content::Facts(facts))
+        .note("A write waits until no copy is stale. Only a read that asks for less sees a replica's lag.")
+        .command("cache stats")
+        .half()
+}
+
+async fn namespaces(look: &Look<'_>) -> Card {
+    let row = |it: &Namespace| {
+        let prefix = Page::Cache([&it.name[..], b"/"].concat());
+        vec![
+            Cell::of_kind("name", show::name(&it.name)).href(prefix.href()),
+            Cell::text(word(it.policy.sharing)),
+            Cell::number(show::millis(it.policy.ttl_ms.into())),
+            Cell::number(show::percent(it.hits as f64, (it.hits + it.misses) as f64)),
+        ]
+    };
+    let card = match look.ask(async |client| client.cache().namespaces().list().await).await {
+        Err(why) => Card::failed("Namespaces", why),
+        Ok(all) => Card::table(
+            "Namespaces",
+            &["Name", "Sharing", "Time to live", "Hits"],
+            all.iter().map(row),
+        )
+        .or_empty("None has a policy. A key's namespace is what stands before its first /."),
+    };
+    card.command("cache namespace ls").half()
+}

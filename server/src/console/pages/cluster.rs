@@ -1,0 +1,155 @@
+//! The cluster: its nodes, who keeps and leads each shard, and what changed while somebody looked.
+
+use crate::console::limits::ROWS_MAX;
+use crate::console::pulse::{self, Counted, Pulse};
+use crate::console::sheet::{Action, Card, Care, Cell, Content, Sheet, Table, Tile, Tone};
+use crate::console::show;
+use client::survey::{Group, Node, State, Vote};
+use client::words::ranges;
+use std::cmp::Reverse;
+
+/// A follower that lacks fewer entries is only as far behind as entries are on their way.
+const LAG_SHOWN_MIN: u64 = 100;
+
+pub fn sheet(pulse: &Pulse) -> Sheet {
+    let view = &pulse.view;
+    let of_all = |label, some: usize, all: usize| {
+        let tone = if some < all { Tone::Bad } else { Tone::Plain };
+        Tile::new(label, format!("{some} of {all}")).tone(tone)
+    };
+    let up = view.nodes.iter().filter(|node| node.error.is_none()).count();
+    let settled = view.groups(|it| it.group > 0 && it.state() == State::Settled).len();
+    let level = show::or_nothing(view.level.map(|level| level.to_string()));
+    let requests = |label, counted| Tile::course(label, &pulse.rates(counted), show::rate);
+    Sheet {
+        lead: format!("As all its nodes tell it. Its id is {}.", view.cluster),
+        tiles: vec![
+            of_all("Nodes up", up, view.nodes.len()).note(format!("at feature level {level}")),
+            of_all("Shards led", pulse.led_shards().len(), view.groups.len() - 1)
+                .note(format!("{settled} with all replicas in place")),
+            requests("Lock requests", Counted::LockRequests),
+            requests("Queue requests", Counted::QueueRequests),
+            requests("Cache requests", Counted::CacheRequests),
+        ],
+        cards: vec![nodes(pulse), map(pulse), moves(pulse), changes(pulse)],
+        ..Sheet::default()
+    }
+}
+
+fn nodes(pulse: &Pulse) -> Card {
+    let row = |node: &Node| {
+        let said = pulse.nodes.get(&node.id);
+        let this = if node.id == pulse.facts.node.0 { " (this one)" } else { "" };
+        let mut name =
+            Cell::of_kind("title", format!("Node {}{this}", node.id)).note(&node.address);
+        if let Some(said) = said {
+            name = name.href(format!("http://{}/console/node", said.http));
+        }
+        let state = match (&node.error, said.and_then(|it| it.unready.as_ref())) {
+            (Some(_), _) => Cell::badge("down", Tone::Bad),
+            (_, Some(why)) => Cell::badge("not ready", Tone::Warn).note(why),
+            _ if node.standing.as_deref() == Some("drained") => Cell::badge("drained", Tone::Info),
+            _ => Cell::badge("up", Tone::Good),
+        };
+        let number = |text: Option<String>| Cell::number(show::or_nothing(text));
+        let leads = pulse.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len();
+        vec![
+            name,
+            state,
+            number(node.phi.map(show::number)),
+            number(node.round_trip_us.map(show::micros)),
+            Cell::number(leads).meter(leads as f64, f64::from(pulse.facts.shards)),
+            number(said.map(|it| show::count(it.connections))),
+            number(said.map(|it| show::bytes(it.journal_bytes as f64))),
+            number(said.map(|it| show::bytes(it.queue_file_bytes as f64))),
+            number(said.and_then(|it| it.disk_free_bytes).map(|it| show::bytes(it as f64))),
+            Cell::number(show::span(said.map(|it| it.uptime))),
+            number(said.map(|it| it.version.clone()))
+                .note(node.level_max.map(|it| format!("to level {it}")).unwrap_or_default()),
+        ]
+    };
+    let columns =
+        "Node,State,Phi,Round trip,Leads,Clients,Journal,Queue files,Disk free,Up for,Version";
+    Card::table("Nodes", &columns.split(',').collect::<Vec<_>>(), pulse.view.nodes.iter().map(row))
+        .note("Phi says how surely the others take a node for dead. At 8 they do.")
+        .command("status")
+}
+
+/// A row for each node, and a column for each group.
+fn map(pulse: &Pulse) -> Card {
+    let mut groups: Vec<&Group> = pulse.view.groups.iter().collect();
+    let more = (groups.len() > ROWS_MAX).then(|| {
+        groups.sort_by_key(|group| Reverse(group.state()));
+        groups.truncate(ROWS_MAX);
+        format!("Only {ROWS_MAX} groups are shown, those in trouble first.")
+    });
+    let title = |group: &&Group| match group.group {
+        0 => String::from("Own"),
+        group => format!("Shard {}", group - 1),
+    };
+    let row = |node: &Node| {
+        let name = Cell::text(format!("Node {}", node.id));
+        [name].into_iter().chain(groups.iter().map(|group| replica(pulse, group, node))).collect()
+    };
+    let columns = groups.iter().map(title).collect();
+    let table = Table { columns, rows: pulse.view.nodes.iter().map(row).collect() };
+    Card::new("Leaders and replicas", Content::Map(table))
+        .note("Choose a follower to make it the leader. The cluster's own group knows who the nodes are.")
+        .command("cluster status")
+        .missing(more)
+}
+
+fn replica(pulse: &Pulse, group: &Group, node: &Node) -> Cell {
+    let leader = group.leader.and_then(|leader| pulse.nodes.get(&leader));
+    let lag = leader.and_then(|said| said.lags.get(&(group.group, node.id)).copied());
+    let is_wanted = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
+    let cell = match group.member(node.id) {
+        None if is_wanted => Cell::of_kind("coming", "to come"),
+        None => Cell::of_kind("none", "none"),
+        Some(_) if group.leader == Some(node.id) => Cell::of_kind("leader", "leader"),
+        Some(_) if node.error.is_some() || group.missing.contains(&node.id) => {
+            Cell::of_kind("missing", "missing")
+        }
+        Some(member) if !member.voter => Cell::of_kind("coming", "learner"),
+        Some(_) if group.leader.is_none() => Cell::of_kind("unled", "no leader"),
+        Some(_) => Cell::of_kind("follower", "").with(Some(transfer(group.group, node.id))),
+    };
+    let lag = lag.filter(|lag| *lag >= LAG_SHOWN_MIN);
+    cell.note(lag.map(|lag| format!("{} behind", show::count(lag))).unwrap_or_default())
+}
+
+fn transfer(group: u32, node: u32) -> Action {
+    Action {
+        verb: "follower",
+        title: format!("Make node {node} the leader of {}", pulse::groups(&[group])),
+        consequence: "Calls wait for a moment, and nothing is lost. After a while the lead goes back to the node that the placement prefers.",
+        method: "POST",
+        url: format!("/v1/cluster/moves?group={group}&to={node}"),
+        command: String::from("cluster transfer-leader"),
+        last_words: format!("{group} {node}"),
+        care: Care::Harmless,
+    }
+}
+
+fn moves(pulse: &Pulse) -> Card {
+    let row = |group: &Group| {
+        let mut voters = group.those(Vote::Voters);
+        voters.sort_unstable();
+        let wanted: Vec<u32> = group.wanted.iter().flatten().copied().collect();
+        let cells = [pulse::groups(&[group.group]), ranges(&voters), ranges(&wanted)];
+        cells.map(Cell::text).into()
+    };
+    let moving = pulse.view.groups.iter().filter(|it| it.leader.is_some() && !it.is_placed());
+    Card::table("Moves", &["Group", "Is on nodes", "Goes to nodes"], moving.map(row))
+        .or_empty("No replica is on its way. Replicas move when a node is added or removed.")
+        .half()
+}
+
+fn changes(pulse: &Pulse) -> Card {
+    let rows = pulse.changes.iter();
+    let rows = rows.map(|(at, what)| vec![Cell::text(what), Cell::number(show::ago(at.elapsed()))]);
+    Card::table("Changes", &["What", "When"], rows)
+        .or_empty("None since this console was opened. Elections and losses stand here.")
+        .command("status --watch")
+        .half()
+}

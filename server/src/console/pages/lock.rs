@@ -1,0 +1,158 @@
+//! One lock: its holders, its line, why it is not to be had, and its journal.
+
+use super::{Look, Page, in_api};
+use crate::console::sheet::{Action, Card, Care, Cell, Content, Link, Sheet, Tile, Tone};
+use crate::console::show;
+use client::locks::{Ended, Found, Journal, Party, Seen, Stay, Why};
+use client::words::{ended, how, state};
+use futures_lite::future::zip;
+
+const WHY: &str = "Why it is not free";
+
+pub async fn sheet(look: &Look<'_>, name: &[u8]) -> Sheet {
+    let seen = look.ask(async |client| client.locks().show(name).await);
+    let past = look.ask(async |client| client.locks().journal(name).await);
+    let (seen, past) = zip(seen, past).await;
+    let command = |verb: &str| format!("lock {verb} {}", show::argument(name));
+    let shard = wire::name::shard(name, look.pulse.facts.shards);
+    let mut sheet = Sheet {
+        kind: Some("Lock"),
+        lead: format!("It lies in shard {shard}."),
+        links: vec![Link::new("Who waits for whom", Page::Graph)],
+        ..Sheet::default()
+    };
+    match seen {
+        Err(why) => sheet.cards.push(Card::failed("Holders", why)),
+        Ok(seen) => {
+            sheet.lead = format!("It is {}. {}", state(&seen), sheet.lead);
+            sheet.tiles = tiles(&seen, past.as_ref().ok());
+            sheet.cards = vec![holders(name, &seen).command(command("show")), line(&seen)];
+            if !seen.is_free() {
+                let why = look.ask(async |client| client.locks().why(name).await).await;
+                let card = why.map_or_else(|why| Card::failed(WHY, why), |why| steps(&why));
+                sheet.cards.push(card.command(command("why")));
+            }
+        }
+    }
+    let past = past.map_or_else(|why| Card::failed("Journal", why), |past| journal(&past));
+    sheet.cards.push(past.command(command("journal")));
+    sheet
+}
+
+/// Who it is, and what it says of itself.
+pub fn client(party: &Party) -> Cell {
+    Cell::code(format!("{:016x}", party.owner)).note(show::name(&party.note))
+}
+
+fn tiles(seen: &Seen, past: Option<&Journal>) -> Vec<Tile> {
+    let pace = past.and_then(|past| past.expected_wait(1));
+    let mut tiles = vec![
+        Tile::count("Holders", seen.holders),
+        Tile::alarm("Waiting", seen.waiters.into(), Tone::Warn),
+        Tile::new("Held for", show::span(seen.held.first().and_then(|it| it.since))),
+        Tile::new("Usually held for", show::span(pace)).note("by the last grants"),
+    ];
+    if seen.permits > 0 {
+        tiles.push(Tile::new("Permits taken", format!("{} of {}", seen.taken, seen.permits)));
+    }
+    tiles
+}
+
+fn holders(name: &[u8], seen: &Seen) -> Card {
+    let row = |party: &Party| {
+        vec![
+            client(party),
+            Cell::badge(how(party), Tone::Plain),
+            Cell::number(party.number),
+            Cell::number(show::span(party.since)),
+            Cell::number(
+                party.left.map_or(String::from("with its session"), |it| show::span(Some(it))),
+            ),
+            Cell::action(take(name, party.number)),
+        ]
+    };
+    let columns = ["Client", "Held", "Fence", "For", "Ends", "Action"];
+    let value = (!seen.value.is_empty()).then(|| format!("It keeps {}", show::value(&seen.value)));
+    Card::table("Holders", &columns, seen.held.iter().map(row))
+        .missing(more(seen.holders, &seen.held))
+        .or_empty("Nobody holds it.")
+        .note(value.unwrap_or_default())
+}
+
+fn take(name: &[u8], fence: u64) -> Option<Action> {
+    Some(Action {
+        verb: "Break",
+        title: format!("Break lock {} at fence {fence}", show::name(name)),
+        consequence: "The next in line gets it. The holder goes on until it notices: make sure that it is gone, or that what the lock protects refuses old fences.",
+        method: "POST",
+        url: format!("{}/break?fence={fence}", in_api("locks", name)?),
+        command: format!("lock break --fence {fence}"),
+        last_words: show::argument(name),
+        care: Care::NeedsReason,
+    })
+}
+
+fn line(seen: &Seen) -> Card {
+    let row = |(place, party): (u32, &Party)| {
+        let [since, left] = [party.since, party.left].map(|it| Cell::number(show::span(it)));
+        vec![client(party), Cell::badge(how(party), Tone::Plain), Cell::count(place), since, left]
+    };
+    let columns = ["Client", "Wants it", "Place", "Has waited", "Gives up in"];
+    Card::table("Line", &columns, (1..).zip(&seen.line).map(row))
+        .missing(more(seen.waiters, &seen.line))
+        .or_empty("Nobody waits for it.")
+}
+
+fn more(all: u32, shown: &[Party]) -> Option<String> {
+    let more = (all as usize).saturating_sub(shown.len());
+    (more > 0).then(|| format!("{more} more are not shown."))
+}
+
+fn steps(why: &Why) -> Card {
+    let lock = |name: &[u8]| Cell::name(name, Page::Lock);
+    let words = |found: &Found| match found {
+        Found::Lock(name, seen) => vec![lock(name), Cell::text(format!("is {}", state(seen)))],
+        Found::Holder(party) => {
+            let note = Cell::text(show::name(&party.note));
+            vec![Cell::text("by"), Cell::code(format!("{:016x}", party.owner)), note]
+        }
+        Found::OtherHolders(others) => vec![Cell::text(format!("and by {others} others"))],
+        Found::NoWait => vec![Cell::text("which waits for no lock").tone(Tone::Good)],
+        Found::Upgrade(_) => vec![Cell::text("which waits to have it alone")],
+        Found::Wait(hop) => {
+            let who = if hop.is_one() { "which waits for" } else { "whose client waits for" };
+            vec![Cell::text(who), lock(&hop.wait.name)]
+        }
+        Found::Earlier(name) => vec![lock(name), Cell::text("is told of above")],
+        Found::TooFar(name) => vec![lock(name), Cell::text("is too far to be looked at")],
+        Found::Circle(it) => vec![Cell::badge("a circle", Tone::Bad), Cell::text(it.meaning())],
+        Found::CircleGone => vec![Cell::text("which closed a circle that is gone by now")],
+    };
+    let steps = why.steps.iter().map(|step| (step.depth, words(&step.found)));
+    Card::new(WHY, Content::Steps(steps.collect()))
+}
+
+fn journal(past: &Journal) -> Card {
+    let row = |stay: &Stay| {
+        let tone = match stay.end {
+            Ended::Taken | Ended::Deadlocked => Tone::Bad,
+            Ended::Lapsed | Ended::Orphaned | Ended::TimedOut | Ended::LeftLine => Tone::Warn,
+            _ => Tone::Plain,
+        };
+        let did = match stay.end.is_of_wait() {
+            true => String::from("waited"),
+            false => format!("held fence {}", stay.number),
+        };
+        vec![
+            Cell::code(format!("{:016x}", stay.owner)).note(show::name(&stay.note)),
+            Cell::text(did),
+            Cell::badge(ended(stay.end), tone),
+            Cell::number(show::span(stay.lasted)),
+            Cell::number(show::ago(stay.ended)),
+        ]
+    };
+    let reaches = past.reaches.map(|it| format!("What was before {} is not known.", show::ago(it)));
+    Card::table("Journal", &["Client", "What", "End", "For", "When"], past.stays.iter().map(row))
+        .or_empty("No grant of it and no wait for it has ended lately.")
+        .note(reaches.unwrap_or_default())
+}

@@ -1,0 +1,169 @@
+//! All locks: which are held, which are busy, and who waits for whom.
+
+use super::lock::client;
+use super::{Look, Page};
+use crate::console::draw::Picture;
+use crate::console::limits::{ASIDE_ROWS_MAX, DRAWN_MAX, WAITS_MAX};
+use crate::console::pulse::{Counted, Pulse};
+use crate::console::sheet::{Card, Cell, Content, Link, Search, Sheet, Tile, Tone};
+use crate::console::show;
+use client::Detail;
+use client::locks::{Busy, Deadlock, Graph, List, Listed, Party};
+use client::words::how;
+use futures_lite::future::zip;
+use std::cmp::Reverse;
+
+const WAITS: &str = "Waits";
+
+pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
+    let (held, (busiest, broken)) = zip(held(look, prefix), zip(busiest(look), broken(look))).await;
+    Sheet {
+        lead: String::from("Who holds what, and who waits for it."),
+        links: vec![Link::new("Who waits for whom", Page::Graph)],
+        search: Search::new("Locks that begin with", prefix),
+        tiles: tiles(look.pulse),
+        cards: vec![held, busiest, broken.half()],
+        ..Sheet::default()
+    }
+}
+
+pub async fn graph(look: &Look<'_>) -> Sheet {
+    let graph = look.ask(async |client| client.locks().graph(WAITS_MAX).await);
+    let (graph, broken) = zip(graph, broken(look)).await;
+    let mut cards = graph.map_or_else(|why| vec![Card::failed(WAITS, why)], |it| waits(&it));
+    cards.push(broken);
+    Sheet {
+        lead: String::from(
+            "Each lock is looked at by itself, so this does not stand for one moment.",
+        ),
+        links: vec![Link::new("All locks", Page::Locks(Vec::new()))],
+        cards,
+        ..Sheet::default()
+    }
+}
+
+fn tiles(pulse: &Pulse) -> Vec<Tile> {
+    let mean = |sum, count| show::millis(pulse.led(sum) / pulse.led(count).max(1));
+    vec![
+        Tile::count("Grants", pulse.led("lock_grants"))
+            .note(format!("mean hold {}", mean("lock_held_ms", "lock_holds"))),
+        Tile::alarm("Waiting", pulse.led("lock_waiters"), Tone::Warn)
+            .note(format!("mean wait {}", mean("lock_waited_ms", "lock_waits"))),
+        Tile::count("Deadlocks broken", pulse.led("lock_deadlocks"))
+            .note("since the leaders started"),
+        Tile::count("Leases run out", pulse.led("lock_leases_expired"))
+            .note("since the leaders started"),
+        Tile::course("Requests", &pulse.rates(Counted::LockRequests), show::rate),
+    ]
+}
+
+async fn held(look: &Look<'_>, prefix: &[u8]) -> Card {
+    let page = async |list: List| list.page().await.map(|page| (page.locks, page.rest));
+    let mut found =
+        look.list(|it, shard| it.locks().list().prefix(prefix).shard(shard), page).await;
+    found.rows.sort_by(|a, b| (Reverse(a.waiters), &a.name).cmp(&(Reverse(b.waiters), &b.name)));
+    let row = |lock: &Listed| {
+        let (held, by) = match (lock.closed(), lock.holders) {
+            (Some(left), _) => {
+                let opens = format!("opens in {}", show::span(Some(left)));
+                (Cell::badge("closed", Tone::Warn), Cell::text(opens))
+            }
+            (None, 1) => (Cell::badge(how(&lock.party), Tone::Plain), client(&lock.party)),
+            (None, all) => (Cell::badge(format!("by {all}"), Tone::Info), client(&lock.party)),
+        };
+        vec![
+            Cell::name(&lock.name, Page::Lock),
+            held,
+            by,
+            Cell::number(lock.party.number),
+            Cell::number(show::span(lock.party.since)),
+            Cell::alarm(lock.waiters, Tone::Warn),
+        ]
+    };
+    let command = match prefix {
+        [] => String::from("lock ls"),
+        _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
+    };
+    let columns = ["Lock", "Held", "Oldest holder", "Fence", "For", "Waiting"];
+    Card::table("Held locks", &columns, found.rows.iter().map(row))
+        .missing(found.missing)
+        .or_empty(match prefix {
+            [] => "No lock is held. One is there only while somebody holds it: try tercet lock run nightly -- sleep 60",
+            _ => "No lock that begins so is held.",
+        })
+        .note("Those with the longest line first.")
+        .command(command)
+}
+
+async fn busiest(look: &Look<'_>) -> Card {
+    let mut found = look.each_shard(|client| client.locks().busiest()).await;
+    found.rows.sort_by(|a, b| b.rate().total_cmp(&a.rate()));
+    let most = found.rows.first().map_or(1.0, Busy::rate);
+    let row = |busy: &Busy| {
+        let name = match busy.is_cut {
+            true => Cell::name(&busy.name, Page::Locks).note("and so on"),
+            false => Cell::name(&busy.name, Page::Lock),
+        };
+        let grants = Cell::number(show::rate(busy.rate())).meter(busy.rate(), most);
+        vec![name, grants, Cell::number(show::span(busy.wait()))]
+    };
+    let rows = found.rows.iter().take(ASIDE_ROWS_MAX).map(row);
+    Card::table("Busiest", &["Lock", "Grants", "Mean wait"], rows)
+        .missing(found.missing)
+        .or_empty("No grant has ended lately.")
+        .command("lock top")
+        .half()
+}
+
+async fn broken(look: &Look<'_>) -> Card {
+    let mut found = look.each_shard(|client| client.locks().deadlocks()).await;
+    found.rows.sort_by_key(|deadlock| deadlock.ended);
+    let row = |deadlock: &Deadlock| {
+        let Detail::Circle { length, members } = &deadlock.circle else { return None };
+        let (refused, others) = members.split_first()?;
+        let others: Vec<String> = others.iter().map(|it| show::name(&it.lock)).collect();
+        Some(vec![
+            Cell::name(&refused.lock, Page::Lock).note(format!("with {}", others.join(", "))),
+            Cell::count(*length),
+            Cell::number(show::ago(deadlock.ended)),
+        ])
+    };
+    let rows = found.rows.iter().take(ASIDE_ROWS_MAX).filter_map(row);
+    Card::table("Deadlocks broken", &["Refused at", "Members", "When"], rows)
+        .missing(found.missing)
+        .or_empty("None lately. When transactions wait for each other, the youngest is refused.")
+        .command("lock journal --deadlocks")
+}
+
+/// The graph as a picture of clients, and as a table of waits.
+fn waits(graph: &Graph) -> Vec<Card> {
+    let clients = graph.clone().by_client();
+    let row = |(waits, holds, lock): (&Party, &Party, &[u8])| {
+        let whole = |party: &Party| Party { transaction: 0, ..party.clone() };
+        let is_of_clients =
+            waits.owner != holds.owner && clients.is_caught(&whole(waits), &whole(holds));
+        let state = match (graph.is_caught(waits, holds), is_of_clients) {
+            (true, _) => Cell::badge("deadlock", Tone::Bad),
+            (_, true) => Cell::badge("in a circle", Tone::Bad),
+            _ => Cell::badge("waits", Tone::Plain),
+        };
+        let since = Cell::number(show::span(waits.since));
+        vec![Cell::name(lock, Page::Lock), client(waits), client(holds), state, since]
+    };
+    let table = Card::table(WAITS, &["Lock", "Who waits", "Who holds", "State", "For"], graph.waits().map(row))
+        .missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits were looked at.")))
+        .or_empty("Nobody waits for a lock that is held. Whoever does is drawn here, with an arrow to the holder.")
+        .command("lock graph");
+    let picture = match clients.parties().len() {
+        0 => return vec![table],
+        1..=DRAWN_MAX => Card::new("Clients", Content::Picture(Picture::of(&clients))),
+        all => Card::failed("Clients", format!("{all} clients are too many to draw.")),
+    };
+    let note = match clients.circles.len() {
+        0 => String::from("An arrow goes from who waits to who holds. There is no circle."),
+        caught => format!(
+            "{caught} clients wait for each other. Unless they use transactions, or one has another thread that goes on, that lasts until a wait's time is over."
+        ),
+    };
+    vec![picture.note(note), table]
+}

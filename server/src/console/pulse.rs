@@ -1,0 +1,302 @@
+//! The pulse: what all nodes say of themselves just now, and what was counted in the last minute.
+//!
+//! It asks each node by itself and no leader. So it goes on without a majority.
+
+use super::limits::{CHANGES_MAX, HISTORY_MAX, PULSE_EVERY, RATE_OVER};
+use super::spread::Spreads;
+use crate::api::events;
+use crate::gateway::Gateway;
+use askama::Template;
+use client::admin::Topology;
+use client::survey::{self, State, View};
+use client::words::ranges;
+use engine::edge::http::sleep;
+use engine::edge::report::{Facts, Gathered};
+use hyper::body::Bytes;
+use serde_json::Value;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// The cluster at one moment, and what came before.
+pub struct Pulse {
+    pub facts: Rc<Facts>,
+    pub view: View,
+    /// What the nodes that answer say beyond the view, by id.
+    pub nodes: BTreeMap<u32, Said>,
+    /// The oldest first. The last one is this pulse's.
+    pub history: VecDeque<Rc<Sample>>,
+    /// What changed between pulses, the last first.
+    pub changes: VecDeque<(Instant, String)>,
+    pub health: Health,
+    /// The health, as an event.
+    pub event: Bytes,
+}
+
+/// What a node says of itself.
+pub struct Said {
+    pub version: String,
+    pub uptime: Duration,
+    pub unready: Option<String>,
+    /// Where its console is.
+    pub http: String,
+    pub connections: u64,
+    /// What its journals' segments and its queues' files take.
+    pub journal_bytes: u64,
+    pub queue_file_bytes: u64,
+    pub disk_free_bytes: Option<u64>,
+    /// By how many entries each follower lags, of the groups that it leads: by group and node.
+    pub lags: BTreeMap<(u32, u32), u64>,
+    /// The `machine` and the `copies` of the groups that it leads: each number's sum, by its name.
+    led: BTreeMap<String, u64>,
+    counts: Counts,
+}
+
+/// What a node counts, for [`Pulse::rates`].
+#[derive(Clone, Copy)]
+pub enum Counted {
+    LockRequests,
+    QueueRequests,
+    CacheRequests,
+    Hits,
+    Misses,
+    Invalidations,
+}
+
+type Counts = [u64; 6];
+
+/// What was counted up to a moment.
+pub struct Sample {
+    pub at: Instant,
+    pub spreads: Spreads,
+    counts: BTreeMap<u32, Counts>,
+}
+
+/// How the cluster is, above every page.
+#[derive(Template)]
+#[template(path = "console/health.html", whitespace = "minimize")]
+pub struct Health {
+    tone: &'static str,
+    word: &'static str,
+    troubles: Vec<String>,
+}
+
+/// Takes one pulse after the other.
+pub struct Taker {
+    gateway: Rc<Gateway>,
+    facts: Rc<Facts>,
+    before: Option<View>,
+    history: VecDeque<Rc<Sample>>,
+    changes: VecDeque<(Instant, String)>,
+}
+
+impl Taker {
+    pub fn new(gateway: Rc<Gateway>, facts: Rc<Facts>) -> Taker {
+        Taker { gateway, facts, before: None, history: VecDeque::new(), changes: VecDeque::new() }
+    }
+
+    pub async fn take(&mut self) -> Pulse {
+        if self.before.is_some() {
+            sleep(PULSE_EVERY).await;
+        }
+        let serving = self.gateway.serving().expect("a node that has started stays so");
+        let gathered = (serving.gather)().await;
+        let (at, spreads) = (Instant::now(), Spreads::of(&gathered));
+        let topology = topology(&self.facts, &gathered);
+        let asked = topology.clone();
+        let (view, nodes) =
+            self.gateway.blocking(move || look(&asked)).await.unwrap_or_else(|why| {
+                let unasked = client::Error::Connect { tried: format!("it was not asked: {why}") };
+                (View::new(&topology, &vec![Err(unasked); topology.nodes.len()]), BTreeMap::new())
+            });
+        // Sums that lack an engine would make a leap when it answers again.
+        let is_whole = gathered.engines.len() == self.facts.engines as usize;
+        let spreads =
+            self.history.back().filter(|_| !is_whole).map_or(spreads, |it| it.spreads.clone());
+        let counts = nodes.iter().map(|(node, said)| (*node, said.counts)).collect();
+        self.history.retain(|sample| at - sample.at <= HISTORY_MAX);
+        self.history.push_back(Rc::new(Sample { at, spreads, counts }));
+        if let Some(before) = self.before.replace(view.clone()) {
+            changes(&before, &view).into_iter().for_each(|it| self.changes.push_front((at, it)));
+            self.changes.truncate(CHANGES_MAX);
+        }
+        let (history, changes) = (self.history.clone(), self.changes.clone());
+        let health = Health::of(&view);
+        let event = events::event("health", &health.to_string());
+        Pulse { facts: Rc::clone(&self.facts), view, nodes, history, changes, health, event }
+    }
+}
+
+impl Pulse {
+    /// The sum of a number of `/status` over all groups, as their leaders have it.
+    pub fn led(&self, name: &str) -> u64 {
+        self.nodes.values().filter_map(|said| said.led.get(name)).sum()
+    }
+
+    /// The shards that are led.
+    pub fn led_shards(&self) -> Vec<u32> {
+        shards(&self.view.groups(|group| group.leader.is_some()))
+    }
+
+    /// Each sample that has one before it, with the one that is `over` older, or else the oldest.
+    pub fn spans(&self, over: Duration) -> impl Iterator<Item = (&Sample, &Sample)> {
+        self.history.iter().skip(1).map(move |now| {
+            let older = self.history.partition_point(|it| it.at + over <= now.at);
+            (&*self.history[older.saturating_sub(1)], &**now)
+        })
+    }
+
+    /// How much all nodes counted a second, at each moment of the history.
+    pub fn rates(&self, counted: Counted) -> Vec<(Instant, f64)> {
+        let rate = |(before, now): (&Sample, &Sample)| {
+            let more = now.counts.iter().filter_map(|(node, counts)| {
+                counts[counted as usize].checked_sub(before.counts.get(node)?[counted as usize])
+            });
+            (now.at, more.sum::<u64>() as f64 / (now.at - before.at).as_secs_f64())
+        };
+        self.spans(RATE_OVER).map(rate).collect()
+    }
+}
+
+impl Health {
+    fn of(view: &View) -> Health {
+        let silent = view.nodes.iter().filter(|node| node.error.is_some());
+        let silent = silent.map(|it| format!("Node {} at {} does not answer.", it.id, it.address));
+        let mut troubles: Vec<String> = silent.collect();
+        for (state, what) in [
+            (State::NoMajority, "No majority, so nothing is served"),
+            (State::NoLeader, "No leader just now"),
+            (State::Degraded, "Served, with replicas missing"),
+        ] {
+            let those = view.those(state);
+            troubles.extend((!those.is_empty()).then(|| format!("{what}: {}.", groups(&those))));
+        }
+        let (tone, word) = match view.state() {
+            State::Settled if troubles.is_empty() => ("good", "Healthy"),
+            State::Moving if troubles.is_empty() => ("info", "Replicas move"),
+            State::Settled | State::Moving | State::Degraded => ("warn", "Degraded"),
+            State::NoLeader => ("bad", "No leader"),
+            State::NoMajority => ("bad", "No majority"),
+        };
+        Health { tone, word, troubles }
+    }
+}
+
+/// Some groups, as people know them.
+pub fn groups(groups: &[u32]) -> String {
+    let own = groups.contains(&0).then(|| String::from("the cluster's own group"));
+    let shards = match &shards(groups)[..] {
+        [] => None,
+        [shard] => Some(format!("shard {shard}")),
+        shards => Some(format!("shards {}", ranges(shards))),
+    };
+    shards.into_iter().chain(own).collect::<Vec<_>>().join(" and ")
+}
+
+fn shards(groups: &[u32]) -> Vec<u32> {
+    groups.iter().filter_map(|group| group.checked_sub(1)).collect()
+}
+
+/// The cluster's nodes, as this one knows them.
+fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
+    let nodes = gathered.nodes.nodes().map(|it| client::Node {
+        id: it.node.0,
+        engines: facts.engines,
+        address: it.address.clone(),
+    });
+    let (epoch, cluster) = (gathered.nodes.epoch() + 1, facts.cluster.0);
+    Topology { epoch, cluster, shards: facts.shards, nodes: nodes.collect(), placement: Vec::new() }
+}
+
+/// Asks all nodes, and blocks.
+fn look(topology: &Topology) -> (View, BTreeMap<u32, Said>) {
+    let probes = survey::look(&topology.nodes);
+    let statuses = topology.nodes.iter().zip(survey::statuses(&probes));
+    let said = statuses.filter_map(|(node, it)| Some((node.id, Said::of(&it?, &node.address))));
+    (View::new(topology, &probes), said.collect())
+}
+
+fn changes(before: &View, now: &View) -> Vec<String> {
+    let mut changes = Vec::new();
+    for node in &now.nodes {
+        let what = match (before.node(node.id).map(|it| it.error.is_none()), node.error.is_none()) {
+            (None, _) => "joins",
+            (Some(true), false) => "stops answering",
+            (Some(false), true) => "answers again",
+            _ => continue,
+        };
+        changes.push(format!("Node {} {what}", node.id));
+    }
+    let gone = before.nodes.iter().filter(|node| now.node(node.id).is_none());
+    changes.extend(gone.map(|node| format!("Node {} has left", node.id)));
+    let mut leaders = BTreeMap::<_, Vec<u32>>::new();
+    for (_, group) in before.groups.iter().zip(&now.groups).filter(|(a, b)| a.leader != b.leader) {
+        leaders.entry(group.leader).or_default().push(group.group);
+    }
+    changes.extend(leaders.into_iter().map(|(leader, those)| match leader {
+        Some(node) => format!("Node {node} leads {}", groups(&those)),
+        None => format!("Nobody leads {}", groups(&those)),
+    }));
+    changes
+}
+
+impl Said {
+    fn of(status: &Value, address: &str) -> Said {
+        let number = |value: &Value| value.as_u64().unwrap_or_default();
+        let sum = |list: &str, at: &str| -> u64 {
+            rows(status, list).filter_map(|row| row.pointer(at)).map(number).sum()
+        };
+        let (mut led, mut lags) = (BTreeMap::new(), BTreeMap::new());
+        for group in rows(status, "groups").filter(|group| group["serves"] == true) {
+            let parts = ["machine", "copies"].into_iter().filter_map(|it| group[it].as_object());
+            for (name, value) in parts.flatten() {
+                *led.entry(name.clone()).or_default() += number(value);
+            }
+            for peer in rows(group, "peers") {
+                let lag = number(&group["commit"]).saturating_sub(number(&peer["match_index"]));
+                lags.insert((number(&group["group"]) as u32, number(&peer["node"]) as u32), lag);
+            }
+        }
+        let journal = |it: &Value| {
+            (number(&it["segments_live"]) + number(&it["segments_free"]))
+                * number(&it["segment_bytes"])
+        };
+        let text = |name: &str| status[name].as_str().map(String::from);
+        Said {
+            version: text("version").unwrap_or_default(),
+            uptime: Duration::from_millis(number(&status["uptime_ms"])),
+            unready: text("not_ready_because"),
+            http: reached_at(&text("http").unwrap_or_default(), address),
+            connections: sum("cores", "/connections"),
+            journal_bytes: rows(status, "journals").map(journal).sum(),
+            queue_file_bytes: sum("groups", "/pages/file_bytes"),
+            disk_free_bytes: status["disk_free_bytes"].as_u64(),
+            lags,
+            led,
+            // In the order of `Counted`.
+            counts: [
+                sum("cores", "/frames_in/lock"),
+                sum("cores", "/frames_in/queue"),
+                sum("cores", "/frames_in/cache"),
+                sum("groups", "/machine/line_hits"),
+                sum("groups", "/machine/line_misses"),
+                sum("groups", "/copies/invalidations"),
+            ],
+        }
+    }
+}
+
+fn rows<'a>(of: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    of[list].as_array().into_iter().flatten()
+}
+
+/// A node that serves HTTP on all its addresses does so where its peers reach it.
+fn reached_at(http: &str, address: &str) -> String {
+    match (http.parse::<SocketAddr>(), address.rsplit_once(':')) {
+        (Ok(http), Some((host, _))) if http.ip().is_unspecified() => {
+            format!("{host}:{}", http.port())
+        }
+        _ => String::from(http),
+    }
+}

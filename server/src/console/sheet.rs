@@ -1,0 +1,319 @@
+//! What a page is made of: a heading, tiles with a number each, and cards with a table or a picture each.
+//!
+//! All of it is plain text. `templates/console/sheet.html` escapes it, so no page has to think of that.
+
+use super::draw::{Bars, Chart, Picture};
+use super::limits::ROWS_MAX;
+use super::pages::Page;
+use super::show;
+use askama::Template;
+
+#[derive(Template, Default)]
+#[template(path = "console/sheet.html", whitespace = "minimize")]
+pub struct Sheet {
+    pub title: String,
+    /// What the title names, if it is a user's name.
+    pub kind: Option<&'static str>,
+    pub lead: String,
+    pub links: Vec<Link>,
+    pub actions: Vec<Action>,
+    pub search: Option<Search>,
+    pub tiles: Vec<Tile>,
+    pub cards: Vec<Card>,
+}
+
+pub struct Link {
+    pub text: &'static str,
+    pub to: Page,
+}
+
+/// A field for the beginning of names.
+pub struct Search {
+    pub label: &'static str,
+    pub prefix: String,
+}
+
+/// What changes something. The script asks first, shows the command, and calls the HTTP API.
+pub struct Action {
+    /// On its button.
+    pub verb: &'static str,
+    /// What it does to what: the dialog's title, and the button's name for screen readers.
+    pub title: String,
+    pub consequence: &'static str,
+    pub method: &'static str,
+    pub url: String,
+    /// What is said to `tercet` for the same, up to its last words.
+    pub command: String,
+    pub last_words: String,
+    pub care: Care,
+}
+
+/// How much an action asks of who does it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Care {
+    Harmless,
+    Destroys,
+    NeedsReason,
+}
+
+/// How well something is. It is always said in words too.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub enum Tone {
+    #[default]
+    Plain,
+    Good,
+    Info,
+    Warn,
+    Bad,
+}
+
+pub struct Tile {
+    label: &'static str,
+    value: String,
+    note: String,
+    tone: Tone,
+    spark: Option<Chart>,
+}
+
+pub struct Card {
+    title: &'static str,
+    note: String,
+    /// What is said to `tercet` to see the same.
+    command: String,
+    is_half: bool,
+    /// What it would show and can't.
+    missing: Vec<String>,
+    content: Content,
+}
+
+pub enum Content {
+    /// Why there is nothing, and how something would come to be there.
+    Empty(&'static str),
+    Table(Table),
+    /// Names and what is said of each.
+    Facts(Vec<(&'static str, Cell)>),
+    /// Lines, each so many steps in.
+    Steps(Vec<(usize, Vec<Cell>)>),
+    /// Groups by nodes.
+    Map(Table),
+    /// A square for each cache line, by who has it.
+    Squares(Vec<(String, Vec<Square>)>),
+    Chart(Chart),
+    Bars(Bars),
+    Picture(Picture),
+    /// Lines of the log: a time, a level and what happened.
+    Log(Vec<[Cell; 3]>),
+}
+
+pub struct Table {
+    pub columns: Vec<String>,
+    pub rows: Vec<Vec<Cell>>,
+}
+
+pub struct Square {
+    pub letter: &'static str,
+    pub key: String,
+    pub title: String,
+    pub to: Page,
+}
+
+#[derive(Default)]
+pub struct Cell {
+    text: String,
+    /// The style sheet's name for what it is.
+    kind: &'static str,
+    tone: Tone,
+    /// Small, below the text.
+    note: String,
+    href: Option<String>,
+    /// A share of a hundred, drawn beside the text.
+    meter: Option<u32>,
+    action: Option<Action>,
+}
+
+impl Link {
+    pub fn new(text: &'static str, to: Page) -> Link {
+        Link { text, to }
+    }
+}
+
+impl Search {
+    pub fn new(label: &'static str, prefix: &[u8]) -> Option<Search> {
+        Some(Search { label, prefix: String::from_utf8_lossy(prefix).into_owned() })
+    }
+}
+
+impl Tone {
+    /// This one if there is something, else none.
+    pub fn if_any(self, count: impl Into<u64>) -> Tone {
+        if count.into() > 0 { self } else { Tone::Plain }
+    }
+
+    fn class(self) -> &'static str {
+        match self {
+            Tone::Plain => "plain",
+            Tone::Good => "good",
+            Tone::Info => "info",
+            Tone::Warn => "warn",
+            Tone::Bad => "bad",
+        }
+    }
+}
+
+impl Tile {
+    pub fn new(label: &'static str, value: String) -> Tile {
+        Tile { label, value, note: String::new(), tone: Tone::Plain, spark: None }
+    }
+
+    pub fn count(label: &'static str, count: impl Into<u64>) -> Tile {
+        Tile::new(label, show::count(count))
+    }
+
+    /// A number that asks for attention unless it is zero.
+    pub fn alarm(label: &'static str, count: u64, tone: Tone) -> Tile {
+        Tile::count(label, count).tone(tone.if_any(count))
+    }
+
+    /// The last of some numbers, above their course.
+    pub fn course(
+        label: &'static str,
+        course: &[(std::time::Instant, f64)],
+        say: fn(f64) -> String,
+    ) -> Tile {
+        let value = show::or_nothing(course.last().map(|(_, last)| say(*last)));
+        Tile { spark: Some(Chart::new(&[(label, course)], say)), ..Tile::new(label, value) }
+    }
+
+    pub fn note(self, note: impl Into<String>) -> Tile {
+        Tile { note: note.into(), ..self }
+    }
+
+    pub fn tone(self, tone: Tone) -> Tile {
+        Tile { tone, ..self }
+    }
+}
+
+impl Card {
+    pub fn new(title: &'static str, content: Content) -> Card {
+        let (note, command, missing) = Default::default();
+        Card { title, note, command, is_half: false, missing, content }
+    }
+
+    /// The first rows of a table. It says so if there are more.
+    pub fn table(
+        title: &'static str,
+        columns: &[&str],
+        rows: impl IntoIterator<Item = Vec<Cell>>,
+    ) -> Card {
+        let mut rest = rows.into_iter();
+        let rows = rest.by_ref().take(ROWS_MAX).collect();
+        let columns = columns.iter().map(|it| String::from(*it)).collect();
+        let more = rest.next().map(|_| format!("Only the first {ROWS_MAX} are shown."));
+        Card::new(title, Content::Table(Table { columns, rows })).missing(more)
+    }
+
+    /// What stands in place of a table without rows, unless that is so because something is missing.
+    pub fn or_empty(mut self, why: &'static str) -> Card {
+        if matches!(&self.content, Content::Table(table) if table.rows.is_empty()) {
+            let why = if self.missing.is_empty() { why } else { "Nothing to show." };
+            self.content = Content::Empty(why);
+        }
+        self
+    }
+
+    /// One that could not be filled.
+    pub fn failed(title: &'static str, why: String) -> Card {
+        Card::new(title, Content::Empty("Nothing to show.")).missing([why])
+    }
+
+    pub fn note(self, note: impl Into<String>) -> Card {
+        Card { note: note.into(), ..self }
+    }
+
+    pub fn command(self, command: impl Into<String>) -> Card {
+        Card { command: command.into(), ..self }
+    }
+
+    pub fn half(self) -> Card {
+        Card { is_half: true, ..self }
+    }
+
+    pub fn missing(mut self, missing: impl IntoIterator<Item = String>) -> Card {
+        self.missing.extend(missing);
+        self
+    }
+
+    fn id(&self) -> String {
+        self.title.to_lowercase().replace(|it: char| !it.is_ascii_alphanumeric(), "-")
+    }
+}
+
+impl Table {
+    /// The columns' titles. Each stands to the side on which its cells do.
+    fn heads(&self) -> impl Iterator<Item = (&String, &'static str)> {
+        let kind = |at: usize| self.rows.first().map_or("", |row| row[at].kind);
+        self.columns.iter().enumerate().map(move |(at, title)| (title, kind(at)))
+    }
+}
+
+impl Cell {
+    /// `kind` is the style sheet's name for it.
+    pub fn of_kind(kind: &'static str, text: impl Into<String>) -> Cell {
+        Cell { text: text.into(), kind, ..Cell::default() }
+    }
+
+    pub fn text(text: impl Into<String>) -> Cell {
+        Cell::of_kind("text", text)
+    }
+
+    /// What is read letter by letter.
+    pub fn code(text: impl Into<String>) -> Cell {
+        Cell::of_kind("code", text)
+    }
+
+    pub fn number(text: impl ToString) -> Cell {
+        Cell::of_kind("number", text.to_string())
+    }
+
+    pub fn count(count: impl Into<u64>) -> Cell {
+        Cell::number(show::count(count))
+    }
+
+    /// A number that asks for attention unless it is zero.
+    pub fn alarm(count: impl Into<u64> + Copy, tone: Tone) -> Cell {
+        Cell::count(count).tone(tone.if_any(count))
+    }
+
+    pub fn badge(text: impl Into<String>, tone: Tone) -> Cell {
+        Cell::of_kind("badge", text).tone(tone)
+    }
+
+    /// A user's name, which leads to its page.
+    pub fn name(name: &[u8], page: fn(Vec<u8>) -> Page) -> Cell {
+        Cell::of_kind("name", show::name(name)).href(page(name.to_vec()).href())
+    }
+
+    pub fn action(action: Option<Action>) -> Cell {
+        Cell::of_kind("action", "").with(action)
+    }
+
+    pub fn with(self, action: Option<Action>) -> Cell {
+        Cell { action, ..self }
+    }
+
+    pub fn tone(self, tone: Tone) -> Cell {
+        Cell { tone, ..self }
+    }
+
+    pub fn note(self, note: impl Into<String>) -> Cell {
+        Cell { note: note.into(), ..self }
+    }
+
+    pub fn href(self, href: String) -> Cell {
+        Cell { href: Some(href), ..self }
+    }
+
+    pub fn meter(self, part: f64, whole: f64) -> Cell {
+        Cell { meter: Some(((100.0 * part / whole).ceil() as u32).min(100)), ..self }
+    }
+}

@@ -1,0 +1,145 @@
+//! Names and numbers as text for people, for addresses and for shells. Markup is the templates' concern.
+
+use super::limits::VALUE_BYTES_MAX;
+use std::fmt::Write;
+use std::time::Duration;
+
+/// What stands where there is nothing to say.
+pub const NOTHING: &str = "–";
+
+/// Any bytes. What can't be seen, or would turn the text around, is spelled out. No two names look alike.
+pub fn name(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            match letter {
+                '"' | '\'' => text.push(letter),
+                _ => text.extend(letter.escape_debug()),
+            }
+        }
+        let _ = write!(text, "{}", chunk.invalid().escape_ascii());
+    }
+    text
+}
+
+/// The beginning of a value or a payload.
+pub fn value(value: &[u8]) -> String {
+    match value.split_at_checked(VALUE_BYTES_MAX) {
+        Some((head, [_, ..])) => format!("{}… ({})", name(head), bytes(value.len() as f64)),
+        _ => name(value),
+    }
+}
+
+/// At most so many letters.
+pub fn short(text: &str, letters_max: usize) -> String {
+    match text.chars().count() > letters_max {
+        true => text.chars().take(letters_max - 1).chain(['…']).collect(),
+        false => String::from(text),
+    }
+}
+
+/// A name as part of a path or a query.
+pub fn encoded(name: &[u8]) -> String {
+    percent_encoding::percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+/// A name as the last word of a command for bash. A name with a zero byte can't be said to any program.
+pub fn argument(bytes: &[u8]) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._:@-".contains(byte);
+    let (text, dashes) = (name(bytes), if bytes.starts_with(b"-") { "-- " } else { "" });
+    match bytes {
+        [_, ..] if bytes.iter().all(is_plain) => format!("{dashes}{text}"),
+        _ if text.as_bytes() == bytes && !text.contains('\'') => format!("{dashes}'{text}'"),
+        _ => format!("{dashes}$'{}'", bytes.escape_ascii()),
+    }
+}
+
+/// With its thousands apart.
+pub fn count(count: impl Into<u64>) -> String {
+    let digits = count.into().to_string();
+    let mut text = String::new();
+    for (at, digit) in digits.chars().enumerate() {
+        text.extend((at > 0 && (digits.len() - at).is_multiple_of(3)).then_some(','));
+        text.push(digit);
+    }
+    text
+}
+
+/// Three digits or so.
+pub fn number(number: f64) -> String {
+    match number {
+        0.05..9.95 => format!("{number:.1}").trim_end_matches(".0").into(),
+        _ => count(number.round() as u64),
+    }
+}
+
+pub fn rate(rate: f64) -> String {
+    format!("{}/s", number(rate))
+}
+
+pub fn bytes(bytes: f64) -> String {
+    scaled(bytes, 1024.0, &["B", "KiB", "MiB", "GiB", "TiB"])
+}
+
+pub fn micros(micros: f64) -> String {
+    scaled(micros, 1000.0, &["µs", "ms", "s"])
+}
+
+pub fn percent(part: f64, whole: f64) -> String {
+    or_nothing((whole > 0.0).then(|| format!("{} %", number(100.0 * part / whole))))
+}
+
+pub fn span(span: Option<Duration>) -> String {
+    or_nothing(span.map(client::words::span))
+}
+
+/// A time of which 0 means none.
+pub fn millis(millis: u64) -> String {
+    span((millis > 0).then(|| Duration::from_millis(millis)))
+}
+
+pub fn ago(ago: Duration) -> String {
+    format!("{} ago", client::words::span(ago))
+}
+
+pub fn or_nothing(text: Option<String>) -> String {
+    text.unwrap_or_else(|| String::from(NOTHING))
+}
+
+fn scaled(mut amount: f64, step: f64, units: &[&str]) -> String {
+    let mut unit = 0;
+    while amount.round() >= step && unit + 1 < units.len() {
+        (amount, unit) = (amount / step, unit + 1);
+    }
+    format!("{} {}", number(amount), units[unit])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_cannot_be_seen_in_a_name_is_spelled_out() {
+        assert_eq!(name("grün/\"a\"".as_bytes()), "grün/\"a\"");
+        assert_eq!(name("a\u{202e}b\n\\n".as_bytes()), r"a\u{202e}b\n\\n");
+        assert_eq!(name(b"\xff\0"), r"\xff\0");
+    }
+
+    #[test]
+    fn a_shell_reads_an_argument_as_the_name_that_it_was() {
+        let names: [&[u8]; 6] =
+            [b"a/b", b"a b$(exit)", b"it's \"`", b"\xff\n\\", b"", "{ü,!}".as_bytes()];
+        for name in names {
+            let script = format!("printf %s {}", argument(name));
+            let said = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(said.stdout, name, "{script}");
+        }
+        assert_eq!(argument(b"--help"), "-- --help");
+    }
+
+    #[test]
+    fn numbers_are_short() {
+        assert_eq!([count(999_u64), count(1_234_567_u64)], ["999", "1,234,567"]);
+        assert_eq!([micros(999.7), micros(2540.0), bytes(0.0)], ["1 ms", "2.5 ms", "0 B"]);
+    }
+}
