@@ -45,8 +45,10 @@ pub struct Route {
     pub params: fn(&mut SchemaGenerator) -> Schema,
     pub content: fn(&mut SchemaGenerator) -> Option<Value>,
     pub replies: fn(&mut SchemaGenerator) -> Value,
-    run: Box<dyn Fn(Ask, Vec<u8>) -> Later<Result<Answer, Problem>>>,
+    run: Box<dyn Fn(Ask, Vec<u8>) -> Answering>,
 }
+
+type Answering = Later<Result<Answer, Problem>>;
 
 /// A parameter's name, and the JSON pointer of what an answer gives for it.
 pub type Member = (&'static str, &'static str);
@@ -112,7 +114,7 @@ impl Route {
         R: Reply + 'static,
     {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
-        let run = move |ask: Ask, body| -> Later<Result<Answer, Problem>> {
+        let run = move |ask: Ask, body| -> Answering {
             Box::pin(async move {
                 let params = P::deserialize(Params { head: &ask.head, path });
                 let params = params.map_err(|why| Problem::malformed(why.to_string()))?;
