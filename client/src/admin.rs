@@ -155,18 +155,27 @@ fn reach_from(node: &str, address: &str) -> Result<Met, String> {
     }
 }
 
+/// Does something for each of `all` on a thread of its own; where the machine gives none, on this one.
+pub(crate) fn at_once<T: Sync, R: Send>(all: &[T], each: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let each = &each;
+    std::thread::scope(|scope| {
+        let start = |it| (it, std::thread::Builder::new().spawn_scoped(scope, move || each(it)));
+        let started: Vec<_> = all.iter().map(start).collect();
+        let results = started.into_iter().map(|(it, thread)| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(_) => each(it),
+        });
+        results.collect()
+    })
+}
+
 /// Asks the nodes at `addresses` where everything is, all at once, and takes the newest answer of the
 /// cluster that the first of them belongs to.
 ///
 /// # Errors
 /// [`Error::Connect`] when none of them answers.
 pub fn topology(addresses: &[String]) -> Result<Topology, Error> {
-    let maps: Vec<Result<Map, String>> = std::thread::scope(|scope| {
-        let looks: Vec<_> = (addresses.iter())
-            .map(|address| scope.spawn(|| open(address, 0).and_then(|mut node| node.map())))
-            .collect();
-        looks.into_iter().map(|l| l.join().expect("a look does not panic")).collect()
-    });
+    let maps = at_once(addresses, |address| open(address, 0).and_then(|mut node| node.map()));
     let cluster = maps.iter().flatten().map(|map| map.cluster).next();
     let newest =
         maps.iter().flatten().filter(|m| Some(m.cluster) == cluster).max_by_key(|m| m.epoch);

@@ -316,14 +316,7 @@ pub fn sorted(mut numbers: Vec<u32>) -> Vec<u32> {
 
 /// Looks at all nodes at once, and waits for each.
 pub fn look(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
-    std::thread::scope(|scope| {
-        let start = |node: &crate::Node| {
-            let address = node.address.clone();
-            scope.spawn(move || crate::probe(&address))
-        };
-        let looks: Vec<_> = nodes.iter().map(start).collect();
-        looks.into_iter().map(|l| l.join().expect("a probe does not panic")).collect()
-    })
+    crate::admin::at_once(nodes, |node| crate::probe(&node.address))
 }
 
 /// What each node tells of itself, if it does.

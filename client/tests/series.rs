@@ -103,6 +103,16 @@ fn the_backup_that_was_just_taken_stays_although_the_clock_went_back() {
 }
 
 #[test]
+fn runs_that_overlap_leave_a_backup() {
+    let (fake, dir) = (Fake::new(3, 2), Dir::new("overlap"));
+    for _ in 0..10 {
+        let once = || assert_eq!(code(&run(&fake, &dir.backup(&["--keep", "1"]))), 0);
+        std::thread::scope(|scope| (0..3).for_each(|_| drop(scope.spawn(once))));
+        assert!(!dir.names().is_empty());
+    }
+}
+
+#[test]
 fn a_schedule_removes_nothing_while_backups_fail_and_goes_on_afterwards() {
     let (fake, dir) = (Fake::new(3, 2), Dir::new("schedule"));
     let old = format!("{OURS}-20010101T000000.000Z.backup");

@@ -138,6 +138,8 @@ pub enum ToControl {
         asker: OwnedFd,
         /// What it asks.
         question: Question,
+        /// Counts it among the questions of its thread that are on their way.
+        turn: Arc<()>,
     },
     /// The cluster's nodes have changed: keep them in the manifest. The data plane itself passes them on between
     /// its engines.

@@ -222,7 +222,9 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
                         deliver(&manifests, nodes).await;
                     }
                 }
-                ToControl::Reach { asker, question } => state.scouts.send(asker.into(), question),
+                ToControl::Reach { asker, question, .. } => {
+                    state.scouts.send(asker.into(), question)
+                }
                 ToControl::Report { engine } => report(&state, engine),
                 ToControl::Status { ticket, status } => state.questions.answer(ticket, status),
             }

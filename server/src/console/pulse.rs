@@ -291,12 +291,14 @@ fn rows<'a>(of: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<
     of[list].as_array().into_iter().flatten()
 }
 
-/// A node that serves HTTP on all its addresses does so where its peers reach it.
+/// A node that serves HTTP on all its addresses does so where its peers reach it. Empty: only its own machine reaches it.
 fn reached_at(http: &str, address: &str) -> String {
+    let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
     match (http.parse::<SocketAddr>(), address.rsplit_once(':')) {
         (Ok(http), Some((host, _))) if http.ip().is_unspecified() => {
             format!("{host}:{}", http.port())
         }
+        (Ok(http), _) if http.ip().is_loopback() && !is_local => String::new(),
         _ => String::from(http),
     }
 }

@@ -43,11 +43,13 @@ pub fn encoded(name: &[u8]) -> String {
     percent_encoding::percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// A name as the last word of a command for bash. A name with a zero byte can't be said to any program.
+/// A name as the last word of a command for bash.
 pub fn argument(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._:@-".contains(byte);
     let (text, dashes) = (name(bytes), if bytes.starts_with(b"-") { "-- " } else { "" });
     match bytes {
+        // bash would cut it there, and the command would be about another name.
+        _ if bytes.contains(&0) => "# no command can say this name: it has a zero byte".into(),
         [_, ..] if bytes.iter().all(is_plain) => format!("{dashes}{text}"),
         _ if text.as_bytes() == bytes && !text.contains('\'') => format!("{dashes}'{text}'"),
         _ => format!("{dashes}$'{}'", bytes.escape_ascii()),
@@ -135,6 +137,7 @@ mod tests {
             assert_eq!(said.stdout, name, "{script}");
         }
         assert_eq!(argument(b"--help"), "-- --help");
+        assert!(argument(b"orders\0x").starts_with('#'));
     }
 
     #[test]

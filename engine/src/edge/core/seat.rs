@@ -16,6 +16,7 @@ use crate::journal::JournalError;
 use crate::time::{Duration, Time};
 use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Messages for the control plane that are kept while it does not keep up; past it notes are dropped.
 const KEPT_NOTES_MAX: usize = 1024;
@@ -250,16 +251,26 @@ fn refusal(engine: u32, error: OpenError, loaded: Result<Found, LoadError>) -> S
     }
 }
 
+/// Questions about an address that are on their way from one thread to the control plane.
+const REACHES_MAX: usize = 4;
+
 /// The way to the control plane: what does not fit into its mailbox waits here.
 pub(super) struct Control {
     post: Post<ToControl>,
     kept: VecDeque<ToControl>,
     notes_dropped: u64,
+    /// Each question about an address has a clone while it is on its way.
+    reaches: Arc<()>,
 }
 
 impl Control {
     pub fn new(post: Post<ToControl>) -> Control {
-        Control { post, kept: VecDeque::new(), notes_dropped: 0 }
+        Control { post, kept: VecDeque::new(), notes_dropped: 0, reaches: Default::default() }
+    }
+
+    /// The turn of one more question about an address, unless too many are on their way: each keeps a descriptor.
+    pub fn reach_turn(&self) -> Option<Arc<()>> {
+        (Arc::strong_count(&self.reaches) <= REACHES_MAX).then(|| self.reaches.clone())
     }
 
     /// Sends, now or later. What engines ask for is bounded by their segments and groups, and by

@@ -184,8 +184,13 @@ impl Core {
             }
             Greeting::Peer(hello) => self.on_hello(now, index, &hello, used),
             Greeting::Reach(question) => {
-                let (asker, _) = self.net.detach(now, index);
-                self.control.send(ToControl::Reach { asker, question });
+                match self.control.reach_turn() {
+                    None => self.net.refuse(now, index, Code::Busy, Code::Busy.advice()),
+                    Some(turn) => {
+                        let (asker, _) = self.net.detach(now, index);
+                        self.control.send(ToControl::Reach { asker, question, turn });
+                    }
+                }
                 Ok(())
             }
             Greeting::Unwanted(text) => {

@@ -80,7 +80,10 @@ impl FromStr for Collector {
         if host.is_empty() || ![host, &address].contains(&authority.as_str()) {
             return Err(wrong("has not just a host and a port"));
         }
-        let path = uri.path_and_query().map(|it| it.as_str()).filter(|path| *path != "/");
+        if uri.query().is_some() {
+            return Err(wrong("has a query, which the status and the log would show to all"));
+        }
+        let path = Some(uri.path()).filter(|path| *path != "/");
         Ok(Collector { address, path: path.unwrap_or(PATH).to_owned() })
     }
 }
@@ -115,7 +118,15 @@ mod tests {
         assert_eq!(read("http://jaeger").unwrap(), "http://jaeger:4318/v1/traces");
         assert_eq!(read("http://[::1]:9/").unwrap(), "http://[::1]:9/v1/traces");
         assert_eq!(read("http://a:80/otlp/v1/traces").unwrap(), "http://a:80/otlp/v1/traces");
-        for url in ["", "a:4318", "https://a", "http://me:word@a", "http://a:99999", "http://:1"] {
+        for url in [
+            "",
+            "a:4318",
+            "https://a",
+            "http://me:word@a",
+            "http://a:99999",
+            "http://:1",
+            "http://a/?key=b",
+        ] {
             assert!(read(url).unwrap_err().contains("write http://HOST:4318"), "{url}");
         }
     }

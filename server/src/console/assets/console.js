@@ -90,20 +90,22 @@ function ask(button) {
     $('confirm-command').textContent = `tercet -s ${document.body.dataset.server} ${command}${why} ${lastWords}`;
   };
   reason.oninput();
-  dialog.firstElementChild.onsubmit = async (event) => {
+  const submit = (dialog.firstElementChild.onsubmit = async (event) => {
     event.preventDefault();
     go.disabled = true;
     const failure = await call(method, hasReason ? `${url}&reason=${encodeURIComponent(reason.value)}` : url);
-    go.disabled = false;
-    if (failure && dialog.open) {
+    // The dialog may be closed by now, or ask about something else.
+    const isShown = dialog.open && dialog.firstElementChild.onsubmit === submit;
+    if (isShown) go.disabled = false;
+    if (failure && isShown) {
       problem.textContent = failure;
       problem.hidden = false;
       return;
     }
-    dialog.close();
+    if (isShown) dialog.close();
     const told = ($('done').textContent = failure ? `${title}: ${failure}` : `Done: ${title}`);
     setTimeout(() => $('done').textContent === told && $('done').replaceChildren(), DONE_SHOWN);
-  };
+  });
   dialog.showModal();
 }
 

@@ -42,7 +42,7 @@ fn nodes(pulse: &Pulse) -> Card {
         let this = if node.id == pulse.facts.node.0 { " (this one)" } else { "" };
         let mut name =
             Cell::of_kind("title", format!("Node {}{this}", node.id)).note(&node.address);
-        if let Some(said) = said {
+        if let Some(said) = said.filter(|it| !it.http.is_empty()) {
             name = name.href(format!("http://{}/console/node", said.http));
         }
         let state = match (&node.error, said.and_then(|it| it.unready.as_ref())) {

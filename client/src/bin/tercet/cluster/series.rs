@@ -49,9 +49,7 @@ impl<'a> Series<'a> {
         output: &Output,
     ) -> Result<Outcome, Failure> {
         let prefix = format!("tercet-{}-", hex(&admin::topology(servers)?.cluster));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = Timestamp::UNIX_EPOCH.checked_add(now).unwrap_or(Timestamp::MAX);
-        let name = format!("{prefix}{}.backup", now.strftime(TIME));
+        let name = name_now(&prefix);
         let mut outcome = backup::take(servers, &self.dir.join(&name), timeout, output)?;
         let removed = self.surplus(&prefix, &name)?;
         for file in &removed {
@@ -100,7 +98,9 @@ impl<'a> Series<'a> {
     /// What is to go of the files that begin so, now that `new` is there.
     fn surplus(&self, prefix: &str, new: &str) -> Result<Vec<PathBuf>, Failure> {
         let mut names = self.names()?;
-        names.retain(|name| name.starts_with(prefix) && name != new);
+        // What was begun meanwhile is of another run, which would remove this one in turn.
+        let meanwhile = new.to_string()..=name_now(prefix);
+        names.retain(|name| name.starts_with(prefix) && name != new && !meanwhile.contains(name));
         names.sort_unstable();
         let whole = names.iter().filter(|name| is_whole(name) && name.len() == new.len());
         let abandoned = names.iter().filter(|name| {
@@ -121,6 +121,13 @@ impl<'a> Series<'a> {
     fn age(&self, name: &str) -> Option<Duration> {
         fs::metadata(self.dir.join(name)).ok()?.modified().ok()?.elapsed().ok()
     }
+}
+
+/// The name of a backup that begins now.
+fn name_now(prefix: &str) -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = Timestamp::UNIX_EPOCH.checked_add(now).unwrap_or(Timestamp::MAX);
+    format!("{prefix}{}.backup", now.strftime(TIME))
 }
 
 /// Whether a name ends as that of a series' backup does.
