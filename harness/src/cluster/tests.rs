@@ -34,7 +34,7 @@ fn cluster() -> Cluster {
 fn a_flag_is_given_once_and_the_last_word_counts() {
     let cluster = cluster();
     let plain = cluster.arguments(&cluster.nodes[1], &[]).join(" ");
-    assert!(plain.contains("--node 2 --peers 1=a,2=b"), "{plain}");
+    assert!(plain.starts_with("--node 2 ") && plain.contains("--peers 1=a,2=b"), "{plain}");
     assert!(plain.ends_with("--cores 1 --shards 3 --pin 1 --wal direct --log=debug"), "{plain}");
     let flags = ["--cores", "4", "--wal=mapped", "--log", "info", "--pin", "none"];
     let changed = cluster.arguments(&cluster.nodes[1], &flags).join(" ");
