@@ -3,6 +3,7 @@
 use crate::common::{servers, three_nodes};
 use client::Client;
 use harness::cluster::ask::http_get;
+use harness::cluster::http::Http;
 use harness::cluster::{Cluster, ClusterConfig};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -23,6 +24,12 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     client::traced([1; 16], || client.cache().put("a", "x").wait()).unwrap();
     let ended = unix_ns();
     client::traced([2; 16], || client.cache().get("absent").wait()).unwrap();
+    let mut http = Http::connect(cluster.nodes()[0].http, LONG).unwrap();
+    for (id, is_sampled) in [("04", "01"), ("05", "00")] {
+        let parent = format!("00-{}-00f067aa0ba902b7-{is_sampled}", id.repeat(16));
+        let line = format!("POST /v1/cache/sum/increment\ntraceparent: {parent}");
+        assert_eq!(http.ask(&line, b"").unwrap().status, 200);
+    }
     let waiter = client::traced([3; 16], || client.lock("held").wait(LONG).acquire());
     eventually("it waits", || client.locks().show("held").wait().unwrap().waiters == 1);
     let waits = Instant::now();
@@ -35,7 +42,7 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     let is_last = |it: &Value| it["name"] == "LockAcquireFor" && has(it, "tercet.index");
     let spans = collector.spans_until(|spans| spans.iter().any(is_last));
     let traces: BTreeSet<_> = spans.iter().map(|it| it["traceId"].as_str().unwrap()).collect();
-    assert!(traces.iter().eq(&["01", "02", "03"].map(|byte| byte.repeat(16))), "{traces:?}");
+    assert!(traces.iter().eq(&["01", "02", "03", "04"].map(|byte| byte.repeat(16))), "{traces:?}");
 
     let (put, parts) = last_try(&spans, "CachePut");
     assert_eq!(names(&parts), ["edge", "propose", "commit", "apply", "reply"]);

@@ -13,23 +13,28 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
     let examples = std::env::var("TERCET_EXAMPLES").expect("make api-test says how many");
     let (mut cluster, any) = start("http-schema", &[]);
-    for node in 1..=3 {
-        let mut run = schemathesis(&cluster, node, &examples);
-        let (mut killed_at, mut kills) = (Instant::now() - KILL_EVERY / 2, 0);
-        let status = loop {
-            if let Some(status) = run.try_wait().expect("it is waited for") {
-                break status;
-            }
-            if node == 3 && killed_at.elapsed() >= KILL_EVERY && kill_a_leader(&mut cluster, node) {
-                (killed_at, kills) = (Instant::now(), kills + 1);
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        };
-        (1..=3).try_for_each(|node| cluster.check(node)).expect("no node has ended");
-        assert!(status.success(), "schemathesis found something at node {node}");
-        println!("node {node}: {kills} leaders were killed meanwhile");
-        assert!(node < 3 || kills > 0);
-    }
+    // The coverage phase is the same at each node.
+    run(
+        &mut cluster,
+        1,
+        &examples,
+        &["--phases", "examples,coverage,fuzzing,stateful"],
+        Faults::None,
+    );
+    run(&mut cluster, 2, &examples, &["--phases", "fuzzing,stateful"], Faults::None);
+    // A backup breaks off with a leader, and a dead node is handed no group: that is documented, and would count as a failure.
+    let flags = [
+        "--phases",
+        "fuzzing,stateful",
+        "--exclude-operation-id",
+        "backup",
+        "--exclude-operation-id",
+        "transfer_leader",
+    ];
+    assert!(
+        (0..5).any(|_| run(&mut cluster, 3, &examples, &flags, Faults::Kills) > 0),
+        "no leader was killed"
+    );
     bad::mangled_requests_end_no_node(
         &Balancer::of(&cluster),
         100 * examples.parse::<u64>().expect("a number"),
@@ -37,12 +42,35 @@ fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
     any.is(200, "GET /v1/cluster", "");
 }
 
-fn schemathesis(cluster: &Cluster, node: u32, examples: &str) -> Child {
+#[derive(PartialEq)]
+enum Faults {
+    None,
+    Kills,
+}
+
+/// Runs it against one node. Gives how many leaders were killed meanwhile.
+fn run(cluster: &mut Cluster, node: u32, examples: &str, flags: &[&str], faults: Faults) -> u32 {
+    let mut run = schemathesis(cluster, node, examples, flags);
+    let (mut kill_at, mut kills) = (Instant::now() + KILL_EVERY / 2, 0);
+    let status = loop {
+        if let Some(status) = run.try_wait().expect("it is waited for") {
+            break status;
+        }
+        if faults == Faults::Kills && Instant::now() >= kill_at && kill_a_leader(cluster, node) {
+            (kill_at, kills) = (Instant::now() + KILL_EVERY, kills + 1);
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    };
+    (1..=3).try_for_each(|node| cluster.check(node)).expect("no node has ended");
+    assert!(status.success(), "schemathesis found something at node {node}");
+    println!("node {node}: {kills} leaders were killed meanwhile");
+    kills
+}
+
+fn schemathesis(cluster: &Cluster, node: u32, examples: &str, flags: &[&str]) -> Child {
     let program = std::env::var("TERCET_SCHEMATHESIS").expect("make api-test says where it is");
     let here = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http");
     let document = format!("http://{}/openapi.json", cluster.nodes()[node as usize - 1].http);
-    // Its coverage phase is the same at each node.
-    let phases = if node == 1 { "examples,coverage,fuzzing,stateful" } else { "fuzzing,stateful" };
     Command::new(program)
         .args([
             "--no-color",
@@ -51,16 +79,8 @@ fn schemathesis(cluster: &Cluster, node: u32, examples: &str) -> Child {
             "run",
             &document,
         ])
-        .args([
-            "--checks",
-            "all",
-            "--phases",
-            phases,
-            "--max-examples",
-            examples,
-            "--seed",
-            &node.to_string(),
-        ])
+        .args(["--checks", "all", "--max-examples", examples, "--seed", &node.to_string()])
+        .args(flags)
         .env("SCHEMATHESIS_HOOKS", format!("{here}/hooks.py"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(env!("CARGO_TARGET_TMPDIR"))
