@@ -1,7 +1,6 @@
 //! `tercet-cost`: makes operations of one kind on one engine, for callgrind to count. See `make cost`.
 
 use clap::{Parser, ValueEnum};
-use engine::edge::config::SLOW_AFTER_DEFAULT;
 use engine::effects::Effects;
 use engine::engine::{Disk, Engine, EngineConfig, Founder, Input};
 use engine::ids::{ClusterId, ConnId, Incarnation, NodeId};
@@ -49,6 +48,8 @@ enum Operation {
     WatchedLine,
 }
 
+/// Slow requests are looked for, as in `tercetd`. None here is.
+const SLOW_AFTER: std::time::Duration = std::time::Duration::from_millis(500);
 /// Clients, each with a connection and a session.
 const CLIENTS: u64 = 64;
 /// How many operations in a row are the same client's: what it has under way at once.
@@ -360,7 +361,7 @@ fn config() -> EngineConfig {
         kinds: Kinds::REAL,
         queue_budget: engine::engine::QueueBudget::AMPLE,
         // As a node that is told nothing.
-        observed: Observed { slow_after: Some(SLOW_AFTER_DEFAULT), traced: Traced::None },
+        observed: Observed { slow_after: Some(SLOW_AFTER), traced: Traced::None },
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT_BYTES,
