@@ -16,8 +16,8 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
     for (status, line, body, says) in [
         (404, "GET /v1/cache/a/b", "", "%2F"),
         (405, "PATCH /v1/cache/a", "", "GET, HEAD, PUT, DELETE, OPTIONS"),
-        (400, "GET /v1/cache/", "", "1 to 512 bytes"),
-        (400, &long, "", "not 513"),
+        (422, "GET /v1/cache/", "", "1 to 512 bytes"),
+        (422, &long, "", "not 513"),
         (400, "GET /v1/cache/100%", "", "%25"),
         (400, "POST /v1/locks/a?wiat=1s", "", "wait"),
         (400, "POST /v1/locks/a?wait=soon", "", "wait: \"soon\" is no duration"),

@@ -117,7 +117,7 @@ impl Route {
         let run = move |ask: Ask, body| -> Answering {
             Box::pin(async move {
                 let params = P::deserialize(Params { head: &ask.head, path });
-                let params = params.map_err(|why| Problem::malformed(why.to_string()))?;
+                let params = params.map_err(|why| Problem::unread(why.to_string()))?;
                 let content = C::read(&ask.head, body)?;
                 function(ask, params, content).await.map(R::answer)
             })
@@ -283,7 +283,7 @@ impl<T: DeserializeOwned + JsonSchema> Content for Json<T> {
         if !body.trim_ascii_start().starts_with(b"{") {
             return Err(Problem::malformed("the body is no JSON object"));
         }
-        let unfit = |why| Problem::malformed(format!("the body is not what this takes: {why}"));
+        let unfit = |why| Problem::unread(format!("the body is not what this takes: {why}"));
         serde_json::from_slice(&body).map(Json).map_err(unfit)
     }
 }

@@ -15,6 +15,9 @@ use std::time::Duration;
 /// How long a request waits at most, whatever it asks for. Proxies end requests that take longer.
 pub const WAIT_MAX: Duration = Duration::from_secs(55);
 
+/// How a value is refused that fits its schema. serde's errors are words, and nothing else.
+pub const OUT_OF_RANGE: &str = "its range is";
+
 /// Gives a type that is written as text, by `Display` and `FromStr`, its JSON and its schema.
 macro_rules! textual {
     ($type:ident, $schema:tt) => {
@@ -128,7 +131,9 @@ impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Bytes<MIN, MA
         let bytes = from.deserialize_any(Read)?;
         match bytes.len() {
             length if (MIN..=MAX).contains(&length) => Ok(Bytes(bytes)),
-            length => Err(de::Error::custom(format!("it has {MIN} to {MAX} bytes, not {length}"))),
+            length => {
+                Err(de::Error::custom(format!("{OUT_OF_RANGE} {MIN} to {MAX} bytes, not {length}")))
+            }
         }
     }
 }
