@@ -265,7 +265,7 @@ settings! {
     /// Connections that HTTP has seats for; 16 of them are kept for probes and metrics [default: 10016, or an eighth of the files that the process may open]
     #[arg(long, env = "TERCET_HTTP_CONNECTIONS", value_name = "N", help_heading = "Network")]
     http_connections: u32,
-    /// Pages of these origins may call the API from a browser, such as https://app.example,http://localhost:3000
+    /// Pages of these origins may call the API from a browser, such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
     /// Data-plane threads [default: as many as there are CPUs]

@@ -7,8 +7,8 @@
 //! | `/console/assets/FILE` | the style sheet, the script and the icon |
 //!
 //! # How it works
-//! The [`pulse`] asks all nodes for their status twice a second. A page ([`pages`]) takes the newest pulse, asks the cluster for
-//! the rest as any client would, and lays it out as a [`sheet`]. Templates make HTML of that. The script only mends what is shown
+//! The [`mod@pulse`] asks all nodes for their status twice a second. A page ([`pages`]) takes the newest pulse, asks the cluster for
+//! the rest as any client would, and lays it out as a [`mod@sheet`]. Templates make HTML of that. The script only mends what is shown
 //! by what comes, and calls the HTTP API when somebody has confirmed an action.
 //!
 //! # Invariants
