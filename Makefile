@@ -121,7 +121,7 @@ test: pure ## Run every test, and prove that the engine's pure part is pure
 	$(CARGO) test -p wire
 
 .PHONY: api-test
-api-test: $(TOOLS)/python/bin/st ## Hold three nodes to their OpenAPI document with schemathesis, and kill leaders meanwhile (EXAMPLES=100 an operation)
+api-test: $(TOOLS)/python/bin/st ## Hold three nodes to their OpenAPI document with schemathesis, and kill leaders meanwhile (EXAMPLES=100 an operation; needs python3-venv)
 	TERCET_SCHEMATHESIS="$<" TERCET_EXAMPLES="$(EXAMPLES)" \
 		$(CARGO) test --workspace --all-features --test main -- --ignored --nocapture http::schema::
 

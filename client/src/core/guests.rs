@@ -47,7 +47,7 @@ const SWEEP_MIN: usize = 64;
 /// How a guest's calls are numbered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Numbering {
-    /// In runs: each call is another one.
+    /// In runs: each call is another one. For locks and deliveries: after the session's end a call fails for that, done or not.
     Runs,
     /// From 1 on: whoever makes the same call in the same session has the same answer. Not for a call that waits, or
     /// that brings what is given back: another caller may have that.
@@ -95,6 +95,11 @@ impl Guests {
 
     pub fn has(&self, key: SessionKey) -> bool {
         self.stays.contains_key(&key)
+    }
+
+    /// Whether its calls are only about what the session holds. Once that has ended, it is no matter whether one was done.
+    pub fn only_holds(&self, key: SessionKey) -> bool {
+        self.stays.get(&key).is_some_and(|stay| stay.numbering == Numbering::Runs)
     }
 
     fn is_repeated(&self, key: SessionKey) -> bool {

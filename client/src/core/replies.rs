@@ -319,7 +319,7 @@ impl<A: Ask> Core<A> {
             let pause = self.pause(id);
             return self.retry(now, id, pause, complaint.unwrap_or(why));
         }
-        let failure = match call.ambiguous {
+        let failure = match call.ambiguous && !self.guests.only_holds(session) {
             true => Failure::Unknown(Doubt::Told(why.clone())),
             false => Failure::SessionLost(Loss::Told(why.clone())),
         };

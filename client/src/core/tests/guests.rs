@@ -42,6 +42,21 @@ fn a_guest_is_neither_opened_nor_kept_alive_nor_closed() {
 }
 
 #[test]
+fn a_lost_try_in_a_session_that_has_ended_is_in_doubt_only_where_it_may_have_left_something() {
+    for (numbering, is_in_doubt) in [(Numbering::Runs, false), (Numbering::Repeated, true)] {
+        let mut world = gateway(1, 0);
+        put_as_guest(&mut world, 1, numbering);
+        let first = world.only(CachePut::KIND);
+        world.refuse(&first, Code::Unavailable, 0);
+        world.pass(ms(10));
+        let again = world.sent().into_iter().find(|it| it.header.kind == CachePut::KIND).unwrap();
+        world.refuse(&again, Code::SessionUnknown, 0);
+        let failed = world.core.next_finished().unwrap().outcome;
+        assert_eq!(matches!(failed, Outcome::Failed(Failure::Unknown(_))), is_in_doubt);
+    }
+}
+
+#[test]
 fn a_repeated_call_has_the_same_number_at_every_gateway() {
     for mut world in [gateway(1, 0), gateway(2, 5_000)] {
         for _ in 0..2 {
