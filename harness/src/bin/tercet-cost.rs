@@ -9,9 +9,11 @@ use engine::raft::ReadMode;
 use engine::secret::Secret;
 use engine::time::{Duration, Time};
 use engine::timing::{Observed, Traced};
+use std::ops::Range;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::*;
+use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, Side};
 use wire::{Call, Header, Kind};
 
 /// Makes operations on one engine that leads alone, and whose disk works at once.
@@ -42,6 +44,10 @@ enum Operation {
     Lock,
     /// Pushes a message of 128 bytes, pops it and acknowledges it.
     Queue,
+    /// Sends 64 such messages together, receives them and acknowledges them.
+    Messages,
+    /// The same with 8 messages, each of another group.
+    Groups,
     /// Releases a lock that 15 others wait for, and waits for it behind them. One in a turn.
     Line,
     /// The same, by transactions that may come to wait for each other in a circle.
@@ -58,6 +64,9 @@ const DEPTH: u64 = 16;
 const NAMES: u64 = 4_096;
 /// Locks that all clients want, each of them one.
 const LINES: u64 = 4;
+/// Messages that are sent together: in no group, and each in another.
+const LOOSE_MESSAGES: u32 = 64;
+const GROUPS_MESSAGES: u32 = 8;
 /// Ticks of 10 ms before the first operation: until then the node leads, and its groups are at the newest level.
 const TICKS_MAX: u32 = 1_000;
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -102,6 +111,8 @@ fn main() {
                 assert_eq!(taken.len() as u64, batch, "each message is delivered");
                 numbers.zip(taken).for_each(|(number, message)| node.ack(number, message));
             }
+            Operation::Messages => node.pass_messages(numbers, LOOSE_MESSAGES, false),
+            Operation::Groups => node.pass_messages(numbers, GROUPS_MESSAGES, true),
             Operation::Line | Operation::WatchedLine => unreachable!("it went round"),
         }
         assert_eq!(node.answers().len() as u64, batch, "each call is answered");
@@ -277,6 +288,46 @@ impl Node {
         let (answered_below, name) = (sequence, &name("queue", number % 64)[..]);
         let ack = QueueAck { call: Call { session, sequence, answered_below }, id, delivery, name };
         self.send(number, QueueAck::KIND, |b| ack.encode(b));
+    }
+
+    /// Has each operation send so many messages to one queue, receive as many, and acknowledge them. The last turn is not ended.
+    fn pass_messages(&mut self, numbers: Range<u64>, messages: u32, has_groups: bool) {
+        let (name, mut rows) = (&name("queue", 0)[..], Vec::new());
+        for number in numbers.clone() {
+            rows.clear();
+            for nth in 0..u64::from(messages) {
+                let group = (number * u64::from(messages) + nth).to_le_bytes();
+                let group = if has_groups { &group[..] } else { &[] };
+                Draft { group, ..Draft::of(&PAYLOAD) }.write(&mut rows);
+            }
+            let send = QueueSend { call: self.call(number), version: 0, name, drafts: &rows };
+            self.send(number, QueueSend::KIND, |b| send.encode(b));
+        }
+        self.answers();
+        for number in numbers {
+            let (call, most, side, fill) = (self.call(number), messages, Side::Live, Fill::Spread);
+            let (wait_ms, visibility_ms, ahead, overflow) = (0, 30_000, 0, 0);
+            #[rustfmt::skip]
+            let receive = QueueReceive { call, wait_ms, visibility_ms, most, side, fill, ahead, overflow, name };
+            self.send(number, QueueReceive::KIND, |b| receive.encode(b));
+        }
+        for (number, body) in self.answers() {
+            rows.clear();
+            let received = QueueRows::decode(&body).expect("messages are delivered").rows;
+            for Envelope { label, .. } in Envelope::each(received).flatten() {
+                Receipt { id: label.id, number: label.delivery }.write(&mut rows);
+            }
+            assert_eq!(rows.len(), messages as usize * Receipt::BYTES, "each is delivered");
+            let (call, how) = (self.call(number), Settlement::Ack);
+            let settle = QueueSettle { call, time_ms: 0, how, name, receipts: &rows };
+            self.send(number, QueueSettle::KIND, |b| settle.encode(b));
+        }
+    }
+
+    /// The next call of an operation's client, who was answered all before it.
+    fn call(&mut self, number: u64) -> Call {
+        let (session, sequence) = self.stamp(number);
+        Call { session, sequence, answered_below: sequence }
     }
 
     /// Ends the turn, with all that follows from it, and gives what was answered, by request.
