@@ -83,6 +83,7 @@ pub use circles::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
 #[cfg(any(test, feature = "simulator"))]
 pub use mail::Took;
 pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageNews, PageUse};
+pub use queues::receipts::Receipts;
 pub use queues::room::QueueRoom;
 pub use queues::schedules::Strike;
 pub use queues::show::MessageView;
@@ -107,14 +108,12 @@ use crate::secret::Secret;
 use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::message::{
     CacheFill, CacheGet, CacheList, CacheNamespaces, CacheRead, CacheState, CacheWatch,
     LockJournal, LockList, LockShow, LockValue, LockWatch, QueueList, QueueShow, Sharing,
 };
-use wire::queues::Receipt;
 use wire::{Code, Detail, Kind, Request};
 
 /// What a machine is made with.
@@ -144,9 +143,9 @@ pub enum Outcome {
         delivery: u32,
     },
     /// Several were, or none: ids and deliveries.
-    Deliveries(Arc<Vec<Receipt>>),
+    Deliveries(Receipts),
     /// Something was done for each of several messages.
-    Receipts(Arc<Vec<Receipt>>),
+    Receipts(Receipts),
     /// It was refused, and nothing was done.
     Refused {
         /// Why.
@@ -511,6 +510,11 @@ impl Machine {
     /// Looks ahead at the first [`WARM_MAX`] of some lines. Says in `warm` where their keys are found.
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, warm: &mut Warm) {
         self.cache.warm(keys, warm);
+    }
+
+    /// The same for up to [`WARM_MAX`] messages in flight that are about to be settled.
+    pub fn warm_deliveries(&self, ids: &[u64]) {
+        self.queues.warm(ids);
     }
 
     /// A session's time to live, if there is such a session.

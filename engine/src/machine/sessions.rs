@@ -195,8 +195,8 @@ impl Machine {
                     grant,
                     Ended::Orphaned,
                 ))),
-                Owned::Message(message) => {
-                    left.push(Resource::Queue(self.queues.orphan(&mut self.ledger, message)))
+                Owned::Message => {
+                    left.push(Resource::Queue(self.queues.orphan(&mut self.ledger, number)))
                 }
             }
         }
@@ -209,15 +209,13 @@ impl Machine {
     fn end_session_at_once(&mut self, slot: u32, turn: &mut Turn<'_>) {
         let owned = self.ledger.all_owned(slot);
         let mut left = Vec::with_capacity(owned.len());
-        for thing in owned {
+        for (number, thing) in owned {
             left.push(match thing {
                 Owned::Grant(_) if !gives_grants_back() => continue,
                 Owned::Grant(grant) => {
                     Resource::Lock(self.locks.drop_grant(&mut self.ledger, grant, Ended::Orphaned))
                 }
-                Owned::Message(message) => {
-                    Resource::Queue(self.queues.orphan(&mut self.ledger, message))
-                }
+                Owned::Message => Resource::Queue(self.queues.orphan(&mut self.ledger, number)),
                 Owned::Waiter(waiter) => {
                     self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn)
                 }

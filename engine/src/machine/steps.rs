@@ -61,7 +61,7 @@ impl Machine {
 
     /// Fires the first timer that is due. False: none is.
     pub(super) fn fire_next(&mut self, turn: &mut Turn<'_>) -> bool {
-        let Some(timer) = self.ledger.take_due(turn.now) else { return false };
+        let Some((number, timer)) = self.ledger.take_due(turn.now) else { return false };
         turn.step();
         match timer {
             Timer::SessionEnd(session) => self.expire_session(session, turn),
@@ -69,6 +69,7 @@ impl Machine {
             Timer::Wait(waiter) => self.wait_ended(waiter, turn),
             Timer::LockLease(grant) => self.locks.lease_ended(&mut self.ledger, grant, turn),
             Timer::LockOpens(lock) => self.locks.opens(&mut self.ledger, lock, turn),
+            Timer::Message => self.queues.on_message_due(&mut self.ledger, number, turn),
             Timer::Queue(timer, slot) => self.queues.on_due(&mut self.ledger, timer, slot, turn),
             Timer::LineExpiry(line) => self.cache.line_due(&mut self.ledger, line),
             Timer::OwnerLapse(owner) => self.cache.owner_due(&mut self.ledger, owner),

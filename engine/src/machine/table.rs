@@ -29,6 +29,8 @@ const BUCKETS: usize = 1 << BUCKETS_BITS;
 const BUCKETS_BITS: u32 = 10;
 /// Numbers in a row that share a bucket.
 const NEIGHBOURS: u64 = 64;
+/// The largest room of an empty bucket that is used again, in bytes: it is wiped each time.
+const SPARE_BYTES_MAX: usize = 4 << 10;
 /// Spreads the 32 bits that a bucket keeps over the 64 that hashbrown looks at (2^64 / phi).
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -50,10 +52,10 @@ impl Key for SessionId {
 }
 
 /// A number that the machine issued: nobody chooses it, and so it needs no secret. Neighbours come and go together, so they
-/// share a bucket: that is one wait for memory, and not one for each.
+/// share a bucket, and lie side by side there: that is one wait for memory, and not one for each.
 impl Key for u64 {
     fn hash(&self, _: &Secret) -> u64 {
-        (self / NEIGHBOURS).wrapping_mul(SPREAD) ^ (self % NEIGHBOURS)
+        (self / NEIGHBOURS).wrapping_mul(SPREAD).wrapping_add(self % NEIGHBOURS)
     }
 }
 
@@ -72,8 +74,9 @@ struct BucketEntry {
 }
 
 impl BucketEntry {
+    /// The low bits say where it lies, the high ones tell it from its neighbours.
     fn spread(&self) -> u64 {
-        u64::from(self.tag).wrapping_mul(SPREAD)
+        u64::from(self.tag).wrapping_mul(SPREAD) >> 32 << 32 | u64::from(self.tag)
     }
 }
 
@@ -121,6 +124,8 @@ impl Probe {
 pub(super) struct Table<R: Row + ?Sized, S: Slots<Output = R> = Slab<R>> {
     secret: Secret,
     buckets: Box<[HashTable<BucketEntry>]>,
+    /// The room of buckets that became empty, the last one last: the next that needs some finds it in the processor's cache.
+    spare: Vec<HashTable<BucketEntry>>,
     rows: S,
     /// The snapshot that is being made, if one is.
     walk: Option<Box<Walk>>,
@@ -166,7 +171,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
     pub(super) fn of(secret: Secret, rows: S) -> Table<R, S> {
         assert_eq!(rows.len(), 0, "each row is in a bucket");
         let buckets = (0..BUCKETS).map(|_| HashTable::new()).collect();
-        Table { secret, buckets, rows, walk: None }
+        Table { secret, buckets, spare: Vec::new(), rows, walk: None }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -220,7 +225,14 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         {
             walk.settle(entry.slot);
         }
-        self.buckets[probe.bucket()].insert_unique(entry.spread(), entry, BucketEntry::spread);
+        let bucket = &mut self.buckets[probe.bucket()];
+        if bucket.is_empty()
+            && let Some(spare) = self.spare.pop()
+        {
+            assert!(spare.is_empty(), "only room is passed on");
+            *bucket = spare;
+        }
+        bucket.insert_unique(entry.spread(), entry, BucketEntry::spread);
         entry.slot
     }
 
@@ -238,6 +250,14 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         let found = bucket.find_entry(probe.spread(), |entry| entry.slot == slot);
         let Ok(found) = found else { panic!("the row at slot {slot} is in its bucket") };
         found.remove();
+        if bucket.is_empty() {
+            let mut room = core::mem::take(bucket);
+            if room.allocation_size() <= SPARE_BYTES_MAX {
+                // That takes the marks away which removals left.
+                drop(room.drain());
+                self.spare.push(room);
+            }
+        }
         row
     }
 
@@ -314,7 +334,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
             return false;
         }
         let mut buckets = core::mem::take(&mut self.buckets).into_vec();
-        while let Some(bucket) = buckets.pop() {
+        while let Some(bucket) = self.spare.pop().or_else(|| buckets.pop()) {
             slice.spend_freed(bucket.allocation_size());
             if !slice.spend(1, 0) {
                 break;
@@ -389,6 +409,19 @@ mod tests {
         assert_eq!(table[slot].0, 42);
         assert_eq!(table.find(&100), None);
         assert_eq!(table.len(), 1 + 1_450);
+    }
+
+    #[test]
+    fn rows_that_pass_through_all_buckets_use_the_room_of_a_few() {
+        let mut table = Table::new(SECRET);
+        for n in 0..100_000 {
+            table.insert(Number(n));
+            if let Some(slot) = n.checked_sub(100).and_then(|old| table.find(&old)) {
+                table.remove(slot);
+            }
+        }
+        let rooms = table.buckets.iter().chain(&table.spare).filter(|it| it.capacity() > 0);
+        assert_eq!((table.len(), rooms.count()), (100, 3));
     }
 
     /// Keys that share all 64 bits of their XXH64 under a seed that is known.

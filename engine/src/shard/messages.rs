@@ -9,13 +9,13 @@ use super::desk::Hint;
 use super::reads::Served;
 use super::{Shard, Step};
 use crate::limits::{ANSWER_PAGES_MAX, PAGE_WAIT_MS_MAX};
-use crate::machine::MessageView;
+use crate::machine::{MessageView, Receipts};
 use crate::time::{Time, millis};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::message::{QueuePeek, QueueRows};
-use wire::queues::{Envelope, Receipt, Row};
+use wire::queues::{Envelope, Row};
 
 /// Answers that wait for pages and are looked at in one turn, but for those that are given.
 const COLD_LOOKED_MAX: usize = 64;
@@ -26,7 +26,7 @@ pub enum Wanted {
     /// That of a pop: its id and its delivery.
     Popped((u64, u32)),
     /// Those of a receive.
-    Received(Arc<Vec<Receipt>>),
+    Received(Receipts),
     /// Those that a peek shows: the client's bytes.
     Peeked(Arc<[u8]>),
 }

@@ -87,7 +87,8 @@ use state::State;
 pub use step::{Shared, Step};
 use timings::Timings;
 use watches::Watches;
-use wire::message::CachePut;
+use wire::message::{CachePut, QueueSettle};
+use wire::queues::{Receipt, Row};
 use wire::{Code, Kind};
 
 /// What an entry takes beside its payload, its share of a record's header included, in bytes.
@@ -510,7 +511,7 @@ impl Shard {
             let index = self.applied.next();
             if warm < index {
                 warm = commit.min(Index(self.applied.0 + WARM_MAX as u64));
-                self.warm_puts(index, warm);
+                self.warm_entries(index, warm);
             }
             let entry = self.raft.log().entry(index);
             let entry = entry.expect("a committed entry stays in memory until it is applied");
@@ -560,16 +561,29 @@ impl Shard {
         step.shared.wakes = wakes;
     }
 
-    /// Looks ahead at the lines that entries are about to write. One alone waits as long as its look would.
-    fn warm_puts(&mut self, first: Index, last: Index) {
+    /// Looks ahead at the lines that entries are about to write, and at the first message that each is about to settle. One alone
+    /// waits as long as its look would.
+    fn warm_entries(&mut self, first: Index, last: Index) {
         if first == last {
             return;
         }
+        let (mut settled, mut count) = ([0; WARM_MAX], 0);
         let entries = (first.0..=last.0).filter_map(|index| self.raft.log().entry(Index(index)));
-        let puts = entries.filter(|entry| entry.header.kind == CachePut::KIND);
         // By hand: it was checked when it was proposed, and is checked again when it is applied.
-        let keys = puts.filter_map(|e| CachePut::decode(e.payload).ok().map(|put| put.key));
+        let keys = entries.filter_map(|entry| match entry.header.kind {
+            CachePut::KIND => CachePut::decode(entry.payload).ok().map(|put| put.key),
+            QueueSettle::KIND => {
+                let receipts = QueueSettle::decode(entry.payload).ok()?.receipts;
+                settled[count] = Receipt::each(receipts).next()?.ok()?.id;
+                count += 1;
+                None
+            }
+            _ => None,
+        });
         self.state.warm(keys, &mut self.warm);
+        if count > 1 {
+            self.state.warm_deliveries(&settled[..count]);
+        }
     }
 
     fn answer(&mut self, step: &mut Step<'_>, caller: Caller, outcome: Outcome) {

@@ -145,6 +145,13 @@ impl State {
         }
     }
 
+    /// As [`Machine::warm_deliveries`].
+    pub fn warm_deliveries(&self, ids: &[u64]) {
+        if let State::Data(machine) = self {
+            machine.warm_deliveries(ids);
+        }
+    }
+
     /// Applies the entry of this index, time and payload, as one of `kind`.
     #[inline]
     pub fn apply(

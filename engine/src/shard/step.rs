@@ -10,14 +10,14 @@ use crate::effects::Effects;
 use crate::journal::Journal;
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
-use crate::machine::Wake;
+use crate::machine::{Receipts, Wake};
 use crate::peers::Peers;
 use crate::raft::Output;
 use crate::raft::ReadMode;
 use crate::time::Time;
 use alloc::vec::Vec;
 use wire::message::QueueRows;
-use wire::queues::{Receipt, Row};
+use wire::queues::Row;
 
 /// What a step may touch besides its shard.
 pub struct Step<'a> {
@@ -154,8 +154,8 @@ impl Step<'_> {
     }
 
     /// Answers with what was done for each of several messages.
-    pub(super) fn receipts(&mut self, to: Caller, receipts: &[Receipt]) {
-        assert!(!receipts.is_empty(), "something was asked for");
+    pub(super) fn receipts(&mut self, to: Caller, receipts: &Receipts) {
+        assert!(receipts.iter().len() > 0, "something was asked for");
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         rows.clear();
         receipts.iter().for_each(|receipt| receipt.write(rows));

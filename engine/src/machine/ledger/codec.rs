@@ -211,7 +211,7 @@ impl Ledger {
     /// Frees some of what the ledger holds. True: nothing is left.
     pub(in crate::machine) fn shed(&mut self, slice: &mut Slice) -> bool {
         self.timers.shed(slice)
-            && self.sessions.table.shed(slice, |row, slice| shed_map(&mut row.owned, slice))
+            && self.sessions.table.shed(slice, |row, slice| row.owned.shed(slice))
             && shed_map(&mut self.unfinished, slice)
             && shed_map(&mut self.transactions, slice)
             && shed_map(&mut self.lone_waits, slice)
@@ -324,7 +324,7 @@ fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
         }
         Outcome::Deliveries(rows) | Outcome::Receipts(rows) => {
             out.put_u8(if matches!(outcome, Outcome::Deliveries(_)) { 10 } else { 11 });
-            put_count(out, rows.len() * Receipt::BYTES);
+            put_count(out, rows.iter().len() * Receipt::BYTES);
             rows.iter().for_each(|row| row.write(out));
         }
         Outcome::Refused { code, detail } => {
@@ -393,8 +393,8 @@ fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Ca
             let detail = detail.map_err(|_| Corrupt::Malformed)?.ok_or(Corrupt::Malformed)?;
             Outcome::Refused { code, detail: Some(Box::new(detail.into_owned())) }
         }
-        10 => Outcome::Deliveries(read_receipts(from)?.into()),
-        11 => Outcome::Receipts(read_receipts(from)?.into()),
+        10 => Outcome::Deliveries(read_receipts(from)?[..].into()),
+        11 => Outcome::Receipts(read_receipts(from)?[..].into()),
         what @ (3 | 4 | 6..=9) => {
             let (ticket, deadline) = (from.u64()?, from.time()?);
             let name = from.bytes()?.into();

@@ -41,16 +41,15 @@ impl Ledger {
             unfinished += usize::from(stands);
             assert!(!ended || session.window.calls.is_empty(), "an ended one has no calls");
             let mut waits = 0;
-            for (number, thing) in &session.owned {
-                let thing = Owned::from(*thing);
-                assert!(*number <= self.issued, "a number was issued");
+            for (number, thing) in session.owned.all() {
+                assert!(number <= self.issued, "a number was issued");
                 match thing {
                     Owned::Grant(_) => grants += 1,
-                    Owned::Message(_) => messages += 1,
+                    Owned::Message => messages += 1,
                     Owned::Waiter(waiter) => {
                         waits += 1;
                         let row = &self.waiters.rows[waiter];
-                        assert_eq!((row.ticket, row.wait.session), (*number, slot));
+                        assert_eq!((row.ticket, row.wait.session), (number, slot));
                         let window = session.window_of(row.wait.sequence);
                         let remembered = window.expect("it waits").get(row.wait.sequence);
                         assert_eq!(remembered, Some(&Remembered::Waiting(waiter)));
@@ -60,7 +59,7 @@ impl Ledger {
             assert_eq!(waits, session.waits, "a session's waits are counted");
             waiters += waits as usize;
             assert!(session.taken.len() <= GRANTS_TAKEN_REMEMBERED_MAX, "few are remembered");
-            assert!(session.taken.iter().all(|taken| !session.owned.contains_key(&taken.fence)));
+            assert!(session.taken.iter().all(|taken| session.owned.get(taken.fence).is_none()));
             let calls = &session.window.calls;
             assert!(calls.len() as u64 <= WINDOW_REPLIES_MAX, "a window is bounded");
             assert!(calls.iter().is_sorted_by(|a, b| a.0 < b.0), "a window is in order");
@@ -158,6 +157,6 @@ impl Ledger {
 impl Timers {
     /// How many are armed.
     fn len(&self) -> usize {
-        self.sessions.len() + self.others.len()
+        self.sessions.len() + self.messages.len() + self.others.len()
     }
 }

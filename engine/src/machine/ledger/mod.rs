@@ -1,7 +1,7 @@
 //! What all services share: the clock, the counter, the timers, the sessions, and who waits.
 //!
 //! A service gets the ledger as an argument and changes it by the functions here alone. The ledger knows no service's
-//! rows: it names them by slot.
+//! rows: it names them by slot, and messages by id.
 //!
 //! # Invariants
 //!
@@ -10,6 +10,8 @@
 //!   and a call that waits stands in one waitlist.
 
 mod codec;
+mod holdings;
+mod numbers;
 mod past;
 mod sessions;
 mod taken;
@@ -21,10 +23,11 @@ mod inspect;
 mod waiters;
 mod window;
 
+pub(super) use self::holdings::Owned;
 #[cfg(any(test, feature = "simulator"))]
 pub(super) use self::inspect::Census;
 pub(super) use self::past::{EndsNow, left_ms, millis_since};
-pub(super) use self::sessions::{Owned, Recalled, cancels_waits, gives_grants_back};
+pub(super) use self::sessions::{Recalled, cancels_waits, gives_grants_back};
 pub(super) use self::timers::{QueueTimer, Timer};
 pub(super) use self::transactions::{Owner, Transaction};
 pub(super) use self::unfinished::Unfinished;
@@ -170,14 +173,20 @@ impl Ledger {
         self.timers.arm(deadline, number, timer);
     }
 
-    /// Disarms the timer of thing `number`, which is no session, if it has not fired.
+    /// Disarms the timer of thing `number`, which is no session and no message, if it has not fired.
     #[inline]
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         self.timers.disarm(deadline, number);
     }
 
-    /// Takes the first timer that is due at `now`.
-    pub(super) fn take_due(&mut self, now: Elapsed) -> Option<Timer> {
+    /// The same of a message.
+    #[inline]
+    pub(super) fn disarm_message(&mut self, deadline: Elapsed, id: u64) {
+        self.timers.disarm_message(deadline, id);
+    }
+
+    /// Takes the first timer that is due at `now`, with the number of its thing.
+    pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         self.timers.take_due(now)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! What a session's call and its end bring about in the services is told in `machine/sessions.rs`.
 
+use super::holdings::{Holdings, Owned};
 use super::taken::Taken;
 use super::window::{Remembered, Window};
 use super::{Ledger, Timer, Unfinished};
@@ -15,7 +16,7 @@ use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::time::{Duration, Elapsed, millis};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use wire::limits::{SESSION_ENDED_MS, WINDOW_WAITS_MAX};
 use wire::{Call, Code};
@@ -50,7 +51,7 @@ pub(super) struct Session {
     pub(super) window: Window,
     /// The calls that are numbered apart, if there were any.
     pub(super) apart: Option<Box<Window>>,
-    pub(super) owned: BTreeMap<u64, PackedOwned>,
+    pub(super) owned: Holdings,
     /// How many of `owned` are waiters.
     pub(super) waits: u32,
     /// What was taken away from it, the last one last.
@@ -65,46 +66,6 @@ pub(in crate::machine) enum SessionState {
     Ended = 1,
 }
 
-/// Something that a session has, by slot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::machine) enum Owned {
-    Grant(u32),
-    Waiter(u32),
-    Message(u32),
-}
-
-/// The same in four bytes: there are millions of them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct PackedOwned(u32);
-
-/// Slots are below this: limits keep rows under a thousandth of it.
-const PACKED_SLOTS: u32 = 1 << 30;
-
-impl From<Owned> for PackedOwned {
-    #[inline]
-    fn from(owned: Owned) -> PackedOwned {
-        let (kind, slot) = match owned {
-            Owned::Grant(slot) => (0, slot),
-            Owned::Waiter(slot) => (1, slot),
-            Owned::Message(slot) => (2, slot),
-        };
-        assert!(slot < PACKED_SLOTS, "limits keep slots under 2^30");
-        PackedOwned(kind * PACKED_SLOTS + slot)
-    }
-}
-
-impl From<PackedOwned> for Owned {
-    #[inline]
-    fn from(packed: PackedOwned) -> Owned {
-        let slot = packed.0 % PACKED_SLOTS;
-        match packed.0 / PACKED_SLOTS {
-            0 => Owned::Grant(slot),
-            1 => Owned::Waiter(slot),
-            _ => Owned::Message(slot),
-        }
-    }
-}
-
 impl Row for Session {
     type Key = SessionId;
     fn key(&self) -> &SessionId {
@@ -116,7 +77,7 @@ impl Session {
     /// One that has nothing yet.
     pub(super) fn new(id: SessionId, number: u64, ttl_ms: u32, deadline: Elapsed) -> Session {
         let (state, window, waits) = (SessionState::Lives, Window::default(), 0);
-        let (owned, apart, taken) = (BTreeMap::new(), None, Vec::new());
+        let (owned, apart, taken) = (Holdings::default(), None, Vec::new());
         Session { id, number, ttl_ms, state, deadline, window, apart, owned, waits, taken }
     }
 
@@ -217,16 +178,15 @@ impl Ledger {
     }
 
     /// A session has thing `number` from now on.
-    #[inline]
+    #[inline(always)]
     pub(in crate::machine) fn own(&mut self, session: u32, number: u64, thing: Owned) {
-        self.sessions.table.rows_mut()[session].owned.insert(number, thing.into());
+        self.sessions.table.rows_mut()[session].owned.insert(number, thing);
     }
 
     /// A session does not have thing `number` any more.
-    #[inline]
+    #[inline(always)]
     pub(in crate::machine) fn disown(&mut self, session: u32, number: u64, thing: Owned) {
-        let owned = self.sessions.table.rows_mut()[session].owned.remove(&number);
-        assert!(owned.map(Owned::from) == Some(thing), "a session knows what it has");
+        self.sessions.table.rows_mut()[session].owned.remove(number, thing);
         // Below that level one that others took the last thing from stood there until its turn came. A replica that was
         // restored meanwhile did not know that, and shared its steps otherwise.
         if self.has_ended(session) && self.level >= Level::MENDED {
@@ -236,18 +196,17 @@ impl Ledger {
 
     /// What a session has under `number`.
     pub(in crate::machine) fn owned(&self, session: u32, number: u64) -> Option<Owned> {
-        self.sessions.table[session].owned.get(&number).copied().map(Owned::from)
+        self.sessions.table[session].owned.get(number)
     }
 
     /// All that a session has, in the order of the numbers.
-    pub(in crate::machine) fn all_owned(&self, session: u32) -> Vec<Owned> {
-        self.sessions.table[session].owned.values().copied().map(Owned::from).collect()
+    pub(in crate::machine) fn all_owned(&self, session: u32) -> Vec<(u64, Owned)> {
+        self.sessions.table[session].owned.all()
     }
 
     /// The first thing that a session has, with its number.
     pub(in crate::machine) fn first_owned(&self, session: u32) -> Option<(u64, Owned)> {
-        let first = self.sessions.table[session].owned.first_key_value();
-        first.map(|(number, thing)| (*number, Owned::from(*thing)))
+        self.sessions.table[session].owned.first()
     }
 }
 

@@ -4,8 +4,10 @@
 //! machine's counter. (deadline, number) orders the timers and finds them again for removal. No
 //! thing has two timers at a time, and none is in a snapshot: a restore arms them from the
 //! things. Sessions have an order of their own: there are many of them and they seldom move, while the
-//! others' timers come and go with the calls, in an order that stays short.
+//! others' timers come and go with the calls, in an order that stays short. So have messages: those that are delivered
+//! together have one deadline and neighbouring ids, and take a bit each.
 
+use super::numbers::Numbers;
 use crate::machine::snapshot::Slice;
 use crate::time::Elapsed;
 use alloc::collections::BTreeMap;
@@ -23,7 +25,9 @@ pub(in crate::machine) enum Timer {
     LockOpens(u32),
     /// The wait for a lock or a message ends.
     Wait(u32),
-    /// Something is due for a row of the queues.
+    /// A message's visibility, delay or time to live ends. Its number finds it.
+    Message,
+    /// Something is due for another row of the queues.
     Queue(QueueTimer, u32),
     /// A cache line ends.
     LineExpiry(u32),
@@ -34,8 +38,6 @@ pub(in crate::machine) enum Timer {
 /// What is due in a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum QueueTimer {
-    /// A visibility, a delay or a time to live ends.
-    Message,
     /// A group has rested.
     Group,
     /// A breaker shuts, or a retention ends.
@@ -47,6 +49,7 @@ pub(in crate::machine) enum QueueTimer {
 /// Every timer.
 pub(super) struct Timers {
     pub(super) sessions: BTreeMap<(Elapsed, u64), u32>,
+    pub(super) messages: Numbers<Elapsed>,
     pub(super) others: BTreeMap<(Elapsed, u64), Timer>,
     /// The earliest deadline of all: each entry asks for it, some more than once.
     earliest: Elapsed,
@@ -54,18 +57,21 @@ pub(super) struct Timers {
 
 impl Default for Timers {
     fn default() -> Timers {
-        Timers { sessions: BTreeMap::new(), others: BTreeMap::new(), earliest: Elapsed::MAX }
+        let (sessions, others) = (BTreeMap::new(), BTreeMap::new());
+        Timers { sessions, messages: Numbers::default(), others, earliest: Elapsed::MAX }
     }
 }
 
 impl Timers {
     /// Arms the timer of thing `number`. A deadline of [`Elapsed::MAX`] is never.
+    #[inline]
     pub(super) fn arm(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         if deadline == Elapsed::MAX {
             return;
         }
         let before = match timer {
             Timer::SessionEnd(slot) => self.sessions.insert((deadline, number), slot).is_some(),
+            Timer::Message => !self.messages.insert(deadline, number),
             _ => self.others.insert((deadline, number), timer).is_some(),
         };
         assert!(!before, "a thing has one timer");
@@ -86,30 +92,47 @@ impl Timers {
         self.on_gone(deadline);
     }
 
-    /// A timer with this deadline is gone.
-    fn on_gone(&mut self, deadline: Elapsed) {
-        if deadline == self.earliest {
-            let session = self.sessions.first_key_value().map(|(key, _)| key.0);
-            let other = self.others.first_key_value().map(|(key, _)| key.0);
-            self.earliest = session.into_iter().chain(other).min().unwrap_or(Elapsed::MAX);
+    /// Disarms the timer of a message, if it has not fired.
+    #[inline]
+    pub(super) fn disarm_message(&mut self, deadline: Elapsed, id: u64) {
+        if deadline != Elapsed::MAX {
+            self.messages.remove(deadline, id);
+            self.on_gone(deadline);
         }
     }
 
-    /// Takes the first timer that is due at `now`.
-    pub(super) fn take_due(&mut self, now: Elapsed) -> Option<Timer> {
+    /// A timer with this deadline is gone.
+    #[inline]
+    fn on_gone(&mut self, deadline: Elapsed) {
+        if deadline == self.earliest {
+            self.earliest = self.first().0;
+        }
+    }
+
+    /// The deadline and the number of the first timer; [`Elapsed::MAX`] if there is none.
+    fn first(&self) -> (Elapsed, u64) {
+        let none = (Elapsed::MAX, 0);
+        let session = self.sessions.first_key_value().map_or(none, |(key, _)| *key);
+        let other = self.others.first_key_value().map_or(none, |(key, _)| *key);
+        session.min(other).min(self.messages.first().unwrap_or(none))
+    }
+
+    /// Takes the first timer that is due at `now`, with the number of its thing.
+    pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         if !self.is_overdue(now) {
             return None;
         }
-        let session = self.sessions.first_key_value().map(|(key, _)| *key);
-        let other = self.others.first_key_value().map(|(key, _)| *key);
-        let first = session.into_iter().chain(other).min()?;
-        let taken = if session == Some(first) {
-            self.sessions.pop_first().map(|(_, slot)| Timer::SessionEnd(slot))
+        let (deadline, number) = self.first();
+        assert!(deadline == self.earliest, "the first one is the earliest");
+        let taken = if self.messages.remove(deadline, number) {
+            Timer::Message
+        } else if let Some(timer) = self.others.remove(&(deadline, number)) {
+            timer
         } else {
-            self.others.pop_first().map(|(_, timer)| timer)
+            Timer::SessionEnd(self.sessions.remove(&(deadline, number))?)
         };
-        self.on_gone(first.0);
-        taken
+        self.on_gone(deadline);
+        Some((number, taken))
     }
 
     /// Frees some of them. True: none is left.

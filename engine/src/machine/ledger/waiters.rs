@@ -286,7 +286,7 @@ impl Ledger {
         self.waiters.for_locks += u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.arm(deadline, ticket, Timer::Wait(slot));
         let session = &mut self.sessions.table.rows_mut()[session];
-        session.owned.insert(ticket, Owned::Waiter(slot).into());
+        session.owned.insert(ticket, Owned::Waiter(slot));
         session.waits += 1;
         slot
     }
@@ -308,8 +308,7 @@ impl Ledger {
         self.note_wait_over(wait.session, wait.ask, (ticket, slot));
         self.note_waited(ticket, &wait, &outcome);
         let session = self.sessions.table.row_mut(wait.session);
-        let owned = session.owned.remove(&ticket);
-        assert!(owned.map(Owned::from) == Some(Owned::Waiter(slot)), "a session knows its waiters");
+        session.owned.remove(ticket, Owned::Waiter(slot));
         session.waits -= 1;
         let (id, ended, sequence) = (session.id, session.state, wait.sequence);
         let window = session.window_of_mut(sequence);

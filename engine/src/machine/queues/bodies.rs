@@ -81,6 +81,20 @@ impl BodyPage {
         body.write(&mut self.bytes);
     }
 
+    /// Takes all bodies out, in little more room than they need. This one goes on with room for a page of so many bytes.
+    fn take(&mut self, page_bytes: u32) -> BodyPage {
+        assert!(!self.starts.is_empty(), "a page that is sealed has a body");
+        let room = Vec::with_capacity(page_bytes as usize);
+        let mut bytes = core::mem::replace(&mut self.bytes, room);
+        // The allocator would keep much of it, if it were asked to shrink it.
+        if bytes.capacity() - bytes.len() > bytes.len() / 16 {
+            bytes = bytes.clone();
+        }
+        let page = BodyPage { bytes, starts: self.starts.clone() };
+        self.starts.clear();
+        page
+    }
+
     /// Its file: with the bodies that are in use, or with all.
     pub fn to_file(&self, group: GroupId, page: u64, usage: Option<&PageUse>) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes.len() + 2 * self.starts.len() + 32);
@@ -204,7 +218,7 @@ impl Bodies {
     pub(super) fn put(&mut self, body: &Body<'_>, page_bytes: u32) -> BodyAt {
         let (bodies, bytes) = (self.open.starts.len(), self.open.bytes.len() + body.bytes());
         if bodies == PAGE_BODIES_MAX || (bodies > 0 && bytes > page_bytes as usize) {
-            self.seal();
+            self.seal(page_bytes);
         }
         let place = self.open.starts.len();
         self.open.push(body);
@@ -213,13 +227,10 @@ impl Bodies {
     }
 
     #[cold]
-    fn seal(&mut self) {
+    fn seal(&mut self, page_bytes: u32) {
         assert!(self.open_use.bytes > 0, "a page of which nothing is in use begins anew");
         self.count += 1;
-        // A copy of its exact size: the open page's memory stays warm.
-        let page = BodyPage { bytes: self.open.bytes.clone(), starts: self.open.starts.clone() };
-        self.open.bytes.clear();
-        self.open.starts.clear();
+        let page = self.open.take(page_bytes);
         self.sealed.insert(self.count, core::mem::take(&mut self.open_use));
         self.news.push(PageNews::Sealed(self.count, page));
     }
@@ -276,4 +287,25 @@ fn is_right(summed: &[u8], sum: u32) -> bool {
 /// A body is found at the place at which it was written.
 fn place_read(place: u16) -> usize {
     usize::from(place) + usize::from(mutant::on(Mutant::PageOfAnother))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::queues::Draft;
+
+    #[test]
+    fn a_sealed_page_takes_little_more_than_its_bodies_however_large_those_are() {
+        for payload_bytes in [0, 128, 6_000, 40_000, 70_000] {
+            let (mut bodies, payload) = (Bodies::default(), alloc::vec![7; payload_bytes]);
+            while bodies.news.len() < 3 {
+                bodies.put(&Draft::of(&payload).body(1), 64 << 10);
+            }
+            for news in &bodies.news {
+                let PageNews::Sealed(_, page) = news else { panic!("nothing was released") };
+                let (needs, takes) = (page.bytes.len(), page.bytes.capacity());
+                assert!(takes <= needs + needs / 16, "{takes} for {needs} of {payload_bytes}");
+            }
+        }
+    }
 }

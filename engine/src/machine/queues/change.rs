@@ -81,7 +81,7 @@ impl Queues {
             chosen.into_iter().for_each(|message| self.change_one(ledger, message, action, amount));
             self.advance(ledger, queue, turn);
         }
-        Ok(Outcome::Receipts(alloc::vec![receipt].into()))
+        Ok(Outcome::Receipts([receipt][..].into()))
     }
 
     fn change_one(

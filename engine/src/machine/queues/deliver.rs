@@ -12,7 +12,6 @@ use crate::machine::small::SmallBytes;
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
-use alloc::vec::Vec;
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::queues::{Event, Fill, Halt, Receipt};
@@ -57,7 +56,7 @@ impl Queues {
         if ledger.is_overdue(turn.now) && !self.expire_named(ledger, name, want, turn) {
             return Verdict::NotYet;
         }
-        let found = self.find(name, want.side);
+        let found = self.find_called(name, want.side).ok();
         // What is ready beside who waits is for those.
         let serves = |row: &Queue| {
             row.waitlist.is_empty()
@@ -155,11 +154,17 @@ impl Queues {
     /// The message that is to be delivered next.
     #[inline(always)]
     fn next(&self, queue: u32) -> Option<QueueMessage> {
+        Some(self.message(queue, self.next_id(queue)?))
+    }
+
+    #[inline(always)]
+    fn next_id(&self, queue: u32) -> Option<u64> {
         let row = &self.queues[queue];
-        if row.turns.is_empty() && !ages(row) {
-            return Some(self.message(queue, first_loose(row)? % (1 << ID_BITS)));
+        match (row.turns.first_key_value(), ages(row)) {
+            (None, false) => Some(first_loose(row)? % (1 << ID_BITS)),
+            (Some((_, group)), false) if row.loose.is_empty() => self.groups[*group].line.first(),
+            _ => self.next_in_turn(queue).map(|it| it.handle.id),
         }
-        self.next_in_turn(queue)
     }
 
     fn next_in_turn(&self, queue: u32) -> Option<QueueMessage> {
@@ -263,32 +268,41 @@ impl Queues {
             false => credit.min(want.most.into()),
         };
         let state = |is_alone| MessageState::InFlight { session, deadline, is_alone };
-        let (mut rows, mut load, mut next) = (Vec::new(), AnswerLoad::default(), Some(first));
-        while rows.len() < most
-            && let Some(message) = next.filter(|it| load.takes(it))
-        {
-            turn.step();
-            rows.push(self.hand_out(ledger, message, state(false)));
-            next = match (want.fill, first.handle.group) {
-                _ if rows.len() == most => None,
-                (Fill::Spread, _) => self.next(first.queue),
-                (Fill::Group, NIL) => self.next(first.queue).filter(|it| it.handle.group == NIL),
-                (Fill::Group, group) => {
-                    self.group_head(group).filter(|_| !self.groups[group].pace.is_unique)
+        let rows = self.gather(|queues, rows| {
+            let (mut load, mut message) = (AnswerLoad::default(), first);
+            while rows.len() < most && load.takes(&message) {
+                turn.step();
+                rows.push(queues.hand_out(ledger, message, state(false)));
+                let next = (rows.len() < most).then(|| queues.next_beside(&first, want.fill));
+                let Some(next) = next.flatten() else { break };
+                message = queues.message(first.queue, next);
+                if queues.is_suspect(&message)
+                    || queues.is_expired(&message, turn.now)
+                    || !queues.has_room_for(ledger, &message)
+                {
+                    break;
                 }
-            };
-            next = next.filter(|it| {
-                !self.is_suspect(it)
-                    && !self.is_expired(it, turn.now)
-                    && self.has_room_for(ledger, it)
-            });
-        }
-        assert!(most == 0 || !rows.is_empty(), "the first one fits");
-        if rows.len() == 1 && !want.is_ahead {
+            }
+        });
+        assert!(most == 0 || rows.iter().len() > 0, "the first one fits");
+        if rows.iter().len() == 1 && !want.is_ahead {
             let slot = self.dossiers.find(&first.handle.id).expect("it is in flight");
             self.dossiers.rows_mut()[slot].state = state(true);
         }
-        Outcome::Deliveries(rows.into())
+        Outcome::Deliveries(rows)
+    }
+
+    /// The id of what is next for an answer that began with `first`.
+    #[inline(always)]
+    fn next_beside(&self, first: &QueueMessage, fill: Fill) -> Option<u64> {
+        let next = match (fill, first.handle.group) {
+            (Fill::Spread, _) => return self.next_id(first.queue),
+            (Fill::Group, NIL) => self.next(first.queue).filter(|it| it.handle.group == NIL),
+            (Fill::Group, group) => {
+                self.group_head(group).filter(|_| !self.groups[group].pace.is_unique)
+            }
+        };
+        next.map(|it| it.handle.id)
     }
 
     /// A message in flight has a row, and keeps it if it fails.

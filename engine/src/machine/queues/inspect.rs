@@ -34,14 +34,14 @@ impl Queues {
             census.timers += usize::from(due.is_some_and(|due| due != Elapsed::MAX));
             self.verify_queue(slot, queue);
         }
-        for (slot, it) in self.dossiers.iter() {
+        for (_, it) in self.dossiers.iter() {
             assert_eq!(self.queues[it.queue].backlog.get(it.handle.id), Some(it.handle));
             census.timers += usize::from(it.due() != Elapsed::MAX);
             if let MessageState::InFlight { session, .. } = it.state {
                 census.messages += 1;
                 assert_eq!(
                     ledger.owned(session, it.handle.id),
-                    Some(Owned::Message(slot)),
+                    Some(Owned::Message),
                     "a session knows its messages"
                 );
             }

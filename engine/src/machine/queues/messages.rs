@@ -6,7 +6,7 @@ use super::bodies::BodyAt;
 use super::room::{DOSSIER_BYTES, HANDLE_BYTES};
 use super::sorted::Ranked;
 use super::{Queue, Queues};
-use crate::machine::ledger::{Ledger, Owned, QueueTimer, Timer};
+use crate::machine::ledger::{Ledger, Owned, Timer};
 use crate::machine::slab::NIL;
 use crate::machine::table::Row;
 use crate::mutant::{self, Mutant};
@@ -294,9 +294,9 @@ impl Queues {
         if let Some(slot) = message.dossier {
             let dossier = &self.dossiers[slot];
             state = dossier.state;
-            ledger.arm(dossier.due(), id, Timer::Queue(QueueTimer::Message, slot));
+            ledger.arm(dossier.due(), id, Timer::Message);
             if let MessageState::InFlight { session, .. } = state {
-                ledger.own(session, id, Owned::Message(slot));
+                ledger.own(session, id, Owned::Message);
             }
         }
         self.place(message, state, 1);
@@ -313,9 +313,9 @@ impl Queues {
         if let Some(slot) = message.dossier {
             let dossier = &self.dossiers[slot];
             state = dossier.state;
-            ledger.disarm(dossier.due(), id);
+            ledger.disarm_message(dossier.due(), id);
             if let MessageState::InFlight { session, .. } = state {
-                ledger.disown(session, id, Owned::Message(slot));
+                ledger.disown(session, id, Owned::Message);
             }
         }
         self.place(message, state, -1);

@@ -41,6 +41,8 @@ pub(super) mod schedules;
 mod change;
 pub(super) mod show;
 mod trace;
+pub(super) mod receipts;
+mod warm;
 mod sorted;
 mod codec;
 mod runs;
@@ -65,6 +67,7 @@ use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX};
 use crate::machine::ledger::{Ask, Ledger, QueueTimer, Waitlist, Want};
 use crate::machine::request::SessionCall;
 use crate::machine::sessions::Verdict;
+use crate::machine::slab::NIL;
 use crate::machine::small::SmallBytes;
 use crate::machine::table::{Probe, Row, Table};
 use crate::machine::{Outcome, Turn};
@@ -75,7 +78,7 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::limits::LABEL_BYTES_MAX;
 use wire::message::QueueRequest;
-use wire::queues::{Policy, Side, Totals};
+use wire::queues::{Policy, Receipt, Side, Totals};
 
 /// One shard's queues and their messages.
 pub(super) struct Queues {
@@ -103,6 +106,10 @@ pub(super) struct Queues {
     transitions: Transitions,
     /// Writes are being done together, and were looked at before.
     is_batch: bool,
+    /// The queue of the last call: often the next one is of the same. A slot, which decides nothing.
+    last: u32,
+    /// Where a call's receipts are gathered: no state.
+    gathered: Vec<Receipt>,
     walk: QueuesWalk,
 }
 
@@ -248,6 +255,8 @@ impl Queues {
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_batch: false,
+            last: NIL,
+            gathered: Vec::new(),
             walk: QueuesWalk::default(),
         }
     }
@@ -350,7 +359,13 @@ impl Queues {
         self.is_batch = false;
     }
 
-    /// A timer fired.
+    /// A message's timer fired.
+    pub(super) fn on_message_due(&mut self, ledger: &mut Ledger, id: u64, turn: &mut Turn<'_>) {
+        let queue = self.message_due(ledger, id);
+        self.advance(ledger, queue, turn);
+    }
+
+    /// Another timer fired.
     pub(super) fn on_due(
         &mut self,
         ledger: &mut Ledger,
@@ -359,7 +374,6 @@ impl Queues {
         turn: &mut Turn<'_>,
     ) {
         let queue = match timer {
-            QueueTimer::Message => self.message_due(ledger, slot),
             QueueTimer::Group => self.group_due(ledger, slot),
             QueueTimer::Partition => self.partition_due(ledger, slot),
             QueueTimer::Memo => self.forget(ledger, slot),
@@ -377,6 +391,19 @@ impl Queues {
         self.queues.find_at(&self.probe(name, side), name)
     }
 
+    /// The same, of the queue that a call names.
+    ///
+    /// # Errors
+    /// Where it would be.
+    #[inline]
+    fn find_called(&mut self, name: &[u8], side: Side) -> Result<u32, Probe> {
+        if !self.queues.get(self.last).is_some_and(|row| row.side == side && *row.name == *name) {
+            let probe = self.probe(name, side);
+            self.last = self.queues.find_at(&probe, name).ok_or(probe)?;
+        }
+        Ok(self.last)
+    }
+
     /// Whether there is room for so many more queues.
     #[inline]
     fn vet_queues(&self, more: usize) -> Result<(), Code> {
@@ -385,8 +412,7 @@ impl Queues {
 
     /// The queue of a name, made if need be. Whoever makes one puts something in.
     fn queue(&mut self, name: &[u8], side: Side) -> u32 {
-        let probe = self.probe(name, side);
-        self.queues.find_at(&probe, name).unwrap_or_else(|| self.make_queue(probe, name, side))
+        self.find_called(name, side).unwrap_or_else(|probe| self.make_queue(probe, name, side))
     }
 
     #[inline]

@@ -3,6 +3,7 @@
 use super::bodies::BodyAt;
 use super::memos::MemoKind;
 use super::messages::{MessageHandle, MessageState, Rare};
+use super::warm::warm_rows;
 use super::{Pushed, Queues};
 use crate::level::Level;
 use crate::machine::ledger::Ledger;
@@ -11,7 +12,6 @@ use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use wire::Code;
 use wire::limits::SEND_MESSAGES_MAX;
 use wire::message::{QueuePush, QueueSend};
@@ -25,10 +25,9 @@ impl Queues {
         push: &QueuePush<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<u64, Code> {
-        let probe = self.probe(push.name, Side::Live);
-        let found = self.queues.find_at(&probe, push.name);
-        self.vet_push(ledger, push, found, &mut Pushed::default())?;
-        let queue = found.unwrap_or_else(|| self.make_queue(probe, push.name, Side::Live));
+        let found = self.find_called(push.name, Side::Live);
+        self.vet_push(ledger, push, found.ok(), &mut Pushed::default())?;
+        let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, Side::Live));
         let id = match ledger.level() >= Level::TOPICS {
             true => self.enqueue(
                 ledger,
@@ -63,18 +62,20 @@ impl Queues {
         send: &QueueSend<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<Outcome, Code> {
-        let found = self.queues.find(send.name);
+        warm_rows(send.drafts);
+        let found = self.find_called(send.name, Side::Live).ok();
         let count = self.vet_send(ledger, send, found, &mut Pushed::default());
         let count = count.inspect_err(|code| self.forget_refused(ledger, send, found, *code))?;
         let queue = found.unwrap_or_else(|| self.queue(send.name, Side::Live));
-        let mut receipts = Vec::with_capacity(count);
-        for draft in Draft::each(send.drafts).flatten() {
-            let (fate, id) = self.admit(ledger, queue, &draft);
-            receipts.push(Receipt { id, number: fate.number().into() });
-        }
-        assert_eq!(receipts.len(), count, "each has a receipt");
+        let receipts = self.gather(|queues, receipts| {
+            for draft in Draft::each(send.drafts).flatten() {
+                let (fate, id) = queues.admit(ledger, queue, &draft);
+                receipts.push(Receipt { id, number: fate.number().into() });
+            }
+        });
+        assert_eq!(receipts.iter().len(), count, "each has a receipt");
         self.advance(ledger, queue, turn);
-        Ok(Outcome::Receipts(receipts.into()))
+        Ok(Outcome::Receipts(receipts))
     }
 
     /// Whether a send is taken. Says how many messages it has.

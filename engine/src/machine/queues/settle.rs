@@ -10,7 +10,6 @@ use crate::machine::slab::NIL;
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
-use alloc::vec::Vec;
 use wire::Code;
 use wire::limits::RECEIVE_MESSAGES_MAX;
 use wire::message::{QueueAck, QueueNack, QueueSettle};
@@ -61,17 +60,18 @@ impl Queues {
         if count > RECEIVE_MESSAGES_MAX as usize {
             return Err(Code::TooLarge);
         }
-        let mut receipts = Vec::with_capacity(count);
-        for Receipt { id, number } in Receipt::each(settle.receipts).flatten() {
-            let message = self.delivered(ledger, settle.name, id, number, turn);
-            let done = message.and_then(|it| self.settle_one(ledger, session, it, settle));
-            receipts
-                .push(Receipt { id, number: done.err().map_or(0, |code| code.number().into()) });
-        }
-        if let Some(queue) = self.queues.find(settle.name) {
+        let receipts = self.gather(|queues, receipts| {
+            for Receipt { id, number } in Receipt::each(settle.receipts).flatten() {
+                let message = queues.delivered(ledger, settle.name, id, number, turn);
+                let done = message.and_then(|it| queues.settle_one(ledger, session, it, settle));
+                let number = done.err().map_or(0, |code| code.number().into());
+                receipts.push(Receipt { id, number });
+            }
+        });
+        if let Ok(queue) = self.find_called(settle.name, Side::Live) {
             self.advance(ledger, queue, turn);
         }
-        Ok(Outcome::Receipts(receipts.into()))
+        Ok(Outcome::Receipts(receipts))
     }
 
     fn settle_one(
@@ -137,7 +137,7 @@ impl Queues {
             self.fail(ledger, message, Event::TimedOut, 0);
         } else if ledger.is_session_over(session, turn.now) {
             assert!(ledger.level() >= Level::BOUNDED, "below, that session ended at once");
-            self.orphan(ledger, slot);
+            self.orphan(ledger, id);
         } else {
             return if proves(delivery, dossier.delivery) {
                 Ok(message)
@@ -163,14 +163,15 @@ impl Queues {
     }
 
     /// A message's consumer is gone. Names its queue, which the caller advances.
-    pub(in crate::machine) fn orphan(&mut self, ledger: &mut Ledger, dossier: u32) -> u32 {
-        let message = self.message_at(dossier);
+    pub(in crate::machine) fn orphan(&mut self, ledger: &mut Ledger, id: u64) -> u32 {
+        let message = self.message_at(self.dossiers.find(&id).expect("it is in flight"));
         self.fail(ledger, message, Event::Orphaned, 0);
         message.queue
     }
 
     /// A visibility, a delay or a time to live ran out. Names the queue.
-    pub(super) fn message_due(&mut self, ledger: &mut Ledger, slot: u32) -> u32 {
+    pub(super) fn message_due(&mut self, ledger: &mut Ledger, id: u64) -> u32 {
+        let slot = self.dossiers.find(&id).expect("a message that has a timer has a row");
         let (dossier, mut message) = (&self.dossiers[slot], self.message_at(slot));
         assert!(dossier.due() <= ledger.clock(), "nothing happens to a message early");
         if matches!(dossier.state, MessageState::InFlight { .. }) {

@@ -6,8 +6,8 @@ use crate::machine::restore::shed_map;
 use crate::machine::snapshot::Slice;
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// Things in one run.
-const RUN_MAX: usize = 256;
+/// Things in one run. Up to half of them move when one leaves from within.
+const RUN_MAX: usize = 64;
 
 /// What has a place in the order.
 pub(super) trait Ranked: Copy {
@@ -77,9 +77,12 @@ impl<T: Ranked> Sorted<T> {
         if run.len() < RUN_MAX {
             return run.insert(at, thing);
         }
-        let lower: VecDeque<T> =
-            run.drain(..if at == RUN_MAX { at } else { RUN_MAX / 2 }).collect();
-        self.runs.insert(lower[lower.len() - 1].rank(), lower);
+        let lower: VecDeque<T> = match at {
+            RUN_MAX => core::mem::replace(run, VecDeque::with_capacity(RUN_MAX)),
+            _ => run.drain(..RUN_MAX / 2).collect(),
+        };
+        let before = self.runs.insert(lower[lower.len() - 1].rank(), lower);
+        assert!(before.is_none(), "no two runs end at one rank");
         self.insert_within(thing);
     }
 
@@ -120,9 +123,12 @@ impl<T: Ranked> Sorted<T> {
 /// Where a rank stands in a run, or would.
 #[inline]
 fn place<T: Ranked>(run: &VecDeque<T>, rank: u64) -> usize {
-    match run.front() {
-        Some(first) if first.rank() < rank => run.partition_point(|it| it.rank() < rank),
-        _ => 0,
+    let Some(last) = run.back().filter(|_| run[0].rank() < rank) else { return 0 };
+    // Mostly none is missing behind it. A search waits for memory at each step.
+    let gap = usize::try_from(last.rank().saturating_sub(rank)).unwrap_or(usize::MAX);
+    match (run.len() - 1).checked_sub(gap) {
+        Some(guess) if run[guess].rank() == rank => guess,
+        _ => run.partition_point(|it| it.rank() < rank),
     }
 }
 

@@ -55,7 +55,7 @@ fn draft(text: &str) -> Draft<'_> {
 
 fn rows(applied: Applied) -> Vec<Receipt> {
     match applied {
-        Applied::Done(Outcome::Receipts(rows) | Outcome::Deliveries(rows)) => rows.to_vec(),
+        Applied::Done(Outcome::Receipts(rows) | Outcome::Deliveries(rows)) => rows.iter().collect(),
         Applied::Done(Outcome::Refused { code: Code::QueueEmpty, .. }) => Vec::new(),
         other => panic!("no rows: {other:?}"),
     }
@@ -510,7 +510,9 @@ fn messages_that_all_fail_leave_memory_to_neighbours_and_are_all_delivered_in_th
     (0..4).for_each(|_| _ = rows(kit.send(NAME, &vec![draft("-"); SENT / 4])));
     let last = loop {
         match kit.asks(1, QueueReceive { most: 200, ..RECEIVE }) {
-            Applied::Done(Outcome::Deliveries(all)) => kit.settles(1, Settlement::Nack, 50, &all),
+            Applied::Done(Outcome::Deliveries(all)) => {
+                kit.settles(1, Settlement::Nack, 50, &all.iter().collect::<Vec<_>>())
+            }
             last => break last,
         };
     };

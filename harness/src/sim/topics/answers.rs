@@ -35,16 +35,19 @@ impl Judge {
                 vec!["done".into()]
             }
             (None, Some(Outcome::Receipts(all)), Request::Queue(request)) => {
-                hold!(got?.rows == rows(all.iter().copied()), "the receipts are not {all:?}");
-                all.iter().map(|it| describe(request, *it)).collect()
+                hold!(got?.rows == rows(all.iter()), "the receipts are not {all:?}");
+                all.iter().map(|it| describe(request, it)).collect()
             }
             (None, Some(Outcome::Deliveries(all)), _) => {
                 let told: Vec<_> = self.envelopes(got?.rows)?.into_iter().map(receipt).collect();
                 // Only what has ended may be left out.
-                let stays = |it: &&Receipt| {
+                let stays = |it: &Receipt| {
                     told.contains(it) || self.partitions[&place].in_flight(it.id, it.number).is_ok()
                 };
-                hold!(all.iter().filter(stays).eq(&told), "it is told {told:?}, not {all:?}");
+                hold!(
+                    all.iter().filter(stays).eq(told.iter().copied()),
+                    "it is told {told:?}, not {all:?}"
+                );
                 vec![["none", "one", "several"][told.len().min(2)].into()]
             }
             (None, _, Request::Queue(QueueRequest::QueuePeek(it))) => {

@@ -192,7 +192,7 @@ impl Judge {
                         other.side == ask.side && (other.overflow, nth) < (ask.overflow, at)
                     });
                     hold!(!passes, "a consumer is served before its turn");
-                    served.push(((by, ask), rows.to_vec()));
+                    served.push(((by, ask), rows.iter().collect()));
                 }
                 self.outcomes.insert(by, Applied::Done(outcome.clone()));
             }
@@ -215,7 +215,7 @@ impl Judge {
             match (&step.applied, self.partitions.get_mut(&place)) {
                 (Applied::Waiting, Some(it)) => it.waiters.push((receive, now + millis(wait_ms))),
                 (Applied::Done(Outcome::Deliveries(rows)), _) => {
-                    served.push((receive, rows.to_vec()))
+                    served.push((receive, rows.iter().collect()))
                 }
                 _ => {}
             }

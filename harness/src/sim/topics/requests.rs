@@ -51,10 +51,10 @@ impl Partition {
         claims: &mut Claims<'_>,
     ) -> Result<Option<Outcome>, String> {
         Ok(Some(match request {
-            QueueRequest::QueueSend(it) => Outcome::Receipts(self.send(it, claims)?.into()),
-            QueueRequest::QueueSettle(it) => Outcome::Receipts(self.settle(it, claims)?.into()),
+            QueueRequest::QueueSend(it) => Outcome::Receipts(self.send(it, claims)?[..].into()),
+            QueueRequest::QueueSettle(it) => Outcome::Receipts(self.settle(it, claims)?[..].into()),
             QueueRequest::QueueChange(it) => {
-                Outcome::Receipts(vec![self.change(it, claims)?].into())
+                Outcome::Receipts([self.change(it, claims)?][..].into())
             }
             QueueRequest::QueueAck(it) => {
                 self.ack(self.find(it.id).expect("it was not refused"), claims).map(|()| DONE)?
