@@ -2,7 +2,7 @@
 //!
 //! mimalloc keeps what was freed for a while, and then gives all of it back at once, on whichever thread frees
 //! or needs a page next. After a state of 1 GB was replaced, that stopped a core for as long as 90 ms. So no
-//! thread does it by itself any more: this one does it, once a second, whether there is much or little.
+//! thread does it by itself any more: this one does it, every ten seconds, whether there is much or little.
 
 use std::ffi::{c_int, c_long};
 use std::io;
@@ -11,8 +11,8 @@ use std::time::Duration;
 // So that it is linked.
 use mimalloc as _;
 
-/// How often: as long as mimalloc itself would wait.
-const PERIOD: Duration = Duration::from_secs(1);
+/// How often. A node under load takes much of it again at once, and a core waits for each page of that.
+const PERIOD: Duration = Duration::from_secs(10);
 /// `mi_option_purge_delay`, of mimalloc 3: milliseconds until freed memory is given back unasked.
 const PURGE_DELAY: c_int = 15;
 /// 24 days: as good as never. Off altogether, mimalloc would forget what is to be given back.

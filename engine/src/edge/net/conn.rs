@@ -1,12 +1,11 @@
 //! One connection: its descriptor, what it is for, what is on its way out.
 
 use super::Received;
-use super::splitter::{Splitter, Whole};
+use super::splitter::{FrameLimits, Splitter, Whole};
 use crate::ids::{ConnId, NodeId};
 use crate::time::Time;
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 
 /// A send buffer that grew past this is given back to the allocator once it was sent, in bytes.
 const CLIENT_KEPT_BYTES_MAX: usize = 256 << 10;
@@ -166,8 +165,8 @@ impl Conn {
     /// Splits what arrived.
     pub fn split(&mut self, now: Time, bytes: &[u8], each: impl FnMut(Whole<'_>)) -> Received {
         let peer = matches!(self.role, Role::Peer { .. });
-        let frame_bytes_max = if peer { PEER_FRAME_BYTES_MAX } else { FRAME_BYTES_MAX };
-        match self.splitter.feed(now, bytes, frame_bytes_max, each) {
+        let limits = if peer { FrameLimits::PEER } else { FrameLimits::CLIENT };
+        match self.splitter.feed(now, bytes, limits, each) {
             Ok(()) => Received::Bytes,
             Err(error) => Received::Bad(error),
         }

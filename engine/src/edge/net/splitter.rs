@@ -1,10 +1,26 @@
 //! Frames out of a connection's bytes, in place: only a frame that a buffer cuts in two is copied.
 
 use crate::time::{Duration, Time};
+use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::{HEADER_BYTES, Header, WireError};
 
-/// A carry-over that grew past this is given back to the allocator once its frame is done, in bytes.
-const KEPT_BYTES_MAX: usize = 64 << 10;
+/// What the other side's frames may take, in bytes.
+#[derive(Clone, Copy)]
+pub struct FrameLimits {
+    /// One of them.
+    bytes_max: usize,
+    /// A carry-over that grew past this is given back to the allocator once its frame is done.
+    kept_bytes_max: usize,
+}
+
+impl FrameLimits {
+    /// A client's.
+    pub const CLIENT: FrameLimits =
+        FrameLimits { bytes_max: FRAME_BYTES_MAX, kept_bytes_max: 64 << 10 };
+    /// A peer's. Under load most of its frames are larger than a buffer.
+    pub const PEER: FrameLimits =
+        FrameLimits { bytes_max: PEER_FRAME_BYTES_MAX, kept_bytes_max: PEER_FRAME_BYTES_MAX };
+}
 
 /// What a connection's next bytes are read against.
 pub struct Splitter {
@@ -40,12 +56,12 @@ impl Splitter {
         &mut self,
         now: Time,
         mut bytes: &[u8],
-        frame_bytes_max: usize,
+        limits: FrameLimits,
         mut each: impl FnMut(Whole<'_>),
     ) -> Result<(), WireError> {
         while !bytes.is_empty() {
             if self.carry.is_empty() {
-                let Some(frame) = wire::split(bytes, frame_bytes_max)? else {
+                let Some(frame) = wire::split(bytes, limits.bytes_max)? else {
                     self.carry.extend_from_slice(bytes);
                     self.since = now;
                     return Ok(());
@@ -60,10 +76,10 @@ impl Splitter {
             self.make_room(more.len(), lacks);
             self.carry.extend_from_slice(more);
             bytes = rest;
-            if let Some(frame) = wire::split(&self.carry, frame_bytes_max)? {
+            if let Some(frame) = wire::split(&self.carry, limits.bytes_max)? {
                 assert_eq!(frame.used, self.carry.len(), "no more was taken than the frame lacked");
                 each(Whole { since: self.since, header: frame.header, body: frame.body });
-                self.clear();
+                self.clear(limits);
             }
         }
         Ok(())
@@ -124,9 +140,9 @@ impl Splitter {
         HEADER_BYTES + length - self.carry.len()
     }
 
-    fn clear(&mut self) {
+    fn clear(&mut self, limits: FrameLimits) {
         self.carry.clear();
-        if self.carry.capacity() > KEPT_BYTES_MAX {
+        if self.carry.capacity() > limits.kept_bytes_max {
             self.carry = Vec::new();
         }
     }
@@ -136,6 +152,8 @@ impl Splitter {
 mod tests {
     use super::*;
     use wire::message::{CacheGet, Heartbeat};
+
+    const SMALL: FrameLimits = FrameLimits { bytes_max: 4096, ..FrameLimits::CLIENT };
 
     fn stream(frames: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -158,12 +176,26 @@ mod tests {
                 let each = |Whole { header, body, .. }: Whole<'_>| {
                     seen.push((header.request, CacheGet::decode(body).unwrap().key.len()));
                 };
-                splitter.feed(Time::ZERO, bytes, 4096, each).unwrap();
+                splitter.feed(Time::ZERO, bytes, SMALL, each).unwrap();
             }
             let expected: Vec<_> = (0..9).map(|n| (n, n as usize * 7)).collect();
             assert_eq!(seen, expected);
             assert!(splitter.held().is_empty());
         }
+    }
+
+    #[test]
+    fn the_room_of_a_large_frame_is_kept_for_a_peer_and_not_for_a_client() {
+        let mut bytes = Vec::new();
+        wire::frame(&mut bytes, &Header::new(Heartbeat::KIND, 1), |b| b.resize(500_000, 0));
+        let kept = [FrameLimits::CLIENT, FrameLimits::PEER].map(|limits| {
+            let mut splitter = Splitter::default();
+            bytes
+                .chunks(4096)
+                .for_each(|it| splitter.feed(Time::ZERO, it, limits, |_| ()).unwrap());
+            splitter.bytes()
+        });
+        assert_eq!(kept, [0, bytes.len()]);
     }
 
     #[test]
@@ -176,7 +208,7 @@ mod tests {
             [(1, 0..second + 1), (2, second + 1..second + 9), (3, second + 9..whole.len())]
         {
             let now = Time(now);
-            splitter.feed(now, &whole[bytes], 4096, |frame| seen.push(frame.since)).unwrap();
+            splitter.feed(now, &whole[bytes], SMALL, |frame| seen.push(frame.since)).unwrap();
         }
         assert_eq!(seen, [1, 1, 3].map(Time));
     }
@@ -192,7 +224,7 @@ mod tests {
             let mut seen = 0;
             let results: Vec<_> = bytes
                 .chunks(piece)
-                .map(|b| splitter.feed(Time::ZERO, b, 4096, |_| seen += 1))
+                .map(|b| splitter.feed(Time::ZERO, b, SMALL, |_| seen += 1))
                 .collect();
             assert_eq!(seen, 3);
             assert!(results.contains(&Err(WireError::Magic)));
@@ -205,7 +237,7 @@ mod tests {
         wire::frame(&mut bytes, &Header::new(Heartbeat::KIND, 1), |b| b.extend([0; 5000]));
         let mut splitter = Splitter::default();
         let result =
-            splitter.feed(Time::ZERO, &bytes[..HEADER_BYTES], 4096, |_| panic!("not a frame"));
+            splitter.feed(Time::ZERO, &bytes[..HEADER_BYTES], SMALL, |_| panic!("not a frame"));
         assert!(matches!(result, Err(WireError::TooLarge { length: 5000, .. })));
     }
 }
