@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 /// A kind of load.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -63,6 +64,8 @@ pub enum Scenario {
 pub const CONTENDED_NAMES: usize = 16;
 /// Bytes of a payload, unless others are asked for.
 pub const PAYLOAD_BYTES: usize = 128;
+/// The mean pause of [`Scenario::QueuePushDelivery`]: its consumers wait again by then.
+pub const DELIVERY_PAUSE: Duration = Duration::from_millis(4);
 /// Connections, unless others are asked for.
 const CONNECTIONS: usize = 64;
 /// Clients that have near caches, watch, or share a queue fairly, unless others are asked for.

@@ -18,7 +18,7 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 /// How long one append may take.
 const APPEND_MAX: Duration = Duration::from_secs(10);
 
-/// Appends `bytes` bytes (rounded up to whole pages) for as long as `length`, and gives how long each
+/// Appends `bytes` bytes (rounded up to whole pages) for as long as `length`, each after a `pause`, and gives how long each
 /// append took. The segment is made in `dir` and left there.
 ///
 /// # Errors
@@ -27,6 +27,7 @@ pub fn measure(
     dir: &Path,
     writer: Writer,
     bytes: usize,
+    pause: Duration,
     length: Duration,
 ) -> io::Result<Vec<Duration>> {
     let bytes = bytes.max(1).next_multiple_of(PAGE_BYTES);
@@ -48,6 +49,7 @@ pub fn measure(
         }
         let position = Position(number);
         let write = Write { slot: 0, offset, length: bytes, position, witness: None };
+        std::thread::sleep(pause);
         let since = Instant::now();
         append(&mut wal, &mut ring, &write, &page)?;
         taken.push(since.elapsed());
@@ -82,7 +84,7 @@ mod tests {
     fn every_append_takes_some_time() {
         let dir = crate::edge::testing::TempDir::new();
         let length = Duration::from_millis(30);
-        let taken = measure(dir.path(), Writer::Mapped, 100, length).unwrap();
+        let taken = measure(dir.path(), Writer::Mapped, 100, Duration::ZERO, length).unwrap();
         assert!(!taken.is_empty());
         assert!(taken.iter().all(|took| *took > Duration::ZERO));
     }

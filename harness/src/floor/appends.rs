@@ -17,7 +17,7 @@ pub struct Appends {
     pub p99_us: f64,
 }
 
-/// `count` appenders write `bytes` bytes each time, beside each other, for `length`.
+/// `count` appenders write `bytes` bytes each time, after a `pause` and beside each other, for `length`.
 ///
 /// # Errors
 /// When a ring or the disk fails.
@@ -26,12 +26,13 @@ pub fn measure(
     count: u32,
     writer: Writer,
     bytes: usize,
+    pause: Duration,
     length: Duration,
 ) -> io::Result<Appends> {
     let results: Vec<io::Result<Vec<Duration>>> = std::thread::scope(|scope| {
         let one = |number: u32| {
             let dir = dir.join(format!("append-{number}"));
-            move || appends::measure(&dir, writer, bytes, length)
+            move || appends::measure(&dir, writer, bytes, pause, length)
         };
         let threads: Vec<_> = (0..count).map(|number| scope.spawn(one(number))).collect();
         let joined = threads.into_iter().map(|thread| thread.join());

@@ -26,6 +26,8 @@ pub struct EchoConfig {
     pub request_bytes: usize,
     /// Bytes of a reply.
     pub reply_bytes: usize,
+    /// How long who asks sleeps before it asks again.
+    pub pause: Duration,
     /// How long before the measuring.
     pub warmup: Duration,
     /// How long is measured.
@@ -122,6 +124,9 @@ fn ask(config: &EchoConfig, sockets: Vec<TcpStream>) -> io::Result<Echo> {
     let total = config.warmup + config.length;
     let mut broken = false;
     loop {
+        if dirty.iter().any(|slot| fresh[*slot] > 0) {
+            std::thread::sleep(config.pause);
+        }
         let now = Instant::now();
         for slot in dirty.drain(..) {
             sent[slot].extend(std::iter::repeat_n(now, fresh[slot]));
@@ -179,6 +184,7 @@ mod tests {
                 depth,
                 request_bytes: 100,
                 reply_bytes: 70,
+                pause: Duration::ZERO,
                 warmup: Duration::from_millis(10),
                 length: Duration::from_millis(50),
             })

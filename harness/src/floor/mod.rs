@@ -12,6 +12,9 @@
 //! A write goes to the leader, from there to a follower, and onto a disk: its floor p50 is echo +
 //! (echo + append), its floor rate the smaller of the two rates. A read's floor is the echo.
 //!
+//! Where a scenario pauses, processors and the disk fall asleep in between. Its floor p50 is taken a second time, with such pauses.
+//! That one explains; targets go by the first.
+//!
 //! # Left out
 //!
 //! The nodes' own CPU: on a machine with fewer CPUs than threads the echo has two busy threads and
@@ -20,7 +23,7 @@
 pub mod appends;
 pub mod echo;
 
-use crate::scenario::{Scenario, Step};
+use crate::scenario::{DELIVERY_PAUSE, Scenario, Step};
 use appends::Appends;
 use echo::{Echo, EchoConfig};
 use engine::edge::wal::Writer;
@@ -56,6 +59,8 @@ pub struct Floor {
     pub append_ops_per_s: f64,
     /// The median of one append while all nodes append, in microseconds; 0 where nothing is written.
     pub append_p50_us: f64,
+    /// The median of one alone after a pause, at least, in microseconds; where the scenario pauses.
+    pub rested_p50_us: Option<f64>,
 }
 
 /// The largest append, in bytes: an appender's segment.
@@ -102,6 +107,7 @@ impl FloorMeter {
             echo_p50_us: p50_us,
             append_ops_per_s: 0.0,
             append_p50_us: 0.0,
+            rested_p50_us: None,
         };
         if !scenario.only_reads() {
             let at_once = (connections * depth).min(APPEND_BYTES_MAX / sizes.0);
@@ -112,7 +118,22 @@ impl FloorMeter {
             floor.ops_per_s = rate.min(many);
             floor.p50_us = p50_us + (p50_us + one);
         }
+        if scenario == Scenario::QueuePushDelivery {
+            floor.rested_p50_us = Some(self.rested(sizes)?);
+        }
         Ok(floor)
+    }
+
+    /// The floor p50 of a write, with a pause before each of its parts.
+    fn rested(&self, (request_bytes, reply_bytes): (usize, usize)) -> io::Result<f64> {
+        let (connections, depth, pause) = (1, 1, DELIVERY_PAUSE);
+        let (warmup, length) = (Duration::ZERO, self.length);
+        let config =
+            EchoConfig { connections, depth, request_bytes, reply_bytes, pause, warmup, length };
+        let echo_us = echo::measure(&config)?.p50_us;
+        let append =
+            appends::measure(&self.dir, self.nodes, self.writer, request_bytes, pause, length)?;
+        Ok(echo_us + (echo_us + append.p50_us))
     }
 
     /// The echo at a shape, with all its latencies.
@@ -127,9 +148,16 @@ impl FloorMeter {
     ) -> io::Result<&Echo> {
         let key = (connections, depth, request_bytes, reply_bytes);
         if !self.echoes.contains_key(&key) {
-            let (warmup, length) = (self.length / 4, self.length);
-            let config =
-                EchoConfig { connections, depth, request_bytes, reply_bytes, warmup, length };
+            let (pause, warmup, length) = (Duration::ZERO, self.length / 4, self.length);
+            let config = EchoConfig {
+                connections,
+                depth,
+                request_bytes,
+                reply_bytes,
+                pause,
+                warmup,
+                length,
+            };
             self.echoes.insert(key, echo::measure(&config)?);
         }
         Ok(&self.echoes[&key])
@@ -141,7 +169,14 @@ impl FloorMeter {
             return Ok(*known);
         }
         let bytes = pages * engine::edge::wal::PAGE_BYTES;
-        let measured = appends::measure(&self.dir, self.nodes, self.writer, bytes, self.length)?;
+        let measured = appends::measure(
+            &self.dir,
+            self.nodes,
+            self.writer,
+            bytes,
+            Duration::ZERO,
+            self.length,
+        )?;
         self.appends.insert(pages, measured);
         Ok(measured)
     }

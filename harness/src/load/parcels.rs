@@ -10,7 +10,7 @@ use super::LoadConfig;
 use super::core::Core;
 use super::slot::{State, VISIBILITY_MS};
 use crate::checks::Violation;
-use crate::scenario::{Scenario, Span, Step};
+use crate::scenario::{DELIVERY_PAUSE, Scenario, Span, Step};
 use wire::message::{QueueReceive, QueueRows, QueueSend, QueueSettle};
 use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, Side};
 use wire::{Call, Request, WireError};
@@ -23,8 +23,8 @@ const RECEIVE_WAIT_MS: u32 = 250;
 const NOISY_MESSAGES: u32 = 100;
 /// A tenant's mean pause, in nanoseconds.
 const TENANT_PAUSE_NS: u64 = 10_000_000;
-/// The mean pause of other producers, in nanoseconds: their consumers wait again by then.
-const PAUSE_NS: u64 = 4_000_000;
+/// The mean pause of other producers, in nanoseconds.
+const PAUSE_NS: u64 = DELIVERY_PAUSE.as_nanos() as u64;
 
 /// A slot's messages.
 #[derive(Clone, Default, Debug)]

@@ -251,9 +251,10 @@ impl ScenarioReport {
             return Vec::new();
         }
         let of_floor = |it: &StepReport| {
-            let floor_us = self.floor.map(|floor| floor.p50_us.max(1e-9));
-            let text = |us| format!("{:.2} x {}", it.latency_us.p50 / us, time(us));
-            floor_us.map_or_else(String::new, text)
+            let Some(floor) = self.floor else { return String::new() };
+            let text = |us: f64| format!("{:.2} x {}", it.latency_us.p50 / us.max(1e-9), time(us));
+            let rested = floor.rested_p50_us.map(|us| format!("; after pauses {}", text(us)));
+            text(floor.p50_us) + &rested.unwrap_or_default()
         };
         let hits = |name: &str| {
             let both = self.hit_rate.zip(self.hit_rate_max).filter(|_| name == Step::Get.name());

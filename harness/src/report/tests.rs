@@ -41,6 +41,7 @@ fn floor() -> Floor {
         echo_p50_us: 50.0,
         append_ops_per_s: 300_000.0,
         append_p50_us: 150.0,
+        rested_p50_us: None,
     }
 }
 
