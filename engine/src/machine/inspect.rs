@@ -5,8 +5,10 @@ use super::ledger::Census;
 use super::queues::QueueTable;
 use super::restore::Corrupt;
 use super::snapshot::SECTIONS;
-use super::{Machine, MachineConfig, ReadAsk, ReadAt, View};
+use super::{Applied, Machine, MachineConfig, ReadAsk, ReadAt, Turn, View, Wake};
+use crate::time::Elapsed;
 use alloc::vec::Vec;
+use wire::Kind;
 use wire::bytes::Put;
 
 /// Appends all rows of a table, sorted by their bytes.
@@ -29,6 +31,26 @@ const SORTED: [PutSorted; SECTIONS.len()] = [
 ];
 
 impl Machine {
+    /// The first half of [`Machine::apply`]: what is due or unfinished. [`Machine::apply_rest`] is to follow.
+    pub fn apply_due(&mut self, time: Elapsed, kind: Kind, wakes: &mut Vec<Wake>) {
+        let now = self.ledger.advance_clock(time);
+        self.begin_entry(kind, &mut Turn { now, steps: u32::MAX, taken: 0, wakes });
+    }
+
+    /// The second half: the entry itself.
+    pub fn apply_rest(&mut self, kind: Kind, payload: &[u8], wakes: &mut Vec<Wake>) -> Applied {
+        self.end_entry(
+            kind,
+            payload,
+            &mut Turn { now: self.clock(), steps: u32::MAX, taken: 0, wakes },
+        )
+    }
+
+    /// What all sides of a queue take: the bytes of their rows, and of their bodies.
+    pub fn queue_has(&self, name: &[u8]) -> (u64, u64) {
+        self.queues.has(name)
+    }
+
     /// Looks at every row, for whether the invariants hold. Slow: for tests and for the simulator.
     ///
     /// # Panics

@@ -311,12 +311,25 @@ impl Machine {
     ) -> Applied {
         let now = self.ledger.advance_clock(time);
         let turn = &mut Turn { now, steps: u32::MAX, taken: 0, wakes };
+        self.begin_entry(kind, turn);
+        self.end_entry(kind, payload, turn)
+    }
+
+    /// What is due or unfinished goes before the entry itself.
+    #[inline(always)]
+    fn begin_entry(&mut self, kind: Kind, turn: &mut Turn<'_>) {
         if self.ledger.level() >= Level::BOUNDED {
             let tick = kind == kind::TICK;
             self.go_on(if tick { STEPS_PER_TICK_MAX } else { STEPS_PER_ENTRY_MAX }, turn);
-            turn.steps = STEPS_PER_CALL_MAX;
         } else {
             (0..TIMERS_PER_ENTRY_MAX).all(|_| self.fire_next(turn));
+        }
+    }
+
+    #[inline(always)]
+    fn end_entry(&mut self, kind: Kind, payload: &[u8], turn: &mut Turn<'_>) -> Applied {
+        if self.ledger.level() >= Level::BOUNDED {
+            turn.steps = STEPS_PER_CALL_MAX;
         }
         let applied = self.apply_in(kind, payload, turn);
         self.locks.break_circles(&mut self.ledger, turn);

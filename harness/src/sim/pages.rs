@@ -43,6 +43,11 @@ impl Paging {
         let mut memory = QueueBudget::AMPLE;
         if topics::are_used(options) {
             memory.pages_bytes = [0, 2 << 10, 8 << 10, 24 << 10][chance.usize(..4)];
+            match chance.u32(..6) {
+                0 => memory.rows_bytes = [16 << 10, 48 << 10][chance.usize(..2)],
+                1 => memory.disk_bytes = [4 << 10, 12 << 10][chance.usize(..2)],
+                _ => {}
+            }
         }
         let slow_micros_max = [2_000, 40_000, 300_000][chance.usize(..3)];
         Paging { memory, slow_micros_max, reads_badly: chance.u32(..FOUNDERS), chance }

@@ -378,8 +378,9 @@ impl Twin {
         assert!(entry.header.index == self.index.next(), "entries come in order");
         (self.index, self.now, self.tokens) = (entry.header.index, at, 0);
         self.sums = None;
-        let sessions = self.sessions.iter().filter(|_| self.judge.is_some());
-        let sessions: Vec<Id> = sessions.map(|it| it.id).collect();
+        if let Some(judge) = &mut self.judge {
+            judge.begin(entry, self.sessions.iter().map(|it| it.id));
+        }
         self.clock = self.clock.max(entry.header.time.0);
         while let Some(due) = self.first_due() {
             self.end_due(due)?;
@@ -388,7 +389,7 @@ impl Twin {
         self.break_circles();
         self.note_locks();
         let Some(judge) = &mut self.judge else { return Ok(()) };
-        judge.step(entry, &sessions, |id| !self.ended.contains_key(&id))
+        judge.step(entry, |id| !self.ended.contains_key(&id))
     }
 
     fn entry(&mut self, entry: &Entry<'_>) -> Result<(), String> {
@@ -463,9 +464,7 @@ impl Twin {
                 Err(code) => Answer::Refused(code, None),
             },
             Request::Session(SessionRequest::CallCancel(m)) => self.cancel(by.0, m.waits),
-            Request::Queue(QueueRequest::QueuePush(m)) => {
-                self.push(m.name, m.priority, number(m.payload))
-            }
+            Request::Queue(QueueRequest::QueuePush(m)) => self.push(&m),
             Request::Queue(QueueRequest::QueuePop(m)) => {
                 self.pop(by, m.name.to_vec(), m.wait_ms, m.visibility_ms)
             }

@@ -80,6 +80,12 @@ impl Queues {
         );
     }
 
+    /// What all sides of a queue take: the bytes of their rows, and of their bodies.
+    pub(in crate::machine) fn has(&self, name: &[u8]) -> (u64, u64) {
+        let queue = self.queues.find(name);
+        (self.of_sides(queue, |side| side.memory), self.of_sides(queue, |side| side.counts.bytes))
+    }
+
     fn verify_queue(&self, slot: u32, queue: &Queue) {
         let (mut counts, mut loose) = (Counts::default(), Vec::new());
         for handle in queue.backlog.from(0) {

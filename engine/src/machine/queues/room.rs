@@ -101,7 +101,7 @@ impl Queues {
 
     /// What all sides of a queue have of something.
     #[inline]
-    fn of_sides(&self, queue: Option<u32>, has: impl Fn(&Queue) -> u64) -> u64 {
+    pub(super) fn of_sides(&self, queue: Option<u32>, has: impl Fn(&Queue) -> u64) -> u64 {
         queue.map_or(0, |queue| match self.queues[queue].sides {
             Some(sides) => sides.iter().map(|side| has(&self.queues[*side])).sum(),
             None => has(&self.queues[queue]),
@@ -150,7 +150,7 @@ impl Queues {
             Some(_) => {}
         }
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
-        if bytes / QUEUE_SHARE_OF_FREE >= free {
+        if for_disk(bytes) / QUEUE_SHARE_OF_FREE >= free {
             return full(Code::QueueDisk);
         }
         self.vet_memory(queue).or_else(full)
@@ -161,7 +161,7 @@ impl Queues {
     pub(super) fn vet_memory(&self, queue: Option<u32>) -> Result<(), Code> {
         let has = self.of_sides(queue, |side| side.memory);
         assert!(has <= self.memory, "a queue's rows are among those of all");
-        let free = self.room.rows_bytes.saturating_sub(self.memory);
+        let free = self.room.rows_bytes.saturating_sub(for_memory(self.memory, has));
         if has / QUEUE_SHARE_OF_FREE < free { Ok(()) } else { Err(Code::QueueMemory) }
     }
 
@@ -248,6 +248,16 @@ impl Queues {
 /// All messages of a send must fit a quota.
 fn for_quota(count: u64) -> u64 {
     if mutant::on(Mutant::QuotaPassed) { 1 } else { count }
+}
+
+/// A queue leaves some of the disk to its neighbours.
+fn for_disk(has: u64) -> u64 {
+    if mutant::on(Mutant::DiskShareIgnored) { 0 } else { has }
+}
+
+/// Memory is free that no queue takes.
+fn for_memory(all: u64, own: u64) -> u64 {
+    if mutant::on(Mutant::MemoryOfOthersIgnored) { own } else { all }
 }
 
 /// All sides count for a quota.

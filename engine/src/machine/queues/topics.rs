@@ -163,7 +163,7 @@ impl Queues {
         turn: &mut Turn<'_>,
     ) -> Result<u64, Code> {
         let Some(sides) = self.queues[queue].sides else { return Ok(0) };
-        if sides.iter().any(|side| !self.queues[*side].backlog.is_empty())
+        if sides.iter().any(|side| keeps_topic(&self.queues[*side]))
             || self.schedules.of(queue, 0).next().is_some()
         {
             return Err(Code::TopicInUse);
@@ -300,4 +300,9 @@ impl Queue {
 /// Dead letters that are at their limit stop delivery.
 fn is_full(dead: &Queue, policy: &Policy) -> bool {
     dead.counts.messages() >= policy.dead_max && !mutant::on(Mutant::DeadOverflow)
+}
+
+/// A topic is not deleted while any of its sides has a message.
+fn keeps_topic(side: &Queue) -> bool {
+    !side.backlog.is_empty() && (side.side == Side::Live || !mutant::on(Mutant::DeleteForgetsDead))
 }

@@ -6,6 +6,7 @@
 //!
 //! The crates for cron need `std`, which the core has not. Calendars and zones are `jiff`'s.
 
+use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -40,8 +41,8 @@ impl Ticks {
     /// None: it can't be read.
     pub(super) fn read(when: &[u8], zone: &[u8]) -> Option<Ticks> {
         let zone = match str::from_utf8(zone).ok()? {
-            "" => TimeZone::UTC,
-            rule => TimeZone::posix(rule).ok()?,
+            rule if has_zone(rule) => TimeZone::posix(rule).ok()?,
+            _ => TimeZone::UTC,
         };
         match str::from_utf8(when).ok()?.split_whitespace().collect::<Vec<_>>()[..] {
             ["@every", ms] => ms.parse().ok().filter(|ms| *ms >= INTERVAL_MS_MIN).map(Ticks::Every),
@@ -122,6 +123,11 @@ fn field(text: &str, (min, max): (usize, usize), names: &str) -> Option<u64> {
         let step = step.parse().ok().filter(|step| *step > 0 && first <= last)?;
         Some((first..=last).step_by(step).fold(bits, |bits, number| bits | 1 << number))
     })
+}
+
+/// A schedule that names a zone ticks by it.
+fn has_zone(rule: &str) -> bool {
+    !rule.is_empty() && !mutant::on(Mutant::ZoneIgnored)
 }
 
 #[cfg(test)]

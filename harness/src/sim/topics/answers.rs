@@ -7,7 +7,7 @@ use engine::ids::Index;
 use engine::machine::{Applied, Outcome};
 use wire::frames::Frame;
 use wire::message::{DetailedError, Done, Error, QueuePeek, QueueRequest, QueueRows};
-use wire::queues::{Envelope, Receipt, Row};
+use wire::queues::{Configuring, Envelope, Receipt, Row};
 use wire::{Code, Request};
 
 impl Judge {
@@ -32,7 +32,8 @@ impl Judge {
             (None, Some(Outcome::Done { token }), _)
                 if Done::decode(answer.body).is_ok_and(|it| it.token == *token) =>
             {
-                vec!["done".into()]
+                let deletes = matches!(request, Request::Queue(QueueRequest::QueueConfigure(it)) if it.how == Configuring::Delete);
+                vec![if deletes { "deleted" } else { "done" }.into()]
             }
             (None, Some(Outcome::Receipts(all)), Request::Queue(request)) => {
                 hold!(got?.rows == rows(all.iter()), "the receipts are not {all:?}");

@@ -8,6 +8,14 @@ use wire::random::Random;
 pub(super) const GROUPS: [(&[u8], u8); 6] =
     [(b"ash", 1), (b"birch", 3), (b"cedar", 2), (b"elm", 1), (b"fir", 2), (b"oak", 1)];
 
+/// When a schedule ticks, and in which zone. In milliseconds since 1970 that is at the multiples of a period, and so much later.
+pub(super) const TICKS: [(&str, &str, (u64, u64)); 4] = [
+    ("@every 100", "", (100, 0)),
+    ("@every 350", "", (350, 0)),
+    ("* * * * *", "", (60_000, 0)),
+    ("30 13 * * *", "IST-5:30", (86_400_000, 8 * 3_600_000)),
+];
+
 /// How the band of one seed is.
 #[derive(Clone, Copy)]
 pub(super) struct Habits {
@@ -18,6 +26,8 @@ pub(super) struct Habits {
     pub failing_percent: u32,
     /// Consumers rest for so long, then all work, then producers rest: so there are backlogs, and consumers that wait.
     pub tide_millis: u64,
+    /// The topic that is deleted now and then. It does not grow and has no schedule: a plain queue tells no transitions.
+    pub fleeting: Option<usize>,
 }
 
 pub(super) fn one_of<T: Copy>(chance: &mut Random, all: &[T]) -> T {
@@ -32,6 +42,7 @@ impl Habits {
             padding_bytes_max: one_of(chance, &[20, 100, 400]),
             failing_percent: one_of(chance, &[20, 40, 60]),
             tide_millis: one_of(chance, &[200, 500, 900]),
+            fleeting: one_of(chance, &[None, None, Some(1)]),
         }
     }
 }

@@ -7,13 +7,17 @@
 use super::claims::{Claims, is_asked_for};
 use super::partition::{Partition, Receive, State, millis};
 use super::roles::Place;
+use super::room::Room;
 use crate::sim::twin::{Id, Twin};
 use engine::entry::{Entry, kind};
 use engine::ids::{Index, SessionId};
 use engine::machine::{Applied, Machine, MachineConfig, Outcome, Strike, View, Wake};
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::rc::Rc;
-use wire::message::{CacheRequest, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow};
+use wire::message::{
+    CacheRequest, QueueConfigure, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow,
+};
 use wire::queues::{Event, Quota, Receipt, Row, Shown, Side, Stage, Standing, Transition};
 use wire::{Code, Request, batch};
 
@@ -27,6 +31,10 @@ pub struct Judge {
     pub(super) partitions: BTreeMap<Place, Partition>,
     /// What each call came to.
     pub(super) outcomes: BTreeMap<(Id, u64), Applied>,
+    /// Whose waits the timers of the next entry have ended.
+    wakes: Vec<Wake>,
+    /// The sessions that lived before it, and when each would have run out.
+    deadlines: BTreeMap<Id, u64>,
     /// Of each id that ever was: since when, and its body.
     pub(super) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
 }
@@ -43,8 +51,17 @@ struct Step<'a> {
 
 impl Judge {
     pub fn new(config: MachineConfig) -> Judge {
-        let (pages, cells, partitions, outcomes, bodies) = Default::default();
-        Judge { shadow: Machine::new(config), pages, cells, partitions, outcomes, bodies }
+        let (pages, cells, partitions, outcomes, wakes, deadlines, bodies) = Default::default();
+        Judge {
+            shadow: Machine::new(config),
+            pages,
+            cells,
+            partitions,
+            outcomes,
+            wakes,
+            deadlines,
+            bodies,
+        }
     }
 
     /// How many live messages are at a stage.
@@ -56,19 +73,31 @@ impl Judge {
         self.partitions.values().all(Partition::is_empty)
     }
 
-    /// Does the next entry. `sessions`: those that lived before it; `lives`: whether one does after it.
-    pub fn step(
-        &mut self,
-        entry: &Entry<'_>,
-        sessions: &[Id],
-        lives: impl Fn(Id) -> bool,
-    ) -> Result<(), String> {
+    /// Has the timers of the next entry fire, and looks how things stand for its call. `sessions`: those that lived before it.
+    pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
         let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
-        let ended =
-            &sessions.iter().filter(|id| !lives(**id)).map(|id| (*id, deadline(*id))).collect();
-        let (header, mut wakes) = (entry.header, Vec::new());
-        let applied = self.shadow.apply(header.time, header.kind, entry.payload, &mut wakes);
-        if !std::mem::take(self.shadow.page_news()).is_empty() {
+        self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
+        self.shadow.apply_due(entry.header.time, entry.header.kind, &mut self.wakes);
+        if let Ok(request) = Request::decode(entry.header.kind, entry.payload) {
+            for (place, _) in writes(request) {
+                self.partitions.entry(place).or_insert_with(|| Partition::new(place));
+            }
+        }
+        for (place, it) in &mut self.partitions {
+            it.room = Room::of(&self.shadow, &place.name());
+            // A deletion takes them along.
+            if entry.header.kind == QueueConfigure::KIND {
+                read_transitions(&self.shadow, it);
+            }
+        }
+    }
+
+    /// Does the rest of the entry that was begun. `lives`: whether a session does after it.
+    pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
+        let ended = &take(&mut self.deadlines).into_iter().filter(|(id, _)| !lives(*id)).collect();
+        let (header, mut wakes) = (entry.header, take(&mut self.wakes));
+        let applied = self.shadow.apply_rest(header.kind, entry.payload, &mut wakes);
+        if !take(self.shadow.page_news()).is_empty() {
             let sealed = |page| (page, self.pages.get(&page).copied().unwrap_or(header.index));
             self.pages = self.shadow.pages().map(sealed).collect();
         }
@@ -77,9 +106,9 @@ impl Judge {
         self.share_quota();
         let mut is_refused = false;
         for (place, it) in &mut self.partitions {
-            let (name, rows);
-            (name, it.now) = (place.name(), self.shadow.clock().0);
-            (it.cursor, rows) = show(&self.shadow, &name, Shown::Transitions, it.cursor);
+            it.now = self.shadow.clock().0;
+            read_transitions(&self.shadow, it);
+            let (name, rows) = (place.name(), take(&mut it.transitions));
             let rest: &Vec<_> = &Transition::each(&rows).flatten().collect();
             let named = |why| format!("{}: {why}", name.escape_ascii());
             is_refused |= step.judge(it, Claims { rest, served, ended }).map_err(named)?;
@@ -90,7 +119,13 @@ impl Judge {
                 self.cells
                     .extend(rest.iter().map(|claim| ("a message", format!("{:?}", claim.event))));
                 self.cells.insert(("a partition's halt", format!("{:?}", it.halt())));
-                self.cells.extend(step.strike.map(|_| ("a topic", "ticks".into())));
+                if let Some(schedule) = it.schedule.as_ref().filter(|it| {
+                    step.strike.is_some_and(|strike| strike.pushes && strike.schedule == it.number)
+                }) {
+                    let what =
+                        if schedule.when.starts_with(b"@") { "ticks" } else { "ticks by cron" };
+                    self.cells.insert(("a topic", what.into()));
+                }
                 self.cells.extend(
                     (it.policy.settled > 1).then(|| ("a topic", "has grown and settled".into())),
                 );
@@ -151,19 +186,7 @@ impl Judge {
             Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
             _ => drop(self.outcomes.insert(by, step.applied.clone())),
         }
-        let writes = match request {
-            Request::Cache(CacheRequest::CacheBatch(it)) => {
-                batch::read(it.writes).flatten().collect()
-            }
-            _ => vec![request],
-        };
-        for write in writes {
-            let (Request::Queue(write), Some(place)) = (write, write.name().map(Place::of)) else {
-                continue;
-            };
-            self.partitions.entry(place).or_insert_with(|| Partition::new(place));
-            step.writes.push((place, write));
-        }
+        step.writes = writes(request);
         step
     }
 
@@ -286,6 +309,27 @@ impl Step<'_> {
         it.end_entry(claims)?;
         Ok(refusal.is_some() && refusal == self.refused())
     }
+}
+
+/// What a request asks of the band's partitions.
+fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
+    let all = match request {
+        _ if !super::is_of_band(&request) => Vec::new(),
+        Request::Cache(CacheRequest::CacheBatch(it)) => batch::read(it.writes).flatten().collect(),
+        _ => vec![request],
+    };
+    let of_partition = |write| match write {
+        Request::Queue(it) => Some((Place::of(write.name()?), it)),
+        _ => None,
+    };
+    all.into_iter().filter_map(of_partition).collect()
+}
+
+/// Reads on in a partition's transitions.
+fn read_transitions(machine: &Machine, it: &mut Partition) {
+    let (cursor, rows) = show(machine, &it.place.name(), Shown::Transitions, it.cursor);
+    it.cursor = cursor;
+    it.transitions.extend(rows);
 }
 
 /// The cursor and the rows of what a machine shows.

@@ -21,8 +21,10 @@ mod order;
 mod partition;
 mod requests;
 mod roles;
+mod room;
 
 pub(super) use judge::{Judge, no_group_is_split};
+pub(super) use room::Room;
 
 use super::client::{Send, Sent};
 use super::seats::SeatId;
@@ -47,8 +49,8 @@ pub(super) const LEVEL: u32 = 12;
 const LOOK_MILLIS_MAX: u64 = 40;
 /// Nodes are told the date at one look of so many.
 const CALENDAR_ONE_IN: u32 = 300;
-/// When a run begins by the first node's calendar, and how far each is ahead of the one before.
-const FIRST_UNIX_MS: u64 = 1_800_000_000_000;
+/// When a run begins by the first node's calendar: some seconds before 8:00 UTC. And how far each is ahead of the one before.
+const FIRST_UNIX_MS: u64 = 1_800_000_000_000 - 5_600;
 const CALENDAR_SKEW_MS: u64 = 700;
 
 /// Whether the band comes. Its place among five seeds moves, so that it meets every other kind of seed.

@@ -1,6 +1,7 @@
 //! A partition as the judge has it: one list of all its messages, searched from end to end. Times are the shard's, in nanoseconds.
 
 use super::roles::Place;
+use super::room::Room;
 use crate::sim::twin::Id;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -96,8 +97,12 @@ pub(super) struct Partition {
     pub position: (u64, u64),
     /// How many messages the namespace's quota leaves it, beside the other partitions of its shard.
     pub quota: u64,
+    /// What the nodes' limits leave it.
+    pub room: Room,
     /// Where the transitions go on.
     pub cursor: u64,
+    /// The rows of those that were read and not judged yet.
+    pub transitions: Vec<u8>,
 }
 
 impl Message {
@@ -142,7 +147,9 @@ impl Partition {
             schedule: None,
             position: (0, 0),
             quota: u64::MAX,
+            room: Room::AMPLE,
             cursor: 0,
+            transitions: Vec::new(),
         }
     }
 

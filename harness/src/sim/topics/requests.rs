@@ -1,17 +1,21 @@
 //! What a request must do to a partition, and what it must be answered.
 
 use super::claims::Claims;
+use super::draws::TICKS;
 use super::partition::{Breaker, Message, NEVER, Partition, Schedule, State, millis};
+use super::room::Room;
 use engine::machine::{Outcome, Strike};
 use wire::Code;
 use wire::message::{
     QueueChange, QueueConfigure, QueueRequest, QueueSchedule, QueueSend, QueueSettle,
 };
 use wire::queues::{
-    Action, Configuring, Draft, Event, Fate, Policy, Receipt, Row, Settlement, Side, Unique,
+    Action, Configuring, Draft, Event, Fate, Policy, Receipt, Row, Settlement, Side, Stage, Unique,
     WhenFull,
 };
 
+/// A position is remembered so much longer than the retention, in milliseconds.
+const POSITION_SLACK_MS: u32 = 1_000;
 const DONE: Outcome = Outcome::Done { token: 0 };
 
 impl Partition {
@@ -25,7 +29,7 @@ impl Partition {
                     .filter(|it| self.fate(it).0 == Fate::Queued)
                     .collect();
                 let waits = self.policy.when_full == WhenFull::Wait;
-                self.limit_met(&drafts).map(|code| if waits { Code::Busy } else { code })
+                self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
             }
             QueueRequest::QueueAck(it) => self.in_flight(it.id, it.delivery).err(),
             QueueRequest::QueueReceive(it) if it.wait_ms == 0 && !self.serves(it) => {
@@ -36,8 +40,20 @@ impl Partition {
             {
                 Some(Code::TopicChanged)
             }
+            QueueRequest::QueueConfigure(it) if it.how == Configuring::Delete => {
+                (!self.is_empty()).then_some(Code::TopicInUse)
+            }
             QueueRequest::QueueSchedule(it) if it.when.is_empty() => {
                 self.schedule.is_none().then_some(Code::ScheduleUnknown)
+            }
+            QueueRequest::QueueSchedule(_) if self.schedule.is_none() => self.room.refuses_rows(),
+            QueueRequest::QueueMark(_) if self.version == 0 => Some(Code::TopicUnknown),
+            QueueRequest::QueueMark(_) if !self.has_position() => self.room.refuses_rows(),
+            QueueRequest::QueueChange(it)
+                if it.action == Action::Delay
+                    && (it.amount > 0 || it.states & Stage::Ready.bit() > 0) =>
+            {
+                self.room.refuses_rows()
             }
             _ => None,
         }
@@ -69,7 +85,11 @@ impl Partition {
         }))
     }
 
-    fn limit_met(&self, drafts: &[Draft<'_>]) -> Option<Code> {
+    fn has_position(&self) -> bool {
+        self.position.0 > 0 && self.now < self.position.1 + millis(POSITION_SLACK_MS)
+    }
+
+    fn limit_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
         let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
         let has: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
         let count = (self.on(Side::Live).count() + drafts.len()) as u64;
@@ -78,8 +98,10 @@ impl Partition {
             () if (self.messages.len() + drafts.len()) as u64 > self.quota => {
                 Some(Code::NamespaceFull)
             }
-            () => (count > self.policy.messages_max || has + bytes > self.policy.bytes_max)
-                .then_some(Code::QueueFull),
+            () if count > self.policy.messages_max || has + bytes > self.policy.bytes_max => {
+                Some(Code::QueueFull)
+            }
+            () => room.refuses(bytes),
         }
     }
 
@@ -254,6 +276,10 @@ impl Partition {
     }
 
     fn configure(&mut self, it: &QueueConfigure<'_>, made: u64) -> Result<Outcome, String> {
+        if it.how == Configuring::Delete {
+            (self.version, self.policy, self.breaker) = (0, Policy::PLAIN, Breaker::default());
+            return Ok(DONE);
+        }
         let version = if it.how == Configuring::Set { made } else { it.version };
         hold!(it.how == Configuring::Adopt || version > self.version, "a version does not rise");
         if version > self.version {
@@ -285,16 +311,19 @@ impl Partition {
         let is_next =
             |it: &&mut Schedule| (it.number, it.next_ms) == (strike.schedule, strike.tick_ms);
         let Some(it) = self.schedule.as_mut().filter(is_next) else { return Ok(()) };
-        let every_ms =
-            String::from_utf8_lossy(&it.when).trim_start_matches("@every ").parse().unwrap_or(0);
+        let ticks = TICKS.iter().find(|(when, ..)| when.as_bytes() == it.when);
+        let (period_ms, later_ms) = ticks.expect("the band wrote it").2;
         hold!(
-            strike.next_ms > it.next_ms && strike.next_ms.is_multiple_of(every_ms),
+            strike.next_ms > it.next_ms && strike.next_ms % period_ms == later_ms,
             "{strike:?} names no next tick"
         );
+        // No run is so long that a tick of cron is missed.
+        let skips = it.next_ms > 0 && strike.next_ms > it.next_ms + period_ms;
+        hold!(!skips || it.when.starts_with(b"@"), "{strike:?} leaves a tick out");
         it.next_ms = strike.next_ms;
         let draft = Draft { priority: it.priority, ..Draft::of(&[]) };
         let draft = Draft { payload: &it.payload.clone(), ..draft };
-        if strike.pushes && self.limit_met(&[draft]).is_none() {
+        if strike.pushes && self.limit_met(&[draft], self.room.of_tick()).is_none() {
             self.push(&draft, claims)?;
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! What producers, consumers and the operator ask for, and what they make of the answers.
 
 use super::TOPICS;
-use super::draws::{self, GROUPS};
+use super::draws::{self, GROUPS, TICKS};
 use super::encoded::{Encoded, receipt, rows};
 use super::hand::Hand;
 use super::partition::Partition;
@@ -28,6 +28,8 @@ const PARTITIONS_MAX: u32 = 4;
 const RESENT_MAX: usize = 12;
 /// The credit of a receive, at most.
 const CREDIT_MAX: u32 = 8;
+/// Messages that one call purges.
+const PURGED_MAX: u32 = 256;
 pub(super) const READER: &[u8] = b"audit";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,7 +102,7 @@ impl Hand {
         let Some(it) = self.chance.choice(left).filter(|_| self.core.calls() == 0) else { return };
         let (place, is_open) = (it.place, |policy: &Policy| *policy == draws::open_policy(policy));
         if it.schedule.is_some() {
-            self.schedule(place, b"");
+            self.schedule(place, ("", ""));
         } else if !is_open(&it.policy) {
             match self.mind.known[place.0] {
                 Some((_, policy)) if is_open(&policy) => self.show(place),
@@ -225,17 +227,33 @@ impl Hand {
             }
             0..30 if paused => Policy { paused: false, ..policy },
             0 => Policy { paused: true, ..policy },
+            1..5 if self.habits.fleeting == Some(place.0) => return self.delete(place),
             1..3 => Policy { partitions: PARTITIONS_MAX.min(partitions + 1), ..policy },
             3..5 => draws::policy(&mut self.chance, &policy),
-            5..8 => {
-                let when = self.one_of(&["@every 100", "@every 350", ""]);
-                return self.schedule(Place(place.0, 0), when.as_bytes());
+            5..8 if self.habits.fleeting != Some(place.0) => {
+                let ticks = TICKS.get(self.chance.usize(..=TICKS.len()));
+                return self.schedule(Place(place.0, 0), ticks.map_or(("", ""), |it| (it.0, it.1)));
             }
             8..30 => return self.change(place),
             30..60 => return self.peek(place),
             _ => return self.show(place),
         };
         self.set(place.0, version, changed);
+    }
+
+    /// Deletes a topic of one partition, mostly after a purge. Whoever sees that it is gone makes it again.
+    fn delete(&mut self, place: Place) {
+        let (name, action, states) = (&place.name(), Action::Remove, Stage::ANY);
+        let (from, to, most, amount, group, tag) = (0, u64::MAX, PURGED_MAX, 0, b"", b"");
+        for &side in Side::ALL {
+            if self.chance.u32(..6) > 0 {
+                #[rustfmt::skip]
+                self.ask(QueueChange { call: CALL, from, to, most, amount, action, side, states, group, tag, name });
+            }
+        }
+        let how = Configuring::Delete;
+        self.ask(QueueConfigure { call: CALL, version: 0, partition: 0, how, name, policy: b"" });
+        self.mind.known[place.0] = None;
     }
 
     /// Gives the band's namespace a quota in some shard, or takes it away.
@@ -261,7 +279,7 @@ impl Hand {
         self.ask(QueueConfigure { call: CALL, version, partition: place.1, how, name, policy });
     }
 
-    fn schedule(&mut self, place: Place, when: &[u8]) {
+    fn schedule(&mut self, place: Place, (when, zone): (&str, &str)) {
         let missed = self.one_of(&[Missed::Skip, Missed::Once, Missed::All]);
         let (name, label, payload) = (&place.name(), b"beat", &self.payload());
         self.ask(QueueSchedule {
@@ -270,8 +288,8 @@ impl Hand {
             missed,
             name,
             label,
-            when,
-            zone: b"",
+            when: when.as_bytes(),
+            zone: zone.as_bytes(),
             payload,
         });
     }
@@ -392,7 +410,7 @@ impl Hand {
                 self.set(place.0, 0, policy);
             }
             (0, _) => self.mind.known[place.0] = Some((it.version, it.policy)),
-            // No topic is deleted here, so a policy that was read earlier may be adopted.
+            // No topic of several partitions is deleted here, so a policy that was read earlier may be adopted.
             (_, Some((version, policy))) if it.version < version && place.1 < policy.partitions => {
                 self.configure(place, version, policy)
             }

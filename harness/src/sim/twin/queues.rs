@@ -1,11 +1,20 @@
 //! A shard's queues, as the twin has them: one list of all messages.
 
 use super::{Answer, Ask, Id, Message, Place, Span, Token, Twin, Wait};
+use crate::sim::topics::Room;
 use wire::Code;
+use wire::message::QueuePush;
+use wire::queues::Draft;
 
 impl Twin {
-    pub(super) fn push(&mut self, queue: &[u8], priority: u8, value: u64) -> Answer {
-        let (id, place, queue) = (self.token(), Place::Ready, queue.to_vec());
+    pub(super) fn push(&mut self, m: &QueuePush<'_>) -> Answer {
+        // Only beside topics is room short.
+        let room = self.judge.as_ref().map_or(Room::AMPLE, |it| Room::of(&it.shadow, m.name));
+        if let Some(code) = room.refuses(Draft::of(m.payload).body(0).bytes() as u64) {
+            return Answer::Refused(code, None);
+        }
+        let (priority, value) = (m.priority, super::number(m.payload));
+        let (id, place, queue) = (self.token(), Place::Ready, m.name.to_vec());
         self.made += 1;
         let (number, delivery) = (self.made, 0);
         let message = Message { queue, id, number, priority, value, delivery, place };
