@@ -51,6 +51,7 @@ impl Partition {
             QueueRequest::QueueMark(_) if !self.has_position() => self.room.refuses_rows(),
             QueueRequest::QueueChange(it)
                 if it.action == Action::Delay
+                    && self.is_there()
                     && (it.amount > 0 || it.states & Stage::Ready.bit() > 0) =>
             {
                 self.room.refuses_rows()
@@ -83,6 +84,12 @@ impl Partition {
             }
             _ => return Ok(None),
         }))
+    }
+
+    /// A plain queue that has nothing is not there. What asks to change it does nothing, and needs no room (seed 8880).
+    fn is_there(&self) -> bool {
+        let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == Side::Live);
+        self.version > 0 || is_awaited || self.room.has_rows()
     }
 
     fn has_position(&self) -> bool {

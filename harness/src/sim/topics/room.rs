@@ -30,6 +30,10 @@ impl Room {
         }
     }
 
+    pub fn has_rows(&self) -> bool {
+        self.rows.0 > 0
+    }
+
     /// The room for a tick, which does not count its own schedule.
     pub fn of_tick(self) -> Room {
         Room {
