@@ -6,6 +6,7 @@
 //! orders may depend on one, nor what a snapshot says; only in which order it says it.
 
 use super::snapshot::Slice;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 
@@ -25,11 +26,16 @@ pub(super) trait Slots: IndexMut<u32> {
 
 /// Rows of one size by slot.
 pub(super) struct Slab<T> {
-    chunks: Vec<Vec<Cell<T>>>,
+    /// Each is whole from its birth: the way to a row has one bound to check.
+    chunks: Vec<Box<Chunk<T>>>,
+    /// How many were used so far. Those behind are free, and on no list.
+    slots: u32,
     /// The slot that was freed last, or [`NIL`].
     free: u32,
     len: u32,
 }
+
+type Chunk<T> = [Cell<T>; CHUNK_ROWS as usize];
 
 enum Cell<T> {
     Row(T),
@@ -39,7 +45,7 @@ enum Cell<T> {
 
 impl<T> Slab<T> {
     pub(super) const fn new() -> Slab<T> {
-        Slab { chunks: Vec::new(), free: NIL, len: 0 }
+        Slab { chunks: Vec::new(), slots: 0, free: NIL, len: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -48,8 +54,7 @@ impl<T> Slab<T> {
 
     /// How many slots were used so far: every row's slot is below.
     pub(super) fn slots(&self) -> usize {
-        let last = self.chunks.last().map_or(0, Vec::len);
-        self.chunks.len().saturating_sub(1) * CHUNK_ROWS as usize + last
+        self.slots as usize
     }
 
     /// Frees the last rows, each once `empty` has emptied it of what it holds itself and spent what that
@@ -59,15 +64,15 @@ impl<T> Slab<T> {
         slice: &mut Slice,
         empty: fn(&mut T, &mut Slice) -> bool,
     ) -> bool {
-        while let Some(chunk) = self.chunks.last_mut() {
-            if let Some(Cell::Row(row)) = chunk.last_mut()
+        while let Some(last) = self.slots.checked_sub(1) {
+            let cell = self.cell_mut(last);
+            if let Cell::Row(row) = cell
                 && !empty(row, slice)
             {
                 return false;
             }
-            if chunk.pop().is_none() {
-                self.chunks.pop();
-            }
+            (*cell, self.slots) = (Cell::Free(NIL), last);
+            self.chunks.truncate(last.div_ceil(CHUNK_ROWS) as usize);
             if !slice.spend(1, 0) {
                 return false;
             }
@@ -75,30 +80,30 @@ impl<T> Slab<T> {
         true
     }
 
+    #[inline]
     pub(super) fn insert(&mut self, row: T) -> u32 {
-        self.len += 1;
-        if self.free != NIL {
-            let slot = self.free;
-            let cell = self.cell_mut(slot);
-            let Cell::Free(next) = *cell else { unreachable!("a slot on the free list is free") };
-            *cell = Cell::Row(row);
-            self.free = next;
-            return slot;
-        }
-        if self.chunks.last().is_none_or(|c| c.len() == CHUNK_ROWS as usize) {
-            self.chunks.push(Vec::with_capacity(CHUNK_ROWS as usize));
-        }
-        let chunks = u32::try_from(self.chunks.len()).expect("limits keep rows under 2^32");
-        let chunk = self.chunks.last_mut().expect("a chunk with room was just made sure of");
-        let slot = (chunks - 1)
-            .checked_mul(CHUNK_ROWS)
-            .and_then(|first| first.checked_add(chunk.len() as u32))
-            .expect("limits keep rows under 2^32");
-        assert!(slot != NIL, "limits keep rows under 2^32");
-        chunk.push(Cell::Row(row));
+        let slot = if self.free == NIL { self.unused() } else { self.free };
+        let cell = self.cell_mut(slot);
+        let Cell::Free(next) = *cell else { unreachable!("a slot on the free list is free") };
+        *cell = Cell::Row(row);
+        (self.free, self.len) = (next, self.len + 1);
         slot
     }
 
+    /// A slot that was never used.
+    fn unused(&mut self) -> u32 {
+        assert_eq!(self.len, self.slots, "one that was freed is used first");
+        assert!(self.slots < NIL, "limits keep rows under 2^32");
+        if self.slots.is_multiple_of(CHUNK_ROWS) {
+            let cells: Vec<_> = (0..CHUNK_ROWS).map(|_| Cell::Free(NIL)).collect();
+            let Ok(chunk) = cells.try_into() else { unreachable!("they are so many") };
+            self.chunks.push(chunk);
+        }
+        self.slots += 1;
+        self.slots - 1
+    }
+
+    #[inline]
     pub(super) fn remove(&mut self, slot: u32) -> T {
         let free = self.free;
         match core::mem::replace(self.cell_mut(slot), Cell::Free(free)) {
@@ -114,7 +119,7 @@ impl<T> Slab<T> {
     /// The row at `slot`, if there is one.
     pub(super) fn get(&self, slot: u32) -> Option<&T> {
         let chunk = self.chunks.get((slot / CHUNK_ROWS) as usize)?;
-        match chunk.get((slot % CHUNK_ROWS) as usize)? {
+        match &chunk[(slot % CHUNK_ROWS) as usize] {
             Cell::Row(row) => Some(row),
             Cell::Free(_) => None,
         }
@@ -122,7 +127,7 @@ impl<T> Slab<T> {
 
     /// Every row with its slot.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
-        let cells = (0..).zip(self.chunks.iter().flatten());
+        let cells = (0..).zip(self.chunks.iter().flat_map(|chunk| chunk.iter()));
         cells.filter_map(|(slot, cell)| match cell {
             Cell::Row(row) => Some((slot, row)),
             Cell::Free(_) => None,
