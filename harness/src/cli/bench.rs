@@ -149,6 +149,9 @@ impl Bench {
             ..ClusterReport::default()
         };
         let floors = FloorMeter::new(floor_dir, config.nodes, writer, floor_length);
+        let stalls = floors.stalls(usable_cpus().len()).map_err(Failure::Floor)?;
+        let notes = Vec::from_iter((!stalls.each.is_empty()).then(|| stalls.to_string()));
+        notes.iter().for_each(|note| eprintln!("warning: {note}"));
         let (cluster, _containers) = match runner {
             Runner::Nothing => (None, None),
             Runner::Local => (Some(Cluster::start(config)?), None),
@@ -180,7 +183,7 @@ impl Bench {
             disk,
             flags,
             scenarios: Vec::new(),
-            notes: Vec::new(),
+            notes,
         })
     }
 

@@ -13,7 +13,7 @@
 //! (echo + append), its floor rate the smaller of the two rates. A read's floor is the echo.
 //!
 //! Where a scenario pauses, processors and the disk fall asleep in between. Its floor p50 is taken a second time, with such pauses.
-//! That one explains; targets go by the first.
+//! That one explains, as the machine's [`stalls`] do; targets go by the first.
 //!
 //! # Left out
 //!
@@ -22,16 +22,18 @@
 
 pub mod appends;
 pub mod echo;
+pub mod stalls;
 
 use crate::scenario::{DELIVERY_PAUSE, Scenario, Step};
 use appends::Appends;
 use echo::{Echo, EchoConfig};
 use engine::edge::wal::Writer;
 use serde::Serialize;
+use stalls::Stalls;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use wire::HEADER_BYTES;
 use wire::message::{
     CacheGet, CachePut, Delivery, Done, LockAcquire, LockAcquireFor, LockRelease, QueueAck,
@@ -65,6 +67,8 @@ pub struct Floor {
 
 /// The largest append, in bytes: an appender's segment.
 const APPEND_BYTES_MAX: usize = 16 << 20;
+/// An append of a node under load, about.
+const APPEND_BYTES_BUSY: usize = 64 << 10;
 
 /// Measures floors, each thing once.
 pub struct FloorMeter {
@@ -122,6 +126,18 @@ impl FloorMeter {
             floor.rested_p50_us = Some(self.rested(sizes)?);
         }
         Ok(floor)
+    }
+
+    /// How the machine stands still while so many processors are busy, and all nodes append.
+    ///
+    /// # Errors
+    /// When the ring or the disk fails.
+    pub fn stalls(&self, processors: usize) -> io::Result<Stalls> {
+        let (FloorMeter { dir, nodes, writer, length, .. }, begun) = (self, Instant::now());
+        let append =
+            || appends::measure(dir, *nodes, *writer, APPEND_BYTES_BUSY, Duration::ZERO, *length);
+        let (appended, stalls) = stalls::beside(processors, || begun.elapsed(), append);
+        appended.map(|_| stalls)
     }
 
     /// The floor p50 of a write, with a pause before each of its parts.
