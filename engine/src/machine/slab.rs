@@ -27,15 +27,13 @@ pub(super) trait Slots: IndexMut<u32> {
 /// Rows of one size by slot.
 pub(super) struct Slab<T> {
     /// Each is whole from its birth: the way to a row has one bound to check.
-    chunks: Vec<Box<Chunk<T>>>,
+    chunks: Vec<Box<[Cell<T>; CHUNK_ROWS as usize]>>,
     /// How many were used so far. Those behind are free, and on no list.
     slots: u32,
     /// The slot that was freed last, or [`NIL`].
     free: u32,
     len: u32,
 }
-
-type Chunk<T> = [Cell<T>; CHUNK_ROWS as usize];
 
 enum Cell<T> {
     Row(T),
