@@ -42,6 +42,7 @@ pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Told
     text(on, "push slip", 2);
     // The last argument is empty.
     text(on, "push slip ", 2);
+    text(on, "push slip x --priority 256", 2);
     let id = text(on, "push slip -", 0);
     text(on, "cancel slip", 2);
     assert_eq!(text(on, "purge slip --tag ", 0), "0 purged");

@@ -130,6 +130,23 @@ fn a_backlog_ends_at_its_share_of_the_disk_and_rot_is_mended_that_nobody_reads()
     Ok(())
 }
 
+#[test]
+fn a_node_warns_of_its_memory_before_it_refuses_a_push() -> Told {
+    let flags = ["--queue-memory", "1MiB"].map(String::from).into();
+    let config = ClusterConfig { shards: Some(1), flags, ..three_nodes("tight") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let topic = Servers(servers(&cluster)).topic("hog", Policy { partitions: 1, ..FEW })?;
+    let send = || topic.send_all(["x"; 900]).wait()?.remove(0);
+    let has_warned = || (1..=3).any(|node| cluster.log_tail(node).contains("raise --queue-memory"));
+    assert!(!has_warned());
+    // 82 in 100 of what rows may take.
+    (0..15).try_for_each(|_| send().map(drop))?;
+    until(|| Ok(has_warned()));
+    assert_eq!((0..3).find_map(|_| code(send())), Some(Code::QueueMemory));
+    cluster.stop().expect("the nodes stop");
+    Ok(())
+}
+
 fn payload(number: u32) -> Vec<u8> {
     format!("{number:08}").repeat(128).into_bytes()
 }

@@ -3,7 +3,7 @@
 //! A quota of processor time, a container's or a hypervisor's, stops everything for the rest of its period once it is spent.
 //! A virtual disk may be paid from the same quota. Every request that is under way then waits as long.
 //!
-//! One thread for each processor reads the clock. A stall is a time in which none of them did.
+//! One thread for each processor reads the clock. A stall is a time in which none of them did. Other programs can cause one too.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,7 +54,7 @@ impl fmt::Display for Stalls {
         write!(
             f,
             "with processors and disk busy, and no node running, this machine stood still for {} of {} ms \
-             (stalls: {}, the longest {} ms). Requests under load will wait as long. A quota of processor time does that",
+             (stalls: {}, the longest {} ms). Latencies under load may show that. Look for a quota of processor time, or other programs",
             all.as_millis(),
             self.length.as_millis(),
             self.each.len(),
