@@ -318,6 +318,7 @@ fn serve(mut node: Node) -> Result<(), Failure> {
         plane: Arc::downgrade(&plane),
         dir: Arc::clone(&node.dir),
         manifest,
+        segments_max: node.config.segments_max,
         nodes,
         stop: node.stop,
         // One for the hand-over, and one for an election if that fails.

@@ -112,6 +112,8 @@ pub struct Setup {
     pub dir: Arc<DataDir>,
     /// Its manifest.
     pub manifest: Manifest,
+    /// How many segments a journal may have.
+    pub segments_max: u32,
     /// The cluster's nodes as they are known at the start.
     pub nodes: Meta,
     /// Whether the node is to stop.
@@ -171,15 +173,13 @@ async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<
 }
 
 async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
-    let Setup { inbox, facts, plane, dir, manifest, nodes, stop, resign_within } = setup;
+    let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, resign_within } =
+        setup;
     let node = facts.node;
     let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes));
-    let works = Works {
-        data_dir: dir.path().to_owned(),
-        writer: manifest.writer,
-        segment_bytes: manifest.segment_bytes,
-    };
+    let Manifest { writer, segment_bytes, .. } = manifest;
+    let works = Works { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let (segments, maker) = match works.start_segments(cores.clone()) {
         Ok(started) => started,
         Err(e) => return Some(Fatal::JournalWrite(format!("no thread for segments: {e}"))),

@@ -9,7 +9,7 @@ use super::super::wal::{self, Writer, segments};
 use super::{Cores, FULL_REST, State};
 use crate::effects::SnapshotPart;
 use crate::ids::{GroupId, Index};
-use crossbeam::channel::{Receiver, Sender};
+use crossbeam::channel::{Receiver, Select, Sender};
 use glommio::Task;
 use glommio::channels::local_channel::{self, LocalReceiver, LocalSender};
 use std::collections::BTreeMap;
@@ -47,6 +47,7 @@ pub struct Works {
     pub data_dir: PathBuf,
     pub writer: Writer,
     pub segment_bytes: u64,
+    pub segments_max: u32,
 }
 
 impl Works {
@@ -62,8 +63,8 @@ impl Works {
     fn make_segments(&self, wanted: &Receiver<Slot>, cores: &Cores) {
         for (engine, slot) in wanted {
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
-            let prepare =
-                || segments::prepare(&path, self.segment_bytes, self.writer, Pace::Gently);
+            let pace = Pace::Gently { is_urgent: &|| self.is_urgent(slot, wanted) };
+            let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             if let Err(e) = files::patiently("a segment", prepare) {
                 // Its engine would wait for ever.
                 cores.fail(engine, wal::fatal(&path, &e));
@@ -75,6 +76,14 @@ impl Works {
                 std::thread::sleep(FULL_REST);
             }
         }
+    }
+
+    /// Whether a segment is needed soon: the next one is wanted, which is when the one before it was opened, or the node stops.
+    /// Behind the last one none is wanted that would say so.
+    fn is_urgent(&self, slot: u32, wanted: &Receiver<Slot>) -> bool {
+        let mut news = Select::new();
+        news.recv(wanted);
+        slot + 1 >= self.segments_max || news.try_ready().is_ok()
     }
 
     /// Starts the task that writes and removes snapshots, in the order in which it is told.
@@ -172,5 +181,24 @@ fn cannot_save(engine_dir: &Path, group: GroupId, e: &io::Error) -> Fatal {
     match e.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Fatal::DiskFull(text),
         _ => Fatal::SnapshotWrite(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_segment_is_urgent_as_the_last_one_before_another_and_at_a_stop() {
+        let (data_dir, writer) = (PathBuf::new(), Writer::Direct);
+        let works = Works { data_dir, writer, segment_bytes: 1 << 20, segments_max: 12 };
+        let (wants, wanted) = crossbeam::channel::bounded(1);
+        assert_eq!([10, 11].map(|slot| works.is_urgent(slot, &wanted)), [false, true]);
+        wants.send((0, 3)).unwrap();
+        assert!(works.is_urgent(2, &wanted));
+        wanted.recv().unwrap();
+        assert!(!works.is_urgent(3, &wanted));
+        drop(wants);
+        assert!(works.is_urgent(3, &wanted));
     }
 }

@@ -12,10 +12,12 @@ use std::time::Duration;
 
 /// Segments that a fresh directory has.
 pub const SEGMENTS_MIN: u32 = 2;
-/// How long a gentle maker rests after each [`ZERO_BYTES`].
+/// How long a gentle maker rests after each piece.
 const GENTLE_REST: Duration = Duration::from_millis(4);
 /// How much is zeroed by one direct write, in bytes.
 const ZERO_BYTES: usize = 1 << 20;
+/// The same while there is much time.
+const ZERO_BYTES_EARLY: usize = 64 << 10;
 /// How much the kernel is asked to read ahead at a time, in bytes: more it may ignore.
 const AHEAD_BYTES: u64 = 128 << 10;
 /// What a read fails with where the disk, or a checksum of the file system, says that the bytes are lost.
@@ -99,20 +101,38 @@ pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Resu
 }
 
 /// How fast a segment is made.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Pace {
+#[derive(Clone, Copy)]
+pub enum Pace<'a> {
     /// As fast as the disk can: somebody waits.
     AtOnce,
-    /// With a rest after each [`ZERO_BYTES`], so that the journals' writes come through: the segment is
-    /// wanted ahead of its time.
-    Gently,
+    /// With a rest after each piece, so that the journals' writes come through: the segment is wanted ahead of its time.
+    Gently {
+        /// Whether that time is near. Until then the pieces are small: a journal's sync waits for the last one.
+        is_urgent: &'a dyn Fn() -> bool,
+    },
 }
 
-impl Pace {
-    fn rest(self) {
-        if self == Pace::Gently {
-            std::thread::sleep(GENTLE_REST);
+impl Pace<'_> {
+    /// Has so many bytes written, piece by piece. `write` is told where, and how many.
+    pub(super) fn fill(
+        self,
+        bytes: u64,
+        mut write: impl FnMut(u64, usize) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut at = 0;
+        while at < bytes {
+            let piece = match self {
+                Pace::Gently { is_urgent } if !is_urgent() => ZERO_BYTES_EARLY,
+                Pace::Gently { .. } | Pace::AtOnce => ZERO_BYTES,
+            };
+            let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(piece);
+            write(at, length)?;
+            at += length as u64;
+            if matches!(self, Pace::Gently { .. }) {
+                std::thread::sleep(GENTLE_REST);
+            }
         }
+        Ok(())
     }
 }
 
@@ -121,7 +141,7 @@ impl Pace {
 ///
 /// # Errors
 /// When the disk is full or broken. What is left is no segment.
-pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace) -> io::Result<()> {
+pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
     assert!(bytes > 0, "a segment has pages");
     assert_eq!(bytes % PAGE_BYTES as u64, 0, "a segment is whole pages");
     let made = path.with_extension("tmp");
@@ -224,7 +244,7 @@ enum Zeroed {
 }
 
 /// Fills with zeros around the page cache, where the file system can.
-fn zero_direct(path: &Path, bytes: u64, pace: Pace) -> io::Result<Zeroed> {
+fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
     let file = match file {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return Ok(Zeroed::No),
@@ -232,30 +252,20 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace) -> io::Result<Zeroed> {
     };
     // A mapping begins on a page, as direct writes want.
     let zeros = MmapMut::map_anon(ZERO_BYTES)?;
-    for at in (0..bytes).step_by(ZERO_BYTES) {
-        let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(ZERO_BYTES);
-        match file.write_all_at(&zeros[..length], at) {
-            Err(error) if at == 0 && error.raw_os_error() == Some(libc::EINVAL) => {
-                return Ok(Zeroed::No);
-            }
-            other => other?,
-        }
-        pace.rest();
+    match pace.fill(bytes, |at, length| file.write_all_at(&zeros[..length], at)) {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(Zeroed::No),
+        filled => filled.map(|()| Zeroed::Yes),
     }
-    Ok(Zeroed::Yes)
 }
 
 /// Fills with zeros through the page cache, in small folios, and leaves them there for the map.
-fn zero_buffered(file: &File, bytes: u64, pace: Pace) -> io::Result<()> {
+fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     forget(file);
     advise(file, 0, 0, libc::POSIX_FADV_RANDOM);
-    for at in (0..bytes).step_by(PAGE_BYTES) {
-        file.write_all_at(&[0; PAGE_BYTES], at)?;
-        if (at + PAGE_BYTES as u64).is_multiple_of(ZERO_BYTES as u64) {
-            pace.rest();
-        }
-    }
-    Ok(())
+    pace.fill(bytes, |at, length| {
+        let mut pages = (at..at + length as u64).step_by(PAGE_BYTES);
+        pages.try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at))
+    })
 }
 
 /// Gives a file exactly `bytes` of room.
