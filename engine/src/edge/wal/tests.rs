@@ -248,7 +248,7 @@ fn a_segment_made_anew_is_zeros_and_can_be_written() {
 fn a_segment_is_made_in_small_pieces_until_it_is_urgent() {
     let pieces = std::cell::RefCell::new(Vec::new());
     let pace = segments::Pace::Gently { is_urgent: &|| pieces.borrow().len() >= 2 };
-    let write = |at, length| {
+    let write = |at: u64, length: usize| {
         pieces.borrow_mut().push((at >> 10, length >> 10));
         Ok(())
     };
