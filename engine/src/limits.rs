@@ -191,9 +191,7 @@ pub const KEPT_LATE_MS_MAX: u64 = 100;
 pub const KEPT_ENDED_STEP_MAX: usize = 8;
 /// Messages or transitions that one call or read looks at.
 pub const MESSAGES_LOOKED_MAX: usize = 1024;
-/// The oldest messages of a queue, by which its consumers and groups are shown.
-pub const MESSAGES_TALLIED_MAX: usize = 4096;
-/// Groups or schedules that one read shows.
+/// Schedules that one read shows.
 pub const QUEUE_ROWS_SHOWN_MAX: usize = 64;
 /// Transitions of messages that a replica remembers: the last.
 pub const TRANSITIONS_MAX: usize = 4096;

@@ -53,6 +53,7 @@ fn topics_keep_their_promises_through_the_library_and_the_tool() {
             queue_tool::work_kills_all_of_a_command_whose_message_is_gone_and_fails,
             queue_tool::work_lets_its_command_finish_after_a_signal,
             a_replay_goes_on_behind_its_committed_position,
+            all_groups_and_consumers_are_seen_behind_a_backlog,
             schedules_tick_by_interval_and_by_cron_in_a_zone,
             the_outbox_the_worker_and_the_redrive_mail_each_order_once,
             queue_tool::the_tool_follows_a_message_from_its_push_to_its_replay,
@@ -279,6 +280,23 @@ fn what_a_consumer_has_not_handed_out_goes_back_uncounted(on: &Servers) -> Told 
         until(|| topic.stats().wait().map(|it| (it.total.ready, it.total.waiters) == (left, 0)));
     }
     assert_eq!(take(&topic)?.failures, 0);
+    Ok(())
+}
+
+fn all_groups_and_consumers_are_seen_behind_a_backlog(on: &Servers) -> Told {
+    let topic = on.topic("behind", Policy { partitions: 1, ..FEW })?;
+    for _ in 0..5 {
+        topic.send_all((0..900).map(|_| Outgoing::new("old").priority(255))).wait()?;
+    }
+    topic.send_all((0..600).map(|n| Outgoing::new("new").group(format!("{n}")))).wait()?;
+    let other = on.client().topic("behind");
+    let _held = [take(&topic)?, take(&other)?, take(&other)?];
+
+    let mut consumers: Vec<_> = topic.consumers().wait()?.values().map(|it| it.messages).collect();
+    consumers.sort_unstable();
+    assert_eq!(consumers, [1, 2]);
+    let groups: Vec<_> = topic.groups().wait()?.values().map(|it| it.messages).collect();
+    assert_eq!(groups, [1; 600]);
     Ok(())
 }
 

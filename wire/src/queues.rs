@@ -241,7 +241,7 @@ row::rows! {
         number: u64,
         /// How many there are.
         messages: u64,
-        /// Of a consumer or a group: the age of the oldest, in milliseconds.
+        /// The age of a consumer's oldest, or of the first that waits in a group, in milliseconds.
         oldest_ms: u64,
         /// Of a group: how long its messages waited lately, in microseconds.
         dwell_us: u64,
@@ -412,6 +412,12 @@ impl Quota {
         creates: true,
         policy: Policy::DEFAULT,
     };
+}
+
+impl Tally<'_> {
+    /// Of nothing. In a page it says that the leader has changed: the list begins anew behind it.
+    pub const NONE: Tally<'static> =
+        Tally { number: 0, messages: 0, oldest_ms: 0, dwell_us: 0, name: &[] };
 }
 
 impl Totals {

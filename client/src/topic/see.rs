@@ -34,7 +34,7 @@ pub struct Stats {
 pub struct Share {
     /// How many there are.
     pub messages: u64,
-    /// Of a consumer or a group: the age of the oldest.
+    /// The age of a consumer's oldest, or of the first that waits in a group.
     pub oldest: Duration,
     /// Of a group: how long its messages waited lately.
     pub dwell: Duration,
@@ -148,12 +148,12 @@ impl Topic {
         self.shares(Shown::Priorities, |tally| tally.number)
     }
 
-    /// What is in flight, by a number that stands for the consumer's session.
+    /// What is in flight, by a number that stands for the consumer's session. Many are counted in several reads, while they come and go.
     pub fn consumers(&self) -> Several<BTreeMap<u64, Share>> {
         self.shares(Shown::Consumers, |tally| tally.number)
     }
 
-    /// The groups of the oldest messages of each partition.
+    /// All groups that have messages.
     pub fn groups(&self) -> Several<BTreeMap<Vec<u8>, Share>> {
         self.shares(Shown::Groups, |tally| tally.name.to_vec())
     }
@@ -191,10 +191,14 @@ impl Topic {
     ) -> Several<BTreeMap<K, Share>> {
         self.steps(|topic| async move {
             let partitions = topic.read().await?.policy.partitions;
-            let pages = all((0..partitions).map(|it| topic.show(it, shown, 0))).await?;
+            let firsts = all((0..partitions).map(|it| topic.show(it, shown, 0))).await?;
+            let mut pages = Vec::new();
+            for (partition, first) in (0..).zip(firsts) {
+                pages.extend(topic.tallies(partition, shown, first).await?);
+            }
             let mut shares = BTreeMap::<K, Share>::new();
             for page in &pages {
-                for tally in page.rows()? {
+                for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
                     share.messages += tally.messages;
                     share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
@@ -203,6 +207,19 @@ impl Topic {
             }
             Ok(shares)
         })
+    }
+
+    /// All pages of a partition's tallies from its first one on, as one leader gave them.
+    async fn tallies(&self, partition: u32, shown: Shown, first: Page) -> Result<Vec<Page>, Error> {
+        let mut pages = vec![first];
+        while let Some(cursor @ 1..) = pages.last().map(|it| it.cursor) {
+            let page = self.show(partition, shown, cursor).await?;
+            if page.rows()?.first() == Some(&Tally::NONE) {
+                pages.clear();
+            }
+            pages.push(page);
+        }
+        Ok(pages)
     }
 
     async fn transitions(

@@ -154,7 +154,8 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
 
         /// Shows how things stand with a queue, linearizably. Answered with [`QueueRows`].
         0x39 QueueShow<'a> "show queue": level 12, reads -> QueueRows {
-            /// Of transitions and schedules: where the page before ended; 0 = from the beginning.
+            /// Of consumers, groups, schedules and transitions: where the page before ended; 0 = from the beginning. A consumer's
+            /// tallies add up over pages. A tally of no messages voids those before it: the leader has changed.
             cursor: u64 = 0,
             /// 0 = its `Standing`; a `Tally` for each 1 = priority, 2 = consumer, 3 = group; 4 = each `Schedule`; 5 = each
             /// `Transition`; 6 = the `Quota` of its namespace.

@@ -6,20 +6,21 @@ use super::deliver::AnswerLoad;
 use super::memos::MemoKind;
 use super::messages::{MessageState, QueueMessage};
 use super::{Queue, Queues};
-use crate::limits::{MESSAGES_TALLIED_MAX, QUEUE_ROWS_SHOWN_MAX};
+use crate::limits::QUEUE_ROWS_SHOWN_MAX;
 use crate::machine::ledger::Ledger;
 use crate::machine::page::{ListPage, PageLimits};
-use crate::machine::slab::NIL;
 use crate::machine::{NOTHING, ReadAsk, ReadAt, View};
 use crate::status::MachineStatus;
 use crate::time::{Elapsed, millis};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Request;
+use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{QueueList, QueuePeek, QueueRequest, QueueRows, QueueShow};
 use wire::queues::{Body, Draft, Label, Row, Shown, Side, Standing, Tally};
 
 const LIST_LIMITS: PageLimits = PageLimits { slots: 1024, rows: 256, bytes: 64 << 10 };
+const TALLY_LIMITS: PageLimits = PageLimits { slots: 2048, ..LIST_LIMITS };
 
 /// A message, to be told to somebody.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,7 +118,7 @@ impl Queues {
         at: ReadAt,
     ) -> View<'static> {
         let (cursor, rows) = match Request::read(ask.kind, ask.body) {
-            Ok(Request::Queue(QueueRequest::QueueShow(it))) => self.show(ledger, &it, at.clock),
+            Ok(Request::Queue(QueueRequest::QueueShow(it))) => self.show(ledger, &it, at),
             Ok(Request::Queue(QueueRequest::QueueList(it))) => self.list(ledger, &it, at),
             _ => return NOTHING,
         };
@@ -144,8 +145,8 @@ impl Queues {
         (page.cursor, page.rows)
     }
 
-    fn show(&self, ledger: &Ledger, show: &QueueShow<'_>, now: Elapsed) -> (u64, Vec<u8>) {
-        let (name, mut cursor, mut out) = (show.name, 0, Vec::new());
+    fn show(&self, ledger: &Ledger, show: &QueueShow<'_>, at: ReadAt) -> (u64, Vec<u8>) {
+        let (name, now, mut cursor, mut out) = (show.name, at.clock, 0, Vec::new());
         match (show.shown, self.queues.find(name)) {
             (Shown::Quota, _) => self.quota(name).write(&mut out),
             (Shown::Standing, Some(queue)) => {
@@ -161,20 +162,14 @@ impl Queues {
             (_, None) => {}
             (Shown::Priorities, Some(queue)) => {
                 for (priority, messages) in BTreeMap::from_iter(self.queues[queue].depths.clone()) {
-                    Tally {
-                        number: priority.into(),
-                        messages,
-                        oldest_ms: 0,
-                        dwell_us: 0,
-                        name: &[],
-                    }
-                    .write(&mut out);
+                    Tally { number: priority.into(), messages, ..Tally::NONE }.write(&mut out);
                 }
             }
-            (Shown::Consumers | Shown::Groups, Some(queue)) => {
-                self.tallies(ledger, queue, show.shown, now)
-                    .values()
-                    .for_each(|it| it.write(&mut out));
+            (Shown::Consumers, Some(queue)) => {
+                return tallied(self.consumers(ledger, queue, show.cursor, at));
+            }
+            (Shown::Groups, Some(queue)) => {
+                return tallied(self.message_groups(queue, show.cursor, at));
             }
             (Shown::Schedules, Some(queue)) => {
                 let mut all = self.schedules.of(queue, show.cursor);
@@ -188,39 +183,36 @@ impl Queues {
         (cursor, out)
     }
 
-    /// The consumers or the groups of a queue's oldest messages.
-    fn tallies(
-        &self,
-        ledger: &Ledger,
-        queue: u32,
-        shown: Shown,
-        now: Elapsed,
-    ) -> BTreeMap<u64, Tally<'_>> {
+    /// A page of a queue's consumers: those of the messages in some of the shard's rows.
+    fn consumers(&self, ledger: &Ledger, queue: u32, cursor: u64, at: ReadAt) -> ListPage {
+        let slots = if self.queues[queue].counts.in_flight > 0 { self.dossiers.slots() } else { 0 };
         let mut tallies = BTreeMap::new();
-        for handle in self.queues[queue].backlog.from(0).take(MESSAGES_TALLIED_MAX) {
-            let first = Tally {
-                number: 0,
-                messages: 0,
-                oldest_ms: handle.age_us(now) / 1_000,
-                dwell_us: 0,
-                name: &[],
-            };
-            if shown == Shown::Consumers {
-                if let number @ 1.. = self.consumer(ledger, &self.message_of(queue, handle)) {
-                    tallies.entry(number).or_insert(Tally { number, ..first }).messages += 1;
-                }
-            } else if handle.group != NIL && tallies.len() < QUEUE_ROWS_SHOWN_MAX {
-                let group = &self.groups[handle.group];
-                let tally = Tally {
-                    messages: group.messages,
-                    dwell_us: group.dwell_us,
-                    name: group.name(),
-                    ..first
-                };
-                tallies.entry(group.pace.number).or_insert(tally);
+        let mut page = ListPage::read((cursor, at.tenure), slots, &TALLY_LIMITS, |slot, _| {
+            if let Some(dossier) = self.dossiers.get(slot).filter(|it| it.queue == queue)
+                && let number @ 1.. = self.consumer(ledger, &self.message_at(slot))
+            {
+                let tally = tallies.entry(number).or_insert(Tally { number, ..Tally::NONE });
+                tally.messages += 1;
+                tally.oldest_ms = tally.oldest_ms.max(dossier.handle.age_us(at.clock) / 1_000);
             }
-        }
-        tallies
+        });
+        tallies.values().for_each(|it| it.write(&mut page.rows));
+        page
+    }
+
+    /// A page of a queue's groups that have messages.
+    fn message_groups(&self, queue: u32, cursor: u64, at: ReadAt) -> ListPage {
+        let slots = if self.queues[queue].groups > 0 { self.groups.slots() } else { 0 };
+        ListPage::read((cursor, at.tenure), slots, &TALLY_LIMITS, |slot, out| {
+            if let Some(it) =
+                self.groups.get(slot).filter(|it| it.queue == queue && it.messages > 0)
+            {
+                let first = it.line.first().map(|id| self.message(queue, id).handle);
+                let oldest_ms = first.map_or(0, |first| first.age_us(at.clock) / 1_000);
+                let (messages, dwell_us, name) = (it.messages, it.dwell_us, it.name());
+                Tally { number: 0, messages, oldest_ms, dwell_us, name }.write(out);
+            }
+        })
     }
 
     fn standing<'q>(&self, ledger: &Ledger, row: &'q Queue, now: Elapsed) -> Standing<'q> {
@@ -270,4 +262,11 @@ impl Queues {
             ..others
         }
     }
+}
+
+/// The cursor and the rows of a page of tallies.
+fn tallied(page: ListPage) -> (u64, Vec<u8>) {
+    assert!(page.rows.len() < VALUE_BYTES_MAX, "a page fits an answer");
+    let anew = if page.anew == 1 { Tally::NONE.to_bytes() } else { Vec::new() };
+    (page.cursor, [anew, page.rows].concat())
 }

@@ -5,7 +5,7 @@ mod random;
 use super::kit::*;
 use crate::entry::kind;
 use crate::level::Level;
-use crate::machine::{Applied, Machine, Outcome, QueueRoom, Strike, View};
+use crate::machine::{Applied, Machine, Outcome, QueueRoom, ReadAsk, ReadAt, Strike, View};
 use wire::message::*;
 use wire::queues::*;
 use wire::{Call, Code, Request};
@@ -554,4 +554,26 @@ fn dead_letters_and_messages_for_later_keep_no_full_queue_from_delivering() {
     }
     kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 0, ..QueueRoom::UNSAID }.encode());
     assert_eq!(kit.drained(), "-1");
+}
+
+#[test]
+fn a_list_of_groups_has_only_its_queue_s_and_begins_anew_under_another_leader() {
+    let mut kit = Kit::topic(ONE, "");
+    let names: Vec<_> = (0..300_u32).map(u32::to_le_bytes).collect();
+    let drafts: Vec<_> = names.iter().map(|group| Draft { group, ..draft("-") }).collect();
+    for name in [b"other", NAME] {
+        assert_eq!(rows(kit.send(name, &drafts)).len(), 300);
+    }
+    let page = |cursor, tenure| {
+        let show = QueueShow { cursor, shown: Shown::Groups, name: NAME };
+        let (kind, ask) = body(QueueShow::KIND, |out| show.encode(out));
+        let (ask, at) = (ReadAsk { kind, body: &ask }, ReadAt { clock: kit.now, tenure });
+        let View::Answer { body, .. } = kit.machine.read(None, ask, at) else { panic!("shown") };
+        let page = QueueRows::decode(body.leak()).unwrap();
+        (page.cursor, Tally::each(page.rows).map(Result::unwrap).collect::<Vec<_>>())
+    };
+    let (cursor, first) = page(0, 1);
+    let (end, rest) = page(cursor, 1);
+    assert_eq!((end, first.len() + rest.len()), (0, 300));
+    assert_eq!(page(cursor, 2).1, [&[Tally::NONE], &first[..]].concat());
 }
