@@ -28,6 +28,7 @@ fn prometheus_has_data_for_each_panel_and_each_rule_and_likes_the_names() {
     let mut cluster = Cluster::start(three_nodes("monitoring")).expect("three nodes start");
     let (prometheus, client) =
         (Prometheus::of(&cluster), Client::connect(servers(&cluster)).unwrap());
+    client.topic("\"stays\"").send("x").wait().unwrap();
     let (begun, queries) = (Instant::now(), queries());
     assert!(queries.len() > 30, "the queries were not found");
     for query in queries {
@@ -39,8 +40,10 @@ fn prometheus_has_data_for_each_panel_and_each_rule_and_likes_the_names() {
     }
     let scraped = cluster.data_dir().join("scraped");
     for node in cluster.nodes() {
-        fs::write(&scraped, http_get(node.http, "/metrics", LONG).unwrap().1).unwrap();
-        promtool(&["check", "metrics"], File::open(&scraped).unwrap().into()).unwrap();
+        for path in ["/metrics", "/v1/metrics/queues"] {
+            fs::write(&scraped, http_get(node.http, path, LONG).unwrap().1).unwrap();
+            promtool(&["check", "metrics"], File::open(&scraped).unwrap().into()).unwrap();
+        }
     }
     drop((prometheus, client));
     cluster.stop().expect("the nodes stop");
@@ -59,7 +62,9 @@ fn queries() -> Vec<String> {
         .split(|c: char| !c.is_alphanumeric() && !"_:".contains(c))
         .filter(|it| it.contains("tercet_"));
     let known = [
-        "sum(up) == 3",
+        "sum(up) == 6",
+        r#"sum(tercet_topic_messages{topic='"stays"',state='ready'}) == 1"#,
+        "max(tercet_topic_oldest_message_seconds) > 0.5",
         "kind:tercet_request_duration_seconds:p50_1m{kind='CachePut'} > 0.00001 < 5",
     ];
     known.into_iter().chain(shown).chain(named).map(String::from).collect()

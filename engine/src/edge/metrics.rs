@@ -2,9 +2,10 @@
 //!
 //! Names are `tercet_<area>_<what>_<unit>`. Labels are numbers of the node's own parts (`core`,
 //! `engine`, `group`, `peer`) and words of a fixed set; a user's name is never one, since that would
-//! make a time series for each.
+//! make a time series for each. Who wants that asks for [`topics`].
 
 mod exposition;
+pub mod topics;
 
 pub use exposition::Exposition;
 
@@ -20,12 +21,12 @@ use std::fmt;
 
 /// All metrics, as OpenMetrics.
 pub fn text(facts: &Facts, gathered: &Gathered) -> String {
+    written(Scrape { facts: facts.clone(), gathered: gathered.clone(), process: Process::now() })
+}
+
+fn written(metrics: impl Collector) -> String {
     let mut registry = Registry::with_prefix("tercet");
-    registry.register_collector(Box::new(Scrape {
-        facts: facts.clone(),
-        gathered: gathered.clone(),
-        process: Process::now(),
-    }));
+    registry.register_collector(Box::new(metrics));
     let mut out = String::with_capacity(32 << 10);
     encode(&mut out, &registry).expect("a String takes all that is written");
     out

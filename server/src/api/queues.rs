@@ -3,6 +3,7 @@
 //! A pop without a session receives by the gateway's own, which outlives its node by ten minutes. The receipt names the session. So
 //! any node settles it.
 
+mod metrics;
 mod steer;
 
 use super::Problem;
@@ -71,6 +72,7 @@ pub fn routes() -> Vec<Route> {
         ),
     ];
     routes.extend(steer::routes());
+    routes.push(metrics::route());
     routes
 }
 

@@ -4,7 +4,7 @@ use super::numbers::PAGE;
 use super::pages::{cells, hold, lines, read, table};
 use clap::{Arg, CommandFactory};
 use engine::edge::config::{Arguments, Config, Settings};
-use engine::edge::metrics;
+use engine::edge::metrics::{self, topics::TopicScrape};
 use engine::edge::report::{Facts, Gathered, NoteCounts, Phase};
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
@@ -68,7 +68,7 @@ fn scraped() -> String {
         lacking: 0,
         nodes: Meta::founded(ClusterId([1; 16]), 1, [].into_iter()),
     };
-    metrics::text(&facts, &gathered)
+    metrics::text(&facts, &gathered) + &TopicScrape::default().text()
 }
 
 #[test]

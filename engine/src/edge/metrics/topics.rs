@@ -1,0 +1,85 @@
+//! Metrics of each queue and topic: the only ones that have a user's name as a label.
+
+use super::Families;
+use crate::ids::GroupId;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use std::fmt;
+use wire::queues::{Halt, Standing};
+
+/// What a scrape found.
+#[derive(Default, Debug)]
+pub struct TopicScrape {
+    /// A Raft group, a topic, and the sum of that topic's partitions in that group.
+    pub found: Vec<(GroupId, String, Standing<'static>)>,
+    /// Whether it ended at its limit.
+    pub is_cut: bool,
+}
+
+/// A name, what it counts, and where that stands.
+type TopicFamily = (&'static str, &'static str, fn(&Standing<'_>) -> f64);
+
+const GAUGES: [TopicFamily; 5] = [
+    ("topic_oldest_message_seconds", "Since the oldest live message was pushed", |it| {
+        it.oldest_ms as f64 / 1e3
+    }),
+    ("topic_message_bytes", "What the bodies of its live messages take", |it| it.bytes as f64),
+    ("topic_message_groups", "Groups of messages", |it| it.groups as f64),
+    ("topic_waiters", "Receives that wait", |it| it.waiters as f64),
+    (
+        "topic_halted",
+        "1 while a partition is paused, or halted by its breaker or its dead letters",
+        |it| f64::from(it.halt != Halt::No),
+    ),
+];
+
+const COUNTERS: [TopicFamily; 8] = [
+    ("topic_pushed", "Messages that came", |it| it.totals.pushed as f64),
+    ("topic_delivered", "Deliveries", |it| it.totals.delivered as f64),
+    ("topic_redelivered", "Deliveries that were not the first", |it| it.totals.redelivered as f64),
+    ("topic_acked", "Messages that were handled", |it| it.totals.acked as f64),
+    ("topic_buried", "Messages that became dead letters", |it| it.totals.buried as f64),
+    ("topic_expired", "Messages whose time to live ran out", |it| it.totals.expired as f64),
+    ("topic_duplicates", "Messages that were seen before", |it| it.totals.duplicates as f64),
+    ("topic_dwell_seconds", "How long messages waited for their first delivery", |it| {
+        it.totals.dwell_us as f64 / 1e6
+    }),
+];
+
+impl TopicScrape {
+    /// As OpenMetrics.
+    pub fn text(self) -> String {
+        super::written(self)
+    }
+}
+
+impl Collector for TopicScrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Families(encoder);
+        let rows = || {
+            self.found.iter().map(|(group, topic, it)| {
+                ([("topic", topic.clone()), ("group", group.to_string())], it)
+            })
+        };
+        let messages = rows().flat_map(|([topic, group], it)| {
+            let states = [
+                ("ready", it.ready),
+                ("in_flight", it.in_flight),
+                ("delayed", it.delayed),
+                ("dead", it.dead),
+                ("kept", it.kept),
+            ];
+            states.map(|(state, n)| {
+                ([topic.clone(), group.clone(), ("state", state.to_owned())], n as f64)
+            })
+        });
+        out.gauge("topic_messages", "Messages, by state", messages)?;
+        for (name, help, read) in GAUGES {
+            out.gauge(name, help, rows().map(|(labels, it)| (labels, read(it))))?;
+        }
+        for (name, help, read) in COUNTERS {
+            out.counter(name, help, rows().map(|(labels, it)| (labels, read(it))))?;
+        }
+        out.number("topic_scrape_cut", "1 when there may be more than are told", self.is_cut.into())
+    }
+}

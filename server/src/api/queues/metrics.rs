@@ -1,0 +1,58 @@
+//! Metrics of each queue and topic. A node tells of the shards that it leads: so its counters are one replica's, and only rise.
+
+use crate::api::Problem;
+use crate::api::route::{Ask, Reply, Route};
+use crate::api::values::{Name, Prefix};
+use engine::edge::http::{Answer, respond};
+use engine::edge::metrics::Exposition;
+use engine::edge::metrics::topics::TopicScrape;
+use hyper::StatusCode;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// A scrape ends once it has so many partitions.
+const SCRAPED_PARTITIONS_MAX: usize = 2_000;
+
+pub fn route() -> Route {
+    Route::new(
+        "GET /v1/metrics/queues",
+        "queue_metrics",
+        "Tells metrics of each queue and topic in the shards that this node leads, as Prometheus \
+         reads them. After 2,000 partitions it ends: narrow it by a prefix.",
+        scrape,
+    )
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Scraped {
+    /// Only those whose names begin so.
+    prefix: Option<Prefix>,
+}
+
+impl Reply for TopicScrape {
+    fn describe(_: &mut SchemaGenerator) -> Value {
+        let content = json!({ "text/plain": { "schema": { "type": "string" } } });
+        json!({ "200": { "description": "The metrics.", "content": content } })
+    }
+
+    fn answer(self) -> Answer {
+        respond(StatusCode::OK, Exposition::Text.media_type(), Exposition::Text.of(self.text()))
+    }
+}
+
+async fn scrape(ask: Ask, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
+    ask.gateway.has_room_for_answers()?;
+    let (node, topics) = (ask.gateway.serving()?, ask.gateway.client().await?.topics());
+    let (gathered, prefix) = ((node.gather)().await, it.prefix.unwrap_or_default().0);
+    let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
+    let led = groups.filter(|it| it.leader == Some(node.facts.node));
+    let (mut found, mut left) = (Vec::new(), SCRAPED_PARTITIONS_MAX);
+    for (group, shard) in led.filter_map(|it| Some((it.group, it.group.shard()?))) {
+        for stats in topics.list_some(prefix.clone(), vec![shard], left).await? {
+            left = left.saturating_sub(stats.partitions.len());
+            found.push((group, Name::of(&stats.name).to_string(), stats.total));
+        }
+    }
+    Ok(TopicScrape { found, is_cut: left == 0 })
+}
