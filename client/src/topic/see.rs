@@ -200,7 +200,9 @@ impl Topic {
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
-                    share.messages += tally.messages;
+                    // A group that emptied and came back between two reads is told twice.
+                    let before = if shown == Shown::Groups { 0 } else { share.messages };
+                    share.messages = before + tally.messages;
                     share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
                     share.dwell = share.dwell.max(Duration::from_micros(tally.dwell_us));
                 }

@@ -81,7 +81,7 @@ choice! {
         1 Priorities level 12,
         /// What is in flight, by consumer.
         2 Consumers level 12,
-        /// The groups of its oldest messages.
+        /// Its groups that have messages.
         3 Groups level 12,
         /// Its schedules.
         4 Schedules level 12,

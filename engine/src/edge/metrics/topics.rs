@@ -1,7 +1,7 @@
 //! Metrics of each queue and topic: the only ones that have a user's name as a label.
 
 use super::Families;
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Term};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
@@ -10,10 +10,23 @@ use wire::queues::{Halt, Standing};
 /// What a scrape found.
 #[derive(Default, Debug)]
 pub struct TopicScrape {
-    /// A Raft group, a topic, and the sum of that topic's partitions in that group.
-    pub found: Vec<(GroupId, String, Standing<'static>)>,
+    /// Each topic of each shard.
+    pub found: Vec<ScrapedTopic>,
     /// Whether it ended at its limit.
     pub is_cut: bool,
+}
+
+/// What one shard has of a topic.
+#[derive(Debug)]
+pub struct ScrapedTopic {
+    /// Its name.
+    pub name: String,
+    /// The shard's Raft group.
+    pub group: GroupId,
+    /// The leader's term. Followers count too: without this a leader that comes back would tell again what others have told.
+    pub term: Term,
+    /// The sum of its partitions there.
+    pub total: Standing<'static>,
 }
 
 /// A name, what it counts, and where that stands.
@@ -57,11 +70,11 @@ impl Collector for TopicScrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = Families(encoder);
         let rows = || {
-            self.found.iter().map(|(group, topic, it)| {
-                ([("topic", topic.clone()), ("group", group.to_string())], it)
+            self.found.iter().map(|it| {
+                ([("topic", it.name.clone()), ("group", it.group.to_string())], it.term, &it.total)
             })
         };
-        let messages = rows().flat_map(|([topic, group], it)| {
+        let messages = rows().flat_map(|([topic, group], _, it)| {
             let states = [
                 ("ready", it.ready),
                 ("in_flight", it.in_flight),
@@ -75,10 +88,13 @@ impl Collector for TopicScrape {
         });
         out.gauge("topic_messages", "Messages, by state", messages)?;
         for (name, help, read) in GAUGES {
-            out.gauge(name, help, rows().map(|(labels, it)| (labels, read(it))))?;
+            out.gauge(name, help, rows().map(|(labels, _, it)| (labels, read(it))))?;
         }
         for (name, help, read) in COUNTERS {
-            out.counter(name, help, rows().map(|(labels, it)| (labels, read(it))))?;
+            let counts = rows().map(|([topic, group], term, it)| {
+                ([topic, group, ("term", term.0.to_string())], read(it))
+            });
+            out.counter(name, help, counts)?;
         }
         out.number("topic_scrape_cut", "1 when there may be more than are told", self.is_cut.into())
     }

@@ -1,11 +1,11 @@
-//! Metrics of each queue and topic. A node tells of the shards that it leads: so its counters are one replica's, and only rise.
+//! Metrics of each queue and topic. A node tells of the shards that it leads, so all nodes together tell of each once.
 
 use crate::api::Problem;
 use crate::api::route::{Ask, Reply, Route};
 use crate::api::values::{Name, Prefix};
 use engine::edge::http::{Answer, respond};
 use engine::edge::metrics::Exposition;
-use engine::edge::metrics::topics::TopicScrape;
+use engine::edge::metrics::topics::{ScrapedTopic, TopicScrape};
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
@@ -43,15 +43,16 @@ impl Reply for TopicScrape {
 
 async fn scrape(ask: Ask, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
     ask.gateway.has_room_for_answers()?;
-    let (node, topics) = (ask.gateway.serving()?, ask.gateway.client().await?.topics());
-    let (gathered, prefix) = ((node.gather)().await, it.prefix.unwrap_or_default().0);
+    let (topics, prefix) = (ask.gateway.client().await?.topics(), it.prefix.unwrap_or_default().0);
+    let gathered = (ask.gateway.serving()?.gather)().await;
     let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
-    let led = groups.filter(|it| it.leader == Some(node.facts.node));
+    let led = groups.filter(|it| it.serves());
     let (mut found, mut left) = (Vec::new(), SCRAPED_PARTITIONS_MAX);
-    for (group, shard) in led.filter_map(|it| Some((it.group, it.group.shard()?))) {
+    for (group, term, shard) in led.filter_map(|it| Some((it.group, it.term, it.group.shard()?))) {
         for stats in topics.list_some(prefix.clone(), vec![shard], left).await? {
             left = left.saturating_sub(stats.partitions.len());
-            found.push((group, Name::of(&stats.name).to_string(), stats.total));
+            let name = Name::of(&stats.name).to_string();
+            found.push(ScrapedTopic { name, group, term, total: stats.total });
         }
     }
     Ok(TopicScrape { found, is_cut: left == 0 })
