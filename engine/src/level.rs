@@ -25,6 +25,7 @@
 //! | 11 | policies of namespaces, lines that agents own, reads from any replica, the roll of agents, snapshots of version 9 |
 //! | 12 | topics, groups, dead letters, schedules; pages of bodies; snapshots of version 10 |
 //! | 13 | queues are held to a share of the disk, and deliveries to the memory; snapshots of version 11 |
+//! | 14 | outages count for TTLs and delays; topic incarnations; the no-eviction policy; snapshots of version 12 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -54,7 +55,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(13);
+    pub const NEWEST: Level = Level(14);
     /// Before it neither snapshots nor manifests say their level.
     pub(crate) const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -89,6 +90,16 @@ impl Level {
     pub(crate) const TOPICS: Level = Level(12);
     /// From it on a backlog is held to the disk and its deliveries to the memory, and snapshots have it in runs.
     pub(crate) const BACKLOGS: Level = Level(13);
+    /// From this level on, TTLs and delays count the time for which the cluster was down.
+    pub(crate) const OUTAGES: Level = Level(14);
+    /// From this level on, the cache counts an entry's real size, and a namespace can forbid eviction.
+    pub(crate) const EVICTION: Level = Level(14);
+    /// From this level on, a topic has an incarnation, and servers bring its partitions to its policy.
+    pub(crate) const INCARNATIONS: Level = Level(14);
+    /// From this level on, a lock that a minimum hold time keeps closed can be broken.
+    pub(crate) const MINIMUM_HOLDS: Level = Level(14);
+    /// From this level on, a lost page costs only its own messages, and schedules carry their zone's transitions.
+    pub(crate) const SALVAGE: Level = Level(14);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

@@ -71,8 +71,10 @@ pub(super) const VERSION_OWNED: u32 = 9;
 pub(super) const VERSION_TOPICS: u32 = 10;
 /// Of snapshots with runs of messages.
 const VERSION_RUNS: u32 = 11;
+/// Of snapshots with the sum of outages, topic incarnations and the no-eviction policy.
+pub(super) const VERSION_OUTAGES: u32 = 12;
 /// Of the newest level's snapshots.
-pub(super) const VERSION: u32 = VERSION_RUNS;
+pub(super) const VERSION: u32 = VERSION_OUTAGES;
 /// Size of the checksum at the end.
 pub const TAIL_BYTES: usize = 4;
 /// Slots that are passed over at the cost of one row.
@@ -311,6 +313,7 @@ pub(super) fn skipped(slots: usize) -> usize {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::OUTAGES => VERSION_OUTAGES,
         level if level >= Level::BACKLOGS => VERSION_RUNS,
         level if level >= Level::TOPICS => VERSION_TOPICS,
         level if level >= Level::OWNED => VERSION_OWNED,
