@@ -39,6 +39,8 @@ pub struct Effects {
     /// The cluster's nodes have changed: tell the other engines of this node ([`News::Nodes`]), keep it in the
     /// manifest, and speak with those nodes from now on.
     pub nodes: Option<Vec<u8>>,
+    /// The engine's stamp, to be saved in place of the last one. It comes back in `Input::Started`, and may be lost.
+    pub stamp: Option<Vec<u8>>,
     /// The cluster is at a feature level that this node does not know: it must stop.
     pub outdated: Option<Outdated>,
     /// Frames for other engines of this node, by number: each `Input::Across` there. One may be lost.
@@ -190,6 +192,13 @@ pub enum Note {
         index: Index,
         /// Its size.
         bytes: u64,
+    },
+    /// The group was down, and its leader counts that time for TTLs and delays.
+    Outage {
+        /// The group.
+        group: GroupId,
+        /// The time that is counted.
+        lasted: Duration,
     },
     /// Sessions ended without being closed, in one turn.
     SessionsExpired {

@@ -6,6 +6,7 @@ mod clients;
 mod inspect;
 mod levels;
 mod nodes;
+mod outages;
 mod parcels;
 mod pushes;
 mod replicas;
@@ -23,6 +24,7 @@ use crate::level::{Kinds, Level};
 use crate::machine::Slice;
 use crate::machine::meta::Meta;
 use crate::open::{self, Placements};
+use crate::outage::BootId;
 use crate::raft::{Message, ReadMode};
 use crate::secret::Secret;
 use crate::shard::calls::Caller;
@@ -238,7 +240,14 @@ pub enum Input<'a> {
         /// Its bytes; none: it could not be read.
         file: Option<&'a [u8]>,
     },
-    /// What the calendar shows. Only schedules go by it.
+    /// The engine has just been opened. It follows the first [`Input::Calendar`], and precedes all else.
+    Started {
+        /// This boot of the host, if that is known.
+        boot: Option<BootId>,
+        /// The last `Effects::stamp` that was saved; empty if there is none.
+        stamp: &'a [u8],
+    },
+    /// The wall clock. Schedules use it, and so does the measure of an outage over a reboot.
     Calendar {
         /// Milliseconds since 1970.
         unix_ms: u64,
@@ -524,6 +533,7 @@ impl Engine {
                 self.with_shard(now, group, effects, |it, step| it.on_page_loaded(step, page, file))
             }
             Input::Calendar { unix_ms } => self.shared.calendar = Some((now, unix_ms)),
+            Input::Started { boot, stamp } => self.on_started(now, boot, stamp),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
             Input::Nodes { nodes } => self.on_siblings_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),

@@ -61,6 +61,8 @@ pub mod kind {
     pub const QUEUE_ROOM: Kind = Kind(0x8008);
     /// A schedule's tick has come: [`Strike`](crate::machine::Strike).
     pub const STRIKE: Kind = Kind(0x8009);
+    /// The group was down: its expiry clock ([`outage`](crate::outage)) shows at least this time from here on, u64.
+    pub const OUTAGE: Kind = Kind(0x800a);
     /// A node of the cluster, in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
     /// The cluster's birth, in the meta group.

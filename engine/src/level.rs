@@ -192,6 +192,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::COPIES => Level::COPIES,
         kind::EVICT => Level::CHOSEN,
         kind::QUEUE_ROOM | kind::STRIKE => Level::TOPICS,
+        kind::OUTAGE => Level::OUTAGES,
         #[cfg(any(test, feature = "simulator"))]
         kind::MAIL_WRITE => Level::OUTBOX,
         // It has a rule of its own: nobody appends one that raises the level past what it knows.

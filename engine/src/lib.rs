@@ -26,6 +26,7 @@ pub mod raft;
 pub mod machine;
 pub mod journal;
 mod peers;
+pub mod outage;
 pub mod timing;
 pub mod shard;
 pub mod effects;

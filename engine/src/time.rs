@@ -38,6 +38,16 @@ macro_rules! moment {
 }
 moment!(Time Elapsed);
 
+impl Elapsed {
+    /// The moment that is earlier by `span`, or the first one. "Never" stays "never".
+    #[inline]
+    #[must_use]
+    pub fn saturating_sub(self, span: Duration) -> Elapsed {
+        let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
+        if self == Elapsed::MAX { self } else { Elapsed(self.0.saturating_sub(nanos)) }
+    }
+}
+
 /// Milliseconds of the wire as a duration.
 pub const fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms as u64)

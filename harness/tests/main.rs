@@ -15,6 +15,7 @@ mod monitoring;
 mod near;
 mod networks;
 mod nodes;
+mod outages;
 mod processes;
 mod queue_tool;
 mod queues;

@@ -79,6 +79,12 @@ messages! { PEERS:
         address: bytes = b"10.0.0.4:7400",
     }
 
+    /// The expiry clocks of the groups that the sender leads: once a second, from feature level 14 on.
+    0x10b ExpiryClocks<'a> {
+        /// For each group: u32 group, u64 term, u64 its expiry clock in nanoseconds.
+        rows: bytes = b"\x03\0\0\0\x05\0\0\0\0\0\0\0\x00\xca\x9a\x3b\0\0\0\0",
+    }
+
     /// Asks for a vote, or (pre-vote) whether one would be given.
     0x110 Vote {
         /// The term that is campaigned for.
@@ -208,6 +214,21 @@ messages! { PEERS:
         /// The replica's life.
         incarnation: id = id(0x90),
     }
+
+    /// A new leader asks a voter what the group's expiry clock must show at least, by the voter's own measure.
+    0x124 OutageAsk {
+        /// The leader's term.
+        term: u64 = 6,
+    }
+
+    /// The answer to [`OutageAsk`].
+    0x125 OutageReply {
+        /// The term of the question.
+        term: u64 = 6,
+        /// The time in nanoseconds; 0 = the voter has no measure.
+        time: u64 = 31_000_000_000,
+    }
+
     /// Mail of one group for another, to that one's leader: it takes what it did not take before. Header: `shard` is the
     /// group that it is for.
     0x130 Mail<'a> {

@@ -471,6 +471,9 @@ impl State {
                 counts.snapshots_backed_up += 1;
                 info!(%group, %index, bytes, engine, "made a snapshot for a backup");
             }
+            Note::Outage { group, lasted } => {
+                info!(%group, "the shard was down: TTLs and delays count {lasted:.1?} for it");
+            }
             Note::SessionsExpired { group, sessions } => {
                 counts.sessions_expired += sessions;
                 debug!(%group, sessions, engine, "sessions expired");

@@ -19,10 +19,12 @@ use super::net::Seats;
 use super::repair::{DAMAGED_MAX, Repair};
 use super::ring::{RingError, require_memlock};
 use super::snapshots::LoadError;
+use super::stamps;
 use super::wal::Writer;
 use crate::engine::{EngineConfig, OpenError};
 use crate::ids::{GroupId, Index, NodeId};
 use crate::timing::Timing;
+use crossbeam::channel::Sender;
 use crossbeam::queue::ArrayQueue;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use std::io;
@@ -31,6 +33,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Memory that glommio registers for files of its own, in bytes: its least. Ours go through our ring.
@@ -155,6 +158,8 @@ pub(super) struct Common {
     pub counters: Vec<Arc<Counters>>,
     /// For the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,
+    /// For the thread that writes stamps.
+    pub stamps: Sender<stamps::Job>,
     /// Set once, by [`DataPlane::stop`]: a stop is never lost to a full mailbox.
     pub stopping: AtomicBool,
     /// Why the node can't go on.
@@ -182,6 +187,7 @@ impl Common {
 pub struct DataPlane {
     common: Arc<Common>,
     threads: Vec<ExecutorJoinHandle<Result<(), Fatal>>>,
+    stamper: JoinHandle<()>,
 }
 
 /// Starts every thread and opens every engine.
@@ -213,10 +219,13 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let stopping = AtomicBool::new(false);
     let counters = (0..count).map(|_| Arc::default()).collect();
     let (timings, broken) = (ArrayQueue::new(TIMINGS_MAX), Latch::default());
-    let common = Arc::new(Common { plan, addresses, posts, counters, timings, stopping, broken });
+    let (stamps, stamper) = stamps::start(&plan.data_dir).map_err(io("starting a thread"))?;
+    let common = Common { plan, addresses, posts, counters, timings, stamps, stopping, broken };
+    let common = Arc::new(common);
 
     let (ready, opened) = mpsc::channel();
-    let mut plane = DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count) };
+    let mut plane =
+        DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count), stamper };
     for (thread, inbox) in inboxes.into_iter().enumerate() {
         plane.threads.push(spawn(Outfit { thread, inbox, common: Arc::clone(&common) }, &ready)?);
     }
@@ -333,6 +342,9 @@ impl DataPlane {
                 result = result.and(Err(fatal));
             }
         }
+        // The last stamp is saved before the node ends. A panic of that thread has been reported.
+        let _ = self.common.stamps.send(None);
+        let _ = self.stamper.join();
         result
     }
 

@@ -52,6 +52,7 @@ pub mod repair;
 pub mod report;
 pub mod restore;
 pub mod snapshots;
+mod stamps;
 pub mod startup;
 #[cfg(test)]
 pub(crate) mod testing;

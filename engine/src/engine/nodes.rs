@@ -21,7 +21,7 @@ use wire::bytes::{Put, Reader};
 use wire::peer::{
     Absent, Append, FeatureLevel, Join, Leads, Leave, Mail, MailTaken, Nodes, PageAsk, PageGive,
 };
-use wire::peer::{Probe, Pulse, Snapshot, Stray};
+use wire::peer::{ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray};
 use wire::topology::engine_of_group;
 use wire::{Header, Kind, WireError};
 
@@ -67,6 +67,9 @@ impl Engine {
             PageGive::KIND => {
                 let give = PageGive::view(body)?;
                 self.with_shard(now, group, effects, |it, step| it.on_page_give(step, give));
+            }
+            ExpiryClocks::KIND | OutageAsk::KIND | OutageReply::KIND => {
+                self.on_outage_message(now, (peer, header, body), effects)?;
             }
             Leave::KIND => self.on_leave(group, &Leave::view(body)?, effects),
             Absent::KIND => {
@@ -176,9 +179,11 @@ impl Engine {
     /// Tells every node which groups are led here of which it keeps no replica, who the cluster's nodes are, and, as
     /// long as the cluster may go to a higher level, what this node knows: what was lost comes again.
     pub(super) fn tell_leads(&mut self, now: Time, effects: &mut Effects) {
-        if now < self.leads_at {
+        if now < self.leads_at && !self.shared.readings.has_news {
             return;
         }
+        self.shared.readings.has_news = false;
+        self.send_expiry_clocks(now, effects);
         let leads = self.shards.iter().any(|shard| shard.raft().is_leader());
         if self.nodes.epoch() > 0 && self.leads_group(GroupId::META) {
             let mut bytes = Vec::new();

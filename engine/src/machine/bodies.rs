@@ -10,7 +10,7 @@ impl Machine {
     /// A message by its id and the number of a delivery. None if that delivery is no longer in flight.
     #[inline(always)]
     pub fn delivery(&self, (id, delivery): (u64, u32)) -> Option<MessageView<'_>> {
-        self.queues.view_delivery(id, delivery, self.ledger.clock())
+        self.queues.view_delivery(id, delivery, &self.ledger)
     }
 
     /// A page of a queue's messages at some moment, and the id from which to go on, or 0.

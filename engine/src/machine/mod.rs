@@ -26,7 +26,8 @@
 //!
 //! # Invariants
 //!
-//! - The only clock is the time in the entry that is applied. It never goes back.
+//! - The only clock is the time in the entry that is applied. It never goes back. TTLs and delays add the outages that
+//!   entries have counted ([`crate::outage`]).
 //! - Equal entries give equal outcomes, equal wakes in equal order, and equal states, whatever
 //!   snapshots and restores lie between, and whatever the secret of the tables is.
 //! - Nothing here knows of leaders, of connections, or of a network.
@@ -377,6 +378,10 @@ impl Machine {
                 }
                 Applied::Nothing
             }
+            kind::OUTAGE if self.ledger.level() >= Level::OUTAGES => {
+                self.count_outage(payload, turn);
+                Applied::Nothing
+            }
             kind::QUEUE_ROOM if self.ledger.level() >= Level::TOPICS => {
                 self.queues.set_room(payload);
                 Applied::Nothing
@@ -400,6 +405,23 @@ impl Machine {
                 Ok(request) => self.request(request, turn),
             },
         }
+    }
+
+    /// Moves the expiry clock on, and ends what has expired by it.
+    #[cold]
+    fn count_outage(&mut self, payload: &[u8], turn: &mut Turn<'_>) {
+        self.ledger.count_outage(Elapsed(Reader::new(payload).u64().unwrap_or(0)));
+        self.go_on(STEPS_PER_TICK_MAX, turn);
+    }
+
+    /// The sum of the outages that were counted: the lead of the expiry clock over [`Machine::clock`].
+    pub fn downtime(&self) -> Duration {
+        self.ledger.downtime()
+    }
+
+    /// Whether any cache entry has a TTL.
+    pub fn has_expiring_keys(&self) -> bool {
+        self.ledger.has_expiring_keys()
     }
 
     /// When something is due by itself: a tick must be proposed then. It may lie in the past, when
@@ -466,7 +488,7 @@ impl Machine {
 
     /// When a line's time to live is over, if it is there; [`Elapsed::MAX`] = it has none.
     pub fn line_ends(&self, key: &[u8]) -> Option<Elapsed> {
-        self.cache.ends(key)
+        self.cache.ends(key).map(|deadline| self.ledger.group_time(deadline))
     }
 
     /// Whether lines should go: little room is left for others.
@@ -512,7 +534,7 @@ impl Machine {
 
     /// How things stand with a line, but for its copies.
     pub fn show_line(&self, key: &[u8], at: Elapsed) -> CacheState {
-        self.cache.show(key, at)
+        self.cache.show(&self.ledger, key, at)
     }
 
     /// The last fence, version or id. Each change of a line has one.

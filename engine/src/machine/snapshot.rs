@@ -5,6 +5,7 @@
 //! then rows, each: length u32 | content
 //! first:    level u32, from version 3 on | cluster u64 | cache budget u64 | clock u64 | last number u64
 //!             | copies until u64, from version 8 on | the ids of agents, from version 9 on
+//!             | the sum of outages, in ns, u64, from version 12 on
 //!             | the number of rows, u32, for each of `SECTIONS` that the version has
 //!             | ended session ids, 16 each, up to version 3
 //! tail:     CRC-32C u32 of all before it

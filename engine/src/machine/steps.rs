@@ -69,7 +69,9 @@ impl Machine {
             Timer::Wait(waiter) => self.wait_ended(waiter, turn),
             Timer::LockLease(grant) => self.locks.lease_ended(&mut self.ledger, grant, turn),
             Timer::LockOpens(lock) => self.locks.opens(&mut self.ledger, lock, turn),
-            Timer::Message => self.queues.on_message_due(&mut self.ledger, number, turn),
+            Timer::Message | Timer::MessageExpiry => {
+                self.queues.on_message_due(&mut self.ledger, number, turn);
+            }
             Timer::Queue(timer, slot) => self.queues.on_due(&mut self.ledger, timer, slot, turn),
             Timer::LineExpiry(line) => self.cache.line_due(&mut self.ledger, line),
             Timer::OwnerLapse(owner) => self.cache.owner_due(&mut self.ledger, owner),

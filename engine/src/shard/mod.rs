@@ -40,6 +40,7 @@ pub mod mail;
 mod members;
 mod messages;
 pub mod moves;
+mod outage;
 mod pages;
 pub mod placement;
 mod reads;
@@ -78,6 +79,7 @@ use liveness::Liveness;
 use mail::Carrier;
 use messages::{ColdAnswer, Wanted};
 use moves::Moves;
+use outage::Outage;
 use pages::PageStore;
 use reads::HeldReads;
 use schedules::QueueDuties;
@@ -141,6 +143,7 @@ pub struct Shard {
     duties: QueueDuties,
     watches: Watches,
     liveness: Liveness,
+    outage: Outage,
     balance: Balance,
     moves: Moves,
     snapshots: Snapshots,
@@ -210,6 +213,7 @@ impl Shard {
             duties: QueueDuties::NONE,
             watches: Watches::new(machine.secret),
             liveness: Liveness::new(machine.secret),
+            outage: Outage::Counted,
             balance,
             moves,
             snapshots: Snapshots::new(applied),
@@ -267,6 +271,9 @@ impl Shard {
         let session = proposal.call.session;
         if step.shared.conns.touches(proposal.caller.conn, (self.group, session), step.now) {
             self.touch(step.now, session);
+        }
+        if self.outage.is_pending() {
+            return step.desk().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
         if self.refuses_for_queues(step, &proposal)
             || self.awaits_copies(step, &proposal)
@@ -388,6 +395,7 @@ impl Shard {
     pub fn end_turn(&mut self, step: &mut Step<'_>) {
         self.write_freed_lines(step);
         self.keep_stage(step);
+        self.keep_outage(step);
         self.keep_time(step);
         self.keep_room(step);
         self.keep_balance(step);
@@ -419,6 +427,7 @@ impl Shard {
         // So does who waits for leadership to be confirmed.
         let asks = !self.reads.is_empty() || self.is_backup_asked() || self.has_aside();
         let asks = asks || self.circles.is_asked() || !self.has_caught_up;
+        let asks = asks || self.outage.is_pending();
         if hands_over || asks || carries { None } else { self.raft.quiet() }
     }
 
@@ -460,7 +469,7 @@ impl Shard {
         }
         if self.raft.is_leader() {
             at = at.min(self.carrier.wake_at()).min(self.circles.wake_at());
-            at = at.min(self.copies.wake_at()).min(self.duties.wake_at);
+            at = at.min(self.copies.wake_at()).min(self.duties.wake_at).min(self.outage.wake_at());
             at = self.cold.front().map_or(at, |cold| at.min(cold.until));
         }
         at
@@ -543,6 +552,7 @@ impl Shard {
         }
         assert_eq!(self.applied, commit, "all of it is applied");
         self.hear_of_pages();
+        self.review_outage(step);
         self.due = self.state.next_deadline();
         let sessions = self.state.sessions_expired() - expired;
         if sessions > 0 {
@@ -626,6 +636,7 @@ impl Shard {
         self.balance.begin(step.now);
         (self.ticked, self.raised) = (Index::ZERO, Index::ZERO);
         self.duties = QueueDuties::NONE;
+        self.begin_outage(step);
         self.begin_carrying();
         self.circles.begin();
         if lost {

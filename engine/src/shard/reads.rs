@@ -151,7 +151,10 @@ impl Shard {
     #[inline(never)]
     fn read_as_applied(&self, step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
         let read = CacheRead::decode(ask.body).expect("it was vetted when it came");
-        if read.at_least == 0 || !has_come_to(read.at_least, self.state.lines().mark()) {
+        if read.at_least == 0
+            || !has_come_to(read.at_least, self.state.lines().mark())
+            || self.state.lines().has_expiring_keys() && self.lacks_an_outage(step)
+        {
             return false;
         }
         match self.state.read(None, ask, self.read_at(step.now)) {
@@ -168,9 +171,10 @@ impl Shard {
         let (mut warm, mut nth) = (core::mem::take(&mut self.warm), WARM_MAX);
         let mut many = 0;
         let (commit, confirmed) = (self.raft.commit(), self.raft.confirmed_at());
+        let serves = !self.outage.is_pending();
         for _ in 0..self.reads.len() {
             let Some((read, ask)) = self.reads.first() else { break };
-            let ready = read.until.is_reached(self.applied, commit, confirmed);
+            let ready = serves && read.until.is_reached(self.applied, commit, confirmed);
             if !ready && step.now < read.deadline {
                 break;
             }

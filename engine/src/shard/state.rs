@@ -189,6 +189,14 @@ impl State {
         }
     }
 
+    /// The sum of the outages that were counted.
+    pub fn downtime(&self) -> Duration {
+        match self {
+            State::Meta(..) => Duration::ZERO,
+            State::Data(machine) => machine.downtime(),
+        }
+    }
+
     /// When something is due.
     pub fn next_deadline(&self) -> Option<Elapsed> {
         match self {

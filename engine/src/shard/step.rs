@@ -11,6 +11,7 @@ use crate::journal::Journal;
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::machine::{Receipts, Wake};
+use crate::outage::Readings;
 use crate::peers::Peers;
 use crate::raft::Output;
 use crate::raft::ReadMode;
@@ -45,6 +46,8 @@ pub struct Shared {
     pub conns: Conns,
     /// The engine's twins on the other nodes.
     pub(crate) peers: Peers,
+    /// Its groups' expiry clocks, as their leaders last reported them.
+    pub(crate) readings: Readings,
     /// Messages that wait for a sync.
     pub held: Held,
     /// What goes to the leaders of other groups.
@@ -108,6 +111,7 @@ impl Shared {
             journal,
             conns: Conns::default(),
             peers: Peers::default(),
+            readings: Readings::default(),
             held: Held::default(),
             parcels: Parcels::default(),
             out: Output::default(),
@@ -121,7 +125,7 @@ impl Shared {
     }
 
     /// What the calendar shows, in milliseconds since 1970, if anybody told it.
-    pub(super) fn unix_ms(&self, now: Time) -> Option<u64> {
+    pub(crate) fn unix_ms(&self, now: Time) -> Option<u64> {
         self.calendar.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
     }
 

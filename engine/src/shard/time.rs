@@ -172,7 +172,7 @@ impl Shard {
         }
         let since =
             step.shared.kinds.since(kind).expect("a build knows what it proposes by itself");
-        if !self.is_at(since) {
+        if !self.is_at(since) || self.outage.is_pending() && kind != kind::OUTAGE {
             return None;
         }
         if !self.has_room_of_its_own() {

@@ -40,6 +40,7 @@ mod misdirected;
 mod models;
 mod movers;
 mod nodes;
+mod outages;
 mod owners;
 mod pages;
 mod reader;
@@ -269,7 +270,6 @@ enum Incoming {
     Letter(Letter),
     PageSaved(GroupId, u64),
     PageLoaded(GroupId, u64, Option<Vec<u8>>),
-    Calendar(u64),
     Resign,
 }
 
@@ -344,6 +344,7 @@ pub struct World {
     stages: Stages,
     band: topics::Band,
     paging: pages::Paging,
+    outages: outages::Outages,
     /// Decides who writes mail to whom.
     letters: Random,
     /// How many were written.
@@ -381,6 +382,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.plan_faults();
     world.plan_faults_of_engines();
     world.plan_floods();
+    world.plan_outage();
     let faulty_until = Time(0) + options.faulty;
     world.until(faulty_until)?;
     world.calm_down();
@@ -406,6 +408,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.compare_states()?;
     world.check_empty()?;
     world.check_memory()?;
+    world.check_outage()?;
     Ok(Report {
         trace: world.trace.0,
         events: world.happened,
@@ -495,6 +498,7 @@ impl World {
             stages: Stages::default(),
             band: topics::Band::new(&options),
             paging: pages::Paging::new(&options),
+            outages: outages::Outages::new(options.seed),
             letters: World::letters_of(options.seed),
             letter: 0,
             watch: Watch::new(off, lines_bytes_max, layout),

@@ -74,6 +74,7 @@ impl World {
         }
         let Some(engine) = &mut seat.engine else { return Ok(()) };
         let effects = seat.effects.as_deref_mut().expect("it is there between turns");
+        self.outages.tell_wall_clock((self.now, now), at, engine, effects);
         for incoming in seat.inbox.drain(..) {
             match &incoming {
                 Incoming::Request(conn, bytes) => {
@@ -228,6 +229,9 @@ impl World {
             self.keep_roster(at.node, &nodes);
             self.tell_siblings(at, &News::Nodes(nodes.into()));
         }
+        if let Some(stamp) = effects.stamp.take() {
+            self.outages.save(self.now, at, stamp);
+        }
         if effects.report.take().is_some() {
             self.deliver(at, Incoming::Report);
         }
@@ -361,8 +365,8 @@ impl World {
         }
         // What clients sent to a node that was down went nowhere.
         self.disconnect_clients(id);
-        self.tell_calendar(id);
         for at in seats {
+            self.tell_start(at);
             self.perform(at)?;
             self.link_up(at);
             let turn = self.now + Duration::from_micros(50);
@@ -503,6 +507,7 @@ impl World {
         }
         self.crashes += 1;
         self.watch.on_crash(id);
+        self.outages.on_crash(self.now, id);
         self.disconnect_clients(id);
         for at in self.layout.seats_of(id) {
             for node in self.all().filter(|other| *other != id) {
@@ -528,7 +533,6 @@ fn input_of(incoming: &Incoming) -> Input<'_> {
         Incoming::PageLoaded(group, page, ref file) => {
             Input::PageLoaded { group, page, file: file.as_deref() }
         }
-        Incoming::Calendar(unix_ms) => Input::Calendar { unix_ms },
         Incoming::Resign => Input::Resign,
         _ => unreachable!("a turn looks at all else itself"),
     }

@@ -16,6 +16,7 @@ mod locks;
 mod looks;
 mod moments;
 mod namespaces;
+mod outages;
 mod owners;
 mod past;
 mod queues;
@@ -251,6 +252,8 @@ pub struct Twin {
     pub index: Index,
     /// The group's clock.
     clock: u64,
+    /// The lead of its expiry clock.
+    downtime: u64,
     made: u64,
     tokens: u32,
     /// The group's feature level.
@@ -327,6 +330,7 @@ impl Twin {
         Twin {
             index: Index::ZERO,
             clock: 0,
+            downtime: 0,
             made: 0,
             tokens: 0,
             level: 1,
@@ -401,6 +405,9 @@ impl Twin {
         }
         if entry.header.kind == kind::DEADLOCK {
             return self.end_deadlock(entry.payload);
+        }
+        if entry.header.kind == kind::OUTAGE {
+            return self.count_outage(number(entry.payload));
         }
         if entry.header.kind == kind::COPIES {
             self.rolls.push((self.now, entry.payload[8..].as_chunks().0.to_vec()));

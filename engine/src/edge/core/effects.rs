@@ -137,6 +137,11 @@ impl Core {
         let mut learned = std::mem::take(&mut self.learned);
         let seat = &mut self.seats[at];
         seat.hand_over(&mut self.control, &self.counters, |news| learned.push(news));
+        if let Some(stamp) = seat.effects.stamp.take()
+            && let Err(full) = self.common.stamps.try_send(Some((seat.index, stamp)))
+        {
+            seat.effects.stamp = full.into_inner().map(|(_, stamp)| stamp);
+        }
         for news in learned.drain(..) {
             self.pass_on(now, at, &news);
         }

@@ -8,7 +8,7 @@ use crate::edge::ring::Ring;
 use crate::edge::snapshots::LoadError;
 use crate::edge::wal::segments::{self, ReadError};
 use crate::edge::wal::{self, Wal, witness};
-use crate::edge::{files, pages};
+use crate::edge::{files, pages, stamps};
 use crate::effects::{Effects, News, Note};
 use crate::engine::{Disk, Engine, Input, OpenError};
 use crate::ids::{GroupId, Incarnation, Index};
@@ -95,8 +95,9 @@ impl Seat {
         if plan.repair.as_ref().is_some_and(|repair| repair.is_renewed(index)) {
             config.incarnation = Incarnation::NOBODY;
         }
-        let engine = Engine::open(config, clock::now(), disk, &mut effects)
+        let mut engine = Engine::open(config, clock::now(), disk, &mut effects)
             .map_err(|error| refusal(index, error, loaded))?;
+        tell_start(&mut engine, &dir, &mut effects);
         drop(slices);
         drop(maps);
         segments::erase(&dir, engine.torn()).map_err(failed("erasing what was torn"))?;
@@ -222,6 +223,15 @@ impl Seat {
             control.note(engine, note);
         }
     }
+}
+
+/// Gives an engine that was just opened the wall clock and its stamp.
+fn tell_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
+    let (boot, stamp) = (stamps::boot_id(), &stamps::load(dir));
+    // In this order, a delay between the two shortens the outage that is measured.
+    let (unix_ms, now) = (clock::unix_ms(), clock::now());
+    engine.on(now, Input::Calendar { unix_ms }, effects);
+    engine.on(now, Input::Started { boot, stamp }, effects);
 }
 
 /// Whether there was a snapshot.

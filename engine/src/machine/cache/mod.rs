@@ -150,7 +150,7 @@ impl Pool {
     fn unlink(&mut self, ledger: &mut Ledger, slot: u32, line: &Line) {
         assert!(self.bytes >= line.cost(), "it was counted here");
         self.bytes -= line.cost();
-        ledger.disarm(line.deadline, line.version);
+        ledger.disarm_expiry(line.deadline, line.version);
         if self.replacement.is_on() {
             self.replacement.on_unlinked(slot, line, &self.by_version);
         }
@@ -217,10 +217,10 @@ impl Cache {
         };
         let line = &self.lines[slot];
         // Its end is in the log: whoever reads later sees no earlier clock.
-        if line.deadline <= ledger.clock() {
+        if line.deadline <= ledger.expiry_clock() {
             return View::Refused(Code::KeyUnknown);
         }
-        if line.deadline <= at {
+        if line.deadline <= ledger.expiry_time(at) {
             return View::Due;
         }
         line.note_read();
@@ -291,7 +291,7 @@ impl Cache {
         if let Some(refused) = self.refusal(ledger, found, expect) {
             return refused;
         }
-        let deadline = self.deadline_of(key, ttl_ms, ledger.clock());
+        let deadline = self.deadline_of(key, ttl_ms, ledger.expiry_clock());
         Outcome::Done { token: self.write(ledger, (probe, found), (key, 0, value), deadline) }
     }
 
@@ -371,7 +371,7 @@ impl Cache {
             return Outcome::refused(Code::OverBudget);
         }
         let deadline =
-            if is_touched() { line_deadline(ttl_ms, ledger.clock()) } else { line.deadline };
+            if is_touched() { line_deadline(ttl_ms, ledger.expiry_clock()) } else { line.deadline };
         Outcome::Done { token: self.write(ledger, (probe, Some(slot)), (key, kept, &[]), deadline) }
     }
 
@@ -408,7 +408,7 @@ impl Cache {
         }
         let deadline = match found {
             Some(slot) => counted_deadline(self.lines[slot].deadline),
-            None => self.deadline_of(key, ttl_ms, ledger.clock()),
+            None => self.deadline_of(key, ttl_ms, ledger.expiry_clock()),
         };
         self.write(ledger, (probe, found), (key, 0, text.as_bytes()), deadline);
         Outcome::Done { token: sum.cast_unsigned() }
@@ -464,7 +464,7 @@ impl Cache {
 
     /// A line's time ran out.
     pub(super) fn line_due(&mut self, ledger: &mut Ledger, slot: u32) {
-        assert!(self.lines[slot].deadline <= ledger.clock(), "a line never ends early");
+        assert!(self.lines[slot].deadline <= ledger.expiry_clock(), "a line never ends early");
         self.remove_line(ledger, slot, Became::Expired);
     }
 
@@ -472,7 +472,7 @@ impl Cache {
     #[inline]
     fn live_line(&mut self, ledger: &mut Ledger, probe: &Probe, key: &[u8]) -> Option<u32> {
         let slot = self.lines.find_at(probe, key)?;
-        if self.lines[slot].deadline <= ledger.clock() {
+        if self.lines[slot].deadline <= ledger.expiry_clock() {
             self.line_due(ledger, slot);
             return None;
         }

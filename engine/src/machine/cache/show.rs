@@ -30,7 +30,7 @@ impl Cache {
         at: ReadAt,
     ) -> View<'_> {
         match Request::read(ask.kind, ask.body) {
-            Ok(Request::Cache(CacheRequest::CacheList(it))) => self.list(&it, at),
+            Ok(Request::Cache(CacheRequest::CacheList(it))) => self.list(ledger, &it, at),
             Ok(Request::Cache(CacheRequest::CacheWatch(it))) => self.watch(ledger, &it),
             Ok(Request::Cache(CacheRequest::CacheRead(it))) => self.read_together(ledger, &it, at),
             Ok(Request::Cache(CacheRequest::CacheNamespaces(_))) => self.list_namespaces(),
@@ -44,13 +44,14 @@ impl Cache {
     }
 
     /// How things stand with a line, but for its copies.
-    pub(in crate::machine) fn show(&self, key: &[u8], at: Elapsed) -> CacheState {
+    pub(in crate::machine) fn show(&self, ledger: &Ledger, key: &[u8], at: Elapsed) -> CacheState {
+        let now = ledger.expiry_time(at);
         let line = self.lines.find(key).map(|slot| &self.lines[slot]);
-        let line = line.filter(|line| line.deadline > at);
+        let line = line.filter(|line| line.deadline > now);
         let owner = self.owners.find(key).filter(|_| shows_owners()).map(|slot| &self.owners[slot]);
         CacheState {
             version: line.map_or(0, |line| line.version),
-            left_ms: line.map_or(0, |line| left_ms(line.deadline, at)),
+            left_ms: line.map_or(0, |line| left_ms(line.deadline, now)),
             owned_ms: owner.map_or(0, |owner| left_ms(owner.deadline, at).max(1)),
             agent: owner.map_or(0, |owner| agent_number(owner.agent.0)),
             sharing: self.sharing(key).0,
@@ -83,17 +84,18 @@ impl Cache {
     }
 
     /// A page of what is there.
-    fn list(&self, list: &CacheList<'_>, at: ReadAt) -> View<'static> {
+    fn list(&self, ledger: &Ledger, list: &CacheList<'_>, at: ReadAt) -> View<'static> {
+        let now = ledger.expiry_time(at.clock);
         let slots = u32::try_from(LINES_LOOKED_MAX).expect("it is a small number");
         let limits = PageLimits { slots, rows: list.rows_max, bytes: LINES_TOLD_BYTES_MAX };
         let from = (list.cursor, at.tenure);
         let ListPage { cursor, anew, rows } =
             ListPage::read(from, self.lines.slots(), &limits, |slot, rows| {
-                let line = self.lines.get(slot).filter(|line| line.deadline > at.clock);
+                let line = self.lines.get(slot).filter(|line| line.deadline > now);
                 if let Some(line) = line.filter(|line| line.key().starts_with(list.prefix)) {
                     let value_bytes =
                         u32::try_from(line.value().len()).expect("a value has its limit");
-                    let (version, left_ms) = (line.version, left_ms(line.deadline, at.clock));
+                    let (version, left_ms) = (line.version, left_ms(line.deadline, now));
                     Row { key: line.key(), version, left_ms, value_bytes }.write(rows);
                 }
             });

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! head:     level u32, from version 3 on | ... | clock u64 | last number u64 | copies until u64, from version 8 on | ...
+//!             | downtime u64, from version 12 on | ...
 //!             | ended session ids, 16 each, up to version 3
 //! session:  id 16 | number u64 | ttl ms u32 | state u8, from version 4 on | deadline u64 | answered below u64
 //!             | from version 7 on the same of the calls that are numbered apart, u64
@@ -32,8 +33,8 @@ use crate::machine::Outcome;
 use crate::machine::codec::{RowReader, kept, put_bytes, put_count, put_owed};
 use crate::machine::restore::{Corrupt, Part, shed_map};
 use crate::machine::snapshot::{
-    Slice, SliceProgress, VERSION_COPIES, VERSION_ENDED, VERSION_OLDEST, VERSION_OWNED,
-    VERSION_TRANSACTIONS, walk,
+    Slice, SliceProgress, VERSION_COPIES, VERSION_ENDED, VERSION_OLDEST, VERSION_OUTAGES,
+    VERSION_OWNED, VERSION_TRANSACTIONS, walk,
 };
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
@@ -61,6 +62,9 @@ impl Ledger {
         }
         if self.level >= Level::OWNED {
             put_bytes(out, self.agents.as_flattened());
+        }
+        if self.level >= Level::OUTAGES {
+            out.put_u64(self.timers.expiries.downtime);
         }
     }
 
@@ -90,6 +94,9 @@ impl Ledger {
         }
         if from.version >= VERSION_OWNED {
             self.agents = from.bytes()?.as_chunks().0.into();
+        }
+        if from.version >= VERSION_OUTAGES {
+            self.timers.set_downtime(from.u64()?);
         }
         Ok(())
     }

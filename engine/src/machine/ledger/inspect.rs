@@ -157,6 +157,7 @@ impl Ledger {
 impl Timers {
     /// How many are armed.
     fn len(&self) -> usize {
-        self.sessions.len() + self.messages.len() + self.others.len()
+        let expiries = self.expiries.keys.len() + self.expiries.messages.len();
+        self.sessions.len() + self.messages.len() + self.others.len() + expiries
     }
 }

@@ -41,8 +41,9 @@ use self::transactions::{LoneWaits, Transactions};
 use self::waiters::Waiters;
 use crate::level::Level;
 use crate::machine::Outcome;
+use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
-use crate::time::Elapsed;
+use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use wire::{Code, Detail};
@@ -101,6 +102,43 @@ impl Ledger {
     pub(super) fn advance_clock(&mut self, time: Elapsed) -> Elapsed {
         self.clock = self.clock.max(time);
         self.clock
+    }
+
+    /// The clock of TTLs and delays: the group's clock plus its outages.
+    #[inline]
+    pub(super) fn expiry_clock(&self) -> Elapsed {
+        self.expiry_time(self.clock)
+    }
+
+    /// A moment of the group's clock, by the expiry clock.
+    #[inline]
+    pub(super) fn expiry_time(&self, at: Elapsed) -> Elapsed {
+        Elapsed(at.0.saturating_add(self.timers.expiries.downtime))
+    }
+
+    /// A moment of the expiry clock, by the group's clock.
+    pub(super) fn group_time(&self, deadline: Elapsed) -> Elapsed {
+        self.timers.expiries.group_time(deadline)
+    }
+
+    /// The sum of the outages that were counted.
+    pub(super) fn downtime(&self) -> Duration {
+        Duration::from_nanos(self.timers.expiries.downtime)
+    }
+
+    /// Counts an outage: the expiry clock shows at least `time` from here on.
+    pub(super) fn count_outage(&mut self, time: Elapsed) {
+        if mutant::on(Mutant::OutageEndsLeases) {
+            self.advance_clock(time);
+        }
+        if time > self.expiry_clock() {
+            self.timers.set_downtime(time.0 - self.clock.0);
+        }
+    }
+
+    /// Whether any cache entry has a TTL.
+    pub(super) fn has_expiring_keys(&self) -> bool {
+        !self.timers.expiries.keys.is_empty()
     }
 
     /// The group's feature level.
@@ -173,13 +211,21 @@ impl Ledger {
         self.timers.arm(deadline, number, timer);
     }
 
-    /// Disarms the timer of thing `number`, which is no session and no message, if it has not fired.
+    /// Disarms the timer of thing `number`, which is no session, message or cache entry, if it has not fired.
     #[inline]
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         self.timers.disarm(deadline, number);
     }
 
-    /// The same of a message.
+    /// The same of a TTL or a delay.
+    #[inline]
+    pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) {
+        if deadline != Elapsed::MAX {
+            self.timers.disarm_expiry(deadline, number);
+        }
+    }
+
+    /// The same of a message in flight.
     #[inline]
     pub(super) fn disarm_message(&mut self, deadline: Elapsed, id: u64) {
         self.timers.disarm_message(deadline, id);

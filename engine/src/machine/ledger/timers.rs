@@ -6,10 +6,13 @@
 //! things. Sessions have an order of their own: there are many of them and they seldom move, while the
 //! others' timers come and go with the calls, in an order that stays short. So have messages: those that are delivered
 //! together have one deadline and neighbouring ids, and take a bit each.
+//!
+//! The deadlines of TTLs and delays are on the expiry clock, which is ahead of the group's clock by the sum of its outages
+//! ([`crate::outage`]). They have orders of their own, so that an outage moves all of them at once.
 
 use super::numbers::Numbers;
 use crate::machine::snapshot::Slice;
-use crate::time::Elapsed;
+use crate::time::{Duration, Elapsed};
 use alloc::collections::BTreeMap;
 
 /// What is to happen, and the slot of what it happens to.
@@ -25,11 +28,13 @@ pub(in crate::machine) enum Timer {
     LockOpens(u32),
     /// The wait for a lock or a message ends.
     Wait(u32),
-    /// A message's visibility, delay or time to live ends. Its number finds it.
+    /// A message's visibility timeout ends. Its number finds it.
     Message,
+    /// A message's delay or time to live ends, by the expiry clock. Its number finds it.
+    MessageExpiry,
     /// Something is due for another row of the queues.
     Queue(QueueTimer, u32),
-    /// A cache line ends.
+    /// A cache entry ends, by the expiry clock.
     LineExpiry(u32),
     /// The lease of a line's owner ends.
     OwnerLapse(u32),
@@ -51,14 +56,43 @@ pub(super) struct Timers {
     pub(super) sessions: BTreeMap<(Elapsed, u64), u32>,
     pub(super) messages: Numbers<Elapsed>,
     pub(super) others: BTreeMap<(Elapsed, u64), Timer>,
-    /// The earliest deadline of all: each entry asks for it, some more than once.
+    pub(super) expiries: Expiries,
+    /// The earliest deadline of all, by the group's clock: each entry asks for it, some more than once.
     earliest: Elapsed,
 }
 
+/// The timers on the expiry clock.
+pub(super) struct Expiries {
+    pub(super) keys: BTreeMap<(Elapsed, u64), u32>,
+    pub(super) messages: Numbers<Elapsed>,
+    /// The lead of the expiry clock over the group's clock, in nanoseconds.
+    pub(super) downtime: u64,
+    /// The earliest of these deadlines, by the group's clock.
+    earliest: Elapsed,
+}
+
+const NO_TIMER: (Elapsed, u64) = (Elapsed::MAX, 0);
+
 impl Default for Timers {
     fn default() -> Timers {
+        let (keys, messages, earliest) = (BTreeMap::new(), Numbers::default(), Elapsed::MAX);
+        let expiries = Expiries { keys, messages, downtime: 0, earliest };
         let (sessions, others) = (BTreeMap::new(), BTreeMap::new());
-        Timers { sessions, messages: Numbers::default(), others, earliest: Elapsed::MAX }
+        Timers { sessions, messages: Numbers::default(), others, expiries, earliest }
+    }
+}
+
+impl Expiries {
+    /// The deadline and the number of the first timer.
+    fn first(&self) -> (Elapsed, u64) {
+        let key = self.keys.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
+        key.min(self.messages.first().unwrap_or(NO_TIMER))
+    }
+
+    /// A moment of the expiry clock, by the group's clock.
+    #[inline]
+    pub(super) fn group_time(&self, deadline: Elapsed) -> Elapsed {
+        deadline.saturating_sub(Duration::from_nanos(self.downtime))
     }
 }
 
@@ -72,10 +106,44 @@ impl Timers {
         let before = match timer {
             Timer::SessionEnd(slot) => self.sessions.insert((deadline, number), slot).is_some(),
             Timer::Message => !self.messages.insert(deadline, number),
+            Timer::LineExpiry(_) | Timer::MessageExpiry => {
+                return self.arm_expiry(deadline, number, timer);
+            }
             _ => self.others.insert((deadline, number), timer).is_some(),
         };
         assert!(!before, "a thing has one timer");
         self.earliest = self.earliest.min(deadline);
+    }
+
+    fn arm_expiry(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
+        let expiries = &mut self.expiries;
+        let before = match timer {
+            Timer::LineExpiry(slot) => expiries.keys.insert((deadline, number), slot).is_some(),
+            _ => !expiries.messages.insert(deadline, number),
+        };
+        assert!(!before, "a thing has one timer");
+        expiries.earliest = expiries.earliest.min(expiries.group_time(deadline));
+        self.earliest = self.earliest.min(expiries.earliest);
+    }
+
+    /// Disarms a timer on the expiry clock, if it has not fired. Gives the timer.
+    pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) -> Option<Timer> {
+        let timer = match self.expiries.messages.remove(deadline, number) {
+            true => Timer::MessageExpiry,
+            false => Timer::LineExpiry(self.expiries.keys.remove(&(deadline, number))?),
+        };
+        if self.expiries.group_time(deadline) == self.expiries.earliest {
+            self.set_downtime(self.expiries.downtime);
+        }
+        Some(timer)
+    }
+
+    /// Sets the lead of the expiry clock, and finds the earliest deadline again.
+    pub(super) fn set_downtime(&mut self, nanos: u64) {
+        assert!(nanos >= self.expiries.downtime, "the expiry clock never goes back");
+        self.expiries.downtime = nanos;
+        self.expiries.earliest = self.expiries.group_time(self.expiries.first().0);
+        self.earliest = self.first().0.min(self.expiries.earliest);
     }
 
     /// Disarms the timer of thing `number`, if it has not fired.
@@ -105,16 +173,15 @@ impl Timers {
     #[inline]
     fn on_gone(&mut self, deadline: Elapsed) {
         if deadline == self.earliest {
-            self.earliest = self.first().0;
+            self.earliest = self.first().0.min(self.expiries.earliest);
         }
     }
 
-    /// The deadline and the number of the first timer; [`Elapsed::MAX`] if there is none.
+    /// The deadline and the number of the first timer on the group's clock; [`Elapsed::MAX`] if there is none.
     fn first(&self) -> (Elapsed, u64) {
-        let none = (Elapsed::MAX, 0);
-        let session = self.sessions.first_key_value().map_or(none, |(key, _)| *key);
-        let other = self.others.first_key_value().map_or(none, |(key, _)| *key);
-        session.min(other).min(self.messages.first().unwrap_or(none))
+        let session = self.sessions.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
+        let other = self.others.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
+        session.min(other).min(self.messages.first().unwrap_or(NO_TIMER))
     }
 
     /// Takes the first timer that is due at `now`, with the number of its thing.
@@ -123,6 +190,10 @@ impl Timers {
             return None;
         }
         let (deadline, number) = self.first();
+        let (expires, expiring) = self.expiries.first();
+        if (self.expiries.earliest, expiring) < (deadline, number) {
+            return Some((expiring, self.disarm_expiry(expires, expiring)?));
+        }
         assert!(deadline == self.earliest, "the first one is the earliest");
         let taken = if self.messages.remove(deadline, number) {
             Timer::Message

@@ -106,7 +106,7 @@ impl Queues {
 
     /// What is left of a time to live begins when the new delay ends.
     fn reschedule(&mut self, ledger: &mut Ledger, message: &mut QueueMessage, delay_ms: u32) {
-        let (now, state) = (ledger.clock(), self.state(message));
+        let (now, state) = (ledger.expiry_clock(), self.state(message));
         assert!(!matches!(state, MessageState::InFlight { .. }), "a delivery is its consumer's");
         let ready = match state {
             MessageState::Delayed { deadline, .. } => deadline.max(now),
@@ -158,7 +158,7 @@ impl Queues {
         // A group that has moved away is another partition's.
         let joins = !name.is_empty() && (!self.is_stray(live, &name) || self.holds(live, &name));
         let group = if joins { self.group(ledger, live, &name) } else { NIL };
-        let expires = expires(ledger.clock(), self.queues[live].policy().ttl_ms);
+        let expires = expires(ledger.expiry_clock(), self.queues[live].policy().ttl_ms);
         let is_rare = expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
         let rare = is_rare.then(|| Box::new(Rare { expires, tag, inline, ..Rare::default() }));
         let id = self.append(ledger, live, MessageHandle { group, ..message.handle }, rare);

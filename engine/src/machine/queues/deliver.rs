@@ -195,14 +195,14 @@ impl Queues {
         }
     }
 
-    fn is_expired(&self, message: &QueueMessage, now: Elapsed) -> bool {
-        message.dossier.is_some_and(|slot| self.dossiers[slot].expires() <= now)
+    fn is_expired(&self, ledger: &Ledger, message: &QueueMessage) -> bool {
+        message.dossier.is_some_and(|slot| self.dossiers[slot].expires() <= ledger.expiry_clock())
     }
 
     /// Ends the next message, if its time to live is over and its timer has not fired.
     fn expire_next(&mut self, ledger: &mut Ledger, queue: u32, turn: &mut Turn<'_>) -> bool {
         let next = ledger.is_overdue(turn.now).then(|| self.next(queue)).flatten();
-        let Some(message) = next.filter(|it| self.is_expired(it, turn.now)) else { return false };
+        let Some(message) = next.filter(|it| self.is_expired(ledger, it)) else { return false };
         turn.step();
         self.expire(ledger, message);
         true
@@ -277,7 +277,7 @@ impl Queues {
                 let Some(next) = next.flatten() else { break };
                 message = queues.message(first.queue, next);
                 if queues.is_suspect(&message)
-                    || queues.is_expired(&message, turn.now)
+                    || queues.is_expired(ledger, &message)
                     || !queues.has_room_for(ledger, &message)
                 {
                     break;

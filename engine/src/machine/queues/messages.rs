@@ -126,7 +126,7 @@ impl Dossier {
         self.rare.as_ref().and_then(|rare| rare.expires).unwrap_or(Elapsed::MAX)
     }
 
-    /// When something is due for it.
+    /// When something is due for it: in flight by the group's clock, else by the expiry clock.
     #[inline]
     pub(super) fn due(&self) -> Elapsed {
         match self.state {
@@ -294,9 +294,11 @@ impl Queues {
         if let Some(slot) = message.dossier {
             let dossier = &self.dossiers[slot];
             state = dossier.state;
-            ledger.arm(dossier.due(), id, Timer::Message);
-            if let MessageState::InFlight { session, .. } = state {
+            if let MessageState::InFlight { session, deadline, .. } = state {
+                ledger.arm(deadline, id, Timer::Message);
                 ledger.own(session, id, Owned::Message);
+            } else {
+                ledger.arm(dossier.due(), id, Timer::MessageExpiry);
             }
         }
         self.place(message, state, 1);
@@ -313,9 +315,11 @@ impl Queues {
         if let Some(slot) = message.dossier {
             let dossier = &self.dossiers[slot];
             state = dossier.state;
-            ledger.disarm_message(dossier.due(), id);
-            if let MessageState::InFlight { session, .. } = state {
+            if let MessageState::InFlight { session, deadline, .. } = state {
+                ledger.disarm_message(deadline, id);
                 ledger.disown(session, id, Owned::Message);
+            } else {
+                ledger.disarm_expiry(dossier.due(), id);
             }
         }
         self.place(message, state, -1);

@@ -202,12 +202,13 @@ impl Queues {
         let body = self.bodies.put(&draft.body(id), self.room.page_bytes);
         let mut message = self.insert(queue, MessageHandle { id, body, pushed, group, packed });
         if is_delayed(draft) {
-            self.dossier(&mut message).state = self.delayed(queue, pushed + millis(draft.delay_ms));
+            self.dossier(&mut message).state =
+                self.delayed(queue, ledger.expiry_clock() + millis(draft.delay_ms));
         }
         let ttl_ms =
             if draft.ttl_ms > 0 { draft.ttl_ms } else { self.queues[queue].policy().ttl_ms };
         if ttl_ms > 0 || !draft.tag.is_empty() {
-            let expires = expires(pushed + millis(draft.delay_ms), ttl_ms);
+            let expires = expires(ledger.expiry_clock() + millis(draft.delay_ms), ttl_ms);
             self.dossier(&mut message).rare =
                 Some(Box::new(Rare { expires, tag: draft.tag.into(), ..Rare::default() }));
         }

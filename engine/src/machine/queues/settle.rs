@@ -173,10 +173,12 @@ impl Queues {
     pub(super) fn message_due(&mut self, ledger: &mut Ledger, id: u64) -> u32 {
         let slot = self.dossiers.find(&id).expect("a message that has a timer has a row");
         let (dossier, mut message) = (&self.dossiers[slot], self.message_at(slot));
-        assert!(dossier.due() <= ledger.clock(), "nothing happens to a message early");
-        if matches!(dossier.state, MessageState::InFlight { .. }) {
+        let is_in_flight = matches!(dossier.state, MessageState::InFlight { .. });
+        let now = if is_in_flight { ledger.clock() } else { ledger.expiry_clock() };
+        assert!(dossier.due() <= now, "nothing happens to a message early");
+        if is_in_flight {
             self.fail(ledger, message, Event::TimedOut, 0);
-        } else if dossier.expires() <= ledger.clock() {
+        } else if dossier.expires() <= now {
             self.expire(ledger, message);
         } else {
             self.unlink(ledger, &message);
@@ -256,7 +258,7 @@ impl Queues {
         delay_ms: u32,
     ) {
         let state = match is_delayed(delay_ms) {
-            true => self.delayed(message.queue, delayed_until(delay_ms, ledger.clock())),
+            true => self.delayed(message.queue, delayed_until(delay_ms, ledger.expiry_clock())),
             false => MessageState::Ready,
         };
         if !keeps_priority() {

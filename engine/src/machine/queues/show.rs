@@ -38,22 +38,21 @@ impl Queues {
         &self,
         id: u64,
         delivery: u32,
-        now: Elapsed,
+        ledger: &Ledger,
     ) -> Option<MessageView<'_>> {
         let slot = self.dossiers.find(&id)?;
         let dossier = &self.dossiers[slot];
         let is_this =
             matches!(dossier.state, MessageState::InFlight { .. }) && dossier.delivery == delivery;
-        if is_this { Some(self.view(&self.message_at(slot), now)) } else { None }
+        if is_this { Some(self.view(ledger, &self.message_at(slot), ledger.clock())) } else { None }
     }
 
     #[inline(always)]
-    fn view(&self, message: &QueueMessage, now: Elapsed) -> MessageView<'_> {
+    fn view(&self, ledger: &Ledger, message: &QueueMessage, now: Elapsed) -> MessageView<'_> {
         let (handle, state, rare) = (message.handle, self.state(message), self.rare(message));
         let due = match state {
-            MessageState::InFlight { deadline, .. } | MessageState::Delayed { deadline, .. } => {
-                deadline
-            }
+            MessageState::InFlight { deadline, .. } => deadline,
+            MessageState::Delayed { deadline, .. } => ledger.group_time(deadline),
             MessageState::Ready => now,
         };
         let label = Label {
@@ -103,8 +102,11 @@ impl Queues {
         let (chosen, next) =
             self.choose(queue, &Choice { ids: (from, u64::MAX), most, states, group, tag });
         let mut load = AnswerLoad::default();
-        let views: Vec<_> =
-            chosen.iter().take_while(|it| load.takes(it)).map(|it| self.view(it, now)).collect();
+        let views: Vec<_> = chosen
+            .iter()
+            .take_while(|it| load.takes(it))
+            .map(|it| self.view(ledger, it, now))
+            .collect();
         assert!(chosen.is_empty() || !views.is_empty(), "a page comes further");
         let next = chosen.get(views.len()).map_or(next, |it| it.handle.id);
         (views, next)

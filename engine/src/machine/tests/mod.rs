@@ -14,6 +14,7 @@ mod mail;
 mod namespaces;
 mod notices;
 mod oracle;
+mod outages;
 mod owners;
 mod past;
 mod queues;

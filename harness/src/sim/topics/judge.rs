@@ -96,7 +96,12 @@ impl Judge {
     pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
         let ended = &take(&mut self.deadlines).into_iter().filter(|(id, _)| !lives(*id)).collect();
         let (header, mut wakes) = (entry.header, take(&mut self.wakes));
+        let downtime = self.shadow.downtime();
         let applied = self.shadow.apply_rest(header.kind, entry.payload, &mut wakes);
+        if header.kind == kind::OUTAGE {
+            let outage = (self.shadow.downtime() - downtime).as_nanos() as u64;
+            self.partitions.values_mut().for_each(|it| it.count_outage(outage));
+        }
         if !take(self.shadow.page_news()).is_empty() {
             let sealed = |page| (page, self.pages.get(&page).copied().unwrap_or(header.index));
             self.pages = self.shadow.pages().map(sealed).collect();

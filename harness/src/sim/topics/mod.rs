@@ -47,11 +47,6 @@ const ROLES: [Role; 6] = [Operator, Producer, Producer, Consumer, Consumer, Cons
 pub(super) const LEVEL: u32 = 12;
 /// The longest from one look of a hand to its next, in milliseconds.
 const LOOK_MILLIS_MAX: u64 = 40;
-/// Nodes are told the date at one look of so many.
-const CALENDAR_ONE_IN: u32 = 300;
-/// When a run begins by the first node's calendar: some seconds before 8:00 UTC. And how far each is ahead of the one before.
-const FIRST_UNIX_MS: u64 = 1_800_000_000_000 - 5_600;
-const CALENDAR_SKEW_MS: u64 = 700;
 
 /// Whether the band comes. Its place among five seeds moves, so that it meets every other kind of seed.
 pub fn are_used(Options { seed, shape, .. }: &Options) -> bool {
@@ -119,19 +114,7 @@ impl World {
             }
             self.step_hand(id);
         }
-        if self.band.hands[0].chance.u32(..CALENDAR_ONE_IN) == 0 {
-            self.all().for_each(|node| self.tell_calendar(node));
-        }
         self.plan(next, Event::Hand { id });
-    }
-
-    /// A node's engines are told the date. No two nodes agree on it.
-    pub(super) fn tell_calendar(&mut self, node: u32) {
-        let unix_ms = FIRST_UNIX_MS + self.now.0 / 1_000_000 + u64::from(node) * CALENDAR_SKEW_MS;
-        self.nodes[node as usize]
-            .seats
-            .iter_mut()
-            .for_each(|seat| seat.inbox.push(Incoming::Calendar(unix_ms)));
     }
 
     /// What is left in topics, in words.

@@ -194,6 +194,18 @@ impl Partition {
         }
     }
 
+    /// Delays and TTLs end earlier by so many nanoseconds.
+    pub fn count_outage(&mut self, outage: u64) {
+        for it in &mut self.messages {
+            if it.expires != NEVER {
+                it.expires = it.expires.saturating_sub(outage);
+            }
+            if let State::Delayed { until, .. } = &mut it.state {
+                *until = until.saturating_sub(outage);
+            }
+        }
+    }
+
     /// The state of a message that is ready after a delay from now.
     pub fn after(&self, delay_ms: u32) -> State {
         let blocks = self.policy.on_failure != OnFailure::Skip;

@@ -42,7 +42,7 @@ impl Twin {
 
     /// How long a line lives that is written now.
     pub(super) fn lives_ms(&self, key: &[u8], ttl_ms: u32) -> u32 {
-        if ttl_ms > 0 { ttl_ms } else { self.policy(key).lives_ms(key, self.clock) }
+        if ttl_ms > 0 { ttl_ms } else { self.policy(key).lives_ms(key, self.clock + self.downtime) }
     }
 
     pub(super) fn configure(&mut self, m: &CacheConfigure<'_>) -> Answer {

@@ -1,0 +1,81 @@
+//! Exchanges readings of the expiry clocks with the other nodes, and keeps their stamp: see [`crate::outage`].
+
+use super::Engine;
+use crate::effects::Effects;
+use crate::ids::{GroupId, NodeId, Term};
+use crate::outage::{BootId, put_row, read_rows};
+use crate::time::Time;
+use wire::peer::{ExpiryClocks, OutageAsk, OutageReply};
+use wire::{Header, WireError};
+
+impl Engine {
+    /// Continues the readings of the stamp that was found at the start.
+    pub(super) fn on_started(&mut self, now: Time, boot: Option<BootId>, stamp: &[u8]) {
+        let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
+        let shards = &self.shards;
+        let is_current = |group: GroupId, term: Term| {
+            shards.place_of(group).is_some_and(|at| shards[at].was_last_served_in(term))
+        };
+        self.shared.readings.resume((boot, now, unix_ms), (stamp, self.config.cluster), is_current);
+    }
+
+    /// Sends the expiry clocks of the groups that are led here to every other node.
+    pub(super) fn send_expiry_clocks(&mut self, now: Time, effects: &mut Effects) {
+        let rows = &mut self.shared.scratch;
+        rows.clear();
+        for shard in self.shards.iter() {
+            if let Some((term, time)) = shard.expiry_report(now) {
+                self.shared.readings.on_report(now, (shard.group(), term, time));
+                put_row(rows, (shard.group(), term, time));
+            }
+        }
+        if rows.is_empty() {
+            return;
+        }
+        let header = Header::new(ExpiryClocks::KIND, 0);
+        for peer in &self.shared.peers.linked {
+            wire::frame(effects.peers.to(peer.0), &header, |b| ExpiryClocks { rows }.encode(b));
+        }
+        self.renew_stamp(now, effects);
+    }
+
+    /// Takes a peer's [`ExpiryClocks`], [`OutageAsk`] or [`OutageReply`].
+    pub(super) fn on_outage_message(
+        &mut self,
+        now: Time,
+        (peer, header, body): (NodeId, &Header, &[u8]),
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        let group = GroupId(header.shard);
+        match header.kind {
+            ExpiryClocks::KIND => {
+                for row in read_rows(ExpiryClocks::view(body)?.rows) {
+                    if self.is_ours(row.0) {
+                        self.shared.readings.on_report(now, row);
+                    }
+                }
+                self.renew_stamp(now, effects);
+            }
+            OutageAsk::KIND => {
+                let (term, time) =
+                    (OutageAsk::view(body)?.term, self.shared.readings.measure(group, now).0);
+                let header = Header { shard: group.0, ..Header::new(OutageReply::KIND, 0) };
+                let reply = OutageReply { term, time };
+                wire::frame(effects.peers.to(peer.0), &header, |b| reply.encode(b));
+            }
+            _ => {
+                let reply = OutageReply::view(body)?;
+                self.with_shard(now, group, effects, |it, _| it.on_outage_reply(now, peer, &reply));
+            }
+        }
+        Ok(())
+    }
+
+    fn renew_stamp(&mut self, now: Time, effects: &mut Effects) {
+        if let Some(unix_ms) = self.shared.unix_ms(now)
+            && let Some(stamp) = self.shared.readings.take_stamp(now, unix_ms, self.config.cluster)
+        {
+            effects.stamp = Some(stamp);
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Measures outages: the time for which a group's clock stood still because its nodes were down.
+//!
+//! A group's clock is carried by its log, so it stops while the group is down. That is right for sessions and leases,
+//! whose holders could not renew them. TTLs and delays must count that time. They use the *expiry clock*: the group's
+//! clock plus the sum of its outages.
+//!
+//! # How it works
+//!
+//! 1. Once a second, each leader sends its expiry clock to the other nodes. Each node keeps that [`Reading`] and
+//!    continues it by its own clock.
+//! 2. A node saves its readings in a *stamp*, together with its boot id, boot time and wall clock. It writes the stamp
+//!    again only when the saved one has become wrong, so a steady cluster writes nothing.
+//! 3. After a restart, a node continues its readings from the stamp: by boot time within one boot, else by the wall clock.
+//! 4. A new leader that may be behind asks the voters, and commits the time that a majority measured at least before it
+//!    serves (`shard/outage.rs`).
+//!
+//! ```text
+//! stamp:  magic "TCST" | version u32 | cluster 16 | boot id 16 | boot time, ns u64 | Unix time, ms u64 | rows | CRC-32C u32
+//! row:    group u32 | term u64 | expiry clock, ns u64
+//! ```
+//!
+//! # Invariants
+//!
+//! - A missing, damaged or outdated stamp measures nothing. Keys then expire late, never early.
+//! - A minority of nodes cannot move the expiry clock, whatever their clocks show.
+
+use crate::ids::{ClusterId, GroupId, Term};
+use crate::time::{Duration, Elapsed, Time};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader, u32_at};
+
+/// The part of each outage that is not counted. It covers the error of a reading: up to [`STAMP_ERROR_MAX`], and the
+/// drift between two clocks since the reading was sent.
+pub const MARGIN: Duration = Duration::from_millis(500);
+/// A stamp is written again once it is wrong by more than this.
+const STAMP_ERROR_MAX: Duration = Duration::from_millis(100);
+
+const MAGIC: u32 = u32::from_le_bytes(*b"TCST");
+const VERSION: u32 = 1;
+const CHECKSUM_BYTES: usize = 4;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// Identifies one boot of a host. Boot times can be compared only within one.
+pub type BootId = [u8; 16];
+
+/// A group's expiry clock, as a leader last reported it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Reading {
+    /// The leader's term.
+    pub term: Term,
+    /// The clock's value at the moment `at`.
+    pub time: Elapsed,
+    pub at: Time,
+    /// True if it was continued from a stamp, and no leader has reported since.
+    pub is_from_stamp: bool,
+}
+
+impl Reading {
+    pub fn time_at(&self, now: Time) -> Elapsed {
+        self.time + now.since(self.at)
+    }
+}
+
+/// An engine's readings at one moment, and the host's clocks at that moment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Stamp {
+    boot: BootId,
+    at: Time,
+    unix_ms: u64,
+    rows: Vec<(GroupId, Term, Elapsed)>,
+}
+
+impl Stamp {
+    fn encode(&self, cluster: ClusterId) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_u32(MAGIC);
+        out.put_u32(VERSION);
+        out.put(&cluster.0);
+        out.put(&self.boot);
+        out.put_u64(self.at.0);
+        out.put_u64(self.unix_ms);
+        self.rows.iter().for_each(|row| put_row(&mut out, *row));
+        out.put_u32(crc32c::crc32c(&out));
+        out
+    }
+
+    /// `None` if the bytes are damaged, of another version or of another cluster.
+    fn decode(bytes: &[u8], cluster: ClusterId) -> Option<Stamp> {
+        let (body, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+        let mut from = Reader::new(body);
+        let head = (from.u32().ok()?, from.u32().ok()?, from.array().ok()?);
+        if crc32c::crc32c(body) != u32_at(sum, 0) || head != (MAGIC, VERSION, cluster.0) {
+            return None;
+        }
+        let (boot, at, unix_ms) = (from.array().ok()?, Time(from.u64().ok()?), from.u64().ok()?);
+        Some(Stamp { boot, at, unix_ms, rows: read_rows(from.rest()).collect() })
+    }
+
+    /// The time since the stamp was taken. A wall clock that went back gives zero.
+    fn age(&self, boot: Option<BootId>, now: Time, unix_ms: u64) -> Duration {
+        if boot == Some(self.boot) && now >= self.at {
+            return now.since(self.at);
+        }
+        Duration::from_millis(unix_ms.saturating_sub(self.unix_ms))
+    }
+
+    /// Whether a restart would conclude nearly the same from this stamp as from a newer one of the same process.
+    fn agrees_with(&self, newer: &Stamp) -> bool {
+        assert!(self.boot == newer.boot, "a process has one boot");
+        let passed = newer.at.since(self.at);
+        let is_near = |old: Elapsed, new: Elapsed| {
+            Duration::from_nanos((old + passed).0.abs_diff(new.0)) <= STAMP_ERROR_MAX
+        };
+        let wall = |stamp: &Stamp| Elapsed(stamp.unix_ms.saturating_mul(NANOS_PER_MILLI));
+        let mut rows = self.rows.iter().zip(&newer.rows);
+        is_near(wall(self), wall(newer))
+            && self.rows.len() == newer.rows.len()
+            && rows.all(|(old, new)| (old.0, old.1) == (new.0, new.1) && is_near(old.2, new.2))
+    }
+}
+
+/// Appends a row of a stamp, or of a [`wire::peer::ExpiryClocks`].
+pub(crate) fn put_row(out: &mut Vec<u8>, (group, term, time): (GroupId, Term, Elapsed)) {
+    out.put_u32(group.0);
+    out.put_u64(term.0);
+    out.put_u64(time.0);
+}
+
+/// Reads such rows.
+pub(crate) fn read_rows(rows: &[u8]) -> impl Iterator<Item = (GroupId, Term, Elapsed)> {
+    let mut from = Reader::new(rows);
+    core::iter::from_fn(move || {
+        Some((GroupId(from.u32().ok()?), Term(from.u64().ok()?), Elapsed(from.u64().ok()?)))
+    })
+}
+
+/// An engine's readings of its groups' expiry clocks.
+#[derive(Default)]
+pub(crate) struct Readings {
+    by_group: BTreeMap<GroupId, Reading>,
+    boot: Option<BootId>,
+    /// The stamp that this process wrote last.
+    written: Option<Stamp>,
+    /// True if a leader here has begun to serve, and the other nodes are to get its clock now.
+    pub has_news: bool,
+}
+
+impl Readings {
+    /// Continues the readings of a stamp, for the groups and terms that `is_current` accepts.
+    pub fn resume(
+        &mut self,
+        (boot, now, unix_ms): (Option<BootId>, Time, u64),
+        (stamp, cluster): (&[u8], ClusterId),
+        is_current: impl Fn(GroupId, Term) -> bool,
+    ) {
+        assert!(self.by_group.is_empty(), "a stamp is read before any leader reports");
+        self.boot = boot;
+        let Some(stamp) = Stamp::decode(stamp, cluster) else { return };
+        let age = stamp.age(boot, now, unix_ms);
+        for (group, term, time) in stamp.rows {
+            if is_current(group, term) {
+                let reading = Reading { term, time: time + age, at: now, is_from_stamp: true };
+                self.by_group.insert(group, reading);
+            }
+        }
+    }
+
+    pub fn get(&self, group: GroupId) -> Option<&Reading> {
+        self.by_group.get(&group)
+    }
+
+    /// A leader reports its expiry clock. The report of a deposed leader is ignored.
+    pub fn on_report(&mut self, now: Time, (group, term, time): (GroupId, Term, Elapsed)) {
+        if self.get(group).is_none_or(|known| known.term <= term) {
+            self.by_group.insert(group, Reading { term, time, at: now, is_from_stamp: false });
+        }
+    }
+
+    /// The time that a group's expiry clock must show at least, by this node's measure; zero without a reading.
+    pub fn measure(&self, group: GroupId, now: Time) -> Elapsed {
+        let time = self.get(group).map_or(Elapsed::ZERO, |reading| reading.time_at(now));
+        time.saturating_sub(MARGIN)
+    }
+
+    /// A new stamp, if the one on the disk is no longer right.
+    pub fn take_stamp(&mut self, now: Time, unix_ms: u64, cluster: ClusterId) -> Option<Vec<u8>> {
+        if self.by_group.is_empty() {
+            return None;
+        }
+        let rows = self.by_group.iter().map(|(group, it)| (*group, it.term, it.time_at(now)));
+        let boot = self.boot.unwrap_or_default();
+        let stamp = Stamp { boot, at: now, unix_ms, rows: rows.collect() };
+        if self.written.as_ref().is_some_and(|written| written.agrees_with(&stamp)) {
+            return None;
+        }
+        Some(self.written.insert(stamp).encode(cluster))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId([7; 16]);
+    const GROUP: GroupId = GroupId(1);
+    const BOOT: Option<BootId> = Some([1; 16]);
+    const SECOND: u64 = 1_000_000_000;
+    const NOON_MS: u64 = 1_800_000_000_000;
+
+    /// Readings with an expiry clock of 100 s at a boot time of 10 s, and their stamp, taken at noon.
+    fn stamped() -> (Readings, Vec<u8>) {
+        let mut readings = Readings { boot: BOOT, ..Readings::default() };
+        readings.on_report(Time(10 * SECOND), (GROUP, Term(2), Elapsed(100 * SECOND)));
+        let stamp = readings.take_stamp(Time(10 * SECOND), NOON_MS, CLUSTER).unwrap();
+        (readings, stamp)
+    }
+
+    /// The clock, in seconds, that a node restarted with these clocks continues from a stamp.
+    fn resumed(stamp: &[u8], boot: Option<BootId>, boot_s: u64, unix_ms: u64) -> Option<u64> {
+        let mut readings = Readings::default();
+        readings.resume((boot, Time(boot_s * SECOND), unix_ms), (stamp, CLUSTER), |_, _| true);
+        readings.get(GROUP).map(|reading| reading.time.0 / SECOND)
+    }
+
+    #[test]
+    fn within_one_boot_an_outage_is_measured_by_boot_time_whatever_the_wall_clock_does() {
+        let (_, stamp) = stamped();
+        assert_eq!(resumed(&stamp, BOOT, 40, NOON_MS + 3_600_000), Some(130));
+        assert_eq!(resumed(&stamp, BOOT, 40, 0), Some(130));
+    }
+
+    #[test]
+    fn after_a_reboot_an_outage_is_measured_by_the_wall_clock_and_is_never_negative() {
+        let (_, stamp) = stamped();
+        for boot in [Some([2; 16]), None] {
+            assert_eq!(resumed(&stamp, boot, 5_000, NOON_MS + 30_000), Some(130));
+            assert_eq!(resumed(&stamp, boot, 5_000, NOON_MS - 30_000), Some(100));
+        }
+    }
+
+    #[test]
+    fn a_damaged_stamp_or_one_of_another_cluster_measures_nothing() {
+        let (_, stamp) = stamped();
+        for at in 0..stamp.len() {
+            let mut flipped = stamp.clone();
+            flipped[at] ^= 1;
+            assert_eq!(resumed(&flipped, BOOT, 40, NOON_MS), None, "a bit of byte {at}");
+            assert_eq!(resumed(&stamp[..at], BOOT, 40, NOON_MS), None, "cut at {at}");
+        }
+        assert_eq!(Stamp::decode(&stamp, ClusterId([8; 16])), None);
+    }
+
+    #[test]
+    fn a_stamp_is_written_again_only_when_a_clock_steps_or_the_term_changes() {
+        let is_written = |term, clock_s, unix_ms| {
+            let (mut readings, now) = (stamped().0, Time(70 * SECOND));
+            readings.on_report(now, (GROUP, Term(term), Elapsed(clock_s * SECOND)));
+            readings.take_stamp(now, unix_ms, CLUSTER).is_some()
+        };
+        assert!(!is_written(2, 160, NOON_MS + 60_000), "a minute has passed on every clock");
+        assert!(!is_written(1, 0, NOON_MS + 60_000), "a deposed leader reports");
+        assert!(is_written(3, 160, NOON_MS + 60_000));
+        assert!(is_written(2, 159, NOON_MS + 60_000));
+        assert!(is_written(2, 160, NOON_MS + 61_000));
+    }
+}

@@ -1,0 +1,26 @@
+//! Outages in the reference model. It has one clock, so it moves the deadlines of TTLs and delays.
+
+use super::{NEVER, Place, Twin};
+
+impl Twin {
+    /// The expiry clock shows at least `time`: ends what has expired by it.
+    pub(super) fn count_outage(&mut self, time: u64) -> Result<(), String> {
+        let outage = time.saturating_sub(self.clock + self.downtime);
+        self.downtime += outage;
+        let delays = self.messages.iter_mut().filter_map(|message| match &mut message.place {
+            Place::Delayed(span) => Some(span),
+            Place::Ready | Place::InFlight { .. } => None,
+        });
+        let spans = self.lines.iter_mut().map(|line| &mut line.span).chain(delays);
+        let mut spans: Vec<_> = spans.filter(|span| span.deadline != NEVER).collect();
+        spans.sort_by_key(|span| (span.deadline, span.number));
+        for (span, place) in spans.into_iter().zip(0..) {
+            // Deadlines that would lie before the clock's beginning keep their order.
+            span.deadline = span.deadline.saturating_sub(outage).max(place);
+        }
+        while let Some(due) = self.first_due() {
+            self.end_due(due)?;
+        }
+        Ok(())
+    }
+}
