@@ -13,11 +13,11 @@ use crate::limits::{ADMIN_ANSWER_MAX, BACKOFF_MAX, BACKUP_TRIES_MAX};
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub use wire::backup::{BackupError, Head};
-use wire::backup::{Parser, Part, Section, Writer};
+use wire::backup::{Parser, Part, Section, Writer, version_of_snapshot};
 use wire::message::Error as Refusal;
 use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
 
@@ -25,6 +25,8 @@ use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
 const READ_BYTES: usize = 1 << 20;
 /// How much is written before it is synced, in bytes.
 const SYNC_BYTES: usize = 2 << 20;
+/// Symbolic links that are followed in a row, as many as Linux does.
+const LINKS_MAX: usize = 40;
 
 /// Why there is no backup.
 #[derive(Debug, thiserror::Error)]
@@ -78,18 +80,87 @@ pub struct Progress {
 /// Takes a backup of the cluster some of whose nodes are at `addresses`, into `file`, which is replaced if it is there.
 /// A group that gives nothing for as long as `patience` ends it.
 ///
+/// A symbolic link stays, and its target is replaced. A pipe, a character device and an open descriptor such as `/dev/stdout` are
+/// written in place, as by [`stream`].
+///
 /// # Errors
-/// [`Failure`]; then `file` is as it was.
+/// [`Failure`]; then a regular `file` is as it was.
 pub fn take(
     addresses: &[String],
     file: &Path,
     patience: Duration,
     told: &mut dyn FnMut(Progress),
 ) -> Result<Summary, Failure> {
-    let mut out = Partial::create(file)?;
-    let summary = read_into(&mut out, addresses, patience, told)?;
-    out.finish()?;
+    let failed = |why| Failure::File { file: file.to_owned(), why };
+    if let Some(target) = replaceable(file).map_err(failed)? {
+        let mut out = Partial::create(&target)?;
+        let summary = read_into(&mut out, addresses, patience, told)?;
+        out.finish()?;
+        return Ok(summary);
+    }
+    let mut opened = open_in_place(file, patience).map_err(failed)?;
+    let put = &mut |bytes: &[u8]| opened.write_all(bytes);
+    let summary = read_into(&mut Stream { put, bytes: 0 }, addresses, patience, told)?;
+    if opened.metadata().map_err(failed)?.is_file() {
+        opened.sync_all().map_err(failed)?;
+    }
     Ok(summary)
+}
+
+/// Opens a pipe, a device or a descriptor. A pipe that nobody reads is waited for, as long as `patience`.
+fn open_in_place(path: &Path, patience: Duration) -> io::Result<File> {
+    use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let begun = Instant::now();
+    loop {
+        match open(path, flags, Mode::empty()) {
+            Err(rustix::io::Errno::NXIO) if path.metadata()?.file_type().is_fifo() => {
+                if begun.elapsed() >= patience {
+                    return Err(io::Error::other("nobody reads this pipe. Start its reader"));
+                }
+                std::thread::sleep(BACKOFF_MAX);
+            }
+            opened => {
+                let opened = opened?;
+                // Writes block from here on.
+                fcntl_setfl(&opened, OFlags::APPEND)?;
+                return Ok(File::from(opened));
+            }
+        }
+    }
+}
+
+/// The name that a finished backup is renamed to: `path` with its symbolic links followed. None: it is written in place.
+fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let kind = match std::fs::symlink_metadata(&path) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(Some(path)),
+            found => found?.file_type(),
+        };
+        if kind.is_file() {
+            return Ok(Some(path));
+        } else if kind.is_fifo() || kind.is_char_device() {
+            return Ok(None);
+        } else if kind.is_dir() {
+            return Err(io::Error::other("it is a directory. Name a file in it"));
+        } else if !kind.is_symlink() {
+            return Err(io::Error::other(
+                "it is a socket or a block device. Name a file or a pipe",
+            ));
+        }
+        let dir = directory_of(&path).canonicalize()?;
+        // A link there stands for an open descriptor. A new file under its target's name would not reach who has that.
+        if dir.starts_with("/proc") {
+            return Ok(None);
+        }
+        path = dir.join(std::fs::read_link(&path)?);
+    }
+    Err(io::Error::other("its symbolic links form a loop"))
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// As [`take`], for whoever has no file: `put` is given the bytes as they come. A group that would have to be begun again ends it.
@@ -227,12 +298,15 @@ impl Taking<'_> {
         let ready = BackupReady::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
         let BackupReady { index, term, total, cache_bytes_max } = ready;
         *moved_at = Instant::now();
-        let mut bytes = Vec::new();
+        let (mut bytes, mut first) = (Vec::new(), None);
         let writer = match self.writer {
             Some(writer) => writer,
             None => {
                 self.head.cache_bytes_max = cache_bytes_max;
-                Writer::begin(&self.head, &mut bytes)
+                let front = first.insert(self.piece(&mut node, group, 0)?);
+                let front =
+                    BackupPiece::decode(front).map_err(|e| Trouble::Again(e.to_string()))?;
+                Writer::begin_version(&self.head, version_of_snapshot(front.bytes), &mut bytes)
             }
         };
         let at = writer.at() - bytes.len() as u64;
@@ -241,7 +315,7 @@ impl Taking<'_> {
         writer.section(&Section { group, index, term, length: total }, &mut bytes);
         let mut offset = 0;
         while offset < total {
-            let piece = self.piece(&mut node, group, offset)?;
+            let piece = first.take().map_or_else(|| self.piece(&mut node, group, offset), Ok)?;
             let piece = BackupPiece::decode(&piece).map_err(|e| Trouble::Again(e.to_string()))?;
             let count = piece.bytes.len() as u64;
             if piece.offset != offset || count == 0 || count > total - offset {
@@ -290,7 +364,11 @@ struct Stream<'a> {
 
 impl Sink for Stream<'_> {
     fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
-        let why = || io::Error::other("a leader went away in the middle of its group. Begin again");
+        let why = || {
+            io::Error::other(
+                "a shard had to be read again, after a leader change, a damaged page or ten seconds in which the stream was not read, and a stream can't go back. Run it again, or write to a file",
+            )
+        };
         if bytes == self.bytes { Ok(()) } else { Err(Failure::Stream(why())) }
     }
 
@@ -341,8 +419,7 @@ impl Partial {
         self.file().sync_all().map_err(|why| self.failed(why))?;
         // What has the name now may be the last good one.
         verify(&self.new)?;
-        let above = self.last.parent().filter(|above| !above.as_os_str().is_empty());
-        let above = File::open(above.unwrap_or(Path::new(".")));
+        let above = File::open(directory_of(&self.last));
         let named = std::fs::rename(&self.new, &self.last).and_then(|()| above?.sync_all());
         named.map_err(|why| self.failed(why))?;
         self.file = None;

@@ -4,7 +4,7 @@
 //!  at  size  field of the head
 //!   0     8  magic            "TCTBACK1"
 //!   8     4  checksum         CRC-32C of the head from byte 12 to its end
-//!  12     4  version          1
+//!  12     4  version          1 or 2
 //!  16    16  cluster          the id of the cluster that was backed up
 //!  32     4  shards           how many; as many groups and one more follow
 //!  36     4  zero
@@ -28,6 +28,8 @@
 //!  16     4  CRC-32C of all of the file before
 //! ```
 //!
+//! Both versions have this layout. They differ in what a snapshot may contain: version 1 has formats of feature levels up to 13.
+//!
 //! # How it works
 //!
 //! [`Writer`] gives the bytes as the snapshots come in; a copy of it, taken before a section, begins that section again.
@@ -39,11 +41,17 @@
 //! - Any bytes at all are an error or a backup; they never panic, and nothing is kept of them but a section's head.
 //! - A file that lacks its end, whole sections too, is no backup.
 
-use crate::bytes::{Put, array_at, put_u32_at, put_u64_at, u32_at, u32_bytes, u64_at, u64_bytes};
+use crate::bytes::{
+    Put, Reader, array_at, put_u32_at, put_u64_at, u32_at, u32_bytes, u64_at, u64_bytes,
+};
 use alloc::vec::Vec;
 
 /// The newest format that is known here.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
+/// The format of backups of a cluster up to feature level 13.
+pub const VERSION_OLDEST: u32 = 1;
+/// The highest feature level whose backups have [`VERSION_OLDEST`].
+const LEVEL_OF_OLDEST_MAX: u32 = 13;
 /// Size of the head, in bytes.
 pub const HEAD_BYTES: usize = 64;
 /// Size of what stands before a section's snapshot, in bytes.
@@ -116,11 +124,35 @@ pub enum BackupError {
     },
 }
 
+/// The version of a backup of a cluster at a feature level.
+pub fn version_of_level(level: u32) -> u32 {
+    if level <= LEVEL_OF_OLDEST_MAX { VERSION_OLDEST } else { VERSION }
+}
+
+/// The version of a backup whose snapshot of group 0 begins with these bytes. That snapshot has the cluster's feature level.
+/// One that is not laid out as those up to level 13 are has the newest version.
+pub fn version_of_snapshot(front: &[u8]) -> u32 {
+    let level = || {
+        // The members: their count, 24 bytes each, and 8 more bytes if the count's highest bit is set.
+        let mut from = Reader::new(front);
+        let count = from.u32().ok()?;
+        let members = u64::from(count & (u32::MAX >> 1)) * 24 + u64::from(count >> 31) * 8;
+        from.take(usize::try_from(members).ok()?).ok()?;
+        match (&from.array().ok()?, from.u32().ok()?) {
+            // It was written before there were levels.
+            (b"TCMM", 2) => Some(1),
+            (b"TCMM", 3) => from.u32().ok(),
+            _ => None,
+        }
+    };
+    level().map_or(VERSION, version_of_level)
+}
+
 impl Head {
-    fn encode(&self) -> [u8; HEAD_BYTES] {
+    fn encode(&self, version: u32) -> [u8; HEAD_BYTES] {
         let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(MAGIC);
-        put_u32_at(&mut head, 12, VERSION);
+        put_u32_at(&mut head, 12, version);
         head[16..32].copy_from_slice(&self.cluster);
         put_u32_at(&mut head, 32, self.shards);
         put_u64_at(&mut head, 40, self.cache_bytes_max);
@@ -138,7 +170,7 @@ impl Head {
             return Err(damaged(HEAD_BYTES as u64, "the head's checksum does not match"));
         }
         match u32_at(head, 12) {
-            VERSION => {}
+            VERSION_OLDEST..=VERSION => {}
             got => return Err(BackupError::NewerFormat { got }),
         }
         let shards = u32_at(head, 32);
@@ -188,10 +220,15 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a backup: appends its head.
+    /// Begins a backup of version 1: appends its head.
     pub fn begin(head: &Head, out: &mut Vec<u8>) -> Writer {
+        Writer::begin_version(head, VERSION_OLDEST, out)
+    }
+
+    /// Begins a backup of a version: see [`version_of_level`] and [`version_of_snapshot`].
+    pub fn begin_version(head: &Head, version: u32, out: &mut Vec<u8>) -> Writer {
         let mut writer = Writer { at: 0, sum: 0, section: 0 };
-        writer.put(&head.encode(), out);
+        writer.put(&head.encode(version), out);
         writer
     }
 

@@ -201,3 +201,56 @@ fn a_backup_that_is_damaged_while_it_is_written_does_not_replace_a_good_one() {
     assert_eq!(verify(&temp.0).unwrap(), good);
     assert_whole(&temp);
 }
+
+#[test]
+fn a_backup_to_a_link_replaces_its_target_and_leaves_the_link() {
+    let (fake, file) = (three_nodes(), Temp::new());
+    let link = file.0.with_file_name("link");
+    std::os::unix::fs::symlink("backup", &link).unwrap();
+    // First the target does not exist, then it has other bytes.
+    for _ in 0..2 {
+        let taken = take(&fake.addresses(), &link, PATIENCE, &mut |_| {}).unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(verify(&file.0).unwrap(), taken);
+        std::fs::write(&file.0, b"old").unwrap();
+    }
+    assert_eq!(file.beside().len(), 2);
+}
+
+#[test]
+fn a_backup_to_a_pipe_goes_through_it() {
+    let (fake, file) = (three_nodes(), Temp::new());
+    assert!(std::process::Command::new("mkfifo").arg(&file.0).status().unwrap().success());
+    let unread = take(&fake.addresses(), &file.0, Duration::ZERO, &mut |_| {}).unwrap_err();
+    assert!(unread.to_string().contains("nobody reads this pipe"), "{unread}");
+    let path = file.0.clone();
+    let reader = std::thread::spawn(move || verify(&path).unwrap());
+    let taken = take(&fake.addresses(), &file.0, PATIENCE, &mut |_| {}).unwrap();
+    assert!(!file.0.is_file(), "the pipe stays");
+    assert_eq!(reader.join().unwrap(), taken);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_backup_to_an_open_descriptor_reaches_who_has_it() {
+    use std::os::fd::AsRawFd;
+    let (fake, file) = (three_nodes(), Temp::new());
+    let open = std::fs::File::create(&file.0).unwrap();
+    let path = PathBuf::from(format!("/dev/fd/{}", open.as_raw_fd()));
+    let taken = take(&fake.addresses(), &path, PATIENCE, &mut |_| {}).unwrap();
+    assert_eq!(open.metadata().unwrap().len(), taken.bytes);
+    assert_eq!(verify(&file.0).unwrap(), taken);
+}
+
+#[test]
+fn a_backup_to_a_directory_a_socket_or_a_loop_of_links_is_refused() {
+    let (fake, file) = (three_nodes(), Temp::new());
+    let (socket, looped) = (file.0.with_file_name("socket"), file.0.with_file_name("loop"));
+    let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    std::os::unix::fs::symlink("loop", &looped).unwrap();
+    for path in [file.0.parent().unwrap(), &socket, &looped] {
+        let refused = take(&fake.addresses(), path, PATIENCE, &mut |_| {});
+        assert!(matches!(refused, Err(Failure::File { .. })), "{path:?}: {refused:?}");
+    }
+    assert_eq!(file.beside().len(), 2);
+}

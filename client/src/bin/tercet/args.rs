@@ -435,10 +435,10 @@ pub enum Cluster {
         tercet cluster backup --verify /backups/tercet-2026-01-31\n  \
         tercet cluster backup /backups --keep 24 --every 1h")]
     Backup {
-        /// The file to write; with --keep, the directory
+        /// The file or pipe to write, or - for the standard output; with --keep, the directory
         #[arg(value_name = "PATH")]
         path: PathBuf,
-        /// Only check that PATH is a whole backup; no cluster is needed
+        /// Only check that PATH is a whole backup (- reads the standard input); no cluster is needed
         #[arg(long, conflicts_with = "keep")]
         verify: bool,
         /// Keep the newest N backups of this cluster in the directory PATH

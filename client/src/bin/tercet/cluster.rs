@@ -48,6 +48,9 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         Cluster::MoveNode { node, address, timeout } => tool.relocate(*node, address, *timeout)?,
         Cluster::TransferLeader { group, node } => tool.transfer(*group, *node)?,
         Cluster::Backup { path, verify: true, .. } => backup::verify(path)?,
+        Cluster::Backup { path, keep: None, timeout, .. } if backup::is_standard_output(path) => {
+            return backup::print(&common.servers, path, *timeout, output);
+        }
         Cluster::Backup { path, keep: None, timeout, .. } => {
             backup::take(&common.servers, path, *timeout, output)?
         }

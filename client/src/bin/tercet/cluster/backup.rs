@@ -1,10 +1,16 @@
 //! `tercet cluster backup`.
 
 use super::Outcome;
+use crate::Done;
 use crate::output::{Failure, Output, exit, hex};
 use client::backup::{self, Progress, Summary};
 use serde_json::json;
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How often a person is told how far it is.
@@ -34,16 +40,53 @@ pub fn take(
         }
     });
     output.progress("");
-    let taken = taken?;
+    Ok(taken_outcome(file, &taken?, begun))
+}
+
+/// Whether a path is `-`, which stands for the standard output or input.
+pub fn is_dash(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Whether a path is `-`, or names what the standard output is connected to.
+pub fn is_standard_output(path: &Path) -> bool {
+    let identity = |it: std::fs::Metadata| (it.dev(), it.ino());
+    let out = || standard_output().and_then(|out| out.metadata()).map(identity);
+    is_dash(path) || path.metadata().map(identity).is_ok_and(|it| out().is_ok_and(|out| out == it))
+}
+
+/// The standard output, without its line buffer.
+fn standard_output() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+/// Writes the backup to the standard output, and the summary to the standard error.
+pub fn print(servers: &[String], path: &Path, timeout: Duration, output: &Output) -> Done {
+    if io::stdout().is_terminal() {
+        let why = "a backup is binary, and the standard output is a terminal. Redirect it, or name a file";
+        return Err(Failure::Usage(why.into()));
+    }
+    let (begun, mut out) = (Instant::now(), standard_output()?);
+    let taken = backup::stream(servers, &mut |bytes| out.write_all(bytes), timeout)?;
+    output.settle()?;
+    let outcome = taken_outcome(path, &taken, begun);
+    match output.json {
+        true => output.report(&outcome.document),
+        false => output.note(&outcome.text)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn taken_outcome(file: &Path, taken: &Summary, begun: Instant) -> Outcome {
     let seconds = begun.elapsed().as_secs_f64();
-    let mut outcome = outcome(file, &taken, "holds");
+    let mut outcome = outcome(file, taken, "holds");
     outcome.document["seconds"] = json!(seconds);
     outcome.text = format!("{}, taken in {seconds:.1} s", outcome.text);
-    Ok(outcome)
+    outcome
 }
 
 pub fn verify(file: &Path) -> Result<Outcome, Failure> {
-    let summary = backup::verify(file)?;
+    let summary = backup::verify(if is_dash(file) { Path::new("/dev/stdin") } else { file })?;
     let mut outcome = outcome(file, &summary, "is whole and holds");
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let age = now.saturating_sub(Duration::from_micros(summary.head.taken_us)).as_secs();
@@ -64,7 +107,7 @@ fn outcome(file: &Path, summary: &Summary, holds: &str) -> Outcome {
         "cache_bytes_max": head.cache_bytes_max,
         "taken_unix_us": head.taken_us,
     });
-    let file = file.display();
+    let file = if is_dash(file) { "the stream".into() } else { file.to_string_lossy() };
     let size = mebibytes(bytes);
     let text = format!("{file} {holds} {groups} groups of cluster {cluster}, {size}");
     Outcome { document, text }
