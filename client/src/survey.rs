@@ -6,7 +6,7 @@ use crate::Probe;
 use crate::admin::Topology;
 use crate::words::ranges;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster at one moment.
 #[derive(Clone, PartialEq, Debug)]
@@ -59,7 +59,7 @@ pub struct Group {
     /// Who keeps a replica of it.
     pub members: Vec<Member>,
     /// The voters that are not there: that their leader does not hear, or that lack what it has; without a leader,
-    /// those whose node does not tell that it keeps the group.
+    /// those whose node does not tell that it keeps the group. The leader itself is listed while it can't read a page of messages.
     pub missing: Vec<u32>,
     /// Whether somebody who does not lead it knows a leader, who may not answer the tool.
     pub hears_of_leader: bool,
@@ -208,7 +208,8 @@ impl Group {
         };
         let keeps = |node: u32| nodes.iter().any(|it| it.id == node && it.keeps.contains(&id));
         let is_there = |node: u32| match leader {
-            Some(leader) => leader == node || told(node).unwrap_or_else(|| keeps(node)),
+            Some(leader) if leader == node => row["pages"]["lacking"].as_u64().unwrap_or(0) == 0,
+            Some(_) => told(node).unwrap_or_else(|| keeps(node)),
             None => keeps(node),
         };
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
@@ -223,6 +224,11 @@ impl Group {
             preferred: number(row, "preferred"),
             changing: row["changing"] == true,
         }
+    }
+
+    /// Whether its leader can't read a page of messages. Those messages are not delivered, and backups and new replicas wait.
+    pub fn lacks_pages(&self) -> bool {
+        self.leader.is_some_and(|leader| self.missing.contains(&leader))
     }
 
     /// The node's place in it.
@@ -323,6 +329,20 @@ pub fn look(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
 pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
     let told = probes.iter().map(|probe| probe.as_ref().ok()?.status.as_ref());
     told.map(|status| serde_json::from_str(status?).ok()).collect()
+}
+
+/// How many messages each group has removed because no replica could read their page. Groups that lost none are left out.
+pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
+    let mut lost = BTreeMap::new();
+    for row in statuses.iter().flatten().flat_map(groups) {
+        if let (Some(group), Some(count @ 1..)) =
+            (number(row, "group"), row["pages"]["messages_lost"].as_u64())
+        {
+            let most = lost.entry(group).or_default();
+            *most = count.max(*most);
+        }
+    }
+    lost
 }
 
 /// How surely a node is dead, by the node that says so most: the detector's phi.
@@ -478,6 +498,20 @@ mod tests {
         assert_eq!(group(&[(1, led.clone())]).state(), State::Degraded, "one is to come");
         led["wanted"] = json!([1, 4]);
         assert_eq!(group(&[(1, led)]).state(), State::Moving, "one is to be another");
+    }
+
+    #[test]
+    fn a_group_whose_leader_cannot_read_a_page_is_degraded_and_its_losses_are_counted() {
+        let mut led = row("leader", 3, &[member(1, "voter")]);
+        led["pages"] = json!({ "lacking": 1, "messages_lost": 0 });
+        let seen = group(&[(1, led.clone())]);
+        assert_eq!((seen.state(), seen.lacks_pages()), (State::Degraded, true));
+        let before = json!({ "groups": [led] });
+        led["pages"] = json!({ "lacking": 0, "messages_lost": 250 });
+        assert_eq!(group(&[(1, led.clone())]).state(), State::Settled);
+        let statuses = [Some(json!({ "groups": [led] })), Some(before), None];
+        assert_eq!(messages_lost(&statuses), [(1, 250)].into());
+        assert!(messages_lost(&statuses[1..]).is_empty());
     }
 
     #[test]

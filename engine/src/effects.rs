@@ -115,6 +115,13 @@ pub enum PageJob {
         /// The page.
         page: u64,
     },
+    /// Keep it under another name, for an operator: it is damaged, and its messages were removed.
+    SetAside {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+    },
     /// Remove it.
     Remove {
         /// The group.
@@ -125,7 +132,7 @@ pub enum PageJob {
 }
 
 /// Something worth telling.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
     /// A group's leader changed, as far as this node knows. `None`: not known.
     Leader {
@@ -239,6 +246,15 @@ pub enum Note {
         group: GroupId,
         /// The page.
         page: u64,
+    },
+    /// No replica can read a page, and the leader has proposed to remove these messages of it.
+    MessagesLost {
+        /// The group.
+        group: GroupId,
+        /// The page.
+        page: u64,
+        /// The messages.
+        messages: alloc::boxed::Box<crate::machine::LostMessages>,
     },
     /// A group's queues have nearly all of their memory: the largest take no more.
     QueuesFull {

@@ -63,6 +63,8 @@ pub mod kind {
     pub const STRIKE: Kind = Kind(0x8009);
     /// The group was down: its expiry clock ([`outage`](crate::outage)) shows at least this time from here on, u64.
     pub const OUTAGE: Kind = Kind(0x800a);
+    /// Removes messages whose page no replica can read: [`PageLoss`](crate::machine::PageLoss).
+    pub const PAGE_LOST: Kind = Kind(0x800d);
     /// A node of the cluster, in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
     /// The cluster's birth, in the meta group.

@@ -98,7 +98,7 @@ impl Level {
     pub(crate) const INCARNATIONS: Level = Level(14);
     /// From this level on, a lock that a minimum hold time keeps closed can be broken.
     pub(crate) const MINIMUM_HOLDS: Level = Level(14);
-    /// From this level on, a lost page costs only its own messages, and schedules carry their zone's transitions.
+    /// From this level on, a lost page costs only its own messages, page files have a version, and schedules can name their zone.
     pub(crate) const SALVAGE: Level = Level(14);
 
     /// The payload of an entry that raises the level.
@@ -193,6 +193,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::EVICT => Level::CHOSEN,
         kind::QUEUE_ROOM | kind::STRIKE => Level::TOPICS,
         kind::OUTAGE => Level::OUTAGES,
+        kind::PAGE_LOST => Level::SALVAGE,
         #[cfg(any(test, feature = "simulator"))]
         kind::MAIL_WRITE => Level::OUTBOX,
         // It has a rule of its own: nobody appends one that raises the level past what it knows.

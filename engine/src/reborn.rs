@@ -4,10 +4,12 @@
 //! snapshot, with the new node as its only voter; what its state becomes is told in [`crate::machine`] and
 //! [`crate::machine::meta`].
 
+pub mod merge;
+
 use crate::ids::{ClusterId, GroupId};
 use crate::level::Level;
 use crate::machine::meta::{Meta, Node};
-use crate::machine::{self, BodyPage, Corrupt, Machine, PageUse, Times};
+use crate::machine::{self, BodyPage, Corrupt, LostMessages, Machine, PageUse, Times};
 use crate::open::machine_config;
 use crate::raft::Configuration;
 use crate::secret::Secret;
@@ -41,20 +43,20 @@ impl Carried {
     /// Takes the file with which some bytes begin: says its page and its length. None: they begin with no whole one.
     ///
     /// # Errors
-    /// [`Corrupt::Checksum`] when it is damaged.
+    /// [`Corrupt`] when it is damaged, or of a later version.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, Corrupt> {
         let Some(file) = BodyPage::file_bytes(bytes).and_then(|length| bytes.get(..length)) else {
             return Ok(None);
         };
-        let ((_, page), bodies) = BodyPage::from_file(file).ok_or(Corrupt::Checksum)?;
+        let ((_, page), bodies) = BodyPage::from_file(file)?;
         self.0.insert(page, bodies.usage());
         Ok(Some((page, file.len())))
     }
 }
 
 impl Rebirth {
-    /// What the bytes of a group's snapshot become, and how many messages are gone since their bodies were not carried: none, but
-    /// in what was recovered from one node.
+    /// What the bytes of a group's snapshot become, and which messages are gone since their bodies were not carried: none, but
+    /// in what `tercetd recover` wrote.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -63,12 +65,12 @@ impl Rebirth {
         group: GroupId,
         bytes: &[u8],
         carried: &Carried,
-    ) -> Result<(Vec<u8>, u64), Corrupt> {
+    ) -> Result<(Vec<u8>, Vec<LostMessages>), Corrupt> {
         let (members, state) = Configuration::split(bytes).ok_or(Corrupt::NoSnapshot)?;
         if members == Configuration::UNKNOWN {
             return Err(Corrupt::Malformed);
         }
-        let (mut out, mut bodiless) = (Vec::new(), 0);
+        let (mut out, mut bodiless) = (Vec::new(), Vec::new());
         let voter = (self.node.node, self.node.incarnation);
         Configuration::of_voters([voter].into_iter()).encode(&mut out);
         if group == GroupId::META {

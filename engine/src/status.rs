@@ -198,6 +198,8 @@ pub struct PagesStatus {
     pub file_bytes: u64,
     /// Those that are in use and neither here nor there.
     pub lacking: u64,
+    /// Messages that were removed because no replica could read their page, in the whole life of the shard.
+    pub messages_lost: u64,
     /// Times that a file was read, since the start.
     pub loads: u64,
 }

@@ -16,6 +16,7 @@ mod near;
 mod networks;
 mod nodes;
 mod outages;
+mod pages;
 mod processes;
 mod queue_tool;
 mod queues;

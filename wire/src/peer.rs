@@ -269,4 +269,20 @@ messages! { PEERS:
         /// The page, as its file has it; nothing = committed entries have ended all of its messages.
         file: bytes = b"TCPG",
     }
+
+    /// A leader can't read a page, and asks every other replica whether it can't either. From feature level 14 on.
+    0x142 PageCensus {
+        /// The page's number.
+        page: u64 = 12,
+        /// The leader's own clock when it sent this; comes back in the reply.
+        sent_at: u64 = 123_456_789,
+    }
+
+    /// The answer to [`PageCensus`] of a replica whose copy is missing or damaged. Any other replica sends nothing.
+    0x143 PageMissing {
+        /// The page's number.
+        page: u64 = 12,
+        /// The `sent_at` of the question.
+        sent_at: u64 = 123_456_789,
+    }
 }

@@ -65,7 +65,8 @@ const ANSWERS_FOR: Duration = Duration::from_secs(1);
 /// How often it looks whether the node has started, or has handed its groups over.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-const PAGE_DAMAGED: &str = "a page of messages is missing or damaged, and is fetched from another node. Check the disk. Where no node has it, its messages can only be purged";
+const PAGE_DAMAGED: &str = "a page of messages is missing or damaged, and is fetched from another node. Check the disk. If no node has it, its messages are removed and logged as lost (from feature level 14 on)";
+const MESSAGES_LOST: &str = "are LOST and removed: no replica can read their page. Check the disks, and send them again or take them from a backup";
 const QUEUES_FULL: &str = "queues have nearly all of their memory, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
 const QUEUES_FILL_DISK: &str = "queues have nearly all of their share of the disk, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
 const HALTED: &str = "partitions deliver nothing: a breaker is open, or dead letters are at their limit. tercet queue ls says which";
@@ -494,6 +495,9 @@ impl State {
             Note::ReplicaMade { group } => info!(%group, engine, "a replica joins its group here"),
             Note::ReplicaRemoved { group } => info!(%group, engine, "the group's replica is gone"),
             Note::PageDamaged { group, page } => error!(%group, page, engine, "{PAGE_DAMAGED}"),
+            Note::MessagesLost { group, page, messages } => {
+                error!(%group, page, engine, "{messages} {MESSAGES_LOST}");
+            }
             Note::QueuesFull { group, bytes } => warn!(%group, bytes, "{QUEUES_FULL}"),
             Note::QueuesFillDisk { group, bytes } => warn!(%group, bytes, "{QUEUES_FILL_DISK}"),
             Note::QueuesHalted { group, partitions } => warn!(%group, partitions, "{HALTED}"),

@@ -139,7 +139,7 @@ const CORE_COUNTERS: [CoreCount; 17] = [
 
 type GroupNumber = (&'static str, &'static str, fn(&GroupStatus) -> u64);
 
-const GROUP_GAUGES: [GroupNumber; 25] = [
+const GROUP_GAUGES: [GroupNumber; 26] = [
     ("raft_leader", "1 where this node leads the group", |g| u64::from(g.role == "leader")),
     ("raft_serves", "1 where this node leads the group and a majority follows it", |g| {
         u64::from(g.serves())
@@ -171,6 +171,9 @@ const GROUP_GAUGES: [GroupNumber; 25] = [
     ("queue_page_memory_bytes", "Pages of bodies in memory", |g| g.pages.memory_bytes),
     ("queue_page_file_bytes", "Pages of bodies in files", |g| g.pages.file_bytes),
     ("queue_pages_lacking", "Pages of bodies that are asked of other nodes", |g| g.pages.lacking),
+    ("queue_messages_lost", "Messages removed because no replica could read their page", |g| {
+        g.pages.messages_lost
+    }),
 ];
 
 type GroupCount = (&'static str, &'static str, fn(&GroupStatus) -> f64);

@@ -3,6 +3,7 @@
 //! ```text
 //!  DIR/engine-KK/pages/g7-1203.page       page 1203 of group 7
 //!                      g7-1203.page.new   on its way there
+//!                      g7-1203.page.damaged   its messages were lost; kept for an operator, and never read again
 //! ```
 //!
 //! # Invariants
@@ -15,6 +16,7 @@ use super::manifest::sync_dir;
 use crate::engine::PageFile;
 use crate::ids::GroupId;
 use rustix::fs::{Advice, fadvise};
+use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -106,6 +108,25 @@ pub fn remove(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         done => done,
     }
+}
+
+/// Renames a page's damaged file. That it is gone is no error.
+///
+/// # Errors
+/// What the system says.
+pub fn set_aside(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
+    let file = path(engine_dir, group, page);
+    match fs::rename(&file, file.with_extension("page.damaged")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+/// Whether an error of [`load`] means that the file's content is gone: the file does not exist, or the disk or the file system
+/// reports it as corrupt. After other errors, such as a denied permission, the content may be intact.
+pub fn is_damage(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::NOENT | Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
 fn forget(file: &File) {

@@ -12,27 +12,33 @@
 //! 3. What there is of each group is shown. Without the word that what is missing may be lost, nothing is written.
 //! 4. All entries are applied, also those that are not known to be committed
 //!    ([`salvage`](crate::shard::salvage)), and the states are written as a backup. Where a file that was recovered
-//!    from another survivor has more of a group, its state is taken.
+//!    from another survivor has more of a group, its state is taken. The bodies of messages come from whoever has them
+//!    ([`merge`](crate::reborn::merge)), and step 3 names those that nobody has.
 //!
 //! # Invariants
 //!
 //! - Nobody's data directory is changed.
 //! - The file has its name only once it is whole and on the disk.
 
+mod other;
+
 use super::birth;
 use super::config::RecoverArguments;
 use super::data::MakeConfig;
+use super::environment::random_secret;
 use super::manifest::{DataDir, DirError, Manifest, sync_dir};
-use super::restore::{self, RestoreError};
+use super::restore::RestoreError;
 use super::wal::{segments, witness};
 use super::{pages, snapshots};
 use crate::effects::Effects;
 use crate::engine::{Disk, Engine, OpenError};
-use crate::ids::{ClusterId, GroupId, Index, NodeId, Term};
-use crate::machine::BodyPage;
+use crate::ids::{ClusterId, GroupId, Index, NodeId};
+use crate::open::machine_config;
 use crate::raft::Suffrage;
+use crate::reborn::merge::{Merged, Remnant, merge};
 use crate::shard::salvage::Salvaged;
 use crate::time::Time;
+use other::OtherSurvivor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
@@ -40,7 +46,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use wire::backup::{Head, Part, Section, Writer};
+use wire::backup::{Head, Section, Writer, version_of_level};
 use wire::topology::engine_of_group;
 
 /// How long another node may take to say that it is there.
@@ -104,11 +110,15 @@ pub enum RecoverError {
 pub struct Survivor {
     data_dir: PathBuf,
     manifest: Manifest,
-    /// Of each group the most that anybody has, and which file it came from if not from this node.
-    groups: BTreeMap<GroupId, (Salvaged, Option<PathBuf>)>,
+    groups: BTreeMap<GroupId, Salvaged>,
+    /// In a merge this node has position 0, and these follow.
+    others: Vec<OtherSurvivor>,
     /// When anything of it was written last: Unix time in microseconds.
     written_us: u64,
 }
+
+/// The outcome of each group's merge, with the size of its page files in bytes.
+pub struct Plan(BTreeMap<GroupId, (Merged, u64)>);
 
 /// Recovers what the arguments say; `say` tells people what it comes to.
 ///
@@ -124,6 +134,8 @@ pub fn recover(
     if !data_dir.is_dir() {
         return Err(nothing());
     }
+    let target = target(&arguments.file)
+        .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
     let dir = DataDir::take(data_dir)?;
     let manifest = dir.read_any()?.filter(Manifest::is_born).ok_or_else(nothing)?;
     let config = make_config(&manifest);
@@ -134,11 +146,12 @@ pub fn recover(
     for file in &arguments.with {
         survivor.add(file)?;
     }
-    say(&survivor.table());
+    let plan = survivor.plan()?;
+    say(&survivor.table(&plan));
     if !arguments.accept_loss {
         return Err(RecoverError::Unconfirmed);
     }
-    let bytes = survivor.write(&arguments.file)?;
+    let bytes = survivor.write(&plan, &target)?;
     let file = arguments.file.display();
     say(&format!(
         "\nwrote {file} ({bytes} bytes). Next, with an empty data directory: tercetd restore {file}\n"
@@ -160,6 +173,7 @@ impl Survivor {
             data_dir: data_dir.to_owned(),
             manifest,
             groups: BTreeMap::new(),
+            others: Vec::new(),
             written_us: 0,
         };
         for index in 0..survivor.manifest.engines {
@@ -167,7 +181,7 @@ impl Survivor {
             let failed = |why| RecoverError::Io { what: format!("{engine_dir:?}"), why };
             survivor.written_us = survivor.written_us.max(written_us(&engine_dir).map_err(failed)?);
             let mut engine = open_engine(data_dir, &engine_dir, &survivor.manifest, config, index)?;
-            engine.salvage(&mut |kept| _ = survivor.groups.insert(kept.group, (kept, None)));
+            engine.salvage(&mut |kept| _ = survivor.groups.insert(kept.group, kept));
         }
         Ok(survivor)
     }
@@ -193,14 +207,14 @@ impl Survivor {
 
     /// Refuses what is not lost.
     fn check_lost(&self, answer: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
-        let goes_on = |(kept, _): &&(Salvaged, Option<PathBuf>)| {
+        let goes_on = |kept: &&Salvaged| {
             let voters = kept.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
             let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
             let here = |node: &&NodeId| **node == self.manifest.node || answer.contains(node);
             !voters.is_empty() && voters.iter().filter(here).count() > voters.len() / 2
         };
         let groups = self.groups.values().filter(goes_on);
-        let groups: Vec<u32> = groups.map(|(kept, _)| kept.group.0).collect();
+        let groups: Vec<u32> = groups.map(|kept| kept.group.0).collect();
         if groups.is_empty() {
             return Ok(());
         }
@@ -209,52 +223,91 @@ impl Survivor {
         Err(RecoverError::NotLost { groups: format!("groups {}", list(&groups)), answer })
     }
 
-    /// Takes what another survivor has more of.
+    /// Adds a file that was recovered from another survivor, or a backup of the same cluster.
     ///
     /// # Errors
     /// [`RecoverError::With`] and [`RecoverError::OtherCluster`].
     pub fn add(&mut self, file: &Path) -> Result<(), RecoverError> {
-        let (mut head, mut section, mut bytes) = (None, None, Vec::new());
-        let mut more = Vec::new();
-        restore::read(file, &mut |part| {
-            match part {
-                Part::Head(it) => head = Some(it),
-                Part::Section(it) => section = Some(it),
-                Part::Bytes(piece) => bytes.extend_from_slice(piece),
-                Part::SectionEnd => {
-                    let section: Section = section.take().expect("a section begins before it ends");
-                    more.push((section, std::mem::take(&mut bytes)));
-                }
-            }
-            Ok(())
-        })?;
-        let head: Head = head.expect("a whole backup has a head");
-        let cluster = ClusterId(head.cluster);
+        let other = OtherSurvivor::open(file)?;
+        let (head, cluster) = (other.head, ClusterId(other.head.cluster));
         let ours = (self.manifest.cluster, self.manifest.shards, self.manifest.cache_bytes_max);
         if (cluster, head.shards, head.cache_bytes_max) != ours {
             return Err(RecoverError::OtherCluster { file: file.to_owned(), cluster });
         }
         self.written_us = self.written_us.min(head.taken_us);
-        for (section, snapshot) in more {
-            let Some((kept, from)) = self.groups.get_mut(&GroupId(section.group)) else { continue };
-            if (section.term, section.index) > (kept.index_term.0, kept.index.0) {
-                (kept.index_term, kept.index) = (Term(section.term), Index(section.index));
-                (kept.term, kept.commit) = (kept.term.max(kept.index_term), Index::ZERO);
-                kept.filed.clear();
-                (kept.snapshot, *from) = (snapshot, Some(file.to_owned()));
-            }
-        }
+        self.others.push(other);
         Ok(())
     }
 
+    /// Merges every group, and writes nothing.
+    ///
+    /// # Errors
+    /// [`RecoverError::With`] and [`RecoverError::Io`].
+    pub fn plan(&self) -> Result<Plan, RecoverError> {
+        let plan = |kept: &Salvaged| {
+            let mut bytes = 0;
+            let merged = self.merge(kept, &mut |file| bytes += file.len() as u64)?;
+            Ok((kept.group, (merged, bytes)))
+        };
+        self.groups.values().map(plan).collect::<Result<_, _>>().map(Plan)
+    }
+
+    /// Merges a group, and hands the files of its pages to `each`.
+    fn merge(&self, kept: &Salvaged, each: &mut dyn FnMut(&[u8])) -> Result<Merged, RecoverError> {
+        let (group, manifest) = (kept.group, &self.manifest);
+        let snapshots = self.others.iter().map(|other| other.snapshot(group));
+        let snapshots = snapshots.collect::<Result<Vec<_>, _>>()?;
+        let mut all =
+            vec![Remnant { last: (kept.index_term, kept.index), snapshot: &kept.snapshot }];
+        let others = self.others.iter().zip(&snapshots);
+        all.extend(others.map(|(other, snapshot)| Remnant { last: other.last(group), snapshot }));
+        let mut failure = None;
+        let mut load = |from: usize, page| {
+            let file = match from.checked_sub(1) {
+                None => self.page(kept, page),
+                Some(other) => self.others[other].page(group, page).map_err(RecoverError::With),
+            };
+            file.map_err(|error| failure = Some(error)).ok()?
+        };
+        let config = machine_config(manifest.cluster, manifest.cache_bytes_max, random_secret());
+        let merged = merge((group, config), &all, &mut load, each).map_err(|why| {
+            let what = format!("reading the survivors' states of group {group}");
+            RecoverError::Io { what, why: io::Error::other(why) }
+        });
+        failure.map_or(merged, Err)
+    }
+
+    /// This node's file of a page. None: it is gone.
+    fn page(&self, kept: &Salvaged, page: u64) -> Result<Option<Vec<u8>>, RecoverError> {
+        if let Some(file) = kept.sealed.get(&page) {
+            return Ok(Some(file.clone()));
+        }
+        let engine = engine_of_group(kept.group.0, self.manifest.engines);
+        let dir = segments::engine_dir(&self.data_dir, engine);
+        match pages::load(&dir, kept.group, page) {
+            Ok(file) => Ok(Some(file)),
+            Err(why) if pages::is_damage(&why) => Ok(None),
+            Err(why) => {
+                let what = format!("reading page {page} of group {} in {dir:?}", kept.group);
+                Err(RecoverError::Io { what, why })
+            }
+        }
+    }
+
+    /// The survivor whose state of a group is taken, unless it is this node.
+    fn source(&self, merged: &Merged) -> Option<&OtherSurvivor> {
+        self.others.get(merged.newest.checked_sub(1)?)
+    }
+
     /// What there is, and what may be missing, for people.
-    pub fn table(&self) -> String {
+    pub fn table(&self, plan: &Plan) -> String {
         let Manifest { node, cluster, .. } = &self.manifest;
         let mut out = format!("cluster {cluster}, as node {node} has it:\n\n");
         out.push_str("group  shard  term      index     of term   known committed  voters\n");
         let mut gone = Vec::new();
-        for (group, (kept, from)) in &self.groups {
+        for (group, kept) in &self.groups {
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
+            let from = self.source(&plan.0[group].0);
             if kept.members.is_empty() && from.is_none() {
                 gone.push(group.0);
                 let _ = writeln!(out, "{group:<5}  {shard:<5}  not kept here");
@@ -263,10 +316,11 @@ impl Survivor {
             let voters = kept.members.iter().filter(|m| m.suffrage == Suffrage::Voter);
             let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
             let commit = match from {
-                Some(file) => format!("from {}", file.display()),
+                Some(other) => format!("from {}", other.path.display()),
                 None => format!("{:<15}  {}", kept.commit, voters.join(", ")),
             };
-            let (term, index, of) = (kept.term, kept.index, kept.index_term);
+            let (of, index) = from.map_or((kept.index_term, kept.index), |it| it.last(*group));
+            let term = kept.term.max(of);
             let _ =
                 writeln!(out, "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {of:<8}  {commit}");
         }
@@ -288,22 +342,24 @@ impl Survivor {
                 list(&gone)
             );
         }
-        out
+        out + &plan.of_messages()
     }
 
     /// Writes the backup. Gives its size in bytes.
     ///
     /// # Errors
-    /// [`RecoverError::Io`]; then there is no such file, or the one that was there before.
-    pub fn write(&self, file: &Path) -> Result<u64, RecoverError> {
+    /// [`RecoverError::Io`] and [`RecoverError::With`]; then there is no such file, or the one that was there before.
+    pub fn write(&self, plan: &Plan, file: &Path) -> Result<u64, RecoverError> {
         let failed = |why| RecoverError::Io { what: format!("writing {file:?}"), why };
         let mut new = file.as_os_str().to_owned();
         new.push(".tmp");
         let new = PathBuf::from(new);
+        // An earlier run may have left one. If it can't be removed, opening fails.
+        let _ = std::fs::remove_file(&new);
         let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
+        options.write(true).create_new(true).mode(0o600);
         let mut out = options.open(&new).map_err(failed)?;
-        let bytes = self.write_to(&mut out).map_err(failed)?;
+        let bytes = self.write_to(plan, &mut out, &failed)?;
         out.sync_all().map_err(failed)?;
         std::fs::rename(&new, file).map_err(failed)?;
         let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -311,47 +367,97 @@ impl Survivor {
         Ok(bytes)
     }
 
-    /// The files of a group's pages, but for those that are gone or damaged: a restore says how many messages that costs.
-    fn files(&self, kept: &Salvaged) -> impl Iterator<Item = Vec<u8>> {
-        let dir = segments::engine_dir(
-            &self.data_dir,
-            engine_of_group(kept.group.0, self.manifest.engines),
-        );
-        kept.filed.iter().filter_map(move |page| {
-            let file = pages::load(&dir, kept.group, *page).ok()?;
-            (BodyPage::from_file(&file)?.0 == (kept.group, *page)).then_some(file)
-        })
-    }
-
-    fn write_to(&self, file: &mut File) -> io::Result<u64> {
+    /// Each group is merged a second time here, so that only one of its pages is in memory at once.
+    fn write_to(
+        &self,
+        plan: &Plan,
+        file: &mut File,
+        failed: &dyn Fn(io::Error) -> RecoverError,
+    ) -> Result<u64, RecoverError> {
         let head = Head {
             cluster: self.manifest.cluster.0,
             shards: self.manifest.shards,
             cache_bytes_max: self.manifest.cache_bytes_max,
             taken_us: self.written_us,
         };
+        let level = plan.0.values().map(|(merged, _)| merged.level).max().unwrap_or_default();
+        let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
         let mut out = Vec::new();
-        let mut writer = Writer::begin(&head, &mut out);
-        for (group, (kept, _)) in &self.groups {
-            let (index, term) = (kept.index.0, kept.index_term.0);
-            // Read twice, so that no more than one is in memory.
-            let filed: u64 = self.files(kept).map(|page| page.len() as u64).sum();
-            let length = filed + kept.snapshot.len() as u64;
-            writer.section(&Section { group: group.0, index, term, length }, &mut out);
-            for page in self.files(kept) {
-                writer.bytes(&page, &mut out);
-                file.write_all(&out)?;
-                out.clear();
+        let mut writer = Writer::begin_version(&head, version_of_level(level.0), &mut out);
+        for (group, kept) in &self.groups {
+            let (planned, page_bytes) = &plan.0[group];
+            let from = self.source(planned);
+            let (term, index) = from.map_or((kept.index_term, kept.index), |it| it.last(*group));
+            let theirs = from.map(|other| other.snapshot(*group)).transpose()?;
+            let snapshot = theirs.as_ref().unwrap_or(&kept.snapshot);
+            let length = page_bytes + snapshot.len() as u64;
+            let section = Section { group: group.0, index: index.0, term: term.0, length };
+            writer.section(&section, &mut out);
+            let mut written = Ok(());
+            let merged = self.merge(kept, &mut |page| {
+                if written.is_ok() {
+                    writer.bytes(page, &mut out);
+                    written = flush(&mut out);
+                }
+            })?;
+            written.map_err(failed)?;
+            if merged != *planned {
+                let why = format!(
+                    "a page of group {group} read differently the second time. Run it again"
+                );
+                return Err(failed(io::Error::other(why)));
             }
-            writer.bytes(&kept.snapshot, &mut out);
+            writer.bytes(snapshot, &mut out);
             writer.end_section(&mut out);
-            file.write_all(&out)?;
-            out.clear();
+            flush(&mut out).map_err(failed)?;
         }
         let before = writer.at();
         writer.finish(&mut out);
-        file.write_all(&out)?;
-        Ok(before + out.len() as u64)
+        let bytes = before + out.len() as u64;
+        flush(&mut out).map_err(failed)?;
+        Ok(bytes)
+    }
+}
+
+impl Plan {
+    /// Which messages came from other survivors, and which are lost.
+    fn of_messages(&self) -> String {
+        let mut out = String::new();
+        for (group, (Merged { borrowed, incomplete, lost, .. }, _)) in &self.0 {
+            if *borrowed > 0 {
+                let _ = writeln!(
+                    out,
+                    "Group {group}: {borrowed} messages of missing or damaged pages are taken from another survivor."
+                );
+            }
+            if !lost.is_empty() {
+                let pages: Vec<String> = incomplete.iter().map(u64::to_string).collect();
+                let pages = pages.join(", ");
+                let _ = writeln!(
+                    out,
+                    "LOST: group {group} has no good copy of pages {pages}. A restore leaves out:"
+                );
+                lost.iter().for_each(|messages| _ = writeln!(out, "  {messages}"));
+                out.push_str(
+                    "Another survivor's file or a backup may have them: name it with --with.\n",
+                );
+            }
+        }
+        out
+    }
+}
+
+/// The regular file that the backup becomes. A symbolic link is followed, and anything else is refused rather than replaced.
+fn target(file: &Path) -> io::Result<PathBuf> {
+    let refused = || io::Error::other("it is not a regular file. Name a file on a disk");
+    match std::fs::metadata(file) {
+        _ if file == Path::new("-") => Err(refused()),
+        Ok(found) if found.is_file() => file.canonicalize(),
+        Ok(_) => Err(refused()),
+        Err(why) if why.kind() == io::ErrorKind::NotFound && !file.is_symlink() => {
+            Ok(file.to_owned())
+        }
+        Err(why) => Err(why),
     }
 }
 

@@ -254,6 +254,7 @@ struct PagesRow {
     memory_bytes: u64,
     file_bytes: u64,
     lacking: u64,
+    messages_lost: u64,
     loads: u64,
 }
 
@@ -518,6 +519,7 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
             memory_bytes: g.pages.memory_bytes,
             file_bytes: g.pages.file_bytes,
             lacking: g.pages.lacking,
+            messages_lost: g.pages.messages_lost,
             loads: g.pages.loads,
         },
         machine: machine_row(&g.machine),

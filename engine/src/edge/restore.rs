@@ -232,9 +232,9 @@ impl Backup {
                         section.take().expect("a section begins before it ends");
                     let (group, index, term) = (GroupId(group), Index(index), Term(term));
                     let state = rebirth.snapshot(group, &take(&mut bytes), &take(&mut carried));
-                    let (state, messages) = state.map_err(|why| self.unknown(group, why))?;
-                    if messages > 0 {
-                        warn!(%group, messages, "left out: the recovered node lacked their bodies");
+                    let (state, lost) = state.map_err(|why| self.unknown(group, why))?;
+                    for messages in lost {
+                        warn!(%group, "{messages} are left out: no survivor had their bodies");
                     }
                     if index == Index::ZERO {
                         return Err(self.damaged("a group's snapshot stands for nothing"));
@@ -279,6 +279,10 @@ pub(super) fn read(
             _ => RestoreError::Damaged { file, what },
         }
     };
+    if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
+        let why = "it is not a regular file, and a backup is read twice. Save it to a file first";
+        return Err(unreadable(io::Error::other(why)));
+    }
     let mut file = File::open(path).map_err(unreadable)?;
     let (mut parser, mut piece) = (Parser::default(), vec![0; READ_BYTES]);
     loop {

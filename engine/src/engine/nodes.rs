@@ -71,6 +71,14 @@ impl Engine {
             ExpiryClocks::KIND | OutageAsk::KIND | OutageReply::KIND => {
                 self.on_outage_message(now, (peer, header, body), effects)?;
             }
+            wire::peer::PageCensus::KIND => {
+                let ask = wire::peer::PageCensus::view(body)?;
+                self.with_shard(now, group, effects, |it, step| it.on_page_census(step, peer, ask));
+            }
+            wire::peer::PageMissing::KIND => {
+                let reply = wire::peer::PageMissing::view(body)?;
+                self.with_shard(now, group, effects, |it, _| it.on_page_missing(peer, reply));
+            }
             Leave::KIND => self.on_leave(group, &Leave::view(body)?, effects),
             Absent::KIND => {
                 let sent_at = Time(Absent::view(body)?.sent_at);

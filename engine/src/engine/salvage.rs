@@ -43,7 +43,7 @@ impl Engine {
             commit,
             members,
             snapshot,
-            filed: Vec::new(),
+            sealed: Default::default(),
         }
     }
 }

@@ -405,7 +405,7 @@ fn a_replica_ends_only_as_the_life_that_was_removed_and_another_begins_with_noth
         node.engine.on_make(node.now, group, other, &mut node.effects);
     }
     node.pass(Duration::from_secs(1));
-    assert_eq!(node.notes, [Note::ReplicaMade { group }; 2]);
+    assert_eq!(node.notes, vec![Note::ReplicaMade { group }; 2]);
     let replica = node.engine.shards().last().unwrap().raft();
     assert_eq!((replica.group(), replica.last_index().0, replica.is_leader()), (group, 0, false));
 }

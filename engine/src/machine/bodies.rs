@@ -1,6 +1,9 @@
 //! What those need of queues who stand beside the machine: who keeps sealed pages, who has a calendar, who knows the memory.
 
-use super::{Bodies, BodyAt, Machine, MessageView, PageNews, QueueRoom, Turn};
+use super::{
+    Bodies, BodyAt, LossCursor, LostMessages, Machine, MessageView, PageLoss, PageNews, QueueRoom,
+    Turn,
+};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::message::QueuePeek;
@@ -64,11 +67,29 @@ impl Machine {
         self.queues.set_index(index);
     }
 
-    /// Removes the messages whose bodies nobody has. Says how many they were. Not for a machine that has replicas.
-    pub fn remove_bodiless(&mut self, has: impl Fn(BodyAt) -> bool) -> u64 {
+    /// Continues the scan for the messages of a lost page, by one slice.
+    pub fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
+        self.queues.find_lost(page, at)
+    }
+
+    /// The messages of sealed pages for whose bodies `has` is false, by queue.
+    pub fn bodiless(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
+        self.queues.bodiless(has)
+    }
+
+    /// The position up to which this state and another one of the same shard certainly have the same bodies.
+    pub fn last_shared_body(&self, other: &Machine) -> Option<BodyAt> {
+        self.queues.last_shared_body(&other.queues)
+    }
+
+    /// Removes and names the messages whose bodies nobody has. Not for a machine that has replicas.
+    pub fn remove_bodiless(&mut self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
         assert!(!self.ledger.has_waiters(), "nobody is to be told");
         let turn =
             &mut Turn { now: self.clock(), steps: u32::MAX, taken: 0, wakes: &mut Vec::new() };
-        self.queues.remove_bodiless(&mut self.ledger, has, turn)
+        let lost = self.bodiless(&has);
+        let removed = self.queues.remove_bodiless(&mut self.ledger, has, turn);
+        self.queues.count_lost(removed);
+        lost
     }
 }

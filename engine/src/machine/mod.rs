@@ -83,6 +83,7 @@ pub use cache::warm::{WARM_MAX, Warm};
 pub use circles::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
 #[cfg(any(test, feature = "simulator"))]
 pub use mail::Took;
+pub use queues::bodies::lost::{LossCursor, LostMessages, PageLoss};
 pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageNews, PageUse};
 pub use queues::receipts::Receipts;
 pub use queues::room::QueueRoom;
@@ -390,6 +391,10 @@ impl Machine {
                 if let Some(strike) = Strike::decode(payload) {
                     self.queues.strike(&mut self.ledger, strike, turn);
                 }
+                Applied::Nothing
+            }
+            kind::PAGE_LOST if self.ledger.level() >= Level::SALVAGE => {
+                self.queues.lose(&mut self.ledger, payload, turn);
                 Applied::Nothing
             }
             kind::DEADLOCK if self.ledger.level() >= Level::LOCKS => {

@@ -6,7 +6,8 @@
 //! - The counter of fences, versions and ids is raised past anything that can have been issued: above Unix time in
 //!   microseconds, and above what it was at the backup and one for each microsecond since.
 //! - Every session ends, with what its end does: its locks are released, its waiters leave, its messages in flight are
-//!   ready again, at their places and with their counts of deliveries. Its calls are remembered no more, and refused.
+//!   ready again, at their places and with their counts of deliveries, and without a failure. Its calls are remembered no
+//!   more, and refused.
 //! - Mail from group to group is gone, and its numbers begin anew in all groups. Each group was backed up at a moment of
 //!   its own: what one has taken, another may still keep, and what one has written, another may have forgotten.
 //! - Lines and messages stay. Time stood still for them: a line's time to live goes on from where it was.
@@ -41,6 +42,14 @@ impl Times {
 }
 
 impl Machine {
+    /// The machine that wrote these bytes, unchanged, so that a recovery can inspect its messages.
+    ///
+    /// # Errors
+    /// [`Corrupt`], which says what is wrong with the bytes.
+    pub fn of_survivor(config: MachineConfig, bytes: &[u8]) -> Result<Machine, Corrupt> {
+        Machine::restore_from(config, config, bytes)
+    }
+
     /// The machine that wrote these bytes when it was made with `origin`, for another cluster: made with `config`,
     /// without sessions, and with a counter above all that was issued.
     ///

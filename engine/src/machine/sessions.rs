@@ -235,6 +235,7 @@ impl Machine {
             left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn));
         }
         self.advance(&left, turn);
+        self.queues.return_deliveries(&mut self.ledger, turn);
         for (_, session) in sessions {
             self.end_session(session, turn);
         }

@@ -769,7 +769,7 @@ impl Shard {
             peers: peers.collect(),
             circles: self.circles.counts(),
             copies: self.copies.status(),
-            pages: self.pages.status(),
+            pages: self.pages.status(self.state.bodies()),
             machine: self.state.status(),
         }
     }

@@ -8,6 +8,7 @@
 //! - Its file goes as soon as the applied state uses nothing of it. One of which less than half is in use is written anew.
 //! - All files are *scrubbed*: read slowly, one after the other, so that rot is found while other replicas have good copies.
 //! - A page that is missing or damaged, or that an installed snapshot names, is fetched from another replica (`pages/fetch.rs`).
+//! - If no replica can read a page, its messages are removed (`pages/lost.rs`).
 //!
 //! A restart goes back to a snapshot that may name files which are gone. That does no harm: no entry reads a body, and a replica
 //! answers only once it has applied all that is committed.
@@ -20,13 +21,14 @@
 //! - While a backup is under way none of its pages goes or loses a body.
 
 mod fetch;
+mod lost;
 
 use super::state::State;
 use super::{Shard, Step};
 use crate::effects::{Note, PageJob};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{ANSWER_PAGES_MAX, PAGES_AT_ONCE_MAX, PAGES_UNSAVED_BYTES_MAX};
-use crate::machine::{Bodies, BodyPage, PageNews};
+use crate::machine::{Bodies, BodyPage, Corrupt, PageNews};
 use crate::mutant::{self, Mutant};
 use crate::status::PagesStatus;
 use crate::time::{Duration, Time};
@@ -34,6 +36,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use fetch::Fetches;
+use lost::Census;
 
 /// How long a file stays as it is of which little is in use: mostly the rest goes too.
 const THIN_AFTER: Duration = Duration::from_secs(3);
@@ -73,6 +76,10 @@ pub(super) struct PageStore {
     /// Files that are to be written anew, and when.
     sparse: VecDeque<(Time, u64)>,
     fetches: Fetches,
+    /// How many reads in a row found each file damaged.
+    bad_reads: BTreeMap<u64, u8>,
+    /// The leader's inquiry about a page that it can't read.
+    census: Option<Census>,
     /// Who waits for a file to be read.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
@@ -115,12 +122,12 @@ impl PageStore {
         self.resident.get(&page).map(|(bodies, _)| bodies)
     }
 
-    /// The size of a page's file, if it has one that is not being written.
+    /// The size of a page's file, if it has one that is neither being written nor known to be damaged.
     pub(super) fn file_bytes(&self, page: u64) -> Option<u32> {
         self.files
             .get(&page)
             .copied()
-            .filter(|_| !self.unsaved.contains(&page))
+            .filter(|_| !self.unsaved.contains(&page) && !self.lacks(page))
             .filter(|_| !matches!(self.busy.get(&page), Some(FileWork::Save(_))))
     }
 
@@ -135,6 +142,7 @@ impl PageStore {
             self.lacks(page) || self.unsaved.contains(&page) || !self.files.contains_key(&page);
         self.evict(page);
         self.fetches.end(page);
+        self.bad_reads.remove(&page);
         self.resident_bytes += bodies.memory();
         self.resident.insert(page, (bodies, needed_at));
         if is_unsaved {
@@ -199,6 +207,7 @@ impl PageStore {
                 sparse
                     .map_or(Time::MAX, |(at, _)| *at)
                     .min(self.fetches.wake_at())
+                    .min(self.census.as_ref().map_or(Time::MAX, Census::wake_at))
                     .min(self.scrub.map_or(Time::MAX, |(at, _)| at))
             }
         }
@@ -288,12 +297,13 @@ impl PageStore {
         self.files.keys().copied().collect()
     }
 
-    pub(super) fn status(&self) -> PagesStatus {
+    pub(super) fn status(&self, bodies: Option<&Bodies>) -> PagesStatus {
         let file_bytes = self.files.values().copied().map(u64::from).sum();
         PagesStatus {
             memory_bytes: self.resident_bytes,
             file_bytes,
             lacking: self.fetches.len() as u64,
+            messages_lost: bodies.map_or(0, Bodies::lost),
             loads: self.loads,
         }
     }
@@ -342,6 +352,7 @@ impl Shard {
         self.pages.fit(budget, &pinned);
         self.pages.scrub(step, self.group);
         self.fetch_pages(step);
+        self.give_up_pages(step);
         self.keep_saved(step);
         self.keep_backup_pages(step);
         let reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
@@ -361,7 +372,7 @@ impl Shard {
     fn file_of(&self, page: u64, bodies: &BodyPage) -> Vec<u8> {
         let thins = page >= self.kept_below();
         let usage = self.state.lines().bodies().usage(page).filter(|_| thins);
-        bodies.to_file(self.group, page, usage)
+        bodies.to_file((self.group, page), self.state.level(), usage)
     }
 
     /// Removes what is needed no more, and has sparse files written anew, one at a time.
@@ -375,11 +386,14 @@ impl Shard {
             if pages.busy.contains_key(&page) {
                 // It is looked at when the disk reports.
             } else if is_spent(bodies, page, pages.is_sparse(page, bodies)) {
+                let job = match pages.is_unreadable(page) {
+                    true => PageJob::SetAside { group, page },
+                    false => PageJob::Remove { group, page },
+                };
                 pages.evict(page);
                 pages.fetches.end(page);
-                step.effects
-                    .pages
-                    .extend(pages.files.remove(&page).map(|_| PageJob::Remove { group, page }));
+                pages.bad_reads.remove(&page);
+                step.effects.pages.extend(pages.files.remove(&page).map(|_| job));
             } else if pages.is_sparse(page, bodies) {
                 pages.sparse.push_back((step.now + THIN_AFTER, page));
             }
@@ -427,19 +441,27 @@ impl Shard {
         };
         assert!(bytes > 0, "a file has a head");
         self.pages.files.insert(page, bytes);
+        self.pages.bad_reads.remove(&page);
         self.pages.note_saved(page);
         self.pages.shrunk.insert(page);
     }
 
-    /// A page's file was read; none: it could not be.
+    /// A page's file was read. None: the read failed for a reason that says nothing about the file's content.
     pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
         let (group, work) = (self.group, self.pages.busy.remove(&page));
         assert!(!matches!(work, None | Some(FileWork::Save(_))), "the page was being read");
         self.pages.shrunk.insert(page);
-        let read = file.and_then(BodyPage::from_file).filter(|(name, _)| *name == (group, page));
-        let (Some(file), Some((_, bodies))) = (file, read) else {
-            return self.on_page_damaged(step, page);
+        let (file, bodies) = match file.map(|it| (it, BodyPage::from_file_of((group, page), it))) {
+            Some((file, Ok(bodies))) => (file, bodies),
+            None | Some((_, Err(Corrupt::Version { .. }))) => {
+                return self.on_page_damaged(step, page);
+            }
+            Some((_, Err(_))) => {
+                self.pages.note_bad_read(page);
+                return self.on_page_damaged(step, page);
+            }
         };
+        self.pages.bad_reads.remove(&page);
         self.lend_file(step, page, file);
         self.back_up_file(page, file);
         self.pages.fetches.end(page);

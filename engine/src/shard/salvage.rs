@@ -6,6 +6,7 @@
 use super::Shard;
 use crate::ids::{GroupId, Index, Term};
 use crate::raft::{Configuration, Member};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// All that a replica has.
@@ -23,10 +24,10 @@ pub struct Salvaged {
     pub commit: Index,
     /// Who belongs to the group, by what it has; empty: the node keeps no replica, and the state is an empty one.
     pub members: Vec<Member>,
-    /// The pages that entries sealed, as files, and a snapshot of the state with all entries applied.
+    /// A snapshot of the state with all entries applied.
     pub snapshot: Vec<u8>,
-    /// The other pages that it names: their files belong before it.
-    pub filed: Vec<u64>,
+    /// The pages that those entries sealed, as files. The other pages that the snapshot names are on the disk.
+    pub sealed: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Shard {
@@ -56,13 +57,11 @@ impl Shard {
         let unknown = *known == Configuration::UNKNOWN;
         let members = if unknown { Configuration::of_voters(alone) } else { known.clone() };
         self.hear_of_pages();
-        let (mut snapshot, mut filed) = (Vec::new(), Vec::new());
-        for page in self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0)) {
-            match self.pages.get(page) {
-                Some(bodies) => snapshot.extend(bodies.to_file(self.group, page, None)),
-                None => filed.push(page),
-            }
-        }
+        let (mut snapshot, level) = (Vec::new(), self.state.level());
+        let pages = self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0));
+        let file =
+            |page| Some((page, self.pages.get(page)?.to_file((self.group, page), level, None)));
+        let sealed = pages.filter_map(file).collect();
         members.encode(&mut snapshot);
         self.state.snapshot_whole(&mut snapshot);
         Some(Salvaged {
@@ -73,7 +72,7 @@ impl Shard {
             commit: self.raft.commit(),
             members: members.members().to_vec(),
             snapshot,
-            filed,
+            sealed,
         })
     }
 }

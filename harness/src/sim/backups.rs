@@ -194,10 +194,8 @@ impl World {
             bytes = &bytes[length..];
         }
         let (made, bodiless) = rebirth.snapshot(group, bytes, &carried).map_err(named)?;
-        if bodiless > 0 {
-            return Err(format!(
-                "a backup of group {group} lacks the bodies of {bodiless} messages"
-            ));
+        if let Some(messages) = bodiless.first() {
+            return Err(format!("a backup of group {group} lacks the bodies of {messages}"));
         }
         let (Some(shard), Some(state)) = (group.shard(), Rebirth::state(&made)) else {
             return Ok(());
@@ -205,6 +203,10 @@ impl World {
         let machine = Machine::restore(rebirth.machine(), state);
         let mut machine = machine.map_err(|why| format!("a restored group {group}: {why}"))?;
         machine.verify();
+        let origin = Rebirth::state(bytes).expect("it was restored");
+        let origin = Machine::restore(self.rebirth(CLUSTER).machine(), origin).map_err(named)?;
+        keeps_messages(&origin, &machine)
+            .map_err(|why| format!("a restored group {group} {why}"))?;
         let (session, name) = ([1; 16], b"a lock that nobody has".as_slice());
         let (mut open, mut acquire) = (Vec::new(), Vec::new());
         SessionOpen { session, ttl_ms: 1_000 }.encode(&mut open);
@@ -220,4 +222,16 @@ impl World {
             other => Err(format!("a restored group {group} grants {other:?} after {given}")),
         }
     }
+}
+
+/// A restore makes messages in flight ready, and fails none of them. A state with unfinished work may still dead-letter some.
+fn keeps_messages(origin: &Machine, restored: &Machine) -> Result<(), String> {
+    let (before, after) = (origin.status(), restored.status());
+    let is_unfinished = origin.next_deadline().is_some_and(|due| due <= origin.clock());
+    let expected = (before.messages_ready + before.messages_in_flight, before.messages_dead);
+    let got = (after.messages_ready, after.messages_dead);
+    if is_unfinished || got == expected {
+        return Ok(());
+    }
+    Err(format!("has {got:?} ready and dead messages, not {expected:?}"))
 }

@@ -129,6 +129,8 @@ const ALL: &[(&str, &[&str])] = &[
     ("a partition's halt", &["No", "Paused", "Breaker", "DeadFull"]),
     ("a topic", &["ticks", "ticks by cron", "pushes back", "has grown and settled"]),
     ("page", &["saved", "read", "unreadable", "damaged", "backed up"]),
+    ("a page that rots", &["loses its messages", "waits for a replica"]),
+    ("a recovery", &["borrows bodies", "names lost messages", "meets other bodies"]),
     ("ran out", &["a session", "a lock's lease", "a wait", "a delay", "a visibility", "a line"]),
     ("ran out", &["the room for a line", "a hold", "a circle over several shards"]),
     ("ran out", &["the room that a leader keeps", "a namespace's budget", "an owner's lease"]),

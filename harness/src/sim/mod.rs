@@ -409,6 +409,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.check_empty()?;
     world.check_memory()?;
     world.check_outage()?;
+    world.drill_pages(&mut cells)?;
     Ok(Report {
         trace: world.trace.0,
         events: world.happened,

@@ -431,7 +431,7 @@ impl World {
         Secret::new(bits)
     }
 
-    fn config(&mut self, at: SeatId) -> EngineConfig {
+    pub(super) fn config(&mut self, at: SeatId) -> EngineConfig {
         let id = at.node;
         let election_timeout_min = self.temper.draw_timeout(&mut self.timeouts);
         let member = |n: u32| Founder {

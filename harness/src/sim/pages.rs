@@ -2,6 +2,11 @@
 //!
 //! - Each page that a recorded snapshot names, and that is still in use, is on that disk.
 //! - In the end no file is left of a page that is not in use.
+//!
+//! Permanent damage loses messages by design, which the other checkers forbid. It has runs of its own (`pages/drills.rs`).
+
+mod drills;
+mod rig;
 
 use super::seats::SeatId;
 use super::{Event, FOUNDERS, Incoming, Options, World, topics};
@@ -79,7 +84,9 @@ impl Pages {
                 self.files.insert((group, page), file);
                 Some(Incoming::PageSaved(group, page))
             }
-            PageJob::Remove { group, page } => self.files.remove(&(group, page)).and(None),
+            PageJob::Remove { group, page } | PageJob::SetAside { group, page } => {
+                self.files.remove(&(group, page)).and(None)
+            }
             PageJob::Load { .. } => unreachable!("a read waits for nothing"),
         }
     }

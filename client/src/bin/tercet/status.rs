@@ -5,7 +5,7 @@ use crate::args::{Common, Status};
 use crate::cluster::table;
 use crate::output::{Failure, Output, exit};
 use client::admin::{self, Change, Watch};
-use client::survey::{Group, View, look, statuses};
+use client::survey::{Group, View, look, messages_lost, statuses};
 use client::words::ranges;
 use client::{Node, Placement, Probe};
 use serde_json::{Value, json};
@@ -148,9 +148,16 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, client::Error>]
         }
         row
     };
+    let lost = messages_lost(&statuses);
     let shard = |group: &Group| {
         let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
-        json!({ "shard": group.group - 1, "leader": group.leader, "replicas": replicas })
+        json!({
+            "shard": group.group - 1,
+            "leader": group.leader,
+            "replicas": replicas,
+            "lacks_pages": group.lacks_pages(),
+            "messages_lost": lost.get(&group.group).unwrap_or(&0),
+        })
     };
     let rows = nodes.iter().zip(probes).zip(&statuses);
     json!({
@@ -191,6 +198,7 @@ fn table(
         );
     }
     out.push_str(&table::troubles(view, output));
+    out.push_str(&page_troubles(view, probes, output));
     if status.shards {
         for group in view.groups.iter().skip(1) {
             let leader = group.leader.map_or(String::from("-"), |leader| leader.to_string());
@@ -204,6 +212,20 @@ fn table(
     }
     out.truncate(out.trim_end().len());
     out
+}
+
+/// A line for each shard that can't read a page of messages, and for each that has lost messages.
+fn page_troubles(view: &View, probes: &[Result<Probe, client::Error>], output: &Output) -> String {
+    let lacking = view.groups(Group::lacks_pages).into_iter().map(|group| {
+        (group, String::from("its leader can't read a page of messages, and no other replica has sent it. Start every replica, and read the leader's log"))
+    });
+    let lost = messages_lost(&statuses(probes)).into_iter().map(|(group, count)| {
+        (group, format!("{count} messages were lost with damaged pages. The log of its leader at the time names them"))
+    });
+    let line = |(group, what): (u32, String)| {
+        output.paint(&format!("shard {}: {what}", group.saturating_sub(1)), 31) + "\n"
+    };
+    lacking.chain(lost).map(line).collect()
 }
 
 /// For a table.

@@ -73,8 +73,14 @@ fn work(
                     let file = pages::load(&dir, group, page).inspect_err(
                         |why| tracing::debug!(%group, page, "a page was not read: {why}"),
                     );
-                    tell(engine, ToCore::PageLoaded { engine, group, page, file: file.ok() });
+                    // To the engine an empty file is a damaged one.
+                    let file = file.map_or_else(|why| pages::is_damage(&why).then(Vec::new), Some);
+                    tell(engine, ToCore::PageLoaded { engine, group, page, file });
                 }
+                PageJob::SetAside { group, page } => pages::set_aside(&dir, group, page)
+                    .unwrap_or_else(
+                        |why| tracing::warn!(%group, page, "a page was not renamed: {why}"),
+                    ),
                 // It costs space until the next start, and no more.
                 PageJob::Remove { group, page } => pages::remove(&dir, group, page).unwrap_or_else(
                     |why| tracing::warn!(%group, page, "a page was not removed: {why}"),

@@ -4,28 +4,39 @@
 //! which of its bodies are in use. No entry reads a body. So a page may lie in a file, and go as soon as nothing is in use.
 //!
 //! ```text
-//! file:  magic "TCPG" | length of all of it u32 | group u32 | page u64 | ( place u16 | `Body` )... | CRC-32C u32 of all before
+//! file:  magic "TCPV" | length of all of it u32 | version u32 | group u32 | page u64 | ( place u16 | `Body` )...
+//!          | CRC-32C u32 of all before
 //! ```
+//!
+//! The version is 2. Later versions keep the magic, the length, the version and the checksum where they are. Version 1, which is
+//! written below [`Level::SALVAGE`], has the magic "TCPG" and no version field.
 //!
 //! # Invariants
 //!
 //! - Every replica puts a body at the same place of the same page.
 //! - A copy of a page lacks only bodies that were not in use when it was made.
 
+pub(in crate::machine) mod lost;
+
 use crate::ids::GroupId;
+use crate::level::Level;
 use crate::limits::PAGE_BODIES_MAX;
+use crate::machine::restore::Corrupt;
 use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, put_u32_at, u32_at};
 use wire::queues::{Body, Row};
 
-const MAGIC: &[u8] = b"TCPG";
+const MAGIC: &[u8; 4] = b"TCPV";
+/// The magic of version 1.
+const MAGIC_UNVERSIONED: &[u8; 4] = b"TCPG";
+const VERSION: u32 = 2;
 /// Where a body begins that a copy lacks.
 const ABSENT: u32 = u32::MAX;
 
 /// Where a body lies: its page, and its place there.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BodyAt(pub(super) u64);
 
 impl BodyAt {
@@ -95,14 +106,32 @@ impl BodyPage {
         page
     }
 
-    /// Its file: with the bodies that are in use, or with all.
-    pub fn to_file(&self, group: GroupId, page: u64, usage: Option<&PageUse>) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.bytes.len() + 2 * self.starts.len() + 32);
-        out.put(MAGIC);
-        out.put_u32(0);
+    /// Its file, in the format of a feature level: with the bodies that are in use, or with all.
+    pub fn to_file(&self, name: (GroupId, u64), level: Level, usage: Option<&PageUse>) -> Vec<u8> {
+        let bodies = self.bodies().filter(|(place, _)| is_written(usage, *place));
+        let out = Vec::with_capacity(self.bytes.len() + 2 * self.starts.len() + 32);
+        BodyPage::write_file(out, name, level, bodies)
+    }
+
+    /// Writes the file of a page that has these bodies, ordered by place, into an empty buffer.
+    pub fn write_file<'a>(
+        mut out: Vec<u8>,
+        (group, page): (GroupId, u64),
+        level: Level,
+        bodies: impl Iterator<Item = (usize, Body<'a>)>,
+    ) -> Vec<u8> {
+        assert!(out.is_empty(), "a file begins with its magic");
+        if level >= Level::SALVAGE {
+            out.put(MAGIC);
+            out.put_u32(0);
+            out.put_u32(VERSION);
+        } else {
+            out.put(MAGIC_UNVERSIONED);
+            out.put_u32(0);
+        }
         out.put_u32(group.0);
         out.put_u64(page);
-        for (place, body) in self.bodies().filter(|(place, _)| is_written(usage, *place)) {
+        for (place, body) in bodies {
             out.put_u16(u16::try_from(place).expect("a page has few bodies"));
             body.write(&mut out);
         }
@@ -114,24 +143,43 @@ impl BodyPage {
 
     /// The length of the file with which some bytes begin, if they do.
     pub fn file_bytes(bytes: &[u8]) -> Option<usize> {
-        Some(Reader::new(bytes.strip_prefix(MAGIC)?).u32().ok()? as usize)
+        let rest = bytes.strip_prefix(MAGIC).or_else(|| bytes.strip_prefix(MAGIC_UNVERSIONED))?;
+        Some(Reader::new(rest).u32().ok()? as usize)
     }
 
-    /// What a file has, and of which group and page it is. None: it is damaged.
-    pub fn from_file(file: &[u8]) -> Option<((GroupId, u64), BodyPage)> {
-        let (summed, sum) = file.split_last_chunk::<4>()?;
-        if BodyPage::file_bytes(summed)? != file.len() || !is_right(summed, u32_at(sum, 0)) {
-            return None;
+    /// The group and the page that a file names, and its bodies.
+    ///
+    /// # Errors
+    /// [`Corrupt::Version`] for an intact file of a later version. Any other error means that the file is damaged.
+    pub fn from_file(file: &[u8]) -> Result<((GroupId, u64), BodyPage), Corrupt> {
+        let (summed, sum) = file.split_last_chunk::<4>().ok_or(Corrupt::Checksum)?;
+        if BodyPage::file_bytes(summed) != Some(file.len()) || !is_right(summed, u32_at(sum, 0)) {
+            return Err(Corrupt::Checksum);
         }
         let mut from = Reader::new(&summed[MAGIC.len() + 4..]);
-        let name = (GroupId(from.u32().ok()?), from.u64().ok()?);
+        if summed.starts_with(MAGIC) {
+            match from.u32()? {
+                VERSION => {}
+                got => return Err(Corrupt::Version { got }),
+            }
+        }
+        let name = (GroupId(from.u32()?), from.u64()?);
         let mut starts = Vec::new();
         while !from.is_empty() {
-            starts.resize(place_read(from.u16().ok()?), ABSENT);
+            starts.resize(place_read(from.u16()?), ABSENT);
             starts.push((summed.len() - from.rest().len()) as u32);
-            Body::read(&mut from).ok()?;
+            Body::read(&mut from).map_err(|_| Corrupt::Malformed)?;
         }
-        Some((name, BodyPage { bytes: summed.to_vec(), starts }))
+        Ok((name, BodyPage { bytes: summed.to_vec(), starts }))
+    }
+
+    /// The bodies in the file of this page.
+    ///
+    /// # Errors
+    /// As [`BodyPage::from_file`]. The file of another page counts as damaged.
+    pub fn from_file_of(name: (GroupId, u64), file: &[u8]) -> Result<BodyPage, Corrupt> {
+        let (named, bodies) = BodyPage::from_file(file)?;
+        if named == name { Ok(bodies) } else { Err(Corrupt::Malformed) }
     }
 }
 
@@ -152,6 +200,11 @@ impl PageUse {
     /// Whether the body at a place is.
     pub fn has(&self, place: usize) -> bool {
         self.places.get(place / 64).is_some_and(|word| word & (1 << (place % 64)) != 0)
+    }
+
+    /// The places that are in use, in order.
+    pub fn places(&self) -> impl Iterator<Item = usize> {
+        (0..self.places.len() * 64).filter(|place| self.has(*place))
     }
 
     #[inline]
@@ -184,6 +237,8 @@ pub enum PageNews {
 pub struct Bodies {
     /// How many were sealed: the open one has the next number.
     pub(super) count: u64,
+    /// Messages that were removed because no copy of their page was left. In snapshots from [`Level::SALVAGE`] on.
+    pub(super) lost: u64,
     pub(super) open: BodyPage,
     open_use: PageUse,
     /// Those of which something is in use.
@@ -196,6 +251,16 @@ impl Bodies {
     /// The number of the open page.
     pub fn open_page(&self) -> u64 {
         self.count + 1
+    }
+
+    /// The bodies of the open page.
+    pub fn open_bodies(&self) -> &BodyPage {
+        &self.open
+    }
+
+    /// How many messages were removed because no copy of their page was left.
+    pub fn lost(&self) -> u64 {
+        self.lost
     }
 
     /// The sealed pages that are in use, from a number on.
@@ -293,6 +358,38 @@ fn place_read(place: u16) -> usize {
 mod tests {
     use super::*;
     use wire::queues::Draft;
+
+    const NAME: (GroupId, u64) = (GroupId(7), 12);
+
+    fn file_at(level: Level) -> Vec<u8> {
+        let mut page = BodyPage::default();
+        page.push(&Draft::of(b"hello").body(9));
+        page.to_file(NAME, level, None)
+    }
+
+    #[test]
+    fn a_file_has_a_version_from_its_level_on_and_both_formats_are_read() {
+        let (old, new) = (file_at(Level::BACKLOGS), file_at(Level::SALVAGE));
+        assert_eq!((&old[..4], u32_at(&old, 8)), (&b"TCPG"[..], 7), "the group follows the length");
+        assert_eq!((&new[..4], u32_at(&new, 8), u32_at(&new, 12)), (&b"TCPV"[..], 2, 7));
+        for file in [old, new] {
+            assert_eq!(BodyPage::file_bytes(&file), Some(file.len()));
+            let page = BodyPage::from_file_of(NAME, &file).unwrap();
+            assert_eq!(page.body(0).unwrap().payload, b"hello");
+            assert!(BodyPage::from_file_of((GroupId(7), 13), &file).is_err());
+        }
+    }
+
+    #[test]
+    fn a_later_version_is_told_apart_from_damage() {
+        let mut file = file_at(Level::SALVAGE);
+        put_u32_at(&mut file, 8, VERSION + 1);
+        assert_eq!(BodyPage::from_file(&file).err(), Some(Corrupt::Checksum));
+        let end = file.len() - 4;
+        let sum = crc32c::crc32c(&file[..end]);
+        put_u32_at(&mut file, end, sum);
+        assert_eq!(BodyPage::from_file(&file).err(), Some(Corrupt::Version { got: VERSION + 1 }));
+    }
 
     #[test]
     fn a_sealed_page_takes_little_more_than_its_bodies_however_large_those_are() {

@@ -1,7 +1,7 @@
 //! The queues' rows in a snapshot. All but queues and messages, and what stands in brackets, is there from version 10 on.
 //!
 //! ```text
-//! common:    room | sealed pages u64 | the open page | ( namespace | `Quota` )...
+//! common:    room | sealed pages u64 | lost messages u64, from version 12 on | the open page | ( namespace | `Quota` )...
 //! queue:     name [| side u8 | count u32 | count x ( priority u8 | turn u64 ) | partition, if it is one]
 //! partition: number u64 | version u64 | place u32 | `Policy` | breaker: until u64, open u8, ended u64, failed u64
 //!              | strays: id u64, until u64 | longest dedup ms u32
@@ -274,6 +274,9 @@ impl Queues {
         let mut out = Vec::new();
         put_bytes(&mut out, &self.room.encode());
         out.put_u64(self.bodies.count);
+        if ledger.level() >= Level::SALVAGE {
+            out.put_u64(self.bodies.lost);
+        }
         put_bytes(&mut out, &self.bodies.open.bytes);
         for row in &self.quotas {
             put_bytes(&mut out, &row.name);
@@ -427,6 +430,9 @@ impl Queues {
     fn read_common(&mut self, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
         self.room = QueueRoom::decode(from.bytes()?).ok_or(Corrupt::Malformed)?;
         self.bodies.count = from.u64()?;
+        if from.version >= crate::machine::snapshot::VERSION_OUTAGES {
+            self.bodies.lost = from.u64()?;
+        }
         for body in Body::each(from.bytes()?) {
             self.bodies.open.push(&body.map_err(|_| Corrupt::Malformed)?);
         }

@@ -46,6 +46,7 @@ mod warm;
 mod sorted;
 mod codec;
 mod runs;
+mod reborn;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 

@@ -1,8 +1,14 @@
 //! A machine of another cluster, made from a snapshot: nothing is lost, nobody holds anything, no number comes again.
 
 use super::kit::*;
-use crate::machine::{Corrupt, Machine, MachineConfig, Outcome, TOKENS_SKIPPED, Times};
-use wire::Code;
+use crate::entry::kind;
+use crate::level::Level;
+use crate::machine::{
+    Corrupt, LossCursor, Machine, MachineConfig, Outcome, QueueRoom, TOKENS_SKIPPED, Times,
+};
+use wire::message::QueueConfigure;
+use wire::queues::{Configuring, Policy, Row};
+use wire::{Call, Code};
 
 /// Another cluster's.
 const OTHER: MachineConfig = MachineConfig { cluster: 7, ..CONFIG };
@@ -145,4 +151,59 @@ fn equal_bytes_give_equal_machines_and_another_cluster_s_are_refused() {
     damaged[middle] ^= 1;
     let damaged = Machine::reborn(CONFIG, OTHER, TIMES, &damaged).err();
     assert_eq!(damaged, Some(Corrupt::Checksum));
+}
+
+#[test]
+fn a_message_on_its_last_delivery_is_ready_again_and_has_not_failed() {
+    let mut kit = Kit::open_to(1);
+    kit.raise(Level::BACKLOGS);
+    let policy = Policy { partitions: 1, settled: 1, deliveries_max: 1, ..Policy::DEFAULT };
+    let (name, policy, how) = (b"jobs", &policy.to_bytes(), Configuring::Set);
+    token(kit.ask(QueueConfigure {
+        call: Call::NONE,
+        version: 0,
+        partition: 0,
+        how,
+        name,
+        policy,
+    }));
+    kit.push(1, "jobs", 0, b"last chance");
+    delivered(kit.pop(1, "jobs", 0, 60_000));
+    let mut other = kit.reborn(TIMES);
+    let status = other.machine.status();
+    assert_eq!((status.messages_ready, status.messages_dead), (1, 0));
+    other.open(9);
+    let again = delivered(other.pop(9, "jobs", 0, 60_000));
+    let label = other.machine.delivery(again).expect("it is in flight").label;
+    assert_eq!((label.delivery, label.failures), (2, 0));
+}
+
+#[test]
+fn a_lost_page_takes_its_messages_wherever_they_stand_and_its_count_outlives_a_snapshot() {
+    let mut kit = Kit::open_to(1);
+    kit.raise(Level::SALVAGE);
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 10_000, ..QueueRoom::UNSAID }.encode());
+    kit.verify = Verify::Never;
+    for n in 0..1_000 {
+        kit.push(1, ["jobs", "jobs", "mail"][n % 3], 0, b"x");
+        kit.answered_below = kit.sequences[&1];
+    }
+    kit.verify = Verify::Always;
+    delivered(kit.pop(1, "jobs", 0, 60_000));
+    let delayed = delivered(kit.pop(1, "mail", 0, 60_000));
+    kit.nack(1, "mail", delayed, 5_000);
+    let in_page = kit.machine.bodies().usage(1).expect("it is sealed").places().count() as u64;
+    let (mut at, mut entries) = (LossCursor::default(), 0);
+    while kit.machine.bodies().usage(1).is_some() {
+        let Some(loss) = kit.machine.find_lost(1, &mut at) else { continue };
+        // A new leader may propose the same again.
+        (0..2).for_each(|_| _ = kit.apply(kind::PAGE_LOST, &loss.encode()));
+        entries += 1;
+    }
+    assert!(entries > 2, "a queue's messages take several entries");
+    let restored = Machine::restore(CONFIG, &kit.snapshot()).expect("it can be read");
+    assert_eq!(restored.bodies().lost(), in_page);
+    let status = restored.status();
+    let left = (status.messages_ready, status.messages_in_flight, status.messages_delayed);
+    assert_eq!(left, (1_000 - in_page, 0, 0));
 }

@@ -13,12 +13,14 @@ use wire::Header;
 use wire::peer::{PageAsk, PageGive};
 
 /// After which silence another replica is asked.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+pub(super) const ASK_AGAIN: Duration = Duration::from_millis(250);
+/// How often that time is doubled on a slow link. It stays below the time after which an install is given up.
+const DOUBLINGS_MAX: u32 = 2;
 
 /// The pages that a replica lacks.
 #[derive(Default)]
 pub(super) struct Fetches {
-    lacking: BTreeSet<u64>,
+    pub(super) lacking: BTreeSet<u64>,
     /// Those that were asked for, and until when an answer is waited for.
     asked: BTreeMap<u64, Time>,
     /// The page that was asked for last: one that nobody has keeps no other waiting.
@@ -27,6 +29,8 @@ pub(super) struct Fetches {
     silences: usize,
     /// When the last one came.
     moved_at: Option<Time>,
+    /// How often the wait for an answer was doubled, because a page came late.
+    doublings: u32,
 }
 
 impl Fetches {
@@ -47,6 +51,13 @@ impl Fetches {
     pub(super) fn end(&mut self, page: u64) {
         self.lacking.remove(&page);
         self.asked.remove(&page);
+        if self.lacking.is_empty() {
+            self.doublings = 0;
+        }
+    }
+
+    fn answer_due(&self, now: Time) -> Time {
+        now + ASK_AGAIN * (1 << self.doublings)
     }
 
     pub(super) fn wake_at(&self) -> Time {
@@ -55,15 +66,20 @@ impl Fetches {
 
     /// A page came: those that were asked for with it may be behind it on the link.
     fn on_arrival(&mut self, page: u64, now: Time) {
+        if !self.asked.contains_key(&page) {
+            // The wait for it had run out: the link is slower than was assumed.
+            self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
+        }
         self.end(page);
-        self.asked.values_mut().for_each(|until| *until = now + ASK_AGAIN);
+        let due = self.answer_due(now);
+        self.asked.values_mut().for_each(|until| *until = due);
         self.moved_at = Some(now);
     }
 
     fn ask_next(&mut self, now: Time) -> Option<u64> {
         let mut round = self.lacking.range(self.last + 1..).chain(&self.lacking);
         self.last = *round.find(|page| !self.asked.contains_key(page))?;
-        self.asked.insert(self.last, now + ASK_AGAIN);
+        self.asked.insert(self.last, self.answer_due(now));
         assert!(self.asked.len() <= PAGES_AT_ONCE_MAX / 2, "few are on their way");
         Some(self.last)
     }
@@ -152,19 +168,48 @@ impl Shard {
     pub fn on_page_give(&mut self, step: &mut Step<'_>, PageGive { page, file }: PageGive<'_>) {
         let (group, pages) = (self.group, &mut self.pages);
         if !pages.lacks(page) {
-            return;
+            return pages.fetches.on_arrival(page, step.now);
         }
-        if !file.is_empty() {
-            let Some((_, bodies)) =
-                BodyPage::from_file(file).filter(|(name, _)| *name == (group, page))
-            else {
-                return;
-            };
+        if file.is_empty() {
+            pages.fetches.on_arrival(page, step.now);
+        } else {
+            let Ok(bodies) = BodyPage::from_file_of((group, page), file) else { return };
+            pages.fetches.on_arrival(page, step.now);
             pages.hold(page, bodies, Time::ZERO);
             pages.save_below(page + 1);
+            // A damaged file is replaced.
+            pages.note_unsaved(page);
         }
-        pages.fetches.on_arrival(page, step.now);
         // That one may have gone further than the backup's moment.
         self.end_backup(step);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many pages a link carries that needs 0.8 s for each, until 40 have arrived.
+    #[test]
+    fn a_slow_link_carries_few_pages_twice() {
+        let mut fetches = Fetches::of((1..=40).collect(), Time::ZERO);
+        let (mut link, mut carried, mut now) = (alloc::collections::VecDeque::new(), 0, Time::ZERO);
+        for step in 1.. {
+            fetches.asked.retain(|_, until| *until > now);
+            while fetches.asked.len() < PAGES_AT_ONCE_MAX / 2
+                && let Some(page) = fetches.ask_next(now)
+            {
+                link.push_back(page);
+                carried += 1;
+            }
+            now = now + Duration::from_millis(50);
+            if step % 16 == 0 {
+                fetches.on_arrival(link.pop_front().unwrap(), now);
+            }
+            if fetches.len() == 0 {
+                break;
+            }
+        }
+        assert!(carried < 60, "{carried}");
     }
 }

@@ -109,6 +109,9 @@ pub fn table(view: &View, output: &Output) -> String {
         let state = match group.state() {
             State::Settled => String::from("settled"),
             State::Moving => output.paint("moving", 33),
+            State::Degraded if group.lacks_pages() => {
+                output.paint("degraded: the leader can't read a page of messages", 33)
+            }
             State::Degraded if group.missing.is_empty() => {
                 output.paint("degraded: replicas are to come", 33)
             }

@@ -1,0 +1,152 @@
+//! One group of a lost cluster, put together from several survivors: the newest state, and its bodies from whoever has them.
+//!
+//! A survivor's state includes entries that were never committed. So two survivors can have different pages of one number:
+//!
+//! 1. Node 1 leads, is cut off, and takes pushes that fill page 7. Nobody else gets them.
+//! 2. Node 2 is elected, and fills page 7 with other messages.
+//! 3. Node 2's file of page 7 is damaged. Node 1's copy is intact, and has the wrong bodies.
+//!
+//! A body is therefore taken from another survivor only if the entry that wrote it is certain to be in both logs.
+
+use crate::ids::{GroupId, Index, Term};
+use crate::level::Level;
+use crate::machine::meta::Meta;
+use crate::machine::{BodyAt, BodyPage, Corrupt, LostMessages, Machine, MachineConfig};
+use crate::mutant::{self, Mutant};
+use crate::raft::Configuration;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// One survivor's state of a group.
+#[derive(Clone, Copy, Debug)]
+pub struct Remnant<'a> {
+    /// The term and the index of its last entry.
+    pub last: (Term, Index),
+    /// The members, then the state.
+    pub snapshot: &'a [u8],
+}
+
+/// The result of [`merge`].
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Merged {
+    /// The position of the survivor whose state is taken.
+    pub newest: usize,
+    /// The feature level of that state.
+    pub level: Level,
+    /// How many bodies came from other survivors.
+    pub borrowed: u64,
+    /// The pages with a body that nobody has.
+    pub incomplete: Vec<u64>,
+    /// The messages that this costs.
+    pub lost: Vec<LostMessages>,
+}
+
+/// Reads a survivor's file of a page, by the survivor's position and the page's number. None: it has none that can be read.
+pub type LoadPage<'a> = dyn FnMut(usize, u64) -> Option<Vec<u8>> + 'a;
+
+/// A survivor with an older state.
+struct Donor {
+    position: usize,
+    machine: Machine,
+    /// Whether its last entry has the term of the newest survivor's. Then its log is a prefix of that one's.
+    is_prefix: bool,
+    shared: Option<BodyAt>,
+}
+
+impl Donor {
+    /// Whether its body at a place is the one that the newest state has there. An open page is emptied and filled again when its
+    /// last message ends, so even the open page of a prefix can have other bodies.
+    fn agrees(&self, page: u64, place: usize) -> bool {
+        (self.is_prefix && page < self.machine.bodies().open_page())
+            || self.shared.is_some_and(|at| (page, place) <= (at.page(), at.place()))
+            || mutant::on(Mutant::RecoverTrustsOthers)
+    }
+}
+
+/// Chooses the newest of a group's states, the first of equal ones, and hands the files of its pages to `each`, one at a time.
+///
+/// # Errors
+/// [`Corrupt`] when a snapshot can't be read.
+///
+/// # Panics
+/// When there is no survivor.
+pub fn merge(
+    (group, config): (GroupId, MachineConfig),
+    survivors: &[Remnant<'_>],
+    load: &mut LoadPage<'_>,
+    each: &mut dyn FnMut(&[u8]),
+) -> Result<Merged, Corrupt> {
+    let newest = (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last);
+    let newest = newest.expect("there is a survivor");
+    if group == GroupId::META {
+        let level = Meta::restore(state_of(&survivors[newest])?)?.level();
+        return Ok(Merged { newest, level, ..Merged::default() });
+    }
+    let machine = Machine::of_survivor(config, state_of(&survivors[newest])?)?;
+    let mut merged = Merged { newest, level: machine.level(), ..Merged::default() };
+    let (mut donors, mut missing) = (None, BTreeMap::<u64, Vec<usize>>::new());
+    for page in machine.pages() {
+        let usage = machine.bodies().usage(page).expect("it is in use");
+        let mut read = |from| BodyPage::from_file_of((group, page), &load(from, page)?).ok();
+        let own = read(newest).unwrap_or_default();
+        let mut copies = Vec::new();
+        if usage.places().any(|place| own.body(place).is_none()) {
+            if donors.is_none() {
+                donors = Some(open_donors(config, survivors, newest, &machine)?);
+            }
+            copies.extend(donors.iter().flatten().map(|donor| (donor, read(donor.position))));
+        }
+        let borrow = |place| {
+            let mut agreeing = copies.iter().filter(|(donor, _)| donor.agrees(page, place));
+            agreeing.find_map(|(donor, copy)| match donor.machine.bodies() {
+                bodies if bodies.open_page() == page => bodies.open_bodies().body(place),
+                _ => copy.as_ref()?.body(place),
+            })
+        };
+        let mut bodies = Vec::new();
+        for place in usage.places() {
+            match own.body(place).or_else(|| borrow(place).inspect(|_| merged.borrowed += 1)) {
+                Some(body) => bodies.push((place, body)),
+                None => missing.entry(page).or_default().push(place),
+            }
+        }
+        if !bodies.is_empty() {
+            each(&BodyPage::write_file(
+                Vec::new(),
+                (group, page),
+                merged.level,
+                bodies.into_iter(),
+            ));
+        }
+    }
+    merged.lost = machine.bodiless(|at| {
+        missing.get(&at.page()).is_none_or(|places| places.binary_search(&at.place()).is_err())
+    });
+    merged.incomplete = missing.into_keys().collect();
+    Ok(merged)
+}
+
+/// The other survivors. Their states are read only once a body is missing.
+fn open_donors(
+    config: MachineConfig,
+    survivors: &[Remnant<'_>],
+    newest: usize,
+    chosen: &Machine,
+) -> Result<Vec<Donor>, Corrupt> {
+    let others = survivors.iter().enumerate().filter(|(at, _)| gives_pages(*at, newest));
+    let open = |(position, it): (usize, &Remnant<'_>)| {
+        let machine = Machine::of_survivor(config, state_of(it)?)?;
+        let is_prefix = it.last.0 == survivors[newest].last.0;
+        Ok(Donor { position, is_prefix, shared: chosen.last_shared_body(&machine), machine })
+    };
+    others.map(open).collect()
+}
+
+/// Every other survivor is searched for a missing body.
+fn gives_pages(position: usize, newest: usize) -> bool {
+    position != newest && !mutant::on(Mutant::RecoverIgnoresOthers)
+}
+
+fn state_of<'a>(remnant: &Remnant<'a>) -> Result<&'a [u8], Corrupt> {
+    Ok(Configuration::split(remnant.snapshot).ok_or(Corrupt::NoSnapshot)?.1)
+}
