@@ -566,7 +566,7 @@ impl State {
 fn report(state: &Rc<State>, engine: u32) {
     let state = Rc::clone(state);
     let telling = async move {
-        let json = Report::new(&state.facts, &state.gathered().await).json();
+        let json = Report::new(&state.facts, &state.gathered().await).json_for_frame();
         state.tell_engine(engine, ToCore::Report { engine, json }).await;
     };
     glommio::spawn_local(telling).detach();

@@ -54,6 +54,8 @@ use wire::limits::WAIT_MS_MAX;
 
 /// Clients of one thread, if there are descriptors for so many.
 pub const CLIENTS_MAX: usize = 10_000;
+/// Further connections of a thread, for operators' tools. Their descriptors come from the thread's reserve.
+const OPERATOR_SEATS: usize = 4;
 /// Connections of one thread that have not said hello, or were refused and have a moment to read why.
 pub const NEWCOMERS_MAX: usize = 1024;
 /// How long a connection has for its hello.
@@ -223,6 +225,11 @@ impl Net {
     /// Whether one more client has no seat.
     pub fn is_full(&self) -> bool {
         self.clients >= self.seats.clients
+    }
+
+    /// Whether the few slots beyond the clients' are taken too, which are kept for `tercet status` and `tercet cluster`.
+    pub fn is_full_for_operators(&self) -> bool {
+        self.clients >= self.seats.clients + OPERATOR_SEATS
     }
 
     /// Bytes that went out so far.

@@ -3,6 +3,8 @@
 //! What is in it is declared here, as plain data; `docs` and the `tercet` tool follow this file. A field
 //! that was released keeps its name and meaning.
 
+mod brief;
+
 use super::bridge::Fatal;
 use super::config::Settings;
 use super::counters::{Counters, FAMILIES, Histogram};

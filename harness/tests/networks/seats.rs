@@ -19,6 +19,8 @@ fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logge
         (0..FILES_MAX).filter_map(|_| Ask::connect(first, 0, [0; 16], PATIENCE).ok()),
     );
     assert!((1..FILES_MAX as usize - 100).contains(&seated.len()), "{} have a seat", seated.len());
+    let probe = client::probe(&first.to_string()).expect("an operator's tool still gets in");
+    assert!(probe.status.is_some());
     let _silent = Vec::from_iter(
         (0..FILES_MAX).map(|_| TcpStream::connect(first).expect("the kernel accepts")),
     );

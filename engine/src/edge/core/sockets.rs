@@ -51,6 +51,8 @@ enum Greeting {
         request: u64,
         /// The version of the protocol that both speak.
         version: u8,
+        /// It asks for the node's status, or administers the cluster.
+        is_operator: bool,
     },
     Peer(PeerHello),
     /// Somebody asks whom this node meets at an address.
@@ -162,13 +164,13 @@ impl Core {
             }
         };
         match greeting {
-            Greeting::Client { engine, request, version } => {
+            Greeting::Client { engine, request, version, is_operator } => {
                 let thread = thread_of(engine, self.common.plan.threads);
                 if thread != self.thread {
                     self.give_away(now, index, thread);
                     return Ok(());
                 }
-                if self.net.is_full() {
+                if self.net.is_full() && (!is_operator || self.net.is_full_for_operators()) {
                     self.counters.connections_refused.add(1);
                     if self.want_of_seats.begins(now) {
                         tracing::warn!(thread, "{SEATS_TAKEN}");
@@ -255,7 +257,8 @@ impl Core {
             let text = format!("this node has {engines} engines, no engine {}", hello.engine);
             return Greeting::Refused(Code::BadMessage, text);
         }
-        Greeting::Client { engine: hello.engine, request, version }
+        let is_operator = matches!(hello.name, b"probe" | b"admin");
+        Greeting::Client { engine: hello.engine, request, version, is_operator }
     }
 
     /// Hands a socket over to the thread that serves the engine it wants.

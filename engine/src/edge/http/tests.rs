@@ -110,6 +110,21 @@ fn gathered(leader: Option<u32>) -> Gathered {
     }
 }
 
+#[test]
+fn the_status_of_thousands_of_shards_fits_a_frame_and_still_says_who_leads() {
+    for (count, is_brief) in [(2, false), (700, false), (4_097, true)] {
+        let mut gathered = gathered(Some(2));
+        gathered.engines[0].groups = (1..count).map(|it| group(it, Some(2))).collect();
+        let json = Report::new(&facts(), &gathered).json_for_frame();
+        assert!(json.len() < wire::limits::VALUE_BYTES_MAX, "{count} groups: {}", json.len());
+        let status: serde_json::Value = serde_json::from_slice(&json).unwrap();
+        let (rows, last) = (&status["groups"], count as usize - 1);
+        assert_eq!(status["brief"] == true, is_brief, "{count} groups");
+        assert!(rows[last]["role"] == "leader" && rows[last]["serves"] != false);
+        assert_eq!(rows[last]["members"][0]["standing"], "voter");
+    }
+}
+
 const SEATS: usize = CONNECTIONS_MIN as usize;
 
 /// Answers with a stream that says one thing and never ends.

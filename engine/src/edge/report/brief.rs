@@ -1,0 +1,53 @@
+//! The status document as it is sent over the wire protocol, where it has to fit one frame.
+
+use super::{GroupRow, Report};
+use serde_json::{Value, json};
+use wire::HEADER_BYTES;
+use wire::limits::FRAME_BYTES_MAX;
+use wire::message::StatusReply;
+
+/// The largest document that fits a frame, in bytes.
+const DOCUMENT_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES - StatusReply::FIXED;
+
+impl Report<'_> {
+    /// As JSON that fits a frame if possible: indented, else compact, else with only those fields of groups that health depends on.
+    pub fn json_for_frame(mut self) -> Vec<u8> {
+        let indented = self.json();
+        if indented.len() <= DOCUMENT_BYTES_MAX {
+            return indented;
+        }
+        let compact = serde_json::to_vec(&self).expect("it was just serialized");
+        if compact.len() <= DOCUMENT_BYTES_MAX {
+            return compact;
+        }
+        let groups = std::mem::take(&mut self.groups);
+        let mut document = json!(self);
+        document["groups"] = groups.iter().map(brief).collect();
+        document["brief"] = json!(true);
+        document.to_string().into_bytes()
+    }
+}
+
+/// The fields that `client::survey` reads. It takes the members from the leader's row, so a follower that has a leader omits them.
+fn brief(row: &GroupRow) -> Value {
+    let mut out = json!({
+        "group": row.group, "role": row.role, "leader": row.leader, "term": row.term, "commit": row.commit,
+    });
+    if row.role == "follower" && row.leader.is_some() {
+        return out;
+    }
+    let members = row.members.iter().map(|it| json!({ "node": it.node, "standing": it.standing }));
+    let peers = row.peers.iter().map(|it| json!({ "node": it.node, "there": it.there }));
+    (out["members"], out["peers"]) = (members.collect(), peers.collect());
+    (out["preferred"], out["wanted"]) = (json!(row.preferred), json!(row.wanted));
+    if !row.serves {
+        out["serves"] = json!(false);
+    }
+    if row.changing {
+        out["changing"] = json!(true);
+    }
+    if row.pages.lacking > 0 || row.pages.messages_lost > 0 {
+        out["pages"] = json!(row.pages);
+    }
+    out
+}
