@@ -214,6 +214,8 @@ cache-model-mutants: ## Plant known bugs in near caches, one by one, and see the
 members-mutants: ## Plant known bugs in changes of membership, and see the simulation of consensus catch each
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
 		$(CARGO) test --release -p engine --no-default-features --lib planted_changes -- --nocapture
+	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
+		$(CARGO) test --release -p engine --no-default-features --lib planted_in_bootstrap -- --nocapture
 
 .PHONY: mutants
 mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000; TABLE=docs/mutants.md writes it)

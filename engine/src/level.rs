@@ -100,6 +100,8 @@ impl Level {
     pub(crate) const MINIMUM_HOLDS: Level = Level(14);
     /// From this level on, a lost page costs only its own messages, page files have a version, and schedules can name their zone.
     pub(crate) const SALVAGE: Level = Level(14);
+    /// From this level on, the meta shard refuses a new node whose id collides with a member's.
+    pub(crate) const NODE_IDS: Level = Level(14);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

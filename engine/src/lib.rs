@@ -33,6 +33,7 @@ pub mod effects;
 pub mod status;
 pub mod engine;
 mod open;
+pub mod cluster;
 pub mod reborn;
 #[cfg(feature = "edge")]
 pub mod edge;

@@ -53,17 +53,16 @@ fn what_the_last_survivor_has_becomes_a_new_cluster_and_the_old_nodes_are_none_o
     assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
     drop(guard);
 
-    // One of the dead comes back, and dials the new cluster where the first node was.
+    // One of the dead comes back. It stops, or gets no link if the new cluster was too slow to answer its question.
     cluster.spawn(3, &[]).expect("it starts");
     let since = Instant::now();
-    while !cluster.log_tail(3).contains("no link") {
+    while !["E137 ", "no link"].iter().any(|it| cluster.log_tail(3).contains(it)) {
         assert!(since.elapsed() < 60 * SECOND, "{}", cluster.log_tail(3));
         std::thread::sleep(SECOND / 20);
     }
-    let old = cluster.status(3).expect("it answers");
-    assert_eq!(old["ready"], false, "nobody votes with it");
+    assert!(cluster.status(3).is_none_or(|old| old["ready"] != true), "nobody votes with it");
+    cluster.kill(3).expect("it is gone");
     let new = cluster.status(1).expect("it answers");
-    assert_ne!(old["cluster"], new["cluster"]);
     assert_eq!(new["members"].as_array().map(Vec::len), Some(1), "nobody joined: {new}");
     client.cache().put("after", "all").wait().expect("the new cluster serves");
     drop(client);

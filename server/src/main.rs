@@ -8,6 +8,7 @@ mod health;
 mod manual;
 
 use clap::Parser;
+use engine::cluster::Origin;
 use engine::edge::birth::{self, BirthError, Newborn};
 use engine::edge::bridge::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
 use engine::edge::config::{
@@ -317,15 +318,19 @@ fn serve(mut node: Node) -> Result<(), Failure> {
         facts,
         plane: Arc::downgrade(&plane),
         dir: Arc::clone(&node.dir),
-        manifest,
+        manifest: manifest.clone(),
         segments_max: node.config.segments_max,
         nodes,
+        peers: node.config.peers,
         stop: node.stop,
         // One for the hand-over, and one for an election if that fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
     plane.stop();
     finish(ended, plane)?;
+    if let Some(halt) = node.dir.halt()? {
+        return Err(node.dir.explain_halt(halt, &manifest).into());
+    }
     info!("stopped");
     Ok(())
 }
@@ -352,7 +357,12 @@ fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
     }
     let dir = DataDir::take(&config.data_dir)?;
     dir.begin_restore()?;
-    backup.restore(&dir, blank(&dir, config)?, address)?;
+    dir.write_origin(Origin::Restored { from: ClusterId(backup.head().cluster) })?;
+    backup.restore(&dir, blank(&dir, config)?, address.clone())?;
+    let node = config.node;
+    warn!(
+        "once you add nodes to this cluster, start this node with --peers {node}={address},ID=HOST:PORT,... naming them. Without --peers it would try to found a second cluster after losing its disk"
+    );
     Ok(())
 }
 

@@ -79,6 +79,34 @@ messages! { PEERS:
         address: bytes = b"10.0.0.4:7400",
     }
 
+    /// A member calls a peer that it has no link to, as a connection's first and only frame. A lone node that another
+    /// cluster calls by its id stops. Answered with [`RollCallReply`].
+    0x107 RollCall {
+        /// The caller's cluster.
+        cluster: id = id(0x10),
+        /// The caller's node id.
+        from: u32 = 2,
+        /// The id of the member that the caller expects at this address.
+        to: u32 = 1,
+    }
+
+    /// The answer to [`RollCall`].
+    0x108 RollCallReply {
+        /// The called node's cluster; all zero = none yet.
+        cluster: id = id(0x10),
+        /// The cluster from whose backup the node's data directory was restored; all zero = none.
+        restored_from: id = id(0x20),
+        /// 1 = the node has had a link to a peer since it started.
+        was_linked: u8 = 1,
+    }
+
+    /// Follows each [`Pulse`] while the sender's engine has almost no free slot for client connections. Leaders avoid
+    /// transferring leadership to it.
+    0x109 ClientsFull {
+        /// How long this holds unless it is repeated, in milliseconds.
+        valid_ms: u32 = 300,
+    }
+
     /// The expiry clocks of the groups that the sender leads: once a second, from feature level 14 on.
     0x10b ExpiryClocks<'a> {
         /// For each group: u32 group, u64 term, u64 its expiry clock in nanoseconds.

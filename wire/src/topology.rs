@@ -32,6 +32,14 @@ pub struct Placement {
     pub replicas: Vec<u32>,
 }
 
+/// The number of node ids that HTTP gateways can tell apart when they number the calls of a shared session.
+pub const NODE_ID_SPAN: u32 = 128;
+
+/// Whether two different nodes must not belong to one cluster, because their ids differ by a multiple of [`NODE_ID_SPAN`].
+pub fn ids_collide(one: u32, other: u32) -> bool {
+    one != other && one % NODE_ID_SPAN == other % NODE_ID_SPAN
+}
+
 /// The engine of a node with `engines` engines that keeps group `group` (0 is the meta group, shard
 /// `s` is group `s + 1`).
 pub fn engine_of_group(group: u32, engines: u32) -> u32 {

@@ -141,6 +141,17 @@ pub enum ToControl {
         /// Counts it among the questions of its thread that are on their way.
         turn: Arc<()>,
     },
+    /// A member of some cluster calls this node: decide, and answer.
+    RollCall {
+        /// The caller's connection, which the data plane has let go of.
+        caller: OwnedFd,
+        /// The call.
+        call: wire::peer::RollCall,
+        /// Counts it among the questions of its thread that are on their way.
+        turn: Arc<()>,
+    },
+    /// The peers that engine 0 is linked to, whenever that changes.
+    Linked(std::collections::BTreeSet<crate::ids::NodeId>),
     /// The cluster's nodes have changed: keep them in the manifest. The data plane itself passes them on between
     /// its engines.
     Nodes {

@@ -26,16 +26,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use crate::cluster::limits::*;
+
 /// Bytes of a journal segment, if nothing else is said: 12 of them stay under 1 GiB.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// Segments of a journal, if nothing else is said.
 pub const SEGMENTS_MAX_DEFAULT: u32 = 12;
 /// What the cache lines of one shard may take in a new cluster, in bytes.
 pub const CACHE_BYTES_DEFAULT: u64 = 64 << 20;
-/// The least of that.
-pub const CACHE_BYTES_MIN: u64 = 1 << 20;
-/// The most of that.
-pub const CACHE_BYTES_MAX: u64 = 1 << 40;
 /// The least memory for queues, in bytes.
 pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
 /// The most: so a shard has far fewer than 2^32 messages.
@@ -47,12 +45,6 @@ pub const QUEUE_DISK_MIN: u64 = 1 << 20;
 pub const SHARDS_PER_ENGINE: u32 = 3;
 /// Replicas of a group, or as many as there are nodes. No setting: all nodes must agree on it.
 pub const REPLICATION: usize = 3;
-/// Shards of a cluster, at most.
-pub const SHARDS_MAX: u32 = 4096;
-/// Engines of a node, at most.
-pub const ENGINES_MAX: u32 = 256;
-/// Founders of a cluster, at most.
-pub const FOUNDERS_MAX: usize = 9;
 /// Smallest segment: a unit and the checkpoint that opens the segment must fit.
 pub const SEGMENT_BYTES_MIN: u64 = (UNIT_BYTES_MAX + (1 << 20)) as u64;
 /// Largest segment.

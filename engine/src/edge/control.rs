@@ -21,8 +21,9 @@ mod systemd;
 mod timings;
 mod works;
 
-use super::birth::Scouts;
+use super::birth::{RollCalls, Scouts};
 use super::bridge::{Fatal, Inbox, Post, ToControl, ToCore};
+use super::config::Peers;
 use super::counters::Counters;
 use super::data::DataPlane;
 use super::http::{self, Port, Serving, Site};
@@ -30,6 +31,7 @@ use super::manifest::{DataDir, Manifest};
 use super::otlp::Tally;
 use super::report::{Facts, Gathered, NoteCounts, Phase, Report};
 use super::startup::Startup;
+use crate::cluster::Halt;
 use crate::effects::Note;
 use crate::ids::NodeId;
 use crate::machine::meta::{Meta, Node, Standing};
@@ -117,6 +119,8 @@ pub struct Setup {
     pub segments_max: u32,
     /// The cluster's nodes as they are known at the start.
     pub nodes: Meta,
+    /// The configured peers.
+    pub peers: Peers,
     /// Whether the node is to stop.
     pub stop: Stop,
     /// How long a stop waits for groups to be handed over.
@@ -163,7 +167,7 @@ async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<
     let telling = glommio::spawn_local(systemd::keep_told(Rc::clone(&site)));
     let ended = loop {
         match given.try_recv() {
-            Ok(setup) => break run(setup, &site).await,
+            Ok(setup) => break run(setup, &site).await.err(),
             Err(TryRecvError::Disconnected) => break None,
             Err(TryRecvError::Empty) => glommio::timer::sleep(LOOK_EVERY).await,
         }
@@ -173,34 +177,27 @@ async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<
     ended
 }
 
-async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
-    let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, resign_within } =
-        setup;
+async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
+    let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers);
+    let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
+    let resign_within = setup.resign_within;
     let node = facts.node;
     let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes));
     let Manifest { writer, segment_bytes, .. } = manifest;
     let works = Works { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
-    let (segments, maker) = match works.start_segments(cores.clone()) {
-        Ok(started) => started,
-        Err(e) => return Some(Fatal::JournalWrite(format!("no thread for segments: {e}"))),
-    };
-    let (manifests, keeper) = match works::start_manifest(dir, manifest, cores.clone()) {
-        Ok(started) => started,
-        Err(e) => return Some(Fatal::ManifestWrite(format!("no thread for it: {e}"))),
-    };
-    let pagers = match Pagers::start(&works.data_dir, &cores) {
-        Ok(started) => started,
-        Err(e) => return Some(Fatal::PageWrite(format!("no thread for it: {e}"))),
-    };
+    let (segments, maker) = works
+        .start_segments(cores.clone())
+        .map_err(|e| Fatal::JournalWrite(format!("no thread for segments: {e}")))?;
+    let (manifests, keeper) = works::start_manifest(Arc::clone(&dir), manifest, cores.clone())
+        .map_err(|e| Fatal::ManifestWrite(format!("no thread for it: {e}")))?;
+    let pagers = Pagers::start(&works.data_dir, &cores)
+        .map_err(|e| Fatal::PageWrite(format!("no thread for it: {e}")))?;
     let (jobs, snapshots) = works.start_snapshots(Rc::clone(&state));
     site.serving.get_or_init(|| Serving { facts: Rc::clone(&state.facts), gather: gather(&state) });
     let observer = timings::observe(&state);
 
-    let bell = match doorbell(&inbox) {
-        Ok(bell) => bell,
-        Err(fatal) => return Some(fatal),
-    };
+    let bell = doorbell(&inbox)?;
     let mut leaders = Leaders::default();
     while state.leave.get() != Leave::Done && state.fatal.borrow().is_none() {
         if stop.is_asked() && state.leave.replace(Leave::Resigning) == Leave::Stays {
@@ -220,12 +217,17 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
                 ToControl::Note { engine, note } => state.tell(engine, note, &mut leaders),
                 ToControl::Nodes { nodes } => {
                     if state.learn(&nodes) {
+                        roll.on_members(state.nodes.borrow().clone());
                         deliver(&manifests, nodes).await;
                     }
                 }
                 ToControl::Reach { asker, question, .. } => {
                     state.scouts.send(asker.into(), question)
                 }
+                ToControl::RollCall { caller, call, .. } => {
+                    roll.on_call(caller.into(), &call).unwrap_or_else(|it| state.halt(&dir, it))
+                }
+                ToControl::Linked(peers) => roll.on_links(peers),
                 ToControl::Report { engine } => report(&state, engine),
                 ToControl::Status { ticket, status } => state.questions.answer(ticket, status),
             }
@@ -234,9 +236,9 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
         // Whoever sets it rings after that: either it is seen here, or the doorbell is.
         if let Some((_, reason)) = cores.broken() {
             state.fatal.borrow_mut().get_or_insert(reason);
-            break;
-        }
-        if let Err(e) = bell.read_at(0, 8).await {
+        } else if state.leave.get() != Leave::Done
+            && let Err(e) = bell.read_at(0, 8).await
+        {
             state.fail(0, Fatal::Ring(format!("waiting for the doorbell: {e}")));
         }
     }
@@ -249,7 +251,7 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Option<Fatal> {
     let _ = maker.join();
     let _ = keeper.join();
     pagers.join();
-    state.fatal.take()
+    state.fatal.take().map_or(Ok(()), Err)
 }
 
 fn doorbell(inbox: &Inbox<ToControl>) -> Result<BufferedFile, Fatal> {
@@ -428,6 +430,15 @@ impl State {
         info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
         *nodes = newer;
         true
+    }
+
+    /// Stops serving at once, and records that the node must stay stopped. The server reports the reason as it exits.
+    fn halt(&self, dir: &DataDir, halt: Halt) {
+        self.cores.stop();
+        if let Err(error) = dir.write_halt(Some(halt)) {
+            self.fail(0, Fatal::ManifestWrite(format!("another cluster calls this node by its id, so it must stay stopped, but {error}")));
+        }
+        self.leave.set(Leave::Done);
     }
 
     /// The node can't go on. The first reason counts.

@@ -6,7 +6,7 @@
 //! so that two never cross; it tries again after a pause that grows from [`BACKOFF_MIN`] to
 //! [`BACKOFF_MAX`], less up to half of it by chance. An attempt is given up after
 //! [`DIAL_MAX`](super::net::DIAL_MAX), and a link that is silent is made anew: so a network that comes back is used
-//! within two seconds, however long it was gone. Both sides say [`PeerHello`] first and check each other's: the cluster, the node,
+//! within two seconds, however long it was gone. Both sides say [`PeerHello`](wire::peer::PeerHello) first and check each other's: the cluster, the node,
 //! its incarnation, the engine. A node whose disk was wiped comes back as another incarnation, and is
 //! refused: it does not remember how it voted. A newer connection of a peer replaces the older: the
 //! peer has started again, or has given the old one up before we noticed.
@@ -16,7 +16,7 @@
 //! comes with the new one's incarnation.
 //!
 //! A node of the cluster that does not know that it is one, because it missed the birth or was added just
-//! now, is told by a [`Nodes`] and a [`Birth`] frame.
+//! now, is told by a [`Nodes`](wire::peer::Nodes) and a [`Birth`](wire::peer::Birth) frame.
 //!
 //! # Invariants
 //!
@@ -28,173 +28,20 @@ mod addresses;
 #[cfg(test)]
 mod tests;
 
+pub use crate::cluster::admission::{Admission as Verdict, Identity};
 pub use addresses::AddressBook;
 
-use super::birth::write_founders;
 use super::environment::random_seed;
-use crate::engine::{EngineConfig, Founder};
-use crate::ids::{ClusterId, ConnId, Incarnation, NodeId};
-use crate::machine::meta::Meta;
+use crate::ids::{ConnId, Incarnation, NodeId};
 use crate::time::{Duration, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use wire::peer::{Birth, Nodes, PeerHello};
 use wire::random::Random;
-use wire::{Code, Header};
 
 /// The first pause before another attempt to connect.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The longest pause before another attempt to connect.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// The protocol version that nodes speak.
-const VERSION: u8 = 1;
-
-/// Who this node is, and whom it expects.
-pub struct Identity {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// This node.
-    pub node: NodeId,
-    /// Its data directory's incarnation.
-    pub incarnation: Incarnation,
-    /// How many engines every node has.
-    pub engines: u32,
-    /// How many shards the cluster has.
-    pub shards: u32,
-    /// What the cache lines of one shard may take, in bytes.
-    pub cache_bytes_max: u64,
-    /// The cluster's founders.
-    pub founders: Vec<Founder>,
-    /// The cluster's nodes.
-    pub nodes: Meta,
-}
-
-impl Identity {
-    /// The identity in an engine's configuration.
-    pub fn of(config: &EngineConfig) -> Identity {
-        Identity {
-            cluster: config.cluster,
-            node: config.node,
-            incarnation: config.incarnation,
-            engines: config.engines,
-            shards: config.shards,
-            cache_bytes_max: config.cache_bytes_max,
-            founders: config.founders.clone(),
-            nodes: config.known_nodes(),
-        }
-    }
-
-    /// Takes newer nodes. Says whether they are newer.
-    pub fn follow(&mut self, nodes: Meta) -> bool {
-        let newer = nodes.epoch() > self.nodes.epoch();
-        if newer {
-            self.nodes = nodes;
-        }
-        newer
-    }
-
-    /// The other nodes, by id.
-    pub fn peers(&self) -> impl Iterator<Item = (NodeId, Incarnation)> {
-        let others = self.nodes.nodes().filter(|node| node.node != self.node);
-        others.map(|node| (node.node, node.incarnation))
-    }
-
-    /// Where the other nodes are, as the cluster knows it.
-    pub fn addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        let others = self.nodes.nodes().filter(|node| node.node != self.node);
-        others.map(|node| (node.node, node.address.as_str()))
-    }
-
-    /// Whether this node is one of the cluster's: it was not forgotten, and no other data directory has taken
-    /// its place.
-    pub fn belongs(&self) -> bool {
-        self.nodes.node(self.node).is_some_and(|node| node.incarnation == self.incarnation)
-    }
-
-    /// Appends this node's hello for the link of an engine.
-    pub fn write_hello(&self, engine: u32, out: &mut Vec<u8>) {
-        let hello = PeerHello {
-            cluster: self.cluster.0,
-            incarnation: self.incarnation.0,
-            node: self.node.0,
-            engine,
-            engines: self.engines,
-            version: VERSION,
-        };
-        wire::frame(out, &Header::new(PeerHello::KIND, 0), |body| hello.encode(body));
-    }
-
-    /// Appends what a node of the cluster has to know that does not know of it: the nodes, unless they are the
-    /// founders, and the birth.
-    pub fn write_birth(&self, out: &mut Vec<u8>) {
-        if self.nodes.epoch() > 0 {
-            let mut nodes = Vec::new();
-            self.nodes.snapshot(&mut nodes);
-            wire::frame(out, &Header::new(Nodes::KIND, 0), |b| Nodes { nodes: &nodes }.encode(b));
-        }
-        let founders = write_founders(&self.founders);
-        let birth = Birth {
-            cluster: self.cluster.0,
-            shards: self.shards,
-            cache_bytes_max: self.cache_bytes_max,
-            founders: &founders,
-        };
-        wire::frame(out, &Header::new(Birth::KIND, 0), |body| birth.encode(body));
-    }
-
-    /// Checks another node's hello.
-    pub fn judge(&self, hello: &PeerHello) -> Verdict {
-        let node = NodeId(hello.node);
-        if hello.version != VERSION {
-            let text = format!("node {node} speaks peer protocol {}, not {VERSION}", hello.version);
-            return Verdict::Refused(Code::WrongVersion, text);
-        }
-        let known = self.nodes.node(node).filter(|_| node != self.node);
-        let Some(incarnation) = known.map(|known| known.incarnation) else {
-            let text = format!(
-                "node {node} is no peer of node {} in cluster {}. `tercet cluster add-node` adds one",
-                self.node, self.cluster
-            );
-            return Verdict::Refused(Code::WrongCluster, text);
-        };
-        if Incarnation(hello.incarnation) != incarnation {
-            return Verdict::Refused(
-                Code::WrongCluster,
-                format!(
-                    "node {node} has incarnation {}, but the cluster knows {incarnation}: its data directory is another one. Give it back its own, or replace the node (`tercet cluster replace-node`)",
-                    Incarnation(hello.incarnation)
-                ),
-            );
-        }
-        if hello.cluster != self.cluster.0 && hello.cluster != ClusterId::NONE.0 {
-            let other = ClusterId(hello.cluster);
-            let text = format!("node {node} belongs to cluster {other}, not {}", self.cluster);
-            return Verdict::Refused(Code::WrongCluster, text);
-        }
-        if hello.engines != self.engines || hello.engine >= self.engines {
-            let text = format!(
-                "node {node} has {} engines and asks for engine {}; every node of this cluster has {}",
-                hello.engines, hello.engine, self.engines
-            );
-            return Verdict::Refused(Code::BadMessage, text);
-        }
-        if hello.cluster == ClusterId::NONE.0 {
-            return Verdict::Unborn(node);
-        }
-        Verdict::Welcome(node)
-    }
-}
-
-/// What comes of another node's hello.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
-    /// It is who it should be.
-    Welcome(NodeId),
-    /// It is a node of the cluster, but does not know that yet.
-    Unborn(NodeId),
-    /// It is not who it should be.
-    Refused(Code, String),
-}
 
 /// One link: an engine of this thread, and its twin on a peer.
 pub struct Link {
@@ -254,6 +101,8 @@ pub struct Links {
     /// Addresses of links that are gone, one for each whose place is used again.
     #[expect(clippy::vec_box, reason = "the kernel may still read them where they are")]
     retired: Vec<Box<Address>>,
+    /// Whether a link went up or down since [`Links::take_linked`].
+    changed: bool,
 }
 
 impl Links {
@@ -265,7 +114,7 @@ impl Links {
     ) -> Links {
         let engines = engines.to_vec();
         let (links, retired) = (Vec::new(), Vec::new());
-        let mut links = Links { node, engines, links, chance: None, retired };
+        let mut links = Links { node, engines, links, chance: None, retired, changed: false };
         let gone = links.follow(peers);
         assert_eq!(gone, [], "nothing was there");
         links
@@ -285,6 +134,7 @@ impl Links {
             let (seat, peer) = (link.seat, link.peer);
             gone.extend(link.conn.take().map(|conn| Gone { conn, seat, peer, was_up }));
             link.is_live = false;
+            self.changed = true;
         }
         for (seat, engine) in self.engines.clone().into_iter().enumerate() {
             for (peer, incarnation) in &peers {
@@ -350,6 +200,15 @@ impl Links {
         self.live().filter(|link| link.is_up).count()
     }
 
+    /// The peers that engine 0 is linked to, if that engine is on this thread and a link changed since the last call.
+    pub fn take_linked(&mut self) -> Option<BTreeSet<NodeId>> {
+        if !std::mem::take(&mut self.changed) || !self.engines.contains(&0) {
+            return None;
+        }
+        let up = self.live().filter(|link| link.engine == 0 && link.is_up);
+        Some(up.map(|link| link.peer).collect())
+    }
+
     /// A link that is to be connected now.
     pub fn due(&self, now: Time) -> Option<usize> {
         let is_due = |link: &Link| link.is_idle() && link.retry_at <= now;
@@ -400,6 +259,7 @@ impl Links {
 
     /// The link stands. Gives the connection that it replaces.
     pub fn on_up(&mut self, link: usize, conn: ConnId) -> Option<ConnId> {
+        self.changed = true;
         let link = &mut self.links[link];
         link.is_up = true;
         link.backoff = BACKOFF_MIN;
@@ -414,6 +274,7 @@ impl Links {
         }
         self.links[link].conn = None;
         let was_up = std::mem::take(&mut self.links[link].is_up);
+        self.changed |= was_up;
         self.on_failed(now, link);
         was_up
     }

@@ -3,6 +3,8 @@
 //! ```text
 //! DIR/LOCK          locked while a node runs; holds its process id
 //! DIR/MANIFEST      who the node is: TOML, closed by a checksum, replaced whole
+//! DIR/ORIGIN        there if the cluster was founded without --peers, or restored (`markers`)
+//! DIR/STOPPED       there while the node must not start (`markers`)
 //! DIR/RESTORING     there while a restore makes the directory ([`super::restore`])
 //! DIR/engine-KK/    the journal and snapshots of engine K
 //! DIR/engine-KK.witness
@@ -27,8 +29,11 @@
 //!
 //! A manifest that was lost is not rebuilt from the journals: the node is replaced instead.
 
+mod markers;
+
 use super::config::CACHE_BYTES_DEFAULT;
 use super::wal::Writer;
+use crate::cluster::NodeRecord;
 use crate::engine::Founder;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;
@@ -96,6 +101,42 @@ impl Manifest {
     /// The cluster's nodes, if more than the founders are known.
     pub fn known_nodes(&self) -> Option<Meta> {
         Meta::restore(&self.nodes).ok()
+    }
+
+    /// The part that bootstrap and repair decide on.
+    pub fn record(&self) -> NodeRecord {
+        let Manifest { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } = *self;
+        let Manifest { founders, nodes, renewed, .. } = self.clone();
+        NodeRecord {
+            cluster,
+            node,
+            incarnation,
+            engines,
+            shards,
+            cache_bytes_max,
+            founders,
+            nodes,
+            renewed,
+        }
+    }
+
+    /// This manifest with another record.
+    pub fn with_record(&self, record: NodeRecord) -> Manifest {
+        let NodeRecord { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } =
+            record;
+        let NodeRecord { founders, nodes, renewed, .. } = record;
+        Manifest {
+            cluster,
+            node,
+            incarnation,
+            engines,
+            shards,
+            cache_bytes_max,
+            founders,
+            nodes,
+            renewed,
+            ..self.clone()
+        }
     }
 }
 
@@ -252,6 +293,9 @@ pub enum DirError {
         /// What the configuration asks for, in bytes.
         asked: u64,
     },
+    /// The node must stay stopped: E136 or E137, in the words of [`DataDir::explain_halt`].
+    #[error("{0}")]
+    Halted(String),
     /// Anything else that the system says.
     #[error("E119 the data directory {path:?} can't be used: {what}. Check the disk")]
     Io {
@@ -374,13 +418,18 @@ impl DataDir {
     /// # Errors
     /// As the system says; the old manifest then still stands.
     pub fn replace(&self, manifest: &Manifest) -> std::io::Result<()> {
-        let new = self.path.join(NAME_NEW);
+        self.replace_file(NAME, &print(manifest))
+    }
+
+    /// Replaces a file atomically and durably.
+    fn replace_file(&self, name: &str, text: &str) -> std::io::Result<()> {
+        let new = self.path.join(format!("{name}.new"));
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = options.open(&new)?;
-        file.write_all(print(manifest).as_bytes())?;
+        file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(&new, self.path.join(NAME))?;
+        std::fs::rename(&new, self.path.join(name))?;
         sync_dir(&self.path)
     }
 
@@ -398,6 +447,7 @@ impl DataDir {
                 LOCK | RESTORING | LOST_AND_FOUND => {}
                 NAME_NEW if interrupted => left.push(name),
                 _ if interrupted && name.starts_with(ENGINE) => left.push(name),
+                _ if interrupted && name.starts_with(markers::ORIGIN) => left.push(name),
                 _ => return Err(DirError::NotEmpty { path: self.path.clone(), what: name }),
             }
         }

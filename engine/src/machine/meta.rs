@@ -36,6 +36,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, Short, u32_at};
 use wire::message::{NodeAdd, NodeDrain, NodeForget};
+use wire::topology::ids_collide;
 use wire::{Code, Kind};
 
 const MAGIC: [u8; 4] = *b"TCMM";
@@ -199,11 +200,17 @@ impl Meta {
             Some(known) if known.incarnation != incarnation && add.replaces == 0 => {
                 return Err(Code::NodeKnown);
             }
+            None if self.has_colliding_id(node) => return Err(Code::BadMessage),
             None if self.nodes.len() >= NODES_MAX => return Err(Code::NodesFull),
             _ => {}
         }
         self.nodes.insert(node, new);
         Ok(MetaChange::Made)
+    }
+
+    /// Below the level, older replicas would admit the node, so only the tool refuses it.
+    fn has_colliding_id(&self, node: NodeId) -> bool {
+        self.level >= Level::NODE_IDS && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
 
     fn drain(&mut self, node: NodeId) -> Result<MetaChange, Code> {
@@ -396,6 +403,16 @@ mod tests {
 
     fn refused(code: Code) -> Option<Outcome> {
         Some(Outcome::refused(code))
+    }
+
+    #[test]
+    fn an_id_that_collides_with_a_members_is_refused_from_its_level_on() {
+        let mut meta = born();
+        assert_eq!(add(&mut meta, 129, 3, 0), done(4), "as older replicas apply it");
+        meta.apply(kind::LEVEL, &Level::NODE_IDS.encode());
+        assert_eq!(add(&mut meta, 258, 4, 0), refused(Code::BadMessage));
+        assert_eq!(add(&mut meta, 129, 5, 1), done(6), "a member can still be replaced");
+        assert_eq!(add(&mut meta, 131, 6, 0), done(7));
     }
 
     #[test]

@@ -182,7 +182,8 @@ mod mutants {
     /// Runs all of them, one on each core, and says which were not caught.
     pub fn all(from: u64, count: u64, table: Option<&Path>) -> ExitCode {
         println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
-        let bugs = Mutex::new(Mutant::ALL.iter().filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
+        let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
+        let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
         let next = || bugs.lock().expect("nobody fails with it").next();
         let (tell, told) = mpsc::channel();
         let mut missed = 0;

@@ -1,19 +1,23 @@
 //! One conversation between nodes that have no link: whole frames over a blocking socket, with a limit
 //! on every wait.
 
-use super::Shared;
+use super::Driver;
+use crate::cluster::bootstrap::{PeerAnswer, PeerQuestion};
 use crate::ids::ClusterId;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wire::header::VERSION;
 use wire::limits::ERROR_TEXT_BYTES_MAX;
 use wire::message::{Error, Hello, Welcome};
-use wire::peer::{Birth, Nodes, PeerHello};
+use wire::peer::{Birth, Nodes, PeerHello, RollCall, RollCallReply};
 use wire::{Code, Header, Kind, WireError};
 
 /// How long a founder may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+/// How long a restarting member waits for each answer of a peer.
+const RESTART_ANSWER_WITHIN: Duration = Duration::from_millis(250);
 /// How long whoever connects may take to say what it wants.
 const SPEAK_WITHIN: Duration = Duration::from_secs(2);
 /// The longest frame before the birth, in bytes: the nodes of a large cluster.
@@ -43,15 +47,40 @@ impl From<io::Error> for Silence {
     }
 }
 
-/// Asks the node at `address` who it is, and takes the birth that one of a cluster may tell of.
-pub fn ask(shared: &Shared, address: &str) -> Result<PeerHello, Silence> {
-    let mut talk = Talk::open(address, ANSWER_WITHIN)?;
-    let answer = talk.hello(&shared.hello())?;
-    if answer.cluster != ClusterId::NONE.0 {
-        // That it tells nothing, or stops half way, is no news.
-        let _ = talk.hear_news(shared);
-    }
-    Ok(answer)
+/// Puts a question to a peer. An announcement that follows the answer goes to the driver directly.
+pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option<RollCallReply>) {
+    let PeerQuestion { address, hello, .. } = question;
+    let has_cluster = hello.cluster != ClusterId::NONE.0;
+    let time = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
+    let greet = || {
+        let mut talk = Talk::open(address, time)?;
+        let answer = talk.hello(hello)?;
+        if !has_cluster && answer.cluster != ClusterId::NONE.0 {
+            // An announcement that is missing or cut off comes again in the next round.
+            let _ = talk.hear_news(driver);
+        }
+        Ok(answer)
+    };
+    let answer = match greet() {
+        Ok(hello) => PeerAnswer::Hello(hello),
+        Err(Silence::Gone(_)) => return (PeerAnswer::Silent, None),
+        Err(Silence::Refused { code, text }) => {
+            let welcome = (!has_cluster).then(|| ask_as_client(address, time).ok()).flatten();
+            PeerAnswer::Refused { code, text, engines: welcome.map(|it| it.engines) }
+        }
+    };
+    (answer, question.call.and_then(|it| call(address, &it, time).ok()))
+}
+
+/// Sends a roll call.
+pub fn call(
+    address: impl ToSocketAddrs,
+    call: &RollCall,
+    time: Duration,
+) -> Result<RollCallReply, Silence> {
+    let mut talk = Talk::open(address, time)?;
+    talk.say(RollCall::KIND, |b| call.encode(b))?;
+    RollCallReply::view(talk.hear_answer(RollCallReply::KIND)?).map_err(malformed)
 }
 
 /// Asks the node at `address` who it is, and waits for at most `time`.
@@ -69,56 +98,42 @@ pub fn who_is_at(address: &str, time: Duration) -> Result<PeerHello, Silence> {
         Err(Silence::Refused { .. }) => {}
         answer => return answer,
     }
+    let Welcome { cluster, node, engines, .. } = ask_as_client(address, time)?;
+    Ok(PeerHello { cluster, node, engines, ..nobody })
+}
+
+fn ask_as_client(address: &str, time: Duration) -> Result<Welcome, Silence> {
     let hello = Hello {
-        cluster: zero,
-        client: zero,
+        cluster: [0; 16],
+        client: [0; 16],
         engine: 0,
-        version_min: version,
-        version_max: version,
+        version_min: VERSION,
+        version_max: VERSION,
         name: b"scout",
         credentials: b"",
     };
     let mut talk = Talk::open(address, time)?;
     talk.say(Hello::KIND, |b| hello.encode(b))?;
-    let Welcome { cluster, node, engines, .. } =
-        Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)?;
-    Ok(PeerHello { cluster, node, engines, ..nobody })
+    Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)
 }
 
-/// Tells the node at `address` of a birth, and returns once it says that it belongs to the cluster.
-pub fn tell(address: &str, hello: &PeerHello, birth: &Birth<'_>) -> Result<(), Silence> {
-    tell_all(address, hello, &[], birth)
-}
-
-/// [`tell`], after a word on who the cluster's nodes are, if that is known.
-pub fn tell_all(
-    address: &str,
-    hello: &PeerHello,
-    nodes: &[u8],
-    birth: &Birth<'_>,
-) -> Result<(), Silence> {
+/// Sends an announcement, and returns once the node at `address` says that it belongs to the sender's cluster.
+pub fn announce(address: &str, hello: &PeerHello, frames: &[u8]) -> Result<(), Silence> {
     let mut talk = Talk::open(address, ANSWER_WITHIN)?;
     talk.hello(hello)?;
-    if !nodes.is_empty() {
-        talk.say(Nodes::KIND, |b| Nodes { nodes }.encode(b))?;
+    talk.stream.write_all(frames)?;
+    match talk.hear_hello()?.cluster == hello.cluster {
+        true => Ok(()),
+        false => Err(malformed("it did not join")),
     }
-    talk.say(Birth::KIND, |b| birth.encode(b))?;
-    let answer = talk.hear_hello()?;
-    if answer.cluster == birth.cluster {
-        return Ok(());
-    }
-    Err(malformed("it did not take the birth"))
 }
 
 /// Answers a connection that somebody opened.
-pub fn answer(shared: &Shared, stream: TcpStream) {
-    let mut talk = match Talk::over(stream, SPEAK_WITHIN) {
-        Ok(talk) => talk,
-        Err(_) => return,
-    };
+pub fn answer(driver: &Arc<Driver>, stream: TcpStream) {
+    let Ok(mut talk) = Talk::over(stream, SPEAK_WITHIN) else { return };
     for _ in 0..FRAMES_MAX {
         // Whatever goes wrong with a connection ends that connection, and no more.
-        if !talk.answer_one(shared).unwrap_or(false) {
+        if !talk.answer_one(driver).unwrap_or(false) {
             return;
         }
     }
@@ -140,7 +155,7 @@ pub struct Talk {
 }
 
 impl Talk {
-    fn open(address: &str, time: Duration) -> io::Result<Talk> {
+    fn open(address: impl ToSocketAddrs, time: Duration) -> io::Result<Talk> {
         let until = Instant::now() + time;
         let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
         let addresses = Vec::from_iter(address.to_socket_addrs()?);
@@ -191,12 +206,12 @@ impl Talk {
     }
 
     /// Hears what a node of the cluster says after its hello: who the nodes are, and the birth.
-    fn hear_news(&mut self, shared: &Shared) -> io::Result<()> {
+    fn hear_news(&mut self, driver: &Arc<Driver>) -> io::Result<()> {
         for _ in 0..FRAMES_MAX {
             let Ok((header, body)) = self.hear()? else { return Ok(()) };
             let kind = header.kind;
             let body = body.to_vec();
-            self.take_news(shared, kind, &body);
+            self.take_news(driver, kind, &body);
             if kind == Birth::KIND {
                 return Ok(());
             }
@@ -204,22 +219,31 @@ impl Talk {
         Ok(())
     }
 
-    /// Takes a frame that brings news. One that is malformed brings none.
-    fn take_news(&mut self, shared: &Shared, kind: Kind, body: &[u8]) {
+    /// Takes a frame that brings news; a malformed one brings none. Returns this node's greeting, if that answers the frame.
+    fn take_news(&mut self, driver: &Arc<Driver>, kind: Kind, body: &[u8]) -> Option<PeerHello> {
         match kind {
-            Nodes::KIND => self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec()),
-            Birth::KIND => {
-                if let Ok(birth) = Birth::view(body) {
-                    shared.on_birth(&birth, &self.nodes);
-                }
+            PeerHello::KIND => {
+                self.engines = PeerHello::view(body).map_or(0, |it| it.engines);
+                driver.feed(|it, _| it.hello())
             }
-            _ => {}
+            Nodes::KIND => {
+                self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec());
+                None
+            }
+            // In one step: once the node has joined, the driver may be gone before a second.
+            Birth::KIND => driver.feed(|it, _| {
+                if let Ok(birth) = Birth::view(body) {
+                    it.on_announcement(&birth, &self.nodes, self.engines);
+                }
+                it.hello()
+            }),
+            _ => None,
         }
     }
 
     /// Hears a frame and answers it, unless an answer comes with the next. Says whether to go on.
-    fn answer_one(&mut self, shared: &Shared) -> io::Result<bool> {
-        let (kind, request) = match self.hear()? {
+    fn answer_one(&mut self, driver: &Arc<Driver>) -> io::Result<bool> {
+        let (Header { kind, request, .. }, body) = match self.hear()? {
             Err(e) => {
                 let code = match e {
                     WireError::Version { .. } => Code::WrongVersion,
@@ -230,27 +254,34 @@ impl Talk {
                 self.refuse(0, code)?;
                 return Ok(false);
             }
-            Ok((header, body)) => {
-                let body = body.to_vec();
-                self.take_news(shared, header.kind, &body);
-                (header.kind, header.request)
-            }
+            Ok((header, body)) => (header, body.to_vec()),
         };
-        if kind == Nodes::KIND {
-            return Ok(true);
-        }
-        if kind != PeerHello::KIND && kind != Birth::KIND {
-            let mut text = Code::NotReady.advice().to_owned();
-            let waits = shared.waits();
-            if !waits.is_empty() {
-                text = format!("{text}. It waits for {waits}");
+        let hello = self.take_news(driver, kind, &body);
+        match kind {
+            Nodes::KIND => return Ok(true),
+            PeerHello::KIND | Birth::KIND => {
+                let Some(hello) = hello else { return Ok(false) };
+                self.say(PeerHello::KIND, |b| hello.encode(b))?;
+                return Ok(true);
             }
-            self.refuse_with(request, Code::NotReady, &text)?;
-            return Ok(false);
+            RollCall::KIND => {
+                let call = RollCall::view(&body).ok();
+                if let Some(reply) =
+                    call.and_then(|call| driver.feed(|it, now| it.on_call(now, &call)))
+                {
+                    self.say(RollCallReply::KIND, |b| reply.encode(b))?;
+                }
+            }
+            _ => {
+                let mut text = Code::NotReady.advice().to_owned();
+                let peers = driver.feed(|it, _| it.waiting_for().to_owned());
+                if let Some(peers) = peers.filter(|peers| !peers.is_empty()) {
+                    text = format!("{text}. It waits for {peers}");
+                }
+                self.refuse_with(request, Code::NotReady, &text)?;
+            }
         }
-        let hello = shared.hello();
-        self.say(PeerHello::KIND, |b| hello.encode(b))?;
-        Ok(true)
+        Ok(false)
     }
 
     /// Answers a request with somebody's hello.
@@ -274,7 +305,8 @@ impl Talk {
         self.stream.write_all(&out)
     }
 
-    fn say(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+    /// Sends a frame.
+    pub fn say(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(kind, 0), body);
         self.stream.write_all(&out)

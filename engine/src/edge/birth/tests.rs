@@ -1,14 +1,17 @@
 use super::*;
+use crate::cluster::bootstrap::write_announcement;
 use crate::edge::manifest::new_incarnation;
 use crate::edge::testing::TempDir;
 use crate::edge::wal::Writer;
+use crate::engine::Founder;
 use crate::entry::kind;
-use crate::machine::meta::{Node, Standing, write_node};
+use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::machine::meta::{Meta, Node, Standing, write_node};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 use wire::message::Hello;
-use wire::peer::Nodes;
+use wire::peer::{PeerHello, RollCall};
 use wire::{Code, Header};
 
 /// A machine of the test: a port and a disk that outlive the node on it.
@@ -128,36 +131,49 @@ fn born_on(machines: &[Machine; 3]) -> [Manifest; 3] {
 
 /// A node that answers who it is until this ends.
 struct Answering {
-    shared: Arc<Shared>,
+    stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Answering {
     fn new(at: &Machine, manifest: &Manifest) -> Answering {
-        let (manifest, waits) = (manifest.clone(), String::new());
-        let state = State { dir: None, manifest, failed: None, told_left_out: false, waits };
-        let shared = Arc::new(Shared {
-            startup: Startup::default(),
-            state: Mutex::new(state),
-            peers: Peers::default(),
-            advertised: at.address(),
-            cache_bytes_asked: None,
-            engines_asked: None,
-            level_max: Level::NEWEST,
-            over: AtomicBool::new(false),
-            talks: AtomicUsize::new(0),
-        });
-        let (serving, listener) = (Arc::clone(&shared), Arc::clone(&at.listener));
-        let serve = move || serving.serve(&listener, &AtomicBool::new(false)).unwrap();
-        Answering { shared, thread: Some(std::thread::spawn(serve)) }
+        let (stop, hello) = (Arc::<AtomicBool>::default(), manifest.record().hello());
+        let (stopped, listener) = (Arc::clone(&stop), Arc::clone(&at.listener));
+        let serve = move || {
+            while !stopped.load(Ordering::Acquire) {
+                if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&TICK)) == Ok(1) {
+                    let (mut stream, _) = listener.accept().unwrap();
+                    // Whoever asked may have given up.
+                    let _ = stream.read(&mut [0; 1024]);
+                    let _ = stream.write_all(&frame_of(&hello));
+                }
+            }
+        };
+        Answering { stop, thread: Some(std::thread::spawn(serve)) }
     }
 }
 
 impl Drop for Answering {
     fn drop(&mut self) {
-        self.shared.over.store(true, Ordering::Release);
+        self.stop.store(true, Ordering::Release);
         self.thread.take().expect("ended once").join().unwrap();
     }
+}
+
+fn frame_of(hello: &PeerHello) -> Vec<u8> {
+    let mut frame = Vec::new();
+    wire::frame(&mut frame, &Header::new(PeerHello::KIND, 0), |b| hello.encode(b));
+    frame
+}
+
+fn announcement(by: &Manifest, nodes: &[u8]) -> Vec<u8> {
+    let mut frames = Vec::new();
+    write_announcement(by.cluster, by.shards, by.cache_bytes_max, &by.founders, nodes, &mut frames);
+    frames
+}
+
+fn announce(to: &Machine, by: &Manifest, nodes: &[u8]) -> Result<(), talk::Silence> {
+    talk::announce(&to.address(), &by.record().hello(), &announcement(by, nodes))
 }
 
 fn all(nodes: Vec<JoinHandle<Outcome>>) -> Vec<Manifest> {
@@ -169,7 +185,7 @@ fn pause() {
 }
 
 #[test]
-fn a_single_node_is_born_at_once() {
+fn a_lone_node_founds_a_cluster_once() {
     let machine = Machine::new();
     let born = machine.start(1, &Peers::default()).join().unwrap().unwrap();
     assert!(born.is_born());
@@ -177,6 +193,28 @@ fn a_single_node_is_born_at_once() {
     assert_eq!(born.founders[0].address, machine.address());
     let again = machine.start(1, &Peers::default()).join().unwrap().unwrap();
     assert_eq!(again, born);
+}
+
+#[test]
+fn a_lone_node_that_is_called_by_its_id_founds_nothing_and_waits_once_it_has_peers() {
+    let (m, peers) = machines();
+    // The call waits in the listener's queue, so it arrives however slow the host is.
+    let call = |to| {
+        let call = RollCall { cluster: [5; 16], from: 2, to };
+        let mut frame = Vec::new();
+        wire::frame(&mut frame, &Header::new(RollCall::KIND, 0), |b| call.encode(b));
+        TcpStream::connect(m[0].address()).unwrap().write_all(&frame).unwrap();
+    };
+    call(1);
+    for _ in 0..2 {
+        let error = m[0].start(1, &Peers::default()).join().unwrap().unwrap_err().to_string();
+        assert!(error.starts_with("E136 node 2 of cluster 0505"), "{error}");
+    }
+    let waiting = m[0].start(1, &peers);
+    assert_eq!(who(&m[0]).cluster, ClusterId::NONE.0);
+    assert!(matches!(m[0].stop(waiting), Err(BirthError::Stopped)));
+    call(3);
+    assert!(m[0].start(1, &Peers::default()).join().unwrap().unwrap().is_born());
 }
 
 #[test]
@@ -214,17 +252,7 @@ fn a_founder_that_missed_the_birth_is_told_by_any_node() {
     // As if the birth had not reached node 3: its manifest stands as before.
     m[2].write(&Manifest { cluster: ClusterId::NONE, founders: vec![], ..born[2].clone() });
     let third = m[2].start(3, &peers);
-    let rows = write_founders(&born[1].founders);
-    let birth = birth_of(&born[1], &rows);
-    let hello = PeerHello {
-        cluster: born[1].cluster.0,
-        incarnation: born[1].incarnation.0,
-        node: 2,
-        engine: 0,
-        engines: 2,
-        version: VERSION,
-    };
-    talk::tell(&m[2].address(), &hello, &birth).unwrap();
+    announce(&m[2], &born[1], &[]).unwrap();
     assert_eq!(all(vec![third])[0].cluster, born[0].cluster);
 }
 
@@ -234,10 +262,7 @@ fn a_node_with_more_engines_than_the_cluster_has_shards_is_refused() {
     let born = born_on(&m);
     m[2].write(&Manifest { cluster: ClusterId::NONE, founders: vec![], ..born[2].clone() });
     let third = m[2].start(3, &peers);
-    let rows = write_founders(&born[0].founders);
-    let birth = Birth { shards: 1, ..birth_of(&born[0], &rows) };
-    let hello = PeerHello { cluster: birth.cluster, ..PeerHello::decode(&[0; 45]).unwrap() };
-    let _ = talk::tell(&m[2].address(), &hello, &birth);
+    assert!(announce(&m[2], &Manifest { shards: 1, ..born[0].clone() }, &[]).is_err());
     let refused = third.join().unwrap().unwrap_err().to_string();
     assert!(refused.starts_with("E128 ") && refused.contains("for 2 engines"), "{refused}");
     let kept = DataDir::take(m[2].temp.path()).unwrap().read(NodeId(3)).unwrap().unwrap();
@@ -250,10 +275,7 @@ fn a_wiped_node_waits_and_takes_no_birth_even_with_the_lowest_id() {
     let born = born_on(&m);
     m[0].wipe();
     let wiped = m[0].start(1, &peers);
-    let rows = write_founders(&born[1].founders);
-    let birth = birth_of(&born[1], &rows);
-    let hello = PeerHello { cluster: birth.cluster, ..PeerHello::decode(&[0; 45]).unwrap() };
-    assert!(talk::tell(&m[0].address(), &hello, &birth).is_err());
+    assert!(announce(&m[0], &born[1], &[]).is_err());
     // The others answer as born nodes while they start again; the wiped one founds nothing.
     let others = vec![m[1].start(2, &peers), m[2].start(3, &peers)];
     assert_eq!(all(others)[0].cluster, born[0].cluster);
@@ -294,14 +316,9 @@ fn tell_whoever_asks(listener: &TcpListener, born: &Manifest, nodes: &[u8]) {
     let (mut stream, _) = listener.accept().unwrap();
     let mut asked = [0; 1024];
     let _ = stream.read(&mut asked).unwrap();
-    let hello = PeerHello { cluster: born.cluster.0, ..PeerHello::decode(&[0; 45]).unwrap() };
-    let hello = PeerHello { node: born.node.0, engines: 2, ..hello };
-    let rows = write_founders(&born.founders);
-    let mut out = Vec::new();
-    wire::frame(&mut out, &Header::new(PeerHello::KIND, 0), |b| hello.encode(b));
-    wire::frame(&mut out, &Header::new(Nodes::KIND, 0), |b| Nodes { nodes }.encode(b));
-    wire::frame(&mut out, &Header::new(Birth::KIND, 0), |b| birth_of(born, &rows).encode(b));
-    stream.write_all(&out).unwrap();
+    stream
+        .write_all(&[frame_of(&born.record().hello()), announcement(born, nodes)].concat())
+        .unwrap();
 }
 
 #[test]
@@ -362,11 +379,7 @@ fn a_lost_data_directory_is_taken_in_only_once_it_replaces() {
     assert_ne!(hello.incarnation, born[0].incarnation.0);
 
     // Node 3 dials it, as it does in a cluster: first as one that knows of no other directory.
-    let from_three = |nodes: &[u8]| {
-        let hello = PeerHello { cluster: born[2].cluster.0, node: 3, ..hello };
-        let rows = write_founders(&born[2].founders);
-        talk::tell_all(&m[0].address(), &hello, nodes, &birth_of(&born[2], &rows))
-    };
+    let from_three = |nodes: &[u8]| announce(&m[0], &born[2], nodes);
     assert!(from_three(&nodes(&born[2], &[])).is_err());
     let other = [(1, Incarnation([5; 16]), m[0].address())];
     assert!(from_three(&nodes(&born[2], &other)).is_err());

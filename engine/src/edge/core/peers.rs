@@ -16,11 +16,14 @@ use std::net::SocketAddr;
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::Arc;
 use wire::Code;
-use wire::peer::PeerHello;
+use wire::peer::{PeerHello, RollCall};
 
 impl Core {
     /// Begins the connections that are due.
     pub(super) fn dial(&mut self, now: Time) -> io::Result<()> {
+        if let Some(linked) = self.links.take_linked() {
+            self.control.send(ToControl::Linked(linked));
+        }
         while self.stop_by.is_none() {
             let Some(link) = self.links.due(now) else { return Ok(()) };
             let peer = self.links.get(link).peer;
@@ -137,6 +140,14 @@ impl Core {
                 Ok(())
             }
         }
+    }
+
+    /// Hands a roll call to the control plane. If too many wait there, the caller calls again.
+    pub(super) fn on_roll_call(&mut self, now: Time, index: u32, call: RollCall) -> io::Result<()> {
+        let Some(turn) = self.control.reach_turn() else { return self.lose(now, index) };
+        let (caller, _) = self.net.detach(now, index);
+        self.control.send(ToControl::RollCall { caller, call, turn });
+        Ok(())
     }
 
     /// A connection becomes the link, in place of an older one.

@@ -15,7 +15,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use wire::header::{PROTOCOL_MAX, VERSION};
 use wire::message::Hello;
-use wire::peer::{PeerHello, Pulse, Reach};
+use wire::peer::{PeerHello, Pulse, Reach, RollCall};
 use wire::{Code, Header, WireError};
 
 /// A want that was not felt for so long is over: the next one is logged again.
@@ -57,6 +57,7 @@ enum Greeting {
     Peer(PeerHello),
     /// Somebody asks whom this node meets at an address.
     Reach(Question),
+    RollCall(RollCall),
     /// The peer that we connected to does not want us.
     Unwanted(String),
     Refused(Code, String),
@@ -195,6 +196,7 @@ impl Core {
                 }
                 Ok(())
             }
+            Greeting::RollCall(call) => self.on_roll_call(now, index, call),
             Greeting::Unwanted(text) => {
                 if let Role::Dialed { link } = self.net.role(index) {
                     self.note_refusal(link, &text);
@@ -222,6 +224,9 @@ impl Core {
                 Err(error) => malformed(error),
             },
             PeerHello::KIND => PeerHello::view(body).map_or_else(malformed, Greeting::Peer),
+            RollCall::KIND if !dialed => {
+                RollCall::view(body).map_or_else(malformed, Greeting::RollCall)
+            }
             Reach::KIND if !dialed => Reach::view(body).map_or_else(malformed, |reach| {
                 let address = String::from_utf8_lossy(reach.address).into_owned();
                 Greeting::Reach(Question { request: header.request, address })

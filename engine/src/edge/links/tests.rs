@@ -1,6 +1,10 @@
 use super::*;
+use crate::engine::Founder;
 use crate::entry::kind;
-use crate::machine::meta::{Node, Standing, write_node};
+use crate::ids::ClusterId;
+use crate::machine::meta::{Meta, Node, Standing, write_node};
+use wire::Code;
+use wire::peer::{Birth, Nodes, PeerHello};
 
 fn identity(node: u32) -> Identity {
     let members = (1..=3u8).map(|id| Founder {

@@ -6,6 +6,7 @@ use crate::ids::{ClusterId, Incarnation, NodeId, Position};
 use crate::journal::JournalError;
 use crate::journal::witness::Witness;
 use std::fs;
+use std::path::Path;
 
 const DAMAGE: OpenError =
     OpenError::Journal(JournalError::Damaged { slot: 0, offset: 4096, what: "a test says so" });
@@ -61,17 +62,14 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
         let said = Witness { journal: 7, position: Position(5) };
         witness::keep(temp.path(), 1, said).unwrap();
         let cut_off = start(temp.path());
-        if steps >= 1 {
-            cut_off.list(1).unwrap();
-            assert!(engine_dir.exists(), "first it is said that nothing is founded any more");
+        let plan = repair::plan(&cut_off.manifest().record(), 1, &[]).unwrap();
+        for step in &plan[..steps] {
+            cut_off.perform(&mut cut_off.lock(), 1, step).unwrap();
         }
-        if steps >= 2 {
-            witness::forget(temp.path(), 1).unwrap();
+        assert_eq!(engine_dir.exists(), steps < 3, "the directory is moved last");
+        if steps == 2 {
             let left = witness::load(temp.path(), 1).unwrap();
             assert!(!left.allow_new(), "the directory still says that it was written to");
-        }
-        if steps >= 3 {
-            cut_off.put_aside(&engine_dir, &aside).unwrap();
         }
         drop(cut_off);
 

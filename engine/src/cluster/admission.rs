@@ -1,0 +1,155 @@
+//! Admission of peers: a running member checks each hello against the cluster's member list.
+//!
+//! A wiped node comes back with another incarnation and is refused, because it has forgotten its votes. A member that does
+//! not know its cluster yet, because it missed the announcement or was just added, is sent the announcement.
+
+use super::bootstrap::write_announcement;
+use crate::engine::{EngineConfig, Founder};
+use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::machine::meta::Meta;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::header::VERSION;
+use wire::peer::PeerHello;
+use wire::{Code, Header};
+
+/// Who this node is, and whom it expects.
+pub struct Identity {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// This node.
+    pub node: NodeId,
+    /// Its data directory's incarnation.
+    pub incarnation: Incarnation,
+    /// How many engines every node has.
+    pub engines: u32,
+    /// How many shards the cluster has.
+    pub shards: u32,
+    /// What the cache lines of one shard may take, in bytes.
+    pub cache_bytes_max: u64,
+    /// The cluster's founders.
+    pub founders: Vec<Founder>,
+    /// The cluster's nodes.
+    pub nodes: Meta,
+}
+
+impl Identity {
+    /// The identity in an engine's configuration.
+    pub fn of(config: &EngineConfig) -> Identity {
+        Identity {
+            cluster: config.cluster,
+            node: config.node,
+            incarnation: config.incarnation,
+            engines: config.engines,
+            shards: config.shards,
+            cache_bytes_max: config.cache_bytes_max,
+            founders: config.founders.clone(),
+            nodes: config.known_nodes(),
+        }
+    }
+
+    /// Takes newer nodes. Says whether they are newer.
+    pub fn follow(&mut self, nodes: Meta) -> bool {
+        let newer = nodes.epoch() > self.nodes.epoch();
+        if newer {
+            self.nodes = nodes;
+        }
+        newer
+    }
+
+    /// The other nodes, by id.
+    pub fn peers(&self) -> impl Iterator<Item = (NodeId, Incarnation)> {
+        let others = self.nodes.nodes().filter(|node| node.node != self.node);
+        others.map(|node| (node.node, node.incarnation))
+    }
+
+    /// Where the other nodes are, as the cluster knows it.
+    pub fn addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        let others = self.nodes.nodes().filter(|node| node.node != self.node);
+        others.map(|node| (node.node, node.address.as_str()))
+    }
+
+    /// Whether this node is one of the cluster's: it was not forgotten, and no other data directory has taken
+    /// its place.
+    pub fn belongs(&self) -> bool {
+        self.nodes.node(self.node).is_some_and(|node| node.incarnation == self.incarnation)
+    }
+
+    /// Appends this node's hello for the link of an engine.
+    pub fn write_hello(&self, engine: u32, out: &mut Vec<u8>) {
+        let hello = PeerHello {
+            cluster: self.cluster.0,
+            incarnation: self.incarnation.0,
+            node: self.node.0,
+            engine,
+            engines: self.engines,
+            version: VERSION,
+        };
+        wire::frame(out, &Header::new(PeerHello::KIND, 0), |body| hello.encode(body));
+    }
+
+    /// Appends what a node of the cluster has to know that does not know of it: the nodes, unless they are the
+    /// founders, and the birth.
+    pub fn write_birth(&self, out: &mut Vec<u8>) {
+        let mut nodes = Vec::new();
+        if self.nodes.epoch() > 0 {
+            self.nodes.snapshot(&mut nodes);
+        }
+        let Identity { cluster, shards, cache_bytes_max, .. } = *self;
+        write_announcement(cluster, shards, cache_bytes_max, &self.founders, &nodes, out);
+    }
+
+    /// Checks another node's hello.
+    pub fn judge(&self, hello: &PeerHello) -> Admission {
+        let node = NodeId(hello.node);
+        if hello.version != VERSION {
+            let text = format!("node {node} speaks peer protocol {}, not {VERSION}", hello.version);
+            return Admission::Refused(Code::WrongVersion, text);
+        }
+        let known = self.nodes.node(node).filter(|_| node != self.node);
+        let Some(incarnation) = known.map(|known| known.incarnation) else {
+            let text = format!(
+                "node {node} is no peer of node {} in cluster {}. `tercet cluster add-node` adds one",
+                self.node, self.cluster
+            );
+            return Admission::Refused(Code::WrongCluster, text);
+        };
+        if Incarnation(hello.incarnation) != incarnation {
+            return Admission::Refused(
+                Code::WrongCluster,
+                format!(
+                    "node {node} has incarnation {}, but the cluster knows {incarnation}: its data directory is another one. Give it back its own, or replace the node (`tercet cluster replace-node`)",
+                    Incarnation(hello.incarnation)
+                ),
+            );
+        }
+        if hello.cluster != self.cluster.0 && hello.cluster != ClusterId::NONE.0 {
+            let other = ClusterId(hello.cluster);
+            let text = format!("node {node} belongs to cluster {other}, not {}", self.cluster);
+            return Admission::Refused(Code::WrongCluster, text);
+        }
+        if hello.engines != self.engines || hello.engine >= self.engines {
+            let text = format!(
+                "node {node} has {} engines and asks for engine {}; every node of this cluster has {}",
+                hello.engines, hello.engine, self.engines
+            );
+            return Admission::Refused(Code::BadMessage, text);
+        }
+        if hello.cluster == ClusterId::NONE.0 {
+            return Admission::Unborn(node);
+        }
+        Admission::Welcome(node)
+    }
+}
+
+/// What comes of another node's hello.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Admission {
+    /// It is who it should be.
+    Welcome(NodeId),
+    /// It is a node of the cluster, but does not know that yet.
+    Unborn(NodeId),
+    /// It is not who it should be.
+    Refused(Code, String),
+}

@@ -1,0 +1,140 @@
+//! The announcement that tells a member of its cluster: a [`Birth`] frame, after a [`Nodes`] frame if the member list has
+//! changed since founding.
+
+use super::{Bootstrap, BootstrapAction, BootstrapError};
+use crate::cluster::NodeRecord;
+use crate::cluster::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, FOUNDERS_MAX, SHARDS_MAX};
+use crate::effects::Outdated;
+use crate::engine::Founder;
+use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::level::Level;
+use crate::machine::Corrupt;
+use crate::machine::meta::Meta;
+use crate::mutant::{self, Mutant};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::Header;
+use wire::bytes::{Put, array_at, u32_at};
+use wire::peer::{Birth, Nodes};
+
+impl Bootstrap {
+    /// Takes an announcement. `nodes` is the content of the [`Nodes`] frame before it, or empty.
+    pub fn on_announcement(&mut self, birth: &Birth<'_>, nodes: &[u8]) {
+        if self.is_finished {
+            return;
+        }
+        let members = match Meta::restore(nodes) {
+            Ok(members) if members.level() > self.config.level_max => {
+                return self.refuse_level(Some(members.level()));
+            }
+            Err(Corrupt::Version { .. }) => return self.refuse_level(None),
+            members => members.ok(),
+        };
+        if self.record.has_cluster() {
+            return;
+        }
+        let cluster = ClusterId(birth.cluster);
+        let agrees =
+            |members: &Meta| (members.cluster(), members.shards()) == (cluster, birth.shards);
+        let Some(rows) = read_founders(birth).filter(|_| members.as_ref().is_none_or(agrees))
+        else {
+            let text = String::from("a malformed announcement of a cluster was ignored");
+            return self.act(BootstrapAction::Warn(text));
+        };
+        let listed = match &members {
+            Some(members) => members.node(self.record.node).map(|it| it.incarnation),
+            None => rows.iter().find(|(node, _)| *node == self.record.node).map(|(_, it)| *it),
+        };
+        if !self.is_this_directory(listed) {
+            return self.ask_for_admission(&format!("cluster {cluster}"));
+        }
+        let founders = match self.with_addresses(rows, members.as_ref()) {
+            Ok(founders) => founders,
+            Err(node) => {
+                return self.act(BootstrapAction::Warn(format!(
+                    "the announcement of cluster {cluster} was ignored: --peers does not name its initial member {node}. Give all nodes the same --peers"
+                )));
+            }
+        };
+        let (shards, cache_bytes_max) = (birth.shards, birth.cache_bytes_max);
+        let mut record =
+            NodeRecord { cluster, shards, cache_bytes_max, founders, ..self.record.clone() };
+        // A founder that is told late has not served yet, but a saved member list would say that it has.
+        if !record.is_founder() {
+            record.nodes = nodes.to_vec();
+        }
+        self.join(record);
+    }
+
+    fn is_this_directory(&self, listed: Option<Incarnation>) -> bool {
+        listed.is_some_and(|it| it == self.record.incarnation || mutant::on(Mutant::WipedNodeJoins))
+    }
+
+    /// Adds addresses to the founders, or names one whose address is unknown.
+    fn with_addresses(
+        &self,
+        rows: Vec<(NodeId, Incarnation)>,
+        members: Option<&Meta>,
+    ) -> Result<Vec<Founder>, NodeId> {
+        let founder = |(node, incarnation)| {
+            // A founder that was removed since needs no address.
+            let listed = |members: &Meta| members.node(node).map(|it| it.address.clone());
+            let listed = || members.map(|members| listed(members).unwrap_or_default());
+            let address = self.configured_address(node).or_else(listed).ok_or(node)?;
+            Ok(Founder { node, incarnation, address })
+        };
+        rows.into_iter().map(founder).collect()
+    }
+
+    /// A refusal saves nothing, so the node can join once its configuration is corrected.
+    fn join(&mut self, record: NodeRecord) {
+        let NodeRecord { cluster, shards, .. } = record;
+        if let Err(error) = self.check_cache_size(record.cache_bytes_max) {
+            return self.finish(Err(error));
+        }
+        if record.engines > shards {
+            return self.finish(Err(BootstrapError::IdleEngines { cluster, shards }));
+        }
+        self.save(record);
+        self.act(BootstrapAction::Info(format!("this node belongs to cluster {cluster}")));
+        self.succeed();
+    }
+
+    fn refuse_level(&mut self, level: Option<Level>) {
+        let outdated = Outdated { level, known: self.config.level_max };
+        self.finish(Err(BootstrapError::Outdated(outdated)));
+    }
+}
+
+/// Appends an announcement. `nodes` is a snapshot of the meta shard, or empty if the members are the founders.
+pub fn write_announcement(
+    cluster: ClusterId,
+    shards: u32,
+    cache_bytes_max: u64,
+    founders: &[Founder],
+    nodes: &[u8],
+    out: &mut Vec<u8>,
+) {
+    if !nodes.is_empty() {
+        wire::frame(out, &Header::new(Nodes::KIND, 0), |body| Nodes { nodes }.encode(body));
+    }
+    let mut rows = Vec::new();
+    for founder in founders {
+        rows.put_u32(founder.node.0);
+        rows.put(&founder.incarnation.0);
+    }
+    let birth = Birth { cluster: cluster.0, shards, cache_bytes_max, founders: &rows };
+    wire::frame(out, &Header::new(Birth::KIND, 0), |body| birth.encode(body));
+}
+
+fn read_founders(birth: &Birth<'_>) -> Option<Vec<(NodeId, Incarnation)>> {
+    let (rows, rest) = birth.founders.as_chunks::<20>();
+    let is_valid = rest.is_empty()
+        && birth.cluster != ClusterId::NONE.0
+        && (1..=FOUNDERS_MAX).contains(&rows.len())
+        && (1..=SHARDS_MAX).contains(&birth.shards)
+        && (CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&birth.cache_bytes_max);
+    let founder = |row: &[u8; 20]| (NodeId(u32_at(row, 0)), Incarnation(array_at(row, 4)));
+    is_valid.then(|| rows.iter().map(founder).collect())
+}

@@ -1,0 +1,268 @@
+//! Discovery: a node without a cluster asks its peers in rounds, until it founds a cluster or is admitted to one.
+
+use super::{Bootstrap, BootstrapAction, PeerAnswer, write_announcement};
+use crate::cluster::limits::ENGINES_MAX;
+use crate::cluster::roll_call::LISTEN_FOR;
+use crate::cluster::{NodeRecord, Origin};
+use crate::engine::Founder;
+use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::mutant::{self, Mutant};
+use crate::time::{Duration, Time};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::Code;
+use wire::topology::{NODE_ID_SPAN, ids_collide};
+
+/// The pause between the rounds of the node that is to found the cluster.
+const FOUNDER_ASKS_EVERY: Duration = Duration::from_millis(50);
+/// The pause between the rounds of any other node.
+const OTHERS_ASK_EVERY: Duration = Duration::from_secs(1);
+/// The time after a roll call during which the called node founds nothing.
+const CALL_HOLDS_FOR: Duration = Duration::from_secs(2);
+/// The time for which a problem must last before it is reported. A normal start resolves it sooner.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
+
+/// The state of a node without a cluster.
+#[derive(Default, Debug)]
+pub(super) struct Discovery {
+    /// The start of the next round, unless one is under way.
+    next_round: Option<Time>,
+    /// The last time that a cluster called this node by its id.
+    called_at: Option<Time>,
+    /// The first time that an existing cluster was seen.
+    cluster_seen_at: Option<Time>,
+    /// The start of a disagreement about the engine count that nobody resolves.
+    mismatch_since: Option<Time>,
+    /// The peers that the node waits for, in words.
+    waiting_for: String,
+    /// Whether the operator was told to add or replace this node.
+    has_asked_for_admission: bool,
+}
+
+/// The findings of one round.
+#[derive(Default)]
+struct Findings {
+    /// The peers that are empty and have this node's engine count.
+    empty: Vec<(NodeId, Incarnation)>,
+    /// The peers that prevent founding, in words.
+    obstacles: Vec<String>,
+    /// A cluster that some peer belongs to, in words.
+    cluster: Option<String>,
+    /// Whether a peer has an engine count that this node did not adopt.
+    has_mismatch: bool,
+}
+
+impl Bootstrap {
+    pub(super) fn start_discovery(&mut self, now: Time) {
+        if self.must_listen() {
+            self.act(BootstrapAction::Status(String::from(
+                "it listens for an existing cluster before it founds one",
+            )));
+            self.discovery.next_round = Some(now + LISTEN_FOR);
+        } else {
+            self.start_round(now);
+        }
+    }
+
+    fn must_listen(&self) -> bool {
+        self.is_lone() && !mutant::on(Mutant::LoneNodeFoundsAtOnce)
+    }
+
+    /// Lets time pass. The driver calls it every few milliseconds.
+    pub fn tick(&mut self, now: Time) {
+        if !self.is_finished && self.discovery.next_round.take_if(|at| *at <= now).is_some() {
+            self.start_round(now);
+        }
+    }
+
+    /// The peers that the node waits for, in words, or an empty string.
+    pub fn waiting_for(&self) -> &str {
+        &self.discovery.waiting_for
+    }
+
+    pub(super) fn on_called(&mut self, now: Time, cluster: ClusterId) {
+        self.discovery.called_at = Some(now);
+        self.see_cluster(now, &format!("cluster {cluster}"));
+    }
+
+    fn start_round(&mut self, now: Time) {
+        if self.is_lone() {
+            return self.end_round(now, Vec::new());
+        }
+        for (node, address) in self.config.peers.clone() {
+            if node != self.record.node {
+                self.ask(node, address, None);
+            }
+        }
+    }
+
+    pub(super) fn end_round(&mut self, now: Time, answers: Vec<(NodeId, PeerAnswer)>) {
+        let mut findings = Findings::default();
+        for (node, answer) in answers {
+            self.read_answer(node, answer, &mut findings);
+        }
+        let may_found = self.is_lowest() && findings.cluster.is_none() && !self.was_called(now);
+        if may_found && findings.obstacles.is_empty() {
+            return self.found(findings.empty);
+        }
+        let since = &mut self.discovery.mismatch_since;
+        *since = findings.has_mismatch.then(|| since.unwrap_or(now));
+        self.report_obstacles(now, findings.obstacles.join(", "));
+        if let Some(cluster) = findings.cluster {
+            self.see_cluster(now, &cluster);
+        }
+        let pause = if may_found { FOUNDER_ASKS_EVERY } else { OTHERS_ASK_EVERY };
+        self.discovery.next_round = Some(now + pause);
+    }
+
+    fn is_lowest(&self) -> bool {
+        let lowest = self.config.peers.keys().next();
+        lowest.is_none_or(|node| *node == self.record.node) || mutant::on(Mutant::AnyNodeFounds)
+    }
+
+    fn was_called(&self, now: Time) -> bool {
+        let is_recent = |at: Time| now.since(at) < CALL_HOLDS_FOR;
+        self.discovery.called_at.is_some_and(is_recent) && !mutant::on(Mutant::CalledNodeFounds)
+    }
+
+    fn read_answer(&mut self, node: NodeId, answer: PeerAnswer, findings: &mut Findings) {
+        let address = self.config.peers[&node].clone();
+        let obstacle = match answer {
+            PeerAnswer::Hello(hello) if hello.node != node.0 => {
+                format!("node {node} ({address} answers as node {})", hello.node)
+            }
+            PeerAnswer::Hello(hello) => {
+                let cluster = ClusterId(hello.cluster);
+                if cluster != ClusterId::NONE {
+                    findings.cluster = Some(format!("cluster {cluster}"));
+                }
+                if hello.engines == self.record.engines {
+                    if cluster == ClusterId::NONE {
+                        findings.empty.push((node, Incarnation(hello.incarnation)));
+                    }
+                    return;
+                }
+                let is_lowest = self.config.peers.keys().next() == Some(&node);
+                let decides = is_lowest || cluster != ClusterId::NONE;
+                self.reconcile_engines(node, hello.engines, decides, findings)
+            }
+            PeerAnswer::Refused { code, text, engines } => {
+                if code == Code::WrongCluster.number() {
+                    findings.cluster.get_or_insert_with(|| String::from("a cluster"));
+                }
+                match engines.filter(|engines| *engines != self.record.engines) {
+                    Some(engines) => {
+                        self.reconcile_engines(node, engines, members_decide_engines(), findings)
+                    }
+                    None => format!("node {node} at {address} (it says: {text})"),
+                }
+            }
+            PeerAnswer::Silent => format!("node {node} at {address}"),
+        };
+        findings.obstacles.push(obstacle);
+    }
+
+    /// Adopts a peer's engine count if that peer `decides` and `--engines` allows it. Returns the difference in words.
+    fn reconcile_engines(
+        &mut self,
+        peer: NodeId,
+        engines: u32,
+        decides: bool,
+        findings: &mut Findings,
+    ) -> String {
+        let own = self.record.engines;
+        if decides && self.config.engines_asked.is_none() && (1..=ENGINES_MAX).contains(&engines) {
+            self.save(NodeRecord { engines, ..self.record.clone() });
+            let text = format!("this node gets {engines} engines, as node {peer} has");
+            self.act(BootstrapAction::Info(text));
+        } else {
+            findings.has_mismatch = true;
+        }
+        format!("node {peer} (it has {engines} engines, this node {own})")
+    }
+
+    fn report_obstacles(&mut self, now: Time, mut text: String) {
+        let since = self.discovery.mismatch_since;
+        let is_stuck = since.is_some_and(|since| now.since(since) >= REPORT_AFTER);
+        if is_stuck {
+            text.push_str(". E135 all nodes have the same number of engines: stop one, and start it again with the --engines of the others, or without the flag. Nothing is lost by it, as long as its data directory belongs to no cluster");
+        }
+        if text.is_empty() || text == self.discovery.waiting_for {
+            return;
+        }
+        let log = if is_stuck { BootstrapAction::Warn } else { BootstrapAction::Info };
+        self.act(log(format!("waiting for {text}")));
+        if !self.discovery.has_asked_for_admission {
+            self.act(BootstrapAction::Status(format!("it waits for {text}")));
+        }
+        self.discovery.waiting_for = text;
+    }
+
+    /// A cluster exists. Either its announcement is on the way, or it does not list this node.
+    fn see_cluster(&mut self, now: Time, cluster: &str) {
+        if now.since(*self.discovery.cluster_seen_at.get_or_insert(now)) >= REPORT_AFTER {
+            self.ask_for_admission(cluster);
+        }
+    }
+
+    /// Tells the operator, once, how this node becomes a member.
+    pub(super) fn ask_for_admission(&mut self, cluster: &str) {
+        if core::mem::replace(&mut self.discovery.has_asked_for_admission, true) {
+            return;
+        }
+        let (node, at) = (self.record.node, &self.config.advertised);
+        let text = format!(
+            "{cluster} exists and does not know this data directory: waiting to be added to it (`tercet cluster add-node {at}`) or, if node {node} has lost its own, to take its place (`tercet cluster replace-node {node} {at}`)"
+        );
+        self.act(BootstrapAction::Warn(text.clone()));
+        self.act(BootstrapAction::Status(text));
+    }
+
+    /// Founds a cluster of this node and `members`, which are all present and empty.
+    fn found(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
+        members.push((self.record.node, self.record.incarnation));
+        members.sort_unstable();
+        let founder = |(node, incarnation)| {
+            let address = self.configured_address(node).expect("only configured peers are asked");
+            Founder { node, incarnation, address }
+        };
+        let founders: Vec<Founder> = members.into_iter().map(founder).collect();
+        let cluster = self.config.new_cluster;
+        let cache_bytes_max = self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max);
+        // The origin comes first: a crash must not leave an implicit cluster that looks explicit.
+        self.origin =
+            if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
+        self.act(BootstrapAction::SaveOrigin(self.origin));
+        let record = self.record.clone();
+        self.save(NodeRecord { cluster, cache_bytes_max, founders: founders.clone(), ..record });
+        let text = format!("founded cluster {cluster} with {} initial members", founders.len());
+        self.act(BootstrapAction::Info(text));
+        self.warn_of_colliding_ids(&founders);
+        let mut frames = Vec::new();
+        write_announcement(cluster, record.shards, cache_bytes_max, &founders, &[], &mut frames);
+        for Founder { address, .. } in founders.into_iter().filter(|it| it.node != record.node) {
+            let (hello, frames) = (self.hello(), frames.clone());
+            self.act(BootstrapAction::Announce { address, hello, frames });
+        }
+        self.succeed();
+    }
+
+    fn warn_of_colliding_ids(&mut self, founders: &[Founder]) {
+        for (at, first) in founders.iter().enumerate() {
+            for second in
+                founders[at + 1..].iter().filter(|it| ids_collide(it.node.0, first.node.0))
+            {
+                self.act(BootstrapAction::Warn(format!(
+                    "the ids of nodes {} and {} differ by a multiple of {NODE_ID_SPAN}, so their HTTP gateways can confuse the calls of a session. Replace one of them with a node of another id",
+                    first.node, second.node
+                )));
+            }
+        }
+    }
+}
+
+/// A running member refuses a node that it does not list, but its engine count is the cluster's.
+fn members_decide_engines() -> bool {
+    !mutant::on(Mutant::JoinerKeepsEngines)
+}

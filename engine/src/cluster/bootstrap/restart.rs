@@ -1,0 +1,90 @@
+//! Restart of a member: it asks its peers once whether its data directory still belongs at this place.
+
+use super::{Bootstrap, BootstrapError, PeerAnswer};
+use crate::cluster::Halt;
+use crate::ids::{ClusterId, NodeId};
+use crate::mutant::{self, Mutant};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::Code;
+use wire::peer::{RollCall, RollCallReply};
+
+/// A peer, its answer to the greeting, and its reply to the roll call.
+type PeerReport = (NodeId, PeerAnswer, Option<RollCallReply>);
+
+impl Bootstrap {
+    pub(super) fn start_restart(&mut self) {
+        if let Err(error) = self.check_cache_size(self.record.cache_bytes_max) {
+            return self.finish(Err(error));
+        }
+        let (cluster, own) = (self.record.cluster.0, self.record.node);
+        let members = self.record.members();
+        // A removed node must not halt the nodes that have taken over its former peers' addresses.
+        let is_member = members.node(own).is_some();
+        for peer in members.nodes().filter(|peer| peer.node != own) {
+            let address =
+                self.configured_address(peer.node).unwrap_or_else(|| peer.address.clone());
+            let call = is_member.then_some(RollCall { cluster, from: own.0, to: peer.node.0 });
+            self.ask(peer.node, address, call);
+        }
+        if self.answers.is_empty() {
+            self.succeed();
+        }
+    }
+
+    pub(super) fn end_restart(&mut self, reports: Vec<PeerReport>) {
+        if let Some(halt) = self.find_successor(&reports).filter(|_| successors_halt()) {
+            return self.halt(halt);
+        }
+        match self.check_strangers(reports) {
+            Ok(()) => self.succeed(),
+            Err(error) => self.finish(Err(error)),
+        }
+    }
+
+    /// Finds a cluster that was restored from this one and answers at a member's address. The operator has given this
+    /// cluster up, and its old nodes must not revive it.
+    ///
+    /// If a member has had a link since its start, this cluster is alive, and the restore may be the mistake. Halting would
+    /// then leave only the older data to answer.
+    fn find_successor(&self, reports: &[PeerReport]) -> Option<Halt> {
+        let own = self.record.cluster.0;
+        let mut replies = reports.iter().filter_map(|(node, _, reply)| Some((*node, (*reply)?)));
+        if replies.clone().any(|(_, reply)| reply.cluster == own && reply.was_linked != 0) {
+            return None;
+        }
+        let (member, reply) = replies.find(|(_, reply)| reply.restored_from == own)?;
+        Some(Halt::Superseded { cluster: ClusterId(reply.cluster), member })
+    }
+
+    /// Fails if more of the peers that answer belong to another cluster than to this node's, counting the node itself. So
+    /// one stranger, which may be the one that is wrong, stops nobody.
+    fn check_strangers(&self, reports: Vec<PeerReport>) -> Result<(), BootstrapError> {
+        let is_member = self.record.members().node(self.record.node).is_some();
+        let mut same = usize::from(is_member);
+        let mut strangers: Vec<String> = Vec::new();
+        for (node, answer, _) in reports {
+            match answer {
+                PeerAnswer::Hello(hello) => match ClusterId(hello.cluster) {
+                    ClusterId::NONE => {}
+                    cluster if cluster == self.record.cluster => same += 1,
+                    other => strangers.push(format!("node {node} belongs to cluster {other}")),
+                },
+                PeerAnswer::Refused { code, text, .. } if code == Code::WrongCluster.number() => {
+                    strangers.push(format!("node {node} says: {text}"));
+                }
+                PeerAnswer::Refused { .. } | PeerAnswer::Silent => {}
+            }
+        }
+        match (strangers.len() > same, is_member) {
+            (false, _) => Ok(()),
+            (true, false) => Err(BootstrapError::Removed),
+            (true, true) => Err(BootstrapError::OtherCluster { why: strangers.swap_remove(0) }),
+        }
+    }
+}
+
+fn successors_halt() -> bool {
+    !mutant::on(Mutant::SupersededNodeStarts)
+}

@@ -1,0 +1,191 @@
+//! The checker. It knows what happened to each host, and none of the decisions under test.
+
+use super::world::{Flags, HOSTS};
+use crate::cluster::{Halt, NodeDisk, NodeRecord};
+use crate::engine::Founder;
+use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::time::{Duration, Time};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::peer::{RollCall, RollCallReply};
+
+/// The time within which a member that expects a node has made itself heard.
+const HEARD_WITHIN: Duration = Duration::from_millis(480);
+
+/// The cases that the seeds must reach, or the checks would pass without checking anything.
+pub const ALL_CASES: [&str; 7] = [
+    "founded by several",
+    "founded implicitly",
+    "joined",
+    "halted before founding",
+    "halted after founding",
+    "halted beside a successor",
+    "started beside a successor",
+];
+
+pub type Coverage = BTreeSet<&'static str>;
+
+/// The facts about a data directory.
+#[derive(Default)]
+struct DiskFacts {
+    cluster: Option<ClusterId>,
+    founded_implicitly: bool,
+    is_halted: bool,
+    restored_from: Option<ClusterId>,
+}
+
+/// The facts about a process.
+#[derive(Default)]
+struct RunFacts {
+    node: Option<NodeId>,
+    /// The number of nodes in `--peers`.
+    peers: usize,
+    /// The last call by its id from another cluster.
+    called_at: Option<Time>,
+    /// The first step in which it served.
+    serving_since: Option<Time>,
+    met_successor: bool,
+    met_live_member: bool,
+}
+
+#[derive(Default)]
+pub struct Checker {
+    disks: [DiskFacts; HOSTS],
+    runs: [RunFacts; HOSTS],
+    /// By host: the members of other clusters that expect it, and since when without a break.
+    expected: [BTreeMap<usize, Time>; HOSTS],
+    /// The founders and the engine count of each cluster.
+    shapes: BTreeMap<ClusterId, (Vec<Incarnation>, u32)>,
+    admitted: BTreeSet<(ClusterId, Incarnation)>,
+    pub coverage: Coverage,
+}
+
+fn incarnations(founders: &[Founder]) -> Vec<Incarnation> {
+    founders.iter().map(|founder| founder.incarnation).collect()
+}
+
+impl Checker {
+    pub fn on_wiped(&mut self, host: usize) {
+        self.disks[host] = DiskFacts::default();
+        self.expected[host].clear();
+    }
+
+    pub fn on_restored(&mut self, host: usize, record: &NodeRecord, from: ClusterId) {
+        self.shapes.insert(record.cluster, (incarnations(&record.founders), record.engines));
+        self.disks[host].cluster = Some(record.cluster);
+        self.disks[host].restored_from = Some(from);
+    }
+
+    pub fn on_admitted(&mut self, cluster: ClusterId, incarnation: Incarnation) {
+        self.admitted.insert((cluster, incarnation));
+    }
+
+    pub fn on_start(&mut self, host: usize, flags: &Flags, disk: &NodeDisk) {
+        let (node, peers) = (Some(flags.node), flags.peers.len());
+        self.runs[host] = RunFacts { node, peers, ..RunFacts::default() };
+        // The way out that the error names.
+        self.disks[host].is_halted &= disk.record.has_cluster() || peers < 2;
+    }
+
+    pub fn on_call(&mut self, now: Time, host: usize, call: &RollCall) {
+        let is_foreign = self.disks[host].cluster != Some(ClusterId(call.cluster));
+        if is_foreign && self.runs[host].node == Some(NodeId(call.to)) {
+            self.runs[host].called_at = Some(now);
+        }
+    }
+
+    pub fn on_reply(&mut self, host: usize, by: usize, reply: &RollCallReply) {
+        let own = self.disks[host].cluster;
+        if self.disks[by].cluster == Some(ClusterId(reply.cluster)) {
+            self.runs[host].met_successor |= self.disks[by].restored_from == own;
+        }
+        self.runs[host].met_live_member |=
+            Some(ClusterId(reply.cluster)) == own && reply.was_linked != 0;
+    }
+
+    pub fn on_saved(&mut self, now: Time, host: usize, record: &NodeRecord) {
+        assert_eq!(self.disks[host].cluster, None, "a member's record is replaced");
+        if !record.has_cluster() {
+            return;
+        }
+        self.disks[host].cluster = Some(record.cluster);
+        let shape = (incarnations(&record.founders), record.engines);
+        match self.shapes.get(&record.cluster) {
+            Some(known) => {
+                assert_eq!(*known, shape, "members disagree about founders or engines");
+                let is_admitted = self.admitted.contains(&(record.cluster, record.incarnation));
+                let is_founder = shape.0.contains(&record.incarnation);
+                assert!(is_admitted || is_founder, "a node joins that was never admitted");
+                self.coverage.insert("joined");
+            }
+            None => {
+                self.on_founded(now, host, &shape.0);
+                self.shapes.insert(record.cluster, shape);
+            }
+        }
+    }
+
+    fn on_founded(&mut self, now: Time, host: usize, founders: &[Incarnation]) {
+        let run = &self.runs[host];
+        let is_second = self.shapes.values().any(|(known, _)| known == founders);
+        assert!(!is_second, "the same data directories found two clusters");
+        let was_called = run.called_at.is_some_and(|at| now.since(at) < Duration::from_secs(1));
+        assert!(!was_called, "a node founds a cluster just after its old one called it");
+        let is_expected =
+            self.expected[host].values().any(|since| now.since(*since) > HEARD_WITHIN);
+        assert!(run.peers > 1 || !is_expected, "a lone node founds a second cluster unhindered");
+        self.disks[host].founded_implicitly = run.peers == 0;
+        match run.peers {
+            0 => _ = self.coverage.insert("founded implicitly"),
+            1 => {}
+            _ => _ = self.coverage.insert("founded by several"),
+        }
+    }
+
+    pub fn on_halted(&mut self, host: usize, halt: Halt) {
+        let (disk, run) = (&mut self.disks[host], &self.runs[host]);
+        disk.is_halted = true;
+        let case = match halt {
+            Halt::IdTaken { .. } => {
+                assert!(run.called_at.is_some(), "a node halts that nobody called by its id");
+                if disk.cluster.is_some() {
+                    assert!(disk.founded_implicitly, "a node halts whose cluster was asked for");
+                    "halted after founding"
+                } else {
+                    assert!(run.peers < 2, "a node with peers halts instead of waiting");
+                    "halted before founding"
+                }
+            }
+            Halt::Superseded { .. } => {
+                assert!(!run.met_live_member, "a restore halts a member of a live cluster");
+                "halted beside a successor"
+            }
+        };
+        self.coverage.insert(case);
+    }
+
+    pub fn on_serving(&mut self, host: usize) {
+        let run = &self.runs[host];
+        assert!(!self.disks[host].is_halted, "a halted node serves");
+        if run.met_successor {
+            assert!(run.met_live_member, "an old node revives a cluster that was restored");
+            self.coverage.insert("started beside a successor");
+        }
+    }
+
+    /// Takes, for each host, who expects it and how many members its cluster has if it serves.
+    pub fn on_step(&mut self, now: Time, hosts: &[(BTreeSet<usize>, Option<usize>)]) {
+        for (host, (expected_by, members)) in hosts.iter().enumerate() {
+            let since = |by: &usize| (*by, self.expected[host].get(by).copied().unwrap_or(now));
+            self.expected[host] = expected_by.iter().map(since).collect();
+            if *members != Some(1) || !self.disks[host].founded_implicitly {
+                continue;
+            }
+            let serving_since = *self.runs[host].serving_since.get_or_insert(now);
+            let is_overdue = |since: &Time| now.since(serving_since.max(*since)) > HEARD_WITHIN;
+            assert!(
+                !self.expected[host].values().any(is_overdue),
+                "an implicit founder serves on although its old cluster reaches it"
+            );
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! One engine's files under damage, with a crash after any step of a repair.
+
+use crate::cluster::NodeRecord;
+use crate::cluster::repair::{self, DAMAGED_MAX, RepairRefusal, RepairStep};
+use crate::engine::Founder;
+use crate::ids::{ClusterId, Incarnation, NodeId};
+use wire::random::Random;
+
+const ENGINE: u32 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Directory {
+    Absent,
+    Intact,
+    Damaged,
+}
+
+struct Files {
+    record: NodeRecord,
+    directory: Directory,
+    /// Whether the high-water mark beside the directory shows that the WAL was written to.
+    has_witness: bool,
+    set_aside: Vec<u32>,
+    has_founded: bool,
+}
+
+/// Runs a seed.
+///
+/// # Panics
+/// When a check fails.
+pub fn simulate(seed: u64) {
+    let mut random = Random::new(seed);
+    let (record, directory) = (record(random.u8(1..=4)), Directory::Absent);
+    let mut files =
+        Files { record, directory, has_witness: false, set_aside: vec![], has_founded: false };
+    for _ in 0..30 {
+        files.start(random.usize(..5));
+        match random.below(6) {
+            0..=2 if files.directory == Directory::Intact => files.directory = Directory::Damaged,
+            // A sector that could not be read can be read again.
+            3 if files.directory == Directory::Damaged => files.directory = Directory::Intact,
+            4 => _ = files.set_aside.pop(),
+            5 if files.directory == Directory::Intact && files.record.nodes.is_empty() => {
+                files.record.members().snapshot(&mut files.record.nodes);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn record(founders: u8) -> NodeRecord {
+    let founder = |id: u8| Founder {
+        node: NodeId(id.into()),
+        incarnation: Incarnation([id; 16]),
+        address: String::new(),
+    };
+    NodeRecord {
+        cluster: ClusterId([7; 16]),
+        node: NodeId(1),
+        incarnation: Incarnation([1; 16]),
+        engines: 2,
+        shards: 4,
+        cache_bytes_max: 1 << 20,
+        founders: (1..=founders).map(founder).collect(),
+        nodes: vec![],
+        renewed: vec![],
+    }
+}
+
+impl Files {
+    /// Starts the engine. If it needs a repair of more than `steps_max` steps, the node crashes after that many.
+    fn start(&mut self, steps_max: usize) {
+        if self.directory == Directory::Damaged {
+            let plan = repair::plan(&self.record, ENGINE, &self.set_aside);
+            let expected = match (self.record.founders.len(), self.set_aside.len()) {
+                (..3, _) => Some(RepairRefusal::TooFewPeers),
+                (_, kept) => (kept == DAMAGED_MAX as usize).then_some(RepairRefusal::TooOften),
+            };
+            assert_eq!(plan.as_ref().err().copied(), expected);
+            let Ok(steps) = plan else { return };
+            steps.iter().take(steps_max).for_each(|step| self.perform(step));
+            if steps.len() > steps_max {
+                return;
+            }
+        }
+        if self.directory == Directory::Absent {
+            let may_open = repair::may_start_empty(&self.record, ENGINE) && !self.has_witness;
+            assert!(may_open, "a crash during a repair leaves a node that does not start");
+            let founds = repair::may_found_groups(&self.record, ENGINE);
+            assert!(!(founds && self.has_founded), "an engine that forgot its votes founds again");
+            self.has_founded |= founds;
+        }
+        (self.directory, self.has_witness) = (Directory::Intact, true);
+    }
+
+    fn perform(&mut self, step: &RepairStep) {
+        match step {
+            RepairStep::SaveRecord(record) => self.record = record.clone(),
+            RepairStep::RemoveWitness => self.has_witness = false,
+            RepairStep::MoveAside(number) => {
+                assert!(!self.set_aside.contains(number), "a damaged directory is overwritten");
+                self.set_aside.push(*number);
+                self.directory = Directory::Absent;
+            }
+        }
+    }
+}

@@ -1,0 +1,427 @@
+//! Four hosts on virtual time, which run the real bootstrap, admission and roll call.
+//!
+//! Consensus is not simulated. Each cluster's member list is one real [`Meta`], which running members learn late.
+
+use super::checker::Checker;
+use crate::cluster::admission::{Admission, Identity};
+use crate::cluster::bootstrap::{
+    Bootstrap, BootstrapAction, BootstrapConfig, PeerAnswer, PeerQuestion,
+};
+use crate::cluster::roll_call::{Attendance, CALL_EVERY, CALL_TIMEOUT};
+use crate::cluster::{NodeDisk, NodeRecord, Origin, PeerAddresses};
+use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::level::Level;
+use crate::machine::meta::Meta;
+use crate::time::{Duration, Time};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::peer::{Birth, Nodes, PeerHello, RollCall, RollCallReply};
+use wire::random::Random;
+
+pub const HOSTS: usize = 4;
+const STEP: Duration = Duration::from_millis(20);
+const LATENCY_MS_MAX: u64 = 40;
+
+/// A host's command line.
+#[derive(Clone)]
+pub struct Flags {
+    pub node: NodeId,
+    pub peers: PeerAddresses,
+    /// The engine count that follows from the host's cores.
+    pub engines: u32,
+}
+
+pub enum Process {
+    Down,
+    Starting(Box<Bootstrap>),
+    Serving(Box<Member>),
+}
+
+pub struct Member {
+    pub identity: Identity,
+    roll: Attendance,
+    /// The start of the next call to each address.
+    next_call: BTreeMap<String, Time>,
+}
+
+pub struct Host {
+    /// `None` until the operator sets the host up.
+    pub flags: Option<Flags>,
+    pub disk: Option<NodeDisk>,
+    pub process: Process,
+    /// The number of starts. An answer to an earlier process is dropped.
+    starts: u64,
+    restart_at: Time,
+}
+
+enum Packet {
+    Question { asker: usize, starts: u64, question: PeerQuestion },
+    Answer { starts: u64, node: NodeId, response: Response },
+    Announcement(Vec<u8>),
+    Call(RollCall),
+}
+
+struct Response {
+    by: usize,
+    answer: PeerAnswer,
+    announcement: Vec<u8>,
+    reply: Option<RollCallReply>,
+}
+
+pub struct World {
+    pub now: Time,
+    pub random: Random,
+    pub hosts: Vec<Host>,
+    /// The side of the partition that each host is on.
+    pub sides: [bool; HOSTS],
+    /// Whether a process may crash between two saves.
+    pub crashes_in_saves: bool,
+    /// The committed member list of each cluster.
+    pub clusters: BTreeMap<ClusterId, Meta>,
+    pub checker: Checker,
+    /// Packets with their receivers, by arrival and number.
+    packets: BTreeMap<(Time, u64), (usize, Packet)>,
+    sent: u64,
+}
+
+pub fn address(host: usize) -> String {
+    host.to_string()
+}
+
+fn host_at(address: &str) -> usize {
+    address.parse().unwrap()
+}
+
+impl World {
+    pub fn new(seed: u64) -> World {
+        let host = |_| Host {
+            flags: None,
+            disk: None,
+            process: Process::Down,
+            starts: 0,
+            restart_at: Time::ZERO,
+        };
+        World {
+            now: Time::ZERO,
+            random: Random::new(seed),
+            hosts: (0..HOSTS).map(host).collect(),
+            sides: [false; HOSTS],
+            crashes_in_saves: true,
+            clusters: BTreeMap::new(),
+            checker: Checker::default(),
+            packets: BTreeMap::new(),
+            sent: 0,
+        }
+    }
+
+    pub fn member(&self, host: usize) -> Option<&Identity> {
+        match &self.hosts[host].process {
+            Process::Serving(member) => Some(&member.identity),
+            Process::Down | Process::Starting(_) => None,
+        }
+    }
+
+    pub fn reaches(&self, from: usize, to: usize) -> bool {
+        self.sides[from] == self.sides[to]
+    }
+
+    /// Ends a process. A supervisor starts it again.
+    pub fn kill(&mut self, host: usize) {
+        self.hosts[host].process = Process::Down;
+        self.hosts[host].restart_at = self.now + Duration::from_millis(self.random.u64(..1_500));
+    }
+
+    pub fn wipe(&mut self, host: usize) {
+        self.kill(host);
+        self.hosts[host].disk = None;
+        self.checker.on_wiped(host);
+    }
+
+    pub fn empty_record(&mut self, flags: &Flags) -> NodeRecord {
+        NodeRecord {
+            cluster: ClusterId::NONE,
+            node: flags.node,
+            incarnation: Incarnation(self.random.id()),
+            engines: flags.engines,
+            shards: 4,
+            cache_bytes_max: 1 << 20,
+            founders: vec![],
+            nodes: vec![],
+            renewed: vec![],
+        }
+    }
+
+    pub fn step(&mut self) {
+        self.now = self.now + STEP;
+        while let Some(packet) = self.packets.first_entry().filter(|it| it.key().0 <= self.now) {
+            let (to, packet) = packet.remove();
+            self.deliver(to, packet);
+        }
+        for host in 0..HOSTS {
+            match self.hosts[host].process {
+                Process::Down if self.hosts[host].restart_at <= self.now => self.start(host),
+                Process::Down => {}
+                Process::Starting(_) => _ = self.feed(host, |it, now| it.tick(now)),
+                Process::Serving(_) => self.run_member(host),
+            }
+        }
+        let sight = (0..HOSTS).map(|host| {
+            (self.expected_by(host), self.member(host).map(|it| it.nodes.nodes().count()))
+        });
+        let sight: Vec<_> = sight.collect();
+        self.checker.on_step(self.now, &sight);
+    }
+
+    /// The running members of other clusters that reach a host, and list its node id at its address.
+    fn expected_by(&self, host: usize) -> BTreeSet<usize> {
+        let Some(flags) = &self.hosts[host].flags else { return BTreeSet::new() };
+        let own = self.hosts[host].disk.as_ref().map(|disk| disk.record.cluster);
+        let expects = |member: &Identity| {
+            let listed = member.nodes.node(flags.node);
+            Some(member.cluster) != own && listed.is_some_and(|it| host_at(&it.address) == host)
+        };
+        let others = (0..HOSTS).filter(|other| self.reaches(*other, host));
+        others.filter(|other| self.member(*other).is_some_and(expects)).collect()
+    }
+
+    fn start(&mut self, host: usize) {
+        let Some(flags) = self.hosts[host].flags.clone() else { return };
+        let record = self.empty_record(&flags);
+        let empty = NodeDisk { record, origin: Origin::default(), halt: None };
+        let disk = self.hosts[host].disk.get_or_insert(empty);
+        if !disk.record.has_cluster() {
+            disk.record.engines = flags.engines;
+        }
+        self.checker.on_start(host, &flags, disk);
+        let config = BootstrapConfig {
+            peers: flags.peers,
+            advertised: address(host),
+            cache_bytes_asked: None,
+            engines_asked: None,
+            level_max: Level::NEWEST,
+            new_cluster: ClusterId(self.random.id()),
+        };
+        let bootstrap = Bootstrap::start(self.now, config, disk.clone());
+        self.hosts[host].process = Process::Starting(Box::new(bootstrap));
+        self.hosts[host].starts += 1;
+        self.feed(host, |_, _| ());
+    }
+
+    /// Gives a starting node an input and performs its actions. Returns `None` if it did not live to answer.
+    fn feed<T>(&mut self, host: usize, input: impl FnOnce(&mut Bootstrap, Time) -> T) -> Option<T> {
+        let Process::Starting(bootstrap) = &mut self.hosts[host].process else { return None };
+        let output = input(bootstrap, self.now);
+        let actions: Vec<_> = std::iter::from_fn(|| bootstrap.next_action()).collect();
+        actions.into_iter().try_for_each(|action| self.perform(host, action))?;
+        Some(output)
+    }
+
+    fn perform(&mut self, host: usize, action: BootstrapAction) -> Option<()> {
+        match action {
+            BootstrapAction::SaveRecord(record) => {
+                self.disk_to_save(host)?.record = record.clone();
+                self.checker.on_saved(self.now, host, &record);
+                if record.has_cluster() {
+                    self.clusters.entry(record.cluster).or_insert_with(|| record.members());
+                }
+            }
+            BootstrapAction::SaveOrigin(origin) => self.disk_to_save(host)?.origin = origin,
+            BootstrapAction::SaveHalt(halt) => {
+                self.disk_to_save(host)?.halt = halt;
+                halt.inspect(|halt| self.checker.on_halted(host, *halt));
+            }
+            BootstrapAction::Ask(question) => {
+                let (to, starts) = (host_at(&question.address), self.hosts[host].starts);
+                self.send(to, Packet::Question { asker: host, starts, question });
+            }
+            BootstrapAction::Announce { address, hello, frames } => {
+                self.assert_durable(host, &hello);
+                if self.reaches(host, host_at(&address)) {
+                    self.send(host_at(&address), Packet::Announcement(frames));
+                }
+            }
+            BootstrapAction::Info(_) | BootstrapAction::Warn(_) | BootstrapAction::Status(_) => {}
+            BootstrapAction::Finish(Ok(record)) => self.serve(host, record),
+            BootstrapAction::Finish(Err(_)) => {
+                self.kill(host);
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// The disk of a host, unless the host crashes before this save.
+    fn disk_to_save(&mut self, host: usize) -> Option<&mut NodeDisk> {
+        if self.crashes_in_saves && self.random.below(10) == 0 {
+            self.kill(host);
+            return None;
+        }
+        self.hosts[host].disk.as_mut()
+    }
+
+    fn assert_durable(&self, host: usize, hello: &PeerHello) {
+        let saved = self.hosts[host].disk.as_ref().map(|disk| disk.record.hello());
+        assert_eq!(saved, Some(*hello), "a node tells of state that is not on its disk");
+    }
+
+    fn serve(&mut self, host: usize, record: NodeRecord) {
+        self.checker.on_serving(host);
+        let Host { flags: Some(flags), disk: Some(disk), .. } = &self.hosts[host] else {
+            unreachable!("a process has flags and a disk")
+        };
+        let roll = Attendance::new(record.clone(), disk.origin, flags.peers.clone());
+        let NodeRecord { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } =
+            record;
+        let (nodes, founders) = (record.members(), record.founders);
+        let identity = Identity {
+            cluster,
+            node,
+            incarnation,
+            engines,
+            shards,
+            cache_bytes_max,
+            founders,
+            nodes,
+        };
+        let member = Member { identity, roll, next_call: BTreeMap::new() };
+        self.hosts[host].process = Process::Serving(Box::new(member));
+    }
+
+    /// A step of a running member: it learns of members, updates its links, dials, and calls the roll.
+    fn run_member(&mut self, host: usize) {
+        let linked = self.update_links(host);
+        let Host { process: Process::Serving(member), disk: Some(disk), .. } =
+            &mut self.hosts[host]
+        else {
+            return;
+        };
+        let committed = &self.clusters[&member.identity.cluster];
+        if self.random.below(10) == 0 && member.identity.follow(committed.clone()) {
+            member.roll.on_members(committed.clone());
+            disk.record.nodes.clear();
+            committed.snapshot(&mut disk.record.nodes);
+        }
+        member.roll.on_links(linked);
+        let mut calls = Vec::new();
+        for (address, call) in member.roll.calls() {
+            let to = host_at(&address);
+            let next = member.next_call.entry(address).or_insert(self.now + CALL_EVERY);
+            if *next <= self.now {
+                let arrives = self.sides[host] == self.sides[to];
+                *next = self.now + if arrives { CALL_EVERY } else { CALL_TIMEOUT };
+                calls.extend(arrives.then_some((to, call)));
+            }
+        }
+        for (to, call) in calls {
+            self.send(to, Packet::Call(call));
+        }
+    }
+
+    /// The peers that a member is linked to. It also dials those with lower ids, and tells them of the cluster if it must.
+    fn update_links(&mut self, host: usize) -> BTreeSet<NodeId> {
+        let dials = self.random.below(10) == 0;
+        let own = self.member(host).unwrap();
+        let (mut linked, mut announcements) = (BTreeSet::new(), Vec::new());
+        for (peer, at) in own.addresses().map(|(peer, at)| (peer, host_at(at))) {
+            let Some(disk) = self.hosts[at].disk.as_ref().filter(|_| self.reaches(host, at)) else {
+                continue;
+            };
+            let hello = disk.record.hello();
+            match &self.hosts[at].process {
+                Process::Serving(_) if own.judge(&hello) == Admission::Welcome(peer) => {
+                    linked.insert(peer);
+                }
+                Process::Starting(_)
+                    if dials && peer < own.node && own.judge(&hello) == Admission::Unborn(peer) =>
+                {
+                    let mut frames = Vec::new();
+                    own.write_birth(&mut frames);
+                    announcements.push((at, frames));
+                }
+                _ => {}
+            }
+        }
+        for (to, frames) in announcements {
+            self.send(to, Packet::Announcement(frames));
+        }
+        linked
+    }
+
+    fn send(&mut self, to: usize, packet: Packet) {
+        self.sent += 1;
+        let arrival = self.now + Duration::from_millis(self.random.u64(1..=LATENCY_MS_MAX));
+        self.packets.insert((arrival, self.sent), (to, packet));
+    }
+
+    fn deliver(&mut self, to: usize, packet: Packet) {
+        match packet {
+            Packet::Question { asker, starts, question } => {
+                let answer =
+                    self.reaches(asker, to).then(|| self.greet(to, &question.hello)).flatten();
+                let reply =
+                    answer.as_ref().and(question.call).and_then(|call| self.call(to, &call));
+                let (answer, announcement) = answer.unwrap_or((PeerAnswer::Silent, vec![]));
+                let response = Response { by: to, answer, announcement, reply };
+                self.send(asker, Packet::Answer { starts, node: question.node, response });
+            }
+            Packet::Answer { starts, node, response } if starts == self.hosts[to].starts => {
+                let Response { by, answer, announcement, reply } = response;
+                if let (Some(reply), Process::Starting(_)) = (&reply, &self.hosts[to].process) {
+                    self.checker.on_reply(to, by, reply);
+                }
+                self.announce(to, &announcement);
+                self.feed(to, |it, now| it.on_answer(now, node, answer, reply));
+            }
+            Packet::Answer { .. } => {}
+            Packet::Announcement(frames) => self.announce(to, &frames),
+            Packet::Call(call) => _ = self.call(to, &call),
+        }
+    }
+
+    /// A host's answer to a greeting, and the announcement that follows it.
+    fn greet(&mut self, host: usize, hello: &PeerHello) -> Option<(PeerAnswer, Vec<u8>)> {
+        let mut frames = Vec::new();
+        let own = match &self.hosts[host].process {
+            Process::Down => return None,
+            Process::Starting(bootstrap) => bootstrap.hello(),
+            Process::Serving(member) => {
+                match member.identity.judge(hello) {
+                    Admission::Welcome(_) => {}
+                    Admission::Unborn(_) => member.identity.write_birth(&mut frames),
+                    Admission::Refused(code, text) => {
+                        let (code, engines) = (code.number(), Some(member.identity.engines));
+                        return Some((PeerAnswer::Refused { code, text, engines }, frames));
+                    }
+                }
+                self.hosts[host].disk.as_ref()?.record.hello()
+            }
+        };
+        self.assert_durable(host, &own);
+        Some((PeerAnswer::Hello(own), frames))
+    }
+
+    fn call(&mut self, host: usize, call: &RollCall) -> Option<RollCallReply> {
+        self.checker.on_call(self.now, host, call);
+        let Process::Serving(member) = &self.hosts[host].process else {
+            return self.feed(host, |it, now| it.on_call(now, call));
+        };
+        let reply = member.roll.on_call(call);
+        if let Err(halt) = reply {
+            self.perform(host, BootstrapAction::SaveHalt(Some(halt)));
+            self.kill(host);
+        }
+        reply.ok()
+    }
+
+    fn announce(&mut self, host: usize, mut frames: &[u8]) {
+        let mut nodes: &[u8] = &[];
+        while let Some(frame) = wire::split(frames, usize::MAX).unwrap() {
+            frames = &frames[frame.used..];
+            if frame.header.kind == Nodes::KIND {
+                nodes = Nodes::view(frame.body).unwrap().nodes;
+            } else {
+                let birth = Birth::view(frame.body).unwrap();
+                self.feed(host, |it, _| it.on_announcement(&birth, nodes));
+            }
+        }
+    }
+}
