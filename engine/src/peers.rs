@@ -6,6 +6,8 @@
 //!
 //! - A twin that is suspected is not handed a group. Nothing is done sooner because of it: elections keep to their
 //!   timeouts.
+//! - A peer whose client connection slots are almost all taken says so. It is handed a group only if the leader must give it
+//!   up and nobody else can take it: the group's clients could not connect, and would lose their sessions.
 //! - Leases count on clocks that run at nearly the same rate (see [`raft`](crate::raft)). Once one is seen to differ by
 //!   nearly what a lease bears, reads ask a majority instead, for [`DISTRUST`] at least.
 
@@ -17,15 +19,17 @@ use crate::ids::NodeId;
 use crate::level::Level;
 use crate::raft::ReadMode;
 use crate::status::TwinStatus;
-use crate::time::{Duration, Time};
+use crate::time::{Duration, Time, millis};
 use alloc::collections::{BTreeMap, BTreeSet};
 use drift::Drift;
 use suspicion::Suspicion;
 use wire::Header;
-use wire::peer::Pulse;
+use wire::peer::{ClientsFull, Pulse};
 
 /// How often the twins are told something.
 const PULSE_EVERY: Duration = Duration::from_millis(100);
+/// How long a report of full connection slots holds, in milliseconds. It outlasts a few late pulses.
+const FULL_VALID_MS: u32 = 500;
 /// From this suspicion on a twin is taken for dead where there is a choice: wrong once in 10^8.
 pub(crate) const SUSPECTED: f64 = 8.0;
 /// Clocks may differ in rate by so much, in millionths. A lease of nine tenths of the shortest election timeout bears a
@@ -48,6 +52,8 @@ pub(crate) struct Peers {
     pub linked: BTreeSet<NodeId>,
     /// Those that are taken for dead.
     pub suspected: BTreeSet<NodeId>,
+    /// Whether this engine has almost no free slot for client connections.
+    pub is_full: bool,
     twins: BTreeMap<NodeId, Twin>,
     /// When they are told something next.
     pulse_at: Option<Time>,
@@ -65,6 +71,8 @@ struct Twin {
     /// Its stamp that was heard last, and when.
     heard: Option<(u64, Time)>,
     round_trip: Option<Duration>,
+    /// The time until which it has no room for more clients.
+    full_until: Option<Time>,
     /// How many words in a row took too long, and how long the last of them took.
     long_ways: (usize, [Duration; LONG_WAYS_MIN]),
     suspicion: Suspicion,
@@ -124,6 +132,18 @@ impl Peers {
         self.twins.get(&node).and_then(|twin| twin.level).unwrap_or(Level::OLDEST)
     }
 
+    /// A peer reports that it has no room for more clients.
+    pub fn on_full(&mut self, now: Time, node: NodeId, report: &ClientsFull) {
+        if let Some(twin) = self.twins.get_mut(&node) {
+            twin.full_until = Some(now + millis(report.valid_ms));
+        }
+    }
+
+    /// Whether a peer has room for the clients of one more shard.
+    pub fn has_room(&self, now: Time, node: NodeId) -> bool {
+        self.twins.get(&node).and_then(|twin| twin.full_until).is_none_or(|until| until <= now)
+    }
+
     /// A twin told something.
     pub fn on_pulse(
         &mut self,
@@ -172,6 +192,11 @@ impl Peers {
             let pulse = Pulse { sent_at: now.0, echo, held };
             let header = Header::new(Pulse::KIND, 0);
             wire::frame(effects.peers.to(node.0), &header, |b| pulse.encode(b));
+            if self.is_full {
+                let (header, report) =
+                    (Header::new(ClientsFull::KIND, 0), ClientsFull { valid_ms: FULL_VALID_MS });
+                wire::frame(effects.peers.to(node.0), &header, |b| report.encode(b));
+            }
         }
         let dead = self.twins.iter().filter(|(_, twin)| twin.suspicion.phi(now) >= SUSPECTED);
         self.suspected = dead.map(|(node, _)| *node).collect();

@@ -315,6 +315,7 @@ impl Core {
     fn tick(&mut self, now: Time) -> Result<(), Broken> {
         for seat in &mut self.seats {
             seat.tell_calendar(now);
+            seat.engine.set_clients_full(self.net.is_nearly_full());
             if seat.engine.wake_at() <= now {
                 seat.on(now, Input::Tick);
             }

@@ -232,6 +232,11 @@ impl Net {
         self.clients >= self.seats.clients + OPERATOR_SEATS
     }
 
+    /// Whether at most a sixteenth of the slots for clients is free.
+    pub fn is_nearly_full(&self) -> bool {
+        self.clients + self.seats.clients / 16 >= self.seats.clients
+    }
+
     /// Bytes that went out so far.
     pub fn bytes_out(&self) -> u64 {
         self.bytes_out

@@ -21,7 +21,9 @@ use wire::bytes::{Put, Reader};
 use wire::peer::{
     Absent, Append, FeatureLevel, Join, Leads, Leave, Mail, MailTaken, Nodes, PageAsk, PageGive,
 };
-use wire::peer::{ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray};
+use wire::peer::{
+    ClientsFull, ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray,
+};
 use wire::topology::engine_of_group;
 use wire::{Header, Kind, WireError};
 
@@ -50,6 +52,7 @@ impl Engine {
                 let timeout_min = self.config.election_timeout_min;
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
             }
+            ClientsFull::KIND => self.shared.peers.on_full(now, peer, &ClientsFull::view(body)?),
             Nodes::KIND => self.on_nodes(Nodes::view(body)?.nodes, effects),
             Leads::KIND => self.on_leads(peer, Leads::view(body)?.rows, effects),
             Join::KIND => {
@@ -180,6 +183,11 @@ impl Engine {
             known.leader = None;
             effects.notes.push(Note::Leader { group, term: known.term, leader: None });
         }
+    }
+
+    /// Sets whether this engine has almost no free slot for client connections. Its peers learn it with the next pulse.
+    pub fn set_clients_full(&mut self, is_full: bool) {
+        self.shared.peers.is_full = is_full;
     }
 
     // ---- Who leads what ----

@@ -12,6 +12,7 @@
 //!   ([`stage`](super::stage)), for a round trip.
 //! - *Kept up*: it is heard, is not suspected to be dead, replicates, and lags by at most [`LAG_BYTES_MAX`]; a lapse of [`LAPSE`] is
 //!   forgiven. A message that is overtaken by another is a lapse: what it says is asked again.
+//! - A node without room for more client connections is passed over. It is the last choice of a leader that must hand over.
 //! - Each time that this replica hands over the same group it waits twice as long as before, up to
 //!   eight times: a node that comes and goes does not take the group along each time.
 //!
@@ -23,6 +24,7 @@
 //! - One hand-over at a time; it ends by itself after the longest election timeout.
 
 use crate::ids::{Index, NodeId};
+use crate::peers::Peers;
 use crate::raft::{Progress, Raft};
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeSet;
@@ -114,13 +116,14 @@ impl Balance {
 
     /// Who is to lead after a leader that stops: the preferred one if it could at once, else each able one for some groups.
     /// One with whom it `failed` comes last.
-    pub fn heir(
+    pub(crate) fn heir(
         &self,
         now: Time,
         raft: &Raft,
         failed: Option<NodeId>,
-        suspected: &BTreeSet<NodeId>,
+        peers: &Peers,
     ) -> Option<NodeId> {
+        let suspected = &peers.suspected;
         let heard =
             raft.successors(now, u64::MAX).map(|it| it.node).filter(|it| !suspected.contains(it));
         let lot = |node: NodeId| {
@@ -129,6 +132,7 @@ impl Balance {
         heard.max_by_key(|it| {
             (
                 Some(*it) != failed,
+                peers.has_room(now, *it),
                 self.is_able(now, raft, *it, suspected),
                 *it == self.preferred,
                 lot(*it),
@@ -142,19 +146,21 @@ impl Balance {
     }
 
     /// To whom the leader is to hand over now, if to anybody: never to one of the `suspected`.
-    pub fn successor(
+    pub(crate) fn successor(
         &mut self,
         now: Time,
         node: NodeId,
         raft: &Raft,
-        suspected: &BTreeSet<NodeId>,
+        peers: &Peers,
     ) -> Option<NodeId> {
+        let suspected = &peers.suspected;
         if raft.is_handing_over() {
             return None;
         }
         let able = |it: &&Progress| !suspected.contains(&it.node);
-        let to =
-            self.away_from_disk(now, raft, able).or_else(|| self.back(now, node, raft, able))?;
+        let has_room = |it: &&Progress| able(it) && peers.has_room(now, it.node);
+        let to = self.away_from_disk(now, raft, able, has_room);
+        let to = to.or_else(|| self.back(now, node, raft, has_room))?;
         assert!(to != node, "nobody hands over to itself");
         assert!(!suspected.contains(&to), "nor to one that is taken for dead");
         self.clear();
@@ -188,6 +194,7 @@ impl Balance {
         now: Time,
         raft: &Raft,
         able: impl Fn(&&Progress) -> bool,
+        has_room: impl Fn(&&Progress) -> bool,
     ) -> Option<NodeId> {
         let durable = raft.durable();
         if durable >= raft.commit() || durable != self.durable.0 {
@@ -198,6 +205,6 @@ impl Balance {
             return None;
         }
         let able = raft.successors(now, LAG_BYTES_MAX).filter(able);
-        able.max_by_key(|it| it.matched).map(|it| it.node)
+        able.max_by_key(|it| (has_room(it), it.matched)).map(|it| it.node)
     }
 }

@@ -85,6 +85,9 @@ impl Shard {
         if !self.balance.is_able(step.now, &self.raft, to, &step.shared.peers.suspected) {
             return Err(Code::NodeBehind);
         }
+        if !step.shared.peers.has_room(step.now, to) {
+            return Err(Code::Busy);
+        }
         self.note_leader(step);
         if self.raft.is_handing_over() || !self.balance.may_be_asked(step.now) {
             return Err(Code::Busy);

@@ -112,9 +112,9 @@ impl Shard {
     fn try_to_resign(&mut self, step: &mut Step<'_>) {
         let tried = self.resignations.expect("the node stops");
         assert!(tried < RESIGNATIONS_MAX, "it tries a few times");
-        let (failed, suspected) = (self.heir.filter(|_| tried > 0), &step.shared.peers.suspected);
+        let (failed, peers) = (self.heir.filter(|_| tried > 0), &step.shared.peers);
         if !self.raft.is_handing_over()
-            && let Some(to) = self.balance.heir(step.now, &self.raft, failed, suspected)
+            && let Some(to) = self.balance.heir(step.now, &self.raft, failed, peers)
         {
             self.resignations = Some(tried + 1);
             self.hand_over(step, to);
@@ -133,12 +133,8 @@ impl Shard {
         if self.is_to_resign() {
             self.try_to_resign(step);
         } else if self.leads.is_some()
-            && let Some(to) = self.balance.successor(
-                step.now,
-                self.node,
-                &self.raft,
-                &step.shared.peers.suspected,
-            )
+            && let Some(to) =
+                self.balance.successor(step.now, self.node, &self.raft, &step.shared.peers)
         {
             self.hand_over(step, to);
         }

@@ -1,0 +1,50 @@
+//! Leadership avoids a node that has no room for the shard's clients.
+
+use super::trio::Trio;
+use super::*;
+
+fn fill(trio: &mut Trio, at: usize, is_full: bool) {
+    trio.engines[at].set_clients_full(is_full);
+    trio.pass(700);
+}
+
+#[test]
+fn a_requested_transfer_waits_until_the_target_has_room() {
+    let mut trio = Trio::new(60_000);
+    let [target, _] = trio.others(trio.leader());
+    fill(&mut trio, target, true);
+    assert_eq!(trio.hand_over(target), Some(Code::Busy));
+    fill(&mut trio, target, false);
+    assert_eq!(trio.hand_over(target), None);
+    trio.until(1_000, |trio| trio.leads(target));
+}
+
+#[test]
+fn leadership_returns_to_the_preferred_node_only_once_it_has_room() {
+    let balance_after = Duration::from_secs(1);
+    let mut trio = Trio::with(60_000, |config| EngineConfig { balance_after, ..config });
+    let preferred = trio.leader();
+    let [other, _] = trio.others(preferred);
+    fill(&mut trio, preferred, true);
+    assert_eq!(trio.hand_over(other), None);
+    trio.pass(10_000);
+    assert_eq!(trio.leader(), other);
+    fill(&mut trio, preferred, false);
+    trio.until(3_000, |trio| trio.leads(preferred));
+}
+
+#[test]
+fn a_stopping_leader_prefers_a_node_with_room_and_takes_a_full_one_if_it_must() {
+    for full in [[true, false], [false, true], [true, true]] {
+        let mut trio = Trio::new(60_000);
+        let leader = trio.leader();
+        let others = trio.others(leader);
+        for (other, is_full) in others.into_iter().zip(full) {
+            fill(&mut trio, other, is_full);
+        }
+        trio.engines[leader].on(trio.now, Input::Resign, &mut trio.effects[leader]);
+        trio.until(1_000, |trio| others.iter().any(|other| trio.leads(*other)));
+        let chose_full = full[usize::from(trio.leads(others[1]))];
+        assert_eq!(chose_full, full == [true, true]);
+    }
+}
