@@ -6,7 +6,8 @@
 pub use crate::watch::{Change, Watch};
 
 use crate::connection::{dial, visit};
-use crate::core::Map;
+use crate::core::seeds::conflict;
+use crate::core::{Map, Trouble};
 use crate::error::{Error, text_of};
 use crate::limits::{ADMIN_ANSWER_MAX, ADMIN_CALL_MAX, CONNECT_MAX, REACH_MAX, REDIRECTS_AT_ONCE};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN};
@@ -169,16 +170,44 @@ pub(crate) fn at_once<T: Sync, R: Send>(all: &[T], each: impl Fn(&T) -> R + Sync
     })
 }
 
-/// Asks the nodes at `addresses` where everything is, all at once, and takes the newest answer of the
-/// cluster that the first of them belongs to.
+/// Asks the nodes at `addresses` where everything is, all at once, and takes the newest answer.
 ///
 /// # Errors
-/// [`Error::Connect`] when none of them answers.
+/// [`Error::Connect`] when none of them answers, and [`Error::Refused`] with [`Code::WrongCluster`] when they answer for
+/// different clusters.
 pub fn topology(addresses: &[String]) -> Result<Topology, Error> {
-    let maps = at_once(addresses, |address| open(address, 0).and_then(|mut node| node.map()));
-    let cluster = maps.iter().flatten().map(|map| map.cluster).next();
-    let newest =
-        maps.iter().flatten().filter(|m| Some(m.cluster) == cluster).max_by_key(|m| m.epoch);
+    let maps = ask_maps(addresses);
+    let answers = addresses.iter().zip(&maps);
+    match conflict(answers.filter_map(|(at, map)| Some((at.as_str(), map.as_ref().ok()?.cluster))))
+    {
+        Some(tried) => Err(Error::unreached(&tried)),
+        None => newest(addresses, maps),
+    }
+}
+
+/// As [`topology`], for a cluster that is known already. Addresses that answer for another cluster are removed from
+/// `addresses`: a member's address may have gone to a stranger.
+///
+/// # Errors
+/// [`Error::Connect`] when no node of the cluster answers.
+pub fn topology_of(cluster: [u8; 16], addresses: &mut Vec<String>) -> Result<Topology, Error> {
+    let mut maps = ask_maps(addresses);
+    let asked = addresses.clone();
+    for (address, map) in asked.iter().zip(&mut maps) {
+        if map.as_ref().is_ok_and(|map| map.cluster != cluster) {
+            *map = Err(Trouble::OtherCluster.to_string());
+            addresses.retain(|it| it != address);
+        }
+    }
+    newest(&asked, maps)
+}
+
+fn ask_maps(addresses: &[String]) -> Vec<Result<Map, String>> {
+    at_once(addresses, |address| open(address, 0).and_then(|mut node| node.map()))
+}
+
+fn newest(addresses: &[String], maps: Vec<Result<Map, String>>) -> Result<Topology, Error> {
+    let newest = maps.iter().flatten().max_by_key(|map| map.epoch);
     let Some(map) = newest.cloned() else {
         let tried = addresses.iter().zip(maps);
         let tried = tried.filter_map(|(address, map)| Some(format!("{address}: {}", map.err()?)));

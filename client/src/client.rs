@@ -35,7 +35,8 @@ impl Client {
     /// settings of [`Config::new`].
     ///
     /// # Errors
-    /// [`Error::Connect`] when no node answers within the deadline.
+    /// [`Error::Connect`] when no node answers within the deadline, and [`Error::Refused`] when the addresses answer for
+    /// different clusters.
     pub fn connect<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Client, Error> {

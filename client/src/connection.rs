@@ -9,6 +9,7 @@ use crate::inbox::Inbox;
 use crate::limits::{CONNECT_MAX, SILENCE_MAX};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use wire::Header;
 use wire::limits::FRAME_BYTES_MAX;
@@ -113,7 +114,10 @@ fn open(
     to: &Target,
     outbox: &Outbox,
 ) -> Result<(TcpStream, Welcome, Vec<u8>), String> {
-    let stream = dial(&to.address)?;
+    shared.dialing.fetch_add(1, Ordering::AcqRel);
+    let stream = dial(&to.address);
+    shared.dialing.fetch_sub(1, Ordering::AcqRel);
+    let stream = stream?;
     let ours = stream.try_clone().map_err(|e| e.to_string())?;
     if !outbox.attach(ours) {
         return Err(String::from("the client was closed"));

@@ -160,8 +160,20 @@ impl fmt::Display for Beside<'_> {
 impl Error {
     /// This happened at each address.
     pub(crate) fn unreached(tried: &[(Arc<str>, Trouble)]) -> Error {
+        let code = Code::WrongCluster;
+        let names_cluster =
+            |why: &Trouble| matches!(why, Trouble::Said(it) if it.code == code.number());
+        let is_split = tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
+        let node = tried.first().map(|(address, _)| address.to_string()).unwrap_or_default();
         let tried = tried.iter().map(|(address, why)| format!("{address}: {why}"));
-        Error::Connect { tried: tried.collect::<Vec<_>>().join("; ") }
+        let tried = tried.collect::<Vec<_>>().join("; ");
+        if !is_split {
+            return Error::Connect { tried };
+        }
+        let text = format!(
+            "the addresses answer for different clusters ({tried}), and each could grant the same lock. Give the addresses of one cluster only, or stop the node that should not be there"
+        );
+        Error::Refused { code, subject: String::from("connect"), node, text, detail: None }
     }
 
     /// A call was refused; `by`: the address of the node.

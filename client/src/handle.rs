@@ -6,12 +6,13 @@ use crate::config::Config;
 use crate::core::{CallId, Marks, Phase, Resume, SessionId, SessionKey, Settings, Trouble};
 use crate::error::Error;
 use crate::inner::{Inner, Left, SESSION, SESSIONS, Todo};
-use crate::limits::{DROP_LINGER, THREADS_END_MAX};
+use crate::limits::{DIALS_END_MAX, DROP_LINGER, THREADS_END_MAX};
 use crate::near::Near;
 use crate::notice::{Held, News};
 use crate::pending::{Outcome, Pending, Slot};
 use crate::{Client, connection};
 use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
@@ -39,6 +40,8 @@ pub(crate) struct Shared {
     /// Done once the session is closed, or the client is gone.
     left: Slot,
     threads: Mutex<usize>,
+    /// The threads that are making a connection, which cannot be interrupted.
+    pub dialing: AtomicUsize,
     ended: Condvar,
 }
 
@@ -144,8 +147,10 @@ impl Shared {
             return;
         }
         let threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
-        // A thread that looks up a name can take longer: it ends by itself.
-        let running = |threads: &mut usize| *threads > 0;
+        // A thread that looks up a name, or connects to a dead host, can take longer: it ends by itself.
+        let waited = self.ended.wait_timeout_while(threads, DIALS_END_MAX, |threads| *threads > 0);
+        let (threads, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let running = |threads: &mut usize| *threads > self.dialing.load(Ordering::Acquire);
         let waited = self.ended.wait_timeout_while(threads, THREADS_END_MAX, running);
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
@@ -407,6 +412,7 @@ pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> 
         alarm: Condvar::new(),
         left: Slot::default(),
         threads: Mutex::new(0),
+        dialing: AtomicUsize::new(0),
         ended: Condvar::new(),
     });
     let driver = Arc::clone(&shared);

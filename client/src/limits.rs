@@ -27,6 +27,8 @@ pub const REDIRECTS_AT_ONCE: u32 = 3;
 pub const DROP_LINGER: Duration = Duration::from_millis(200);
 /// How long closing waits for the threads to end, once their sockets are shut.
 pub const THREADS_END_MAX: Duration = Duration::from_secs(3);
+/// How long closing waits for threads that are still making a connection.
+pub const DIALS_END_MAX: Duration = Duration::from_millis(100);
 /// Places in a shard's window that only what gives something back may take: as many as a server keeps frames for it
 /// past a connection's credit.
 pub const SEATS_RESERVED: u64 = 64;

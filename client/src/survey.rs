@@ -83,6 +83,13 @@ pub struct Member {
 impl View {
     /// What `probes` say of the topology's nodes, which they stand in line with.
     pub fn new(topology: &Topology, probes: &[Result<Probe, crate::Error>]) -> View {
+        let own = |probe: &Result<Probe, crate::Error>| match probe {
+            Ok(probe) if probe.cluster != topology.cluster => {
+                Err(crate::Error::Connect { tried: "a node of another cluster answers".to_owned() })
+            }
+            probe => probe.clone(),
+        };
+        let probes = &Vec::from_iter(probes.iter().map(own));
         let statuses = statuses(probes);
         let nodes = topology.nodes.iter().zip(probes.iter().zip(&statuses));
         let nodes = nodes.map(|(node, (probe, status))| Node {

@@ -32,7 +32,7 @@ use core::time::Duration;
 /// Calls of a run.
 pub(super) const RUN_CALLS: u64 = 1 << 15;
 /// Nodes whose runs are told apart.
-const NODES: u64 = 1 << 7;
+const NODES: u64 = wire::topology::NODE_ID_SPAN as u64;
 /// From a node's run to its next one.
 pub(super) const RUN_STEP: u64 = RUN_CALLS * NODES;
 /// The milliseconds of runs count from here: the begin of 2025. They last until 2094.

@@ -302,12 +302,16 @@ impl<A: Ask> Core<A> {
         let bytes = usize::try_from(welcome.credit_bytes).unwrap_or(usize::MAX);
         link.credit_bytes = bytes.saturating_sub(CREDIT_RESERVED_BYTES);
         self.rests.remove(&link.key.address);
+        if let Some(seeds) = &mut self.seeds {
+            seeds.on_welcome(now, &link.key.address, welcome.cluster);
+        }
         self.pump(now, id);
         if self.fetch.is_from(id) {
             self.send_fetch(now, id);
         }
         self.subscribe_on(now, id);
         self.beat_soon(now);
+        self.tick_seeds(now);
     }
 
     /// A connection is gone, or was never made.

@@ -60,6 +60,7 @@ mod pushes;
 mod replies;
 mod routes;
 mod seats;
+pub(crate) mod seeds;
 mod session;
 mod slab;
 #[cfg(test)]
@@ -202,6 +203,8 @@ pub struct Core<A> {
     /// By shard: the connection to its leader, as far as it was looked up.
     ways: Vec<Option<LinkId>>,
     fetch: Fetch,
+    /// The check of the configured addresses, which comes before the first topology.
+    seeds: Option<seeds::SeedCheck>,
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
     rests: BTreeMap<Arc<str>, Rest>,
@@ -250,6 +253,7 @@ impl<A: Ask> Core<A> {
             phase: Phase::Running,
             ways: vec![None; map.as_ref().map_or(0, |map| map.shards as usize)],
             unready: map.is_none().then(|| (now, now + settings.ready_within)),
+            seeds: seeds::SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),
             map,
             fetch: Fetch::default(),
             links: Slab::default(),

@@ -105,6 +105,9 @@ impl<A: Ask> Core<A> {
 
     /// Asks for the topology, if it is time.
     pub(super) fn tick_fetch(&mut self, now: Moment) {
+        if self.seeds.is_some() {
+            return self.tick_seeds(now);
+        }
         if let Some((link, at)) = self.fetch.asked {
             if now < at + TOPOLOGY_MAX && self.links.contains(link.0) {
                 return self.due(at + TOPOLOGY_MAX);

@@ -1,5 +1,6 @@
 mod guests;
 mod pushes;
+mod seeds;
 
 use super::*;
 use crate::call::{Errand, Op, To};

@@ -136,9 +136,12 @@ impl From<&survey::Group> for Group {
 }
 
 async fn view(ask: &Ask) -> Result<View, Problem> {
-    let addresses = ask.gateway.addresses().await?;
-    let look =
-        move || admin::topology(&addresses).map(|it| View::new(&it, &survey::look(&it.nodes)));
+    let cluster = ask.gateway.serving()?.facts.cluster.0;
+    let mut addresses = ask.gateway.addresses().await?;
+    let look = move || {
+        admin::topology_of(cluster, &mut addresses)
+            .map(|it| View::new(&it, &survey::look(&it.nodes)))
+    };
     Ok(ask.gateway.blocking(look).await??)
 }
 

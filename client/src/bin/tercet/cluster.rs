@@ -6,6 +6,7 @@
 
 mod addresses;
 mod backup;
+mod joining;
 mod series;
 pub mod table;
 
@@ -33,7 +34,12 @@ const QUIET_FOR_EMPTY: Duration = Duration::from_secs(5);
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
 
 pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
-    let mut tool = Tool { output, servers: common.servers.clone() };
+    let mut tool = Tool {
+        output,
+        servers: common.servers.clone(),
+        learnt: common.servers.clone(),
+        cluster: None,
+    };
     let done = match command {
         Cluster::Status => return tool.status(),
         Cluster::AddNode { address, no_wait, timeout } => {
@@ -90,6 +96,10 @@ struct Tool<'a> {
     output: &'a Output,
     /// The addresses that were given, and those that were learnt.
     servers: Vec<String>,
+    /// Every address that was ever in `servers`. One that was dropped answers for another cluster, and gets no command.
+    learnt: Vec<String>,
+    /// The cluster that the given addresses answered for.
+    cluster: Option<[u8; 16]>,
 }
 
 /// A node that is to join, as it says itself.
@@ -105,9 +115,14 @@ struct Candidate {
 
 impl Tool<'_> {
     fn topology(&mut self) -> Result<Topology, Error> {
-        let topology = admin::topology(&self.servers)?;
+        let topology = match self.cluster {
+            None => admin::topology(&self.servers)?,
+            Some(cluster) => admin::topology_of(cluster, &mut self.servers)?,
+        };
+        self.cluster = Some(topology.cluster);
         for node in &topology.nodes {
-            if !self.servers.contains(&node.address) {
+            if !self.learnt.contains(&node.address) {
+                self.learnt.push(node.address.clone());
                 self.servers.push(node.address.clone());
             }
         }
@@ -129,6 +144,7 @@ impl Tool<'_> {
         able(&self.view()?)?;
         let topology = self.topology()?;
         let candidate = candidate(address, &topology)?;
+        joining::check_id(&candidate, &topology)?;
         let id = candidate.node;
         let known = topology.nodes.iter().find(|node| node.id == id);
         // Where it is known already, it keeps the address that the cluster knows.
@@ -140,6 +156,7 @@ impl Tool<'_> {
             ))?;
         }
         self.join(&candidate, address, Joins::New)?;
+        self.advise_peers(&topology, id, address)?;
         self.await_node(id, address, &candidate, &[], wait)
     }
 
@@ -378,16 +395,19 @@ impl Tool<'_> {
     }
 }
 
-/// Asks the node at `address` who it is. It may just be starting.
-fn await_present(address: &str) -> Result<Present, Error> {
+/// Asks the node at `address` who it is. It may just be starting, or be about to adopt the cluster's `engines`.
+fn await_present(address: &str, engines: Option<u32>) -> Result<Present, Error> {
     let since = Instant::now();
     loop {
-        match admin::present(address) {
-            Err(Error::Connect { .. }) if since.elapsed() < STARTED_WITHIN => {
-                std::thread::sleep(LOOK_EVERY);
-            }
-            answer => return answer,
+        let answer = admin::present(address);
+        let is_early = match &answer {
+            Ok(it) => it.cluster.is_none() && engines.is_some_and(|engines| engines != it.engines),
+            Err(error) => matches!(error, Error::Connect { .. }),
+        };
+        if !is_early || since.elapsed() >= STARTED_WITHIN {
+            return answer;
         }
+        std::thread::sleep(LOOK_EVERY);
     }
 }
 
@@ -401,7 +421,8 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
         );
         Failure::Other(exit::UNAVAILABLE, text)
     };
-    let present = await_present(address).map_err(silent)?;
+    let engines = topology.nodes.first().map(|first| first.engines);
+    let present = await_present(address, engines).map_err(silent)?;
     let node = present.node;
     if let Some(other) = present.cluster.filter(|cluster| *cluster != topology.cluster) {
         let (other, ours) = (hex(&other), hex(&topology.cluster));
@@ -409,11 +430,11 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
             "node {node} at {address} belongs to cluster {other}, not to {ours}. Start it with an empty data directory, and with nodes of this cluster in --peers"
         ));
     }
-    let engines = topology.nodes.first().map_or(present.engines, |first| first.engines);
+    let engines = engines.unwrap_or(present.engines);
     if present.engines != engines {
         let has = present.engines;
         return fail(format!(
-            "node {node} at {address} has {has} engines, the nodes of this cluster {engines}. Start it with --engines {engines} and an empty data directory"
+            "node {node} at {address} has {has} engines, the nodes of this cluster {engines}. Start it without --engines and with a running node of the cluster in --peers, or with --engines {engines}"
         ));
     }
     let incarnation = match present.incarnation {

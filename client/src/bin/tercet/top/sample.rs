@@ -49,9 +49,10 @@ impl Sampler {
     }
 
     pub fn take(&mut self) -> Sample {
-        let addresses: Vec<_> = self.topology.nodes.iter().map(|it| it.address.clone()).collect();
+        let mut addresses: Vec<_> =
+            self.topology.nodes.iter().map(|it| it.address.clone()).collect();
         // Where nobody answers, the nodes of before are shown as down.
-        if let Ok(topology) = admin::topology(&addresses) {
+        if let Ok(topology) = admin::topology_of(self.topology.cluster, &mut addresses) {
             self.topology = topology;
         }
         let (at, probes) = (Instant::now(), look(&self.topology.nodes));

@@ -1,0 +1,229 @@
+//! Real nodes that lose their disks, or come back after a restore, serve no second cluster.
+
+use crate::server::{PATIENCE, Place, free, tercetd};
+use client::{Client, Code};
+use std::net::SocketAddr;
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+/// Three hosts, for the nodes 1 to 3.
+struct Hosts {
+    place: Place,
+    listens: [SocketAddr; 3],
+    https: [SocketAddr; 3],
+    children: [Option<Child>; 3],
+}
+
+impl Hosts {
+    fn new(name: &str) -> Hosts {
+        Hosts {
+            place: Place::new(name),
+            listens: free(),
+            https: free(),
+            children: [None, None, None],
+        }
+    }
+
+    fn at(&self, node: usize) -> String {
+        self.listens[node - 1].to_string()
+    }
+
+    fn path(&self, name: impl ToString) -> String {
+        self.place.0.join(name.to_string()).to_str().unwrap().to_owned()
+    }
+
+    fn log(&self, node: usize) -> String {
+        std::fs::read_to_string(self.path(format!("{node}.log"))).unwrap()
+    }
+
+    fn command(&self, node: usize, subcommand: &[&str]) -> Command {
+        let mut command = tercetd(subcommand);
+        command.args(["--node", &node.to_string(), "--data-dir", &self.path(node)]);
+        command.args(["--listen", &self.at(node), "--http", &self.https[node - 1].to_string()]);
+        command.args(["--pin", "none", "--segment-size", "17MiB", "--wal", "mapped"]);
+        command.args(["--election-timeout-min-ms", "600", "--election-timeout-max-ms", "1200"]);
+        command
+    }
+
+    /// Starts a node with these nodes in `--peers`, and a new log.
+    fn start(&mut self, node: usize, peers: &[usize], cores: u32) {
+        let mut command = self.command(node, &[]);
+        command.args(["--cores", &cores.to_string(), "--shards", "2"]);
+        if !peers.is_empty() {
+            command.args(["--peers", &self.peers(peers)]);
+        }
+        let log = std::fs::File::create(self.path(format!("{node}.log"))).unwrap();
+        self.kill(node);
+        self.children[node - 1] = Some(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+    }
+
+    fn peers(&self, nodes: &[usize]) -> String {
+        let rows: Vec<_> = nodes.iter().map(|node| format!("{node}={}", self.at(*node))).collect();
+        rows.join(",")
+    }
+
+    fn kill(&mut self, node: usize) {
+        if let Some(mut child) = self.children[node - 1].take() {
+            // It may have ended already.
+            let _ = child.kill();
+            child.wait().unwrap();
+        }
+    }
+
+    fn wipe(&mut self, node: usize) {
+        self.kill(node);
+        std::fs::remove_dir_all(self.path(node)).unwrap();
+    }
+
+    fn await_serving(&self, node: usize) {
+        let config = client::Config::new([self.at(node)]).deadline(PATIENCE);
+        config.connect().unwrap_or_else(|error| panic!("{error}: {}", self.log(node)));
+    }
+
+    /// Waits until a node has exited with this error, and returns the error's line.
+    fn await_exit(&mut self, node: usize, number: &str) -> String {
+        let until = Instant::now() + PATIENCE;
+        let status = loop {
+            match self.children[node - 1].as_mut().unwrap().try_wait().unwrap() {
+                Some(status) => break status,
+                None => assert!(Instant::now() < until, "it runs on: {}", self.log(node)),
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        };
+        let log = self.log(node);
+        assert_eq!(status.code(), Some(73), "{log}");
+        let line = log.lines().find(|line| line.starts_with(&format!("tercetd: {number} ")));
+        line.unwrap_or_else(|| panic!("{log}")).to_owned()
+    }
+
+    /// Runs `tercet cluster` against these nodes.
+    fn tool(&self, nodes: &[usize], arguments: &[&str]) -> Output {
+        let servers: Vec<_> = nodes.iter().map(|node| self.at(*node)).collect();
+        let tool = std::path::Path::new(env!("CARGO_BIN_EXE_tercetd")).with_file_name("tercet");
+        let mut command = Command::new(tool);
+        command.args(["--servers", &servers.join(","), "cluster"]).args(arguments).output().unwrap()
+    }
+
+    /// The same, until it succeeds: a cluster that has just started may have no leader. Returns its standard error.
+    fn tool_succeeds(&self, nodes: &[usize], arguments: &[&str]) -> String {
+        let (until, mut said) = (Instant::now() + PATIENCE, String::new());
+        loop {
+            let output = self.tool(nodes, arguments);
+            said.push_str(&String::from_utf8_lossy(&output.stderr));
+            if output.status.success() {
+                return said;
+            }
+            assert!(Instant::now() < until, "{arguments:?}: {said}");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        (1..=3).for_each(|node| self.kill(node));
+    }
+}
+
+/// The founder has the highest id, so no peer ever dials it for a link.
+#[test]
+fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
+    let mut hosts = Hosts::new("wiped");
+    hosts.start(3, &[], 1);
+    hosts.await_serving(3);
+    for node in [1, 2] {
+        hosts.start(node, &[node, 3], 2);
+        let said = hosts.tool_succeeds(&[3], &["add-node", &hosts.at(node)]);
+        let peers = hosts.peers(if node == 1 { &[1, 3] } else { &[1, 2, 3] });
+        assert!(said.contains("node 3 has no other node") && said.contains(&peers), "{said}");
+        assert!(hosts.log(node).contains("this node gets 1 engines"), "{}", hosts.log(node));
+    }
+    hosts.wipe(3);
+    hosts.start(3, &[], 1);
+    let error = hosts.await_exit(3, "E136");
+    assert!(error.contains("--peers") && error.contains("replace-node 3"), "{error}");
+
+    [1, 2].into_iter().for_each(|node| hosts.kill(node));
+    hosts.start(3, &[], 1);
+    assert_eq!(hosts.await_exit(3, "E136"), error, "nobody calls it now");
+
+    // With no member running, as behind a partition, it founds a cluster. It stops once they are back.
+    hosts.wipe(3);
+    hosts.start(3, &[], 1);
+    hosts.await_serving(3);
+    [1, 2].into_iter().for_each(|node| hosts.start(node, &[node, 3], 2));
+    assert!(hosts.await_exit(3, "E136").contains("has founded a second cluster"));
+    hosts.start(3, &[1, 2, 3], 1);
+    hosts.await_exit(3, "E136");
+
+    hosts.wipe(3);
+    hosts.start(3, &[1, 2, 3], 1);
+    hosts.tool_succeeds(&[1, 2], &["replace-node", "3", &hosts.at(3)]);
+}
+
+#[test]
+fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
+    let mut hosts = Hosts::new("superseded");
+    (1..=3).for_each(|node| hosts.start(node, &[1, 2, 3], 1));
+    let backup = hosts.path("backup");
+    hosts.tool_succeeds(&[1, 2, 3], &["backup", &backup]);
+    (1..=3).for_each(|node| hosts.await_serving(node));
+    (1..=3).for_each(|node| hosts.kill(node));
+    hosts.wipe(1);
+    let restored = hosts.command(1, &["restore", &backup]).args(["--cores", "1"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&restored.stderr).contains("--peers 1="), "{restored:?}");
+    hosts.start(1, &[], 1);
+    hosts.await_serving(1);
+    for node in [2, 3] {
+        // On a stalled host, the restored node may miss the one question of a start.
+        let is_stopped = |hosts: &Hosts| hosts.log(node).contains("tercetd: E137 ");
+        let until = Instant::now() + PATIENCE;
+        hosts.start(node, &[1, 2, 3], 1);
+        while !is_stopped(&hosts) {
+            assert!(Instant::now() < until, "{}", hosts.log(node));
+            if hosts.log(node).contains(" serving") {
+                hosts.start(node, &[1, 2, 3], 1);
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        hosts.await_exit(node, "E137");
+    }
+    hosts.await_serving(1);
+    hosts.kill(1);
+    hosts.start(2, &[1, 2, 3], 1);
+    hosts.await_exit(2, "E137");
+    std::fs::remove_file(hosts.path("2/STOPPED")).unwrap();
+    hosts.start(2, &[1, 2, 3], 1);
+    hosts.await_serving(2);
+}
+
+#[test]
+fn the_library_and_the_tool_refuse_addresses_of_two_clusters() {
+    let mut hosts = Hosts::new("two-clusters");
+    [1, 2].into_iter().for_each(|node| hosts.start(node, &[], 1));
+    [1, 2].into_iter().for_each(|node| hosts.await_serving(node));
+    let refused = Client::connect([hosts.at(1), hosts.at(2), hosts.at(3)]).err().unwrap();
+    assert_eq!(refused.code(), Some(Code::WrongCluster), "{refused}");
+    let status = hosts.tool(&[1, 2], &["status"]);
+    assert!(String::from_utf8_lossy(&status.stderr).contains("different clusters"), "{status:?}");
+    assert_eq!(status.status.code(), Some(1));
+}
+
+#[test]
+fn a_node_whose_id_is_128_from_a_members_is_not_added() {
+    let mut hosts = Hosts::new("colliding-id");
+    hosts.start(1, &[], 1);
+    hosts.await_serving(1);
+    let (at, dir, http) = (hosts.at(2), hosts.path(2), hosts.https[1].to_string());
+    let peers = format!("1={},129={at}", hosts.at(1));
+    let mut command = tercetd(&["--node", "129", "--peers", &peers, "--listen", &at]);
+    command.args(["--data-dir", &dir, "--http", &http, "--wal", "mapped", "--cores", "1"]);
+    hosts.children[1] = Some(command.stderr(Stdio::null()).spawn().unwrap());
+    hosts.tool_succeeds(&[1], &["status"]);
+    for arguments in [&["add-node", &at][..], &["replace-node", "1", &at]] {
+        let refused = hosts.tool(&[1], arguments);
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(said.contains("node 129 and node 1 differ by a multiple of 128"), "{refused:?}");
+        assert_eq!(refused.status.code(), Some(1));
+    }
+}
