@@ -6,9 +6,9 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant, SystemTime};
-use wire::message::{Heartbeat, LockRelease, LockWatch};
+use wire::message::{Heartbeat, LockAcquireFor, LockRelease, LockWatch};
 
 /// The time to live of the tests' sessions.
 const TTL: Duration = Duration::from_secs(3);
@@ -58,10 +58,26 @@ fn lock_run(fake: &Fake, place: &Place, options: &[&str], script: &str) -> Comma
 }
 
 fn under(mut command: Command, fake: &Fake, place: &Place, script: &str) -> Command {
+    unignore_signals();
     command.args(["--", "sh", "-c", script]).current_dir(&place.0);
     command.env("TERCET_SERVERS", fake.addresses().join(","));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     command
+}
+
+/// Makes the processes that tests start heed SIGINT and SIGHUP. Under `make test &` or `nohup` they would inherit them as
+/// ignored; a signal that is caught is reset to its default instead.
+pub fn unignore_signals() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+        let mask = u64::from_str_radix(mask.trim(), 16).unwrap();
+        let signals = [Signal::INT, Signal::HUP].map(Signal::as_raw).into_iter();
+        for signal in signals.filter(|signal| mask & (1 << (signal - 1)) != 0) {
+            signal_hook::flag::register(signal, Arc::default()).unwrap();
+        }
+    });
 }
 
 /// Nothing else is heard of the cluster. Says when the last sign of life was taken.
@@ -234,9 +250,53 @@ fn what_a_command_leaves_running_is_ended_before_the_release() {
         }
         Act::Serve
     });
-    let child = lock_run(&fake, &place, &[], script).spawn().unwrap();
-    assert_eq!(output(child).status.code(), Some(5));
+    let ended = output(lock_run(&fake, &place, &["--linger", "100ms"], script).spawn().unwrap());
+    assert_eq!(ended.status.code(), Some(5));
     assert_eq!(*left.lock().unwrap(), Some(false), "it is gone when the lock is released");
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("--linger"), "{ended:?}");
+}
+
+#[test]
+fn a_process_substitution_finishes_under_the_lock() {
+    let (fake, place) = (Fake::new(1, 1), Place::new("substitution"));
+    let lines = Arc::new(Mutex::new(None));
+    let (at, file) = (Arc::clone(&lines), place.file("copy"));
+    fake.rule(move |seen| {
+        if seen.kind == LockRelease::KIND {
+            *at.lock().unwrap() = std::fs::read_to_string(&file).ok().map(|it| it.lines().count());
+        }
+        Act::Serve
+    });
+    let script = "exec bash -c 'seq 1000 > >(sleep 0.5; cat > copy)'";
+    let ended = output(lock_run(&fake, &place, &["--ttl", "1m"], script).spawn().unwrap());
+    assert_eq!((ended.status.code(), &ended.stderr[..]), (Some(0), &b""[..]));
+    assert_eq!(*lines.lock().unwrap(), Some(1_000), "all is written when the lock is released");
+}
+
+#[test]
+fn a_signal_does_not_wait_for_what_a_command_leaves_running() {
+    let (fake, place) = (Fake::new(1, 1), Place::new("linger"));
+    let options = ["--ttl", "1m", "--linger", "10m", "--grace", "10ms", "--json"];
+    let script = "trap '' TERM; sleep 600 & echo $$ > command";
+    let child = lock_run(&fake, &place, &options, script).spawn().unwrap();
+    eventually("the command ends", || place.lines("command") == 1 && !runs(pid(&place, "command")));
+    send(Pid::from_child(&child), Signal::TERM);
+    let told: serde_json::Value = serde_json::from_slice(&output(child).stderr).unwrap();
+    assert_eq!((&told["leftovers_ended"], &told["exit"]), (&true.into(), &0.into()), "{told}");
+}
+
+#[test]
+fn a_standby_waits_on_after_an_outage_that_ends_its_session() {
+    let (fake, place) = (Fake::new(1, 1), Place::new("standby"));
+    fake.rule(|seen| if seen.kind == LockAcquireFor::KIND { Act::Swallow } else { Act::Serve });
+    let child = lock_run(&fake, &place, &[], "exit 6").spawn().unwrap();
+    eventually("it waits", || !fake.seen(LockAcquireFor::KIND).is_empty());
+    cut_off(&fake);
+    std::thread::sleep(TTL + Duration::from_millis(300));
+    fake.rule(|_| Act::Serve);
+    assert_eq!(output(child).status.code(), Some(6));
+    let asked = fake.seen(LockAcquireFor::KIND);
+    assert_ne!(asked[0].session, asked[asked.len() - 1].session);
 }
 
 #[test]
@@ -293,13 +353,50 @@ fn interrupts(place: &Place) -> usize {
     place.lines("got")
 }
 
-#[test]
-fn an_interrupt_reaches_a_command_in_a_terminal_once() {
+/// A pseudo-terminal: its keyboard, and the path that a process opens.
+fn terminal() -> (File, PathBuf) {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
     let path = PathBuf::from(ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap());
+    (File::from(terminal), path)
+}
+
+#[test]
+fn job_control_does_not_keep_a_command_running_without_its_lock() {
+    // Ctrl-Z, `kill -STOP %1` and `kill -9 %1`.
+    for (round, signal) in [None, Some(Signal::STOP), Some(Signal::KILL)].into_iter().enumerate() {
+        let (fake, place) = (Fake::new(1, 1), Place::new(&format!("job-{round}")));
+        let (mut keys, path) = terminal();
+        let side = || File::options().read(true).write(true).open(&path).unwrap();
+        // A shell with job control gives the tool a process group and the terminal, and stays when that stops.
+        let shell = "set -m; sh -c 'echo $$ > tool; exec \"$@\"' sh \"$@\"; while [ -e tool ]; do sleep 0.05; done";
+        let mut command = Command::new("setsid");
+        command.args(["--ctty", "--wait", "bash", "-c", shell, "bash"]);
+        command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo", "--ttl", "3s"]);
+        let mut command = under(command, &fake, &place, STUBBORN);
+        let mut child = command.stdin(side()).stdout(side()).stderr(side()).spawn().unwrap();
+        all_write(&place);
+        let tool = pid(&place, "tool");
+        match signal {
+            None => keys.write_all(b"\x1a").unwrap(),
+            Some(signal) => kill_process_group(tool, signal).unwrap(),
+        }
+        let stopped = SystemTime::now();
+        // The third has a session of its own, and none of these signals reaches it.
+        let all = ["one.pid", "two.pid", "three.pid"];
+        eventually("all are gone", || all.iter().all(|file| !runs(pid(&place, file))));
+        written_by(&place, stopped + TTL);
+        let _killed = kill_process_group(tool, Signal::KILL);
+        std::fs::remove_file(place.file("tool")).unwrap();
+        status(&mut child);
+    }
+}
+
+#[test]
+fn an_interrupt_reaches_a_command_in_a_terminal_once() {
+    let (mut keys, path) = terminal();
     let side = || File::options().read(true).write(true).open(&path).unwrap();
     // Ctrl-C, while the standard input is the terminal and while it is not; and another process.
     for (round, from) in ["<&0", "</dev/null", "<&0"].into_iter().enumerate() {
@@ -313,7 +410,7 @@ fn an_interrupt_reaches_a_command_in_a_terminal_once() {
         eventually("it runs", || place.lines("up") == 1);
         match round {
             2 => send(pid(&place, "tool"), Signal::INT),
-            _ => File::from(terminal.try_clone().unwrap()).write_all(b"\x03").unwrap(),
+            _ => keys.write_all(b"\x03").unwrap(),
         }
         assert_eq!(interrupts(&place), 1, "round {round}");
         assert_eq!(status(&mut child).code(), Some(0));

@@ -147,6 +147,7 @@ fn a_result_that_nobody_could_read_is_no_success() {
 
 #[test]
 fn a_signal_takes_a_waiting_call_out_of_its_line() {
+    crate::run::unignore_signals();
     let waits: [(&[&str], _); 2] = [
         (&["lock", "acquire", "l", "--wait", "10m", "--ttl", "10m"], LockAcquireFor::KIND),
         (&["queue", "pop", "q", "--wait", "10m"], QueuePop::KIND),

@@ -29,3 +29,4 @@ mod sim;
 mod spans;
 mod top;
 mod upgrade;
+mod workers;

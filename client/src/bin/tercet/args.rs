@@ -178,12 +178,12 @@ pub enum Lock {
     /// Nothing of the command runs when the lock can be granted to others. If no node confirms the lock, or this process
     /// is stopped or killed, the command and all that it began gets SIGTERM the grace time before the time to
     /// live is over, and SIGKILL when it is; the exit status is 124. It is ended at once, with its grace time, when somebody
-    /// takes the lock away: others may have it by then. What the command leaves running when it
-    /// ends is ended in the same way, before the lock is released. (What another service runs for it, such as a container
-    /// or a cron job, is out of sight.)
+    /// takes the lock away: others may have it by then. Processes that outlive the command, such as
+    /// that of >(...), may finish under the lock within --linger. Then they are ended in the same way, with a warning. (What
+    /// another service runs for it, such as a container or a cron job, is out of sight.)
     ///
     /// With --json a document on the standard error says how it went: lock, fence, exit, the command's status or
-    /// signal, lost, and why.
+    /// signal, lost, why, and leftovers_ended.
     #[command(after_help = "Examples:\n  tercet lock run nightly -- ./backup.sh\n  \
         tercet lock run reports --shared --wait 1m -- sh -c 'echo fence $TERCET_LOCK_FENCE'\n  \
         tercet lock run converters --permits 4 -- ./convert.sh\n  \
@@ -203,11 +203,17 @@ pub enum Lock {
         /// How long the command may take to end before it is killed, at most a third of the time to live
         #[arg(long, default_value = "5s", value_parser = duration)]
         grace: Duration,
+        /// How long processes that outlive the command may take to finish; the lock stays held meanwhile
+        #[arg(long, default_value = "10s", value_parser = duration)]
+        linger: Duration,
+        /// What `tercet lock show` says of this holder, to everybody; without it, the command's file name
+        #[arg(long, value_name = "TEXT")]
+        note: Option<String>,
         /// Let so many run at a time: the name is that of a semaphore with as many permits
         #[arg(long, value_name = "N", conflicts_with_all = ["shared", "at_least"])]
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         permits: Option<u32>,
-        /// Keep others out for so long at least, at most 12h, even if the command ends earlier: it runs once in a period
+        /// Keep others out for so long at least, at most 30d, even if the command ends earlier: it runs once in a period
         #[arg(long, default_value = "0", value_parser = duration, conflicts_with = "shared")]
         at_least: Duration,
         /// What becomes of the command when the lock is lost
@@ -281,7 +287,8 @@ pub enum Lock {
     ///
     /// Who is next in line gets it. The holder goes on until it notices: its next release or write under the lock is refused with
     /// the reason. What runs under `tercet lock run` ends, as its --on-lost says. Of any other make sure that the holder is gone, or that what the lock
-    /// protects refuses old fences. Of those who share a lock the first 64 lose it. The exit status is 3 if nobody held it.
+    /// protects refuses old fences. Of those who share a lock the first 64 lose it. A lock that --at-least keeps closed is
+    /// reopened. The exit status is 3 if it was neither held nor closed.
     #[command(
         after_help = "Examples:\n  tercet lock break jobs/nightly --reason 'web-3 is gone'\n  \
         tercet lock break jobs/nightly --reason 'web-3 is gone' --fence 1042"
@@ -316,7 +323,7 @@ pub enum Lock {
         #[arg(long, conflicts_with_all = ["json", "dot"])]
         svg: bool,
     },
-    /// What `tercet lock run` starts to run the command
+    /// What `tercet lock run` and `tercet queue work` start to run the command
     #[command(hide = true)]
     Keep {
         #[arg(long)]
@@ -327,6 +334,8 @@ pub enum Lock {
         report: i32,
         #[arg(long)]
         grace_ms: u64,
+        #[arg(long)]
+        linger_ms: Option<u64>,
         #[arg(long, value_enum)]
         on_lost: OnLost,
         #[arg(last = true, required = true)]

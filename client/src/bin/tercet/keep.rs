@@ -1,26 +1,41 @@
-//! `tercet lock keep`: what `tercet lock run` starts, and what in turn starts the command. Not for people.
+//! `tercet lock keep`: the supervisor process between `tercet lock run` or `tercet queue work` and their command. Users
+//! do not call it.
 //!
 //! # How it works
-//! It knows until when the lock is surely held, because `lock run` tells it each time that this moves on, and goes by
-//! its own clock from there. So whatever becomes of `lock run` (stopped, killed, cut off), everything below this process
-//! has ended at that moment: it is told to end the grace time before it, and killed at it.
+//! The tool sends a deadline, up to which the lock or the message is surely held, and moves it on after each renewal. The
+//! supervisor enforces it by its own clock, also when the tool is stopped, killed or cut off: every process below it gets
+//! SIGTERM the grace time before the deadline, and SIGKILL at it.
+//!
+//! The command stays in the process group in which the supervisor began, so a terminal's keys reach it. The supervisor then
+//! leaves for a session of its own: Ctrl-Z, `kill -STOP %1` and `kill -9 %1` must not reach it.
 //!
 //! # Invariants
-//! - When it ends, no process is left that the command began, and that is not hidden from `/proc`.
-//! - Nothing below it runs after the moment that it was told last, but for the time that a kill takes.
+//! - Nothing below it runs after the last deadline, but for the time that a kill takes.
+//! - When it ends, no process of the command is left that `/proc` shows, unless [`Terms::linger`] leaves them.
+
+mod handle;
+mod messages;
+
+pub use handle::Supervisor;
+pub use messages::{Ended, Moment, Order, Outcome, Report};
 
 use crate::Done;
 use crate::args::OnLost;
 use crate::output::Failure;
-use crate::signals::heeded;
+use crate::signals::{ENDING, heeded};
 use crate::tree::{self, Reaped};
-use rustix::process::{Pid, Signal, WaitStatus, kill_process};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use rustix::io::{Errno, ioctl_fionread};
+use rustix::process::{Pid, Signal, WaitStatus, kill_process, setsid};
+use signal_hook::consts::{
+    SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGUSR1, SIGUSR2,
+};
 use signal_hook::iterator::Signals;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Read, Write};
+use std::io::ErrorKind;
 use std::process::{Command, ExitCode};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -33,116 +48,29 @@ const EVENTS_MAX: usize = 64;
 /// The signals that a command may be sent through `lock run`.
 pub const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
-/// A moment of the clock that also passes while the machine sleeps, in nanoseconds.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Moment(pub u64);
+/// The signals of job control. They may come before the supervisor has left the command's process group.
+const STOPPING: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
-impl Moment {
-    pub fn now() -> Moment {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        let (seconds, nanos) = (t.tv_sec.unsigned_abs(), t.tv_nsec.unsigned_abs());
-        Moment(seconds * 1_000_000_000 + nanos)
-    }
-
-    pub fn after(self, time: Duration) -> Moment {
-        Moment(self.0.saturating_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)))
-    }
-
-    fn before(self, time: Duration) -> Moment {
-        Moment(self.0.saturating_sub(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)))
-    }
-
-    fn since(self, earlier: Moment) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(earlier.0))
-    }
-}
-
-/// What `lock run` tells: two numbers of eight bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Order {
-    /// The lock is surely held until then.
-    Held(Moment),
-    /// Send this signal to the command.
-    Signal(i32),
-}
-
-impl Order {
-    pub fn send(self, to: &mut impl Write) -> std::io::Result<()> {
-        let (what, value) = match self {
-            Order::Held(until) => (0, until.0),
-            Order::Signal(signal) => (1, u64::from(signal.unsigned_abs())),
-        };
-        to.write_all(&pair(what, value))
-    }
-
-    fn read(from: &mut impl Read) -> Option<Order> {
-        let (what, value) = read_pair(from)?;
-        match what {
-            0 => Some(Order::Held(Moment(value))),
-            _ => Some(Order::Signal(i32::try_from(value).ok()?)),
-        }
-    }
-}
-
-/// What is told back, last of all: two numbers of eight bytes, the first with a sign for a lost lock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Report {
-    /// The command can't be started: the system's error number.
-    NotRun(i32),
-    /// It ended by itself or was ended.
-    Ended { how: Ended, lost: bool },
-}
-
-/// How the command ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ended {
-    Status(i32),
-    Signal(i32),
-}
-
-impl Report {
-    fn send(self, to: &mut impl Write) -> std::io::Result<()> {
-        let (what, value) = match self {
-            Report::NotRun(error) => (0, error),
-            Report::Ended { how: Ended::Status(status), lost } => (1 + 2 * u64::from(lost), status),
-            Report::Ended { how: Ended::Signal(signal), lost } => (2 + 2 * u64::from(lost), signal),
-        };
-        to.write_all(&pair(what, u64::from(value.unsigned_abs())))
-    }
-
-    pub fn read(from: &mut impl Read) -> Option<Report> {
-        let (what, value) = read_pair(from)?;
-        let value = i32::try_from(value).ok()?;
-        Some(match what {
-            0 => Report::NotRun(value),
-            1 | 3 => Report::Ended { how: Ended::Status(value), lost: what == 3 },
-            _ => Report::Ended { how: Ended::Signal(value), lost: what == 4 },
-        })
-    }
-}
-
-fn pair(first: u64, second: u64) -> [u8; 16] {
-    let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&first.to_le_bytes());
-    bytes[8..].copy_from_slice(&second.to_le_bytes());
-    bytes
-}
-
-fn read_pair(from: &mut impl Read) -> Option<(u64, u64)> {
-    let (mut first, mut second) = ([0; 8], [0; 8]);
-    from.read_exact(&mut first).and_then(|()| from.read_exact(&mut second)).ok()?;
-    Some((u64::from_le_bytes(first), u64::from_le_bytes(second)))
+/// How a command is ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    /// The time from SIGTERM to SIGKILL.
+    pub grace: Duration,
+    pub on_lost: OnLost,
+    /// How long processes may outlive the command before they are ended. None: they are left running if the command exits, and
+    /// ended at once if a signal ends it.
+    pub linger: Option<Duration>,
 }
 
 enum Event {
     Order(Order),
-    /// `lock run` has ended.
+    /// The tool has ended.
     Left,
     /// Some child has ended, or a signal came that is for the command alone.
     Look,
 }
 
-/// The pipes to `lock run`, as it has them open: process and file descriptors.
+/// The pipes to the tool, as it has them open: process and file descriptors.
 #[derive(Clone, Copy, Debug)]
 pub struct Pipes {
     pub process: u32,
@@ -151,28 +79,31 @@ pub struct Pipes {
 }
 
 /// Runs the command, and sees that it ends in time.
-pub fn keep(pipes: Pipes, (grace, on_lost): (Duration, OnLost), command: &[OsString]) -> Done {
+pub fn keep(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
     let path = |fd: i32| format!("/proc/{}/fd/{fd}", pipes.process);
     let mut orders = File::open(path(pipes.orders))?;
     let mut report = OpenOptions::new().write(true).open(path(pipes.report))?;
     tree::adopt()?;
     let (events, inbox) = sync_channel(EVENTS_MAX);
-    watch_signals(events.clone())?;
-    let Some(Order::Held(until)) = Order::read(&mut orders) else {
+    let signalled = watch_signals(events.clone())?;
+    let Some(until) = newest_deadline(&mut orders, &events) else {
         return Ok(ExitCode::FAILURE);
     };
     watch_orders(orders, events);
-    let told = match Command::new(&command[0]).args(&command[1..]).spawn() {
-        Err(error) => Report::NotRun(error.raw_os_error().unwrap_or(match error.kind() {
-            ErrorKind::NotFound => rustix::io::Errno::NOENT.raw_os_error(),
-            _ => rustix::io::Errno::INVAL.raw_os_error(),
-        })),
+    // This process may have been stopped since the tool started it.
+    let started = match terms.on_lost != OnLost::Warn && Moment::now() >= until {
+        true => Err(Report::NotStarted),
+        false => start(command),
+    };
+    let told = match started {
+        Err(report) => report,
         Ok(child) => {
-            let child = Pid::from_child(&child);
-            let (ending, ended, lost) = (None, None, false);
-            let mut keeper = Keeper { child, until, grace, on_lost, ending, ended, lost };
+            let (ending, ended, lost, leftovers_ended) = (None, None, false, false);
+            let mut keeper = Keeper { child, until, terms, ending, ended, lost, leftovers_ended };
             let how = keeper.attend(&inbox)?;
-            Report::Ended { how, lost: keeper.lost }
+            let Keeper { lost, leftovers_ended, .. } = keeper;
+            let signalled = signalled.load(Ordering::SeqCst);
+            Report::Ran(Outcome { how, lost, leftovers_ended, signalled })
         }
     };
     // Where nobody listens any more it is not missed.
@@ -180,18 +111,40 @@ pub fn keep(pipes: Pipes, (grace, on_lost): (Duration, OnLost), command: &[OsStr
     Ok(ExitCode::SUCCESS)
 }
 
+/// Waits for the first deadline, and reads the orders that came since. None: the tool has ended.
+fn newest_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Moment> {
+    let mut until = None;
+    while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
+        match Order::read(orders)? {
+            Order::Held(newer) => until = Some(newer),
+            // Nobody reads the events yet. When they are full, this signal repeats an earlier one.
+            other => drop(events.try_send(Event::Order(other))),
+        }
+    }
+    until
+}
+
+fn start(command: &[OsString]) -> Result<Pid, Report> {
+    let child = Command::new(&command[0]).args(&command[1..]).spawn().map_err(|error| {
+        let other = if error.kind() == ErrorKind::NotFound { Errno::NOENT } else { Errno::INVAL };
+        Report::CannotRun(error.raw_os_error().unwrap_or(other.raw_os_error()))
+    })?;
+    // It fails only for the leader of a process group, which is outside the tool's group already.
+    let _leads_a_group = setsid();
+    Ok(Pid::from_child(&child))
+}
+
 struct Keeper {
     child: Pid,
     /// Until when the lock is surely held.
     until: Moment,
-    grace: Duration,
-    on_lost: OnLost,
+    terms: Terms,
     /// Since when everything is told to end.
     ending: Option<Moment>,
-    /// How the command itself ended; what it began may go on.
-    ended: Option<Ended>,
-    /// It was told to end, or ran, when the lock was not surely held.
+    /// How and when the command itself ended; what it began may go on.
+    ended: Option<(Ended, Moment)>,
     lost: bool,
+    leftovers_ended: bool,
 }
 
 impl Keeper {
@@ -200,15 +153,16 @@ impl Keeper {
         loop {
             let is_empty = self.reap()?;
             let now = Moment::now();
-            if is_empty {
+            if is_empty || self.leaves_the_rest() {
                 self.lost |= now > self.until;
-                return Ok(self.ended.expect("the command is one of those that were reaped"));
+                return Ok(self.ended.expect("the command is one of those that were reaped").0);
             }
             // The clock by which it waits stands still while the machine sleeps; the lock's does not.
             let wait = self.end_in_time(now)?.min(LOOK_MAX);
             match inbox.recv_timeout(wait) {
                 Ok(Event::Order(Order::Held(until))) => self.until = until,
                 Ok(Event::Order(Order::Signal(signal))) => self.pass_on(signal)?,
+                Ok(Event::Order(Order::StopLingering)) => self.terms.linger = Some(Duration::ZERO),
                 Ok(Event::Left) => self.begin_end(Moment::now())?,
                 Ok(Event::Look) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
@@ -223,9 +177,7 @@ impl Keeper {
         loop {
             match tree::reap()? {
                 Reaped::One(pid, status) if pid == self.child => {
-                    self.ended = Some(how_of(status));
-                    // What it leaves behind has nothing to do any more.
-                    self.begin_end(Moment::now())?;
+                    self.ended = Some((how_of(status), Moment::now()));
                 }
                 Reaped::One(..) => {}
                 Reaped::None => return Ok(false),
@@ -234,22 +186,32 @@ impl Keeper {
         }
     }
 
+    /// Whether the command has exited, and the processes that outlive it are to be left running.
+    fn leaves_the_rest(&self) -> bool {
+        let has_exited = matches!(self.ended, Some((Ended::Status(_), _)));
+        has_exited && self.ending.is_none() && self.terms.linger.is_none()
+    }
+
     /// Ends everything as far as it is time to; says when to look again.
     fn end_in_time(&mut self, now: Moment) -> Result<Duration, Failure> {
-        let soften = match self.on_lost {
-            OnLost::Term => self.until.before(self.grace),
+        let Terms { grace, on_lost, linger } = self.terms;
+        let soften = match on_lost {
+            OnLost::Term => self.until.before(grace),
             OnLost::Kill => self.until,
-            OnLost::Warn => Moment(u64::MAX),
+            OnLost::Warn => Moment::NEVER,
         };
         if now >= soften {
-            self.lost |= self.ended.is_none();
+            self.lost |= self.ended.is_none() || self.ending.is_none();
             self.begin_end(now)?;
         }
-        let Some(since) = self.ending else { return Ok(soften.since(now)) };
-        let kill_at = match self.on_lost {
-            OnLost::Term | OnLost::Kill => self.until.min(since.after(self.grace)),
-            OnLost::Warn => since.after(self.grace),
-        };
+        let lingers =
+            self.ended.map_or(Moment::NEVER, |(_, at)| at.after(linger.unwrap_or_default()));
+        if now >= lingers && self.ending.is_none() {
+            self.leftovers_ended = true;
+            self.begin_end(now)?;
+        }
+        let Some(since) = self.ending else { return Ok(soften.min(lingers).since(now)) };
+        let kill_at = self.kill_at(since);
         if now < kill_at {
             return Ok(kill_at.since(now));
         }
@@ -258,11 +220,24 @@ impl Keeper {
         Ok(LOOK)
     }
 
-    /// Tells everything to end, once.
+    /// When processes are killed that were told to end at `since`.
+    fn kill_at(&self, since: Moment) -> Moment {
+        match self.terms.on_lost {
+            OnLost::Term | OnLost::Kill => self.until.min(since.after(self.terms.grace)),
+            OnLost::Warn => since.after(self.terms.grace),
+        }
+    }
+
+    /// Tells everything to end, once. Without time for that, nothing is told: a handler of SIGTERM could report success.
     fn begin_end(&mut self, now: Moment) -> Result<(), Failure> {
-        if self.ending.is_none() {
-            self.ending = Some(now);
+        if self.ending.is_some() {
+            return Ok(());
+        }
+        self.ending = Some(now);
+        if now < self.kill_at(now) {
             tree::signal_all(Signal::TERM)?;
+            // A process that Ctrl-Z stopped needs this to use its grace time.
+            tree::signal_all(Signal::CONT)?;
         }
         Ok(())
     }
@@ -270,7 +245,7 @@ impl Keeper {
     /// Sends on what `lock run` was sent: what ends a process to all, anything else to the command.
     fn pass_on(&mut self, signal: i32) -> Result<(), Failure> {
         let Some(named) = Signal::from_named_raw(signal) else { return Ok(()) };
-        if crate::signals::ENDING.contains(&signal) {
+        if ENDING.contains(&signal) {
             return Ok(tree::signal_all(named)?);
         }
         if self.ended.is_none() {
@@ -289,9 +264,14 @@ fn how_of(status: WaitStatus) -> Ended {
 }
 
 /// Hears the signals and does nothing: a terminal sends them to the command itself, and what `lock run` was sent it
-/// passes on. They are not blocked or ignored, since the command would inherit that.
-fn watch_signals(events: SyncSender<Event>) -> Result<(), Failure> {
-    let mut heard = heeded(&PASSED_ON)?;
+/// passes on. They are not blocked or ignored, since the command would inherit that. The flag is set by those that end
+/// processes.
+fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> {
+    let mut heard = heeded(&[&PASSED_ON[..], &STOPPING[..]].concat())?;
+    let signalled = Arc::new(AtomicBool::new(false));
+    for signal in heard.iter().filter(|signal| ENDING.contains(signal)) {
+        signal_hook::flag::register(*signal, Arc::clone(&signalled))?;
+    }
     heard.push(SIGCHLD);
     let mut signals = Signals::new(heard)?;
     std::thread::spawn(move || {
@@ -301,7 +281,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result<(), Failure> {
             }
         }
     });
-    Ok(())
+    Ok(signalled)
 }
 
 fn watch_orders(mut orders: File, events: SyncSender<Event>) {

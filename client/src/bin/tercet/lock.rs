@@ -36,17 +36,21 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
         Lock::Graph { dot, svg } => graph::graph(common, graph::Form::of(dot, svg), output),
         #[rustfmt::skip]
         Lock::Run {
-            name, wait, shared, ttl, grace, permits, at_least, on_lost, conflict_exit_code, command,
+            name, wait, shared, ttl, grace, linger, permits, at_least, on_lost, conflict_exit_code,
+            note, command,
         } => {
             let (share, conflict) = (Share::of(shared), conflict_exit_code);
+            let note = note.unwrap_or_else(|| run::note_of(&command));
             let under = run::Under {
-                name, wait, share, permits, at_least, ttl, grace, on_lost, conflict,
+                name, wait, share, permits, at_least, ttl, grace, linger, on_lost, conflict, note,
             };
             run::run(common, &under, &command, output)
         }
-        Lock::Keep { process, orders, report, grace_ms, on_lost, command } => {
+        Lock::Keep { process, orders, report, grace_ms, linger_ms, on_lost, command } => {
             let pipes = keep::Pipes { process, orders, report };
-            keep::keep(pipes, (Duration::from_millis(grace_ms), on_lost), &command)
+            let (grace, linger) =
+                (Duration::from_millis(grace_ms), linger_ms.map(Duration::from_millis));
+            keep::keep(pipes, keep::Terms { grace, on_lost, linger }, &command)
         }
     }
 }

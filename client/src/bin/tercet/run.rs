@@ -11,14 +11,11 @@
 
 use crate::Done;
 use crate::args::{Common, OnLost};
-use crate::keep::{Ended, Moment, Order, PASSED_ON, Report};
+use crate::keep::{Ended, Moment, Order, Outcome, PASSED_ON, Report, Supervisor, Terms};
 use crate::lock::Share;
 use crate::output::{Failure, Output, exit, name};
-use crate::signals::{CLOSE_MAX, heeded};
-use crate::tree::{self, Reaped};
-use clap::ValueEnum;
+use crate::signals::{CLOSE_MAX, ENDING, heeded};
 use client::{Client, Code, Error, LockGuard, Pending};
-use rustix::process::Signal;
 use serde_json::json;
 use signal_hook::consts::SIGCHLD;
 use signal_hook::iterator::SignalsInfo;
@@ -26,23 +23,22 @@ use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::{Cause, Origin};
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{PipeReader, PipeWriter, pipe};
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, ExitCode};
+use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 /// How often the lock is looked at while nothing happens.
 const LOOK: Duration = Duration::from_millis(50);
-/// By how much the lock has to be held longer for that to be told.
-const TOLD_MIN: Duration = Duration::from_millis(20);
+/// The pause before a wait goes on in a new session.
+const REJOIN_PAUSE: Duration = Duration::from_millis(100);
 /// Events on their way: each of the signals once, the grant, and its loss. More of them wait where they arise.
 const EVENTS_MAX: usize = 9;
 
 /// Under what the command runs.
+#[derive(Clone)]
 pub struct Under {
     pub name: OsString,
     pub wait: Duration,
@@ -52,9 +48,18 @@ pub struct Under {
     pub at_least: Duration,
     pub ttl: Duration,
     pub grace: Duration,
+    /// How long processes may outlive the command.
+    pub linger: Duration,
     pub on_lost: OnLost,
     /// The exit status if others have the lock.
     pub conflict: Option<u8>,
+    /// Shown to everybody who looks at the lock.
+    pub note: String,
+}
+
+/// The default note: the program's file name. Its arguments may hold passwords.
+pub fn note_of(command: &[OsString]) -> String {
+    Path::new(&command[0]).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 impl Under {
@@ -64,16 +69,35 @@ impl Under {
         self.grace.min(self.ttl / 3)
     }
 
-    /// Asks for the lock. The note says what runs.
-    fn acquire(&self, client: &Client, command: &[OsString]) -> Pending<LockGuard> {
-        let words: Vec<_> = command.iter().map(|word| word.to_string_lossy()).collect();
-        let (name, note) = (self.name.as_bytes(), words.join(" "));
+    fn ask(&self, client: &Client, wait: Duration) -> Pending<LockGuard> {
+        let name = self.name.as_bytes();
         match self.permits {
-            Some(permits) => client.semaphore(name, permits).wait(self.wait).note(note).acquire(),
+            Some(permits) => client.semaphore(name, permits).wait(wait).note(&self.note).acquire(),
             None => {
                 let lock = self.share.apply(client.lock(name)).hold_at_least(self.at_least);
-                lock.wait(self.wait).note(note).acquire()
+                lock.wait(wait).note(&self.note).acquire()
             }
+        }
+    }
+
+    /// Waits for the lock. An outage longer than the time to live ends the session, and with it the place in the wait queue:
+    /// then it joins the queue again, for the rest of its time.
+    fn acquire(&self, client: &Client) -> Result<LockGuard, Error> {
+        let (until, mut wait) = (Moment::now().after(self.wait), self.wait);
+        loop {
+            let session = client.session();
+            let result = self.ask(client, wait).wait();
+            let is_cut_off = match &result {
+                Ok(guard) => guard.lost().is_some(),
+                Err(Error::Refused { .. }) => false,
+                Err(_) => client.session() != session,
+            };
+            wait = until.since(Moment::now()).saturating_sub(REJOIN_PAUSE);
+            if !is_cut_off || wait.is_zero() {
+                return result;
+            }
+            drop(result);
+            std::thread::sleep(REJOIN_PAUSE);
         }
     }
 
@@ -97,16 +121,20 @@ enum Event {
 pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output) -> Done {
     let (events, inbox) = sync_channel(EVENTS_MAX);
     watch_signals(events.clone())?;
-    // Before the lock: one that is held for a time at least would be closed for nothing.
+    // Before the lock: a typing error should not have to wait for it.
     if !is_found(&command[0]) {
         return Err(cannot_run(&command[0], rustix::io::Errno::NOENT.raw_os_error()));
     }
     let client = common.config(under.ttl).connect()?;
-    let (pending, told) = (under.acquire(&client, command), events.clone());
-    std::thread::spawn(move || told.send(Event::Granted(pending.wait())));
+    let (asks, asked, told) = (client.clone(), under.clone(), events.clone());
+    std::thread::spawn(move || told.send(Event::Granted(asked.acquire(&asks))));
     let guard = loop {
         match inbox.recv() {
-            Ok(Event::Granted(guard)) => break guard.map_err(|error| under.not_acquired(error))?,
+            Ok(Event::Granted(Ok(guard))) => break guard,
+            Ok(Event::Granted(Err(error))) => {
+                client.close_within(CLOSE_MAX);
+                return Err(under.not_acquired(error));
+            }
             Ok(Event::Signal(Origin { signal: SIGCHLD, .. }) | Event::Lost) => {}
             Ok(Event::Signal(Origin { signal, .. })) => {
                 client.close_within(CLOSE_MAX);
@@ -116,22 +144,22 @@ pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output
         }
     };
     // This process may have stood still while the answer waited for it.
-    if let Some(why) = guard.lost() {
-        drop(guard);
-        client.close_within(CLOSE_MAX);
-        return Err(Failure::Other(exit::LOST, format!("the command was not started: {why}")));
+    if guard.lost().is_some() {
+        return Err(give_up(client, under, not_started(&guard), guard));
     }
     let (fence, lost) = (guard.fence(), guard.until_lost());
     std::thread::spawn(move || lost.wait().map(|_| events.send(Event::Lost)));
-    let kept = Kept::start(under, command, &guard)?.attend(&guard, &inbox)?;
-    let (how, lost) = match kept {
-        Some(Report::NotRun(error)) => return Err(cannot_run(&command[0], error)),
-        Some(Report::Ended { how, lost }) => (Some(how), lost),
-        None => (None, true),
+    let outcome = match supervise(under, command, &guard, &inbox)? {
+        Some(Report::Ran(outcome)) => Some(outcome),
+        Some(Report::NotStarted) => return Err(give_up(client, under, not_started(&guard), guard)),
+        Some(Report::CannotRun(error)) => {
+            return Err(give_up(client, under, cannot_run(&command[0], error), guard));
+        }
+        None => None,
     };
-    let why = lost.then(|| match guard.lost() {
+    let why = outcome.is_none_or(|outcome| outcome.lost).then(|| match guard.lost() {
         Some(error) => error.to_string(),
-        None if how.is_none() => String::from("what watched over the command was killed"),
+        None if outcome.is_none() => String::from("what watched over the command was killed"),
         None => String::from("no heartbeat was confirmed in time"),
     });
     let (was_held, told) = (guard.is_valid(), guard.lost());
@@ -141,7 +169,23 @@ pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output
     let taken = told.or(released.err().filter(|_| was_held));
     let taken = taken.filter(|error| matches!(error, Error::Refused { .. }));
     let why = why.or(taken.map(|error| error.to_string()));
-    tell(output, under, fence, how, why.as_deref())
+    tell(output, under, fence, outcome, why.as_deref())
+}
+
+/// Releases the lock of a command that never started, without its minimum hold time: the job is still to be done.
+fn give_up(client: Client, under: &Under, failure: Failure, guard: LockGuard) -> Failure {
+    if !under.at_least.is_zero() && guard.is_valid() {
+        // A downgrade gives up the hold time. Closing the session releases the lock, however this ends.
+        drop(guard.downgrade().wait());
+    }
+    client.close_within(CLOSE_MAX);
+    failure
+}
+
+fn not_started(guard: &LockGuard) -> Failure {
+    let other = "a signal came first, or no heartbeat was confirmed in time";
+    let why = guard.lost().map_or(String::from(other), |error| error.to_string());
+    Failure::Other(exit::LOST, format!("the command was not started: {why}"))
 }
 
 /// Says how it went, in a document or in words, and gives the exit status.
@@ -149,9 +193,19 @@ fn tell(
     output: &Output,
     under: &Under,
     fence: u64,
-    how: Option<Ended>,
+    outcome: Option<Outcome>,
     lost: Option<&str>,
 ) -> Done {
+    let how = outcome.map(|outcome| outcome.how);
+    let leftovers_ended = outcome.is_some_and(|outcome| outcome.leftovers_ended);
+    if leftovers_ended {
+        // The command's exit status is kept, whether or not this can be written.
+        let _unread = output.note(&format!(
+            "tercet: warning: processes that the command left running were terminated, so their output may be \
+             incomplete. Wait for them in the command, or raise --linger (now {:?})",
+            under.linger
+        ));
+    }
     let stopped = lost.is_some() && under.on_lost != OnLost::Warn;
     let status = match how {
         _ if stopped => exit::LOST,
@@ -168,6 +222,7 @@ fn tell(
             "signal": match how { Some(Ended::Signal(signal)) => Some(signal), _ => None },
             "lost": lost.is_some(),
             "why": lost,
+            "leftovers_ended": leftovers_ended,
         }));
     } else if let Some(why) = lost.filter(|_| !stopped) {
         output.note(&format!("tercet: warning: the lock was lost while the command ran: {why}"))?;
@@ -177,121 +232,56 @@ fn tell(
     Ok(ExitCode::from(status))
 }
 
-/// The process between, and what it is told and tells.
-struct Kept {
-    process: Child,
-    orders: PipeWriter,
-    /// The other ends, which it opens by these.
-    _ends: (PipeReader, PipeWriter),
-    report: PipeReader,
-    /// Up to when the lock is held, as it was told last.
-    told: Option<Moment>,
-    /// By how much earlier than the lock ends it has to be done: a kill takes a moment, too.
-    margin: Duration,
-    /// How long the command has to end once somebody took the lock away.
-    farewell: Duration,
-    taken: bool,
-}
-
-impl Kept {
-    fn start(under: &Under, command: &[OsString], guard: &LockGuard) -> Result<Kept, Failure> {
-        // Its orphans come here, if it is killed.
-        tree::adopt()?;
-        let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
-        let grace_ms = under.grace().as_millis().to_string();
-        let mut keeper = Command::new("/proc/self/exe");
-        keeper.arg0("tercet").args(["lock", "keep", "--grace-ms", &grace_ms]);
-        let on_lost = under.on_lost.to_possible_value().expect("no value is left out");
-        keeper.args(["--on-lost", on_lost.get_name()]);
-        keeper.args(["--process", &std::process::id().to_string()]);
-        keeper.args(["--orders", &ordered.as_raw_fd().to_string()]);
-        keeper.args(["--report", &reported.as_raw_fd().to_string(), "--"]).args(command);
-        keeper.env("TERCET_LOCK_NAME", &under.name);
-        keeper.env("TERCET_LOCK_FENCE", guard.fence().to_string());
+/// Runs the command under a supervisor: passes signals on, and keeps its deadline at the lock's. None: the supervisor was
+/// killed.
+fn supervise(
+    under: &Under,
+    command: &[OsString],
+    guard: &LockGuard,
+    inbox: &Receiver<Event>,
+) -> Result<Option<Report>, Failure> {
+    let terms = Terms { grace: under.grace(), on_lost: under.on_lost, linger: Some(under.linger) };
+    let mut supervisor = Supervisor::start(terms, command, |process| {
+        process.env("TERCET_LOCK_NAME", &under.name);
+        process.env("TERCET_LOCK_FENCE", guard.fence().to_string());
         if File::open("/dev/tty").is_err() {
-            keeper.process_group(0);
+            process.process_group(0);
         }
-        let process = keeper.spawn()?;
-        let (told, margin, taken) = (None, under.ttl / 20, false);
-        let farewell = match under.on_lost {
-            OnLost::Term => under.grace(),
-            OnLost::Kill | OnLost::Warn => Duration::ZERO,
-        };
-        let ends = (ordered, reported);
-        #[rustfmt::skip]
-        let mut kept = Kept { process, orders, _ends: ends, report, told, margin, farewell, taken };
-        kept.tell_held(guard);
-        Ok(kept)
-    }
-
-    /// Passes signals on and says how long the lock is held, until the process between ends. Nothing comes of one that
-    /// was killed.
-    fn attend(
-        mut self,
-        guard: &LockGuard,
-        inbox: &Receiver<Event>,
-    ) -> Result<Option<Report>, Failure> {
-        while self.process.try_wait()?.is_none() {
-            self.tell_held(guard);
-            match inbox.recv_timeout(LOOK) {
-                Ok(Event::Signal(origin)) if is_to_pass_on(&origin) => {
-                    self.order(Order::Signal(origin.signal));
+    })?;
+    while !supervisor.has_ended()? {
+        move_deadline(&mut supervisor, under, guard);
+        match inbox.recv_timeout(LOOK) {
+            Ok(Event::Signal(origin)) => {
+                if is_to_pass_on(&origin) {
+                    supervisor.order(Order::Signal(origin.signal));
                 }
-                Ok(_) | Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
-                    unreachable!("the signals' thread keeps its sender")
+                if ENDING.contains(&origin.signal) {
+                    supervisor.order(Order::StopLingering);
                 }
             }
-        }
-        let Kept { _ends: ends, mut report, .. } = self;
-        drop(ends);
-        let report = Report::read(&mut report);
-        if report.is_none() {
-            end_orphans()?;
-        }
-        Ok(report)
-    }
-
-    /// The lock is somebody else's: nothing is left to wait for but the command's end.
-    fn tell_taken(&mut self) {
-        self.taken = true;
-        self.order(Order::Held(Moment::now().after(self.farewell)));
-    }
-
-    fn tell_held(&mut self, guard: &LockGuard) {
-        if self.taken {
-            return;
-        }
-        if let Some(Error::Refused { .. }) = guard.lost() {
-            return self.tell_taken();
-        }
-        // In this order: between the two a moment may pass, or an hour.
-        let now = Moment::now();
-        let until = match guard.remaining() {
-            Duration::ZERO => self.told.map_or(now, |told| told.min(now)),
-            remaining => now.after(remaining.saturating_sub(self.margin)),
-        };
-        if self.told.is_none_or(|told| until > told.after(TOLD_MIN) || until < told) {
-            self.told = Some(until);
-            self.order(Order::Held(until));
+            Ok(_) | Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => {
+                unreachable!("the signals' thread keeps its sender")
+            }
         }
     }
-
-    fn order(&mut self, order: Order) {
-        // One that has ended is noticed by its end.
-        let _unheard = order.send(&mut self.orders);
-    }
+    supervisor.finish()
 }
 
-/// Kills what a killed keeper left.
-fn end_orphans() -> Result<(), Failure> {
-    loop {
-        tree::signal_all(Signal::KILL)?;
-        match tree::reap()? {
-            Reaped::Empty => return Ok(()),
-            Reaped::One(..) => {}
-            Reaped::None => std::thread::sleep(Duration::from_millis(5)),
-        }
+fn move_deadline(supervisor: &mut Supervisor, under: &Under, guard: &LockGuard) {
+    if let Some(Error::Refused { .. }) = guard.lost() {
+        // The lock was revoked, and may be somebody else's already.
+        return supervisor.revoke(match under.on_lost {
+            OnLost::Term => under.grace(),
+            OnLost::Kill | OnLost::Warn => Duration::ZERO,
+        });
+    }
+    // In this order: between the two a moment may pass, or an hour.
+    let now = Moment::now();
+    match guard.remaining() {
+        Duration::ZERO => supervisor.hold_until(Moment::PAST),
+        // The margin is the time that a kill may take.
+        remaining => supervisor.hold_until(now.after(remaining).before(under.ttl / 20)),
     }
 }
 

@@ -16,13 +16,8 @@ pub fn adopt() -> io::Result<()> {
 
 /// Sends a signal to every process below this one.
 pub fn signal_all(signal: Signal) -> io::Result<()> {
-    signal_below(getpid(), signal)
-}
-
-/// Sends a signal to every process below one.
-pub fn signal_below(top: Pid, signal: Signal) -> io::Result<()> {
     let parents = parents()?;
-    let mut above = BTreeSet::from([top.as_raw_pid()]);
+    let mut above = BTreeSet::from([getpid().as_raw_pid()]);
     // Numbers say nothing of who came first: look until none is new.
     loop {
         let is_new = |(pid, up): &(&i32, &i32)| above.contains(*up) && !above.contains(*pid);

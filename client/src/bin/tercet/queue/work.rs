@@ -1,19 +1,24 @@
 //! `tercet queue work`: a command for each message.
+//!
+//! Each command runs under a supervisor (`keep`), which kills it before the message can be delivered again, also when this
+//! process is stopped or killed.
 
 use super::shown::{about, id_of};
 use super::topic;
+use crate::args::OnLost;
 use crate::args::queue::Work;
+use crate::keep::{Ended, Moment, Outcome, Report, Supervisor, Terms};
 use crate::output::{Failure, Output, exit};
 use crate::signals::{ENDING, heeded};
 use crate::tree::{self, Reaped};
 use client::topic::{Consume, Received, Verdict};
 use client::{Client, Error};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use signal_hook::iterator::Signals;
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::pin::Pin;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -21,6 +26,8 @@ use std::time::{Duration, Instant};
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How often a delivery is extended within its visibility.
 const EXTENSIONS: u32 = 3;
+/// A command whose delivery is lost is killed without a grace time.
+const TERMS: Terms = Terms { grace: Duration::ZERO, on_lost: OnLost::Kill, linger: None };
 
 /// The signals that end the work.
 struct Stops {
@@ -42,7 +49,6 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
     let (mut left, mut busy_at, mut trouble) =
         (work.count.unwrap_or(u64::MAX), Instant::now(), None);
     let mut unsettled = None;
-    tree::adopt()?;
     while left > 0 && stops.count() == 0 {
         let message = consumer.next(LOOK_EVERY).wait()?;
         if let Some(error) = consumer.take_trouble() {
@@ -73,18 +79,27 @@ fn handle(
     stops: &mut Stops,
     output: &Output,
 ) -> Result<Option<Error>, Failure> {
-    let child = match start(work, message) {
-        Ok(child) => child,
-        Err(why) => {
-            message.give_back().wait()?;
-            let status =
-                if why.kind() == ErrorKind::NotFound { exit::NOT_FOUND } else { exit::CANNOT_RUN };
-            return Err(Failure::Other(status, format!("{}: {why}", work.command[0].display())));
-        }
+    let report = match start(work, message) {
+        Ok(supervisor) => attend(supervisor, message, work.visibility, stops)?,
+        Err(why) => return Err(cannot_run(work, message, &why)),
     };
-    let status = attend(child, message, work.visibility, stops)?;
     while let Reaped::One(..) = tree::reap()? {}
-    let (verdict, outcome) = match status.success() {
+    let status = match report {
+        Some(Report::Ran(Outcome { how, signalled, .. })) => {
+            // A signal to the command's parent is meant for this process, which may have got it, too.
+            stops.count = stops.count().max(usize::from(signalled));
+            Ok(match how {
+                Ended::Status(status) => ExitStatus::from_raw(status << 8),
+                Ended::Signal(signal) => ExitStatus::from_raw(signal),
+            })
+        }
+        Some(Report::CannotRun(error)) => {
+            return Err(cannot_run(work, message, &io::Error::from_raw_os_error(error)));
+        }
+        Some(Report::NotStarted) => Err("the command was not started in time"),
+        None => Err("the command's supervisor was killed"),
+    };
+    let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
         true => (Verdict::Ack, "acknowledged"),
         // Ctrl-C reaches the command, too. That is not the message's fault.
         false if stops.count() > 0 => (Verdict::GiveBack, "given-back"),
@@ -94,44 +109,53 @@ fn handle(
     let error = unsettled.as_ref().map(Error::to_string);
     let (id, outcome) = (message.id, if error.is_some() { "unsettled" } else { outcome });
     if output.json {
-        let told =
-            json!({ "id": id_of(id), "status": status.code(), "outcome": outcome, "error": error });
+        let status = status.ok().and_then(|status| status.code());
+        let told = json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
         output.report(&about(&work.name, told));
     }
-    output.note(&format!("{id} {outcome} ({})", error.unwrap_or(status.to_string())))?;
+    let status = status.map_or_else(String::from, |status| status.to_string());
+    output.note(&format!("{id} {outcome} ({})", error.unwrap_or(status)))?;
     Ok(unsettled)
 }
 
-fn start(work: &Work, message: &Received) -> io::Result<Child> {
-    let mut child = Command::new(&work.command[0])
-        .args(&work.command[1..])
-        .env("TERCET_QUEUE", &work.name)
-        .env("TERCET_MESSAGE_ID", message.id.to_string())
-        .env("TERCET_MESSAGE_DELIVERY", message.delivery.to_string())
-        .env("TERCET_MESSAGE_GROUP", String::from_utf8_lossy(&message.group).replace('\0', "\\0"))
-        .stdin(Stdio::piped())
-        .spawn()?;
-    let (mut input, payload) = (child.stdin.take().expect("it is piped"), message.payload.clone());
-    // A command need not read its input.
-    std::thread::spawn(move || input.write_all(&payload));
-    Ok(child)
+/// Gives back the message of a command that can't be started.
+fn cannot_run(work: &Work, message: &Received, why: &io::Error) -> Failure {
+    if let Err(error) = message.give_back().wait() {
+        return error.into();
+    }
+    let status = if why.kind() == ErrorKind::NotFound { exit::NOT_FOUND } else { exit::CANNOT_RUN };
+    Failure::Other(status, format!("{}: {why}", work.command[0].display()))
 }
 
-/// Keeps the message hidden until the command has ended. Kills all of that once somebody else may have the message.
+fn start(work: &Work, message: &Received) -> io::Result<Supervisor> {
+    let group = String::from_utf8_lossy(&message.group).replace('\0', "\\0");
+    let mut supervisor = Supervisor::start(TERMS, &work.command, |process| {
+        process
+            .env("TERCET_QUEUE", &work.name)
+            .env("TERCET_MESSAGE_ID", message.id.to_string())
+            .env("TERCET_MESSAGE_DELIVERY", message.delivery.to_string())
+            .env("TERCET_MESSAGE_GROUP", group)
+            .stdin(Stdio::piped());
+    })?;
+    let (mut input, payload) =
+        (supervisor.take_stdin().expect("it is piped"), message.payload.clone());
+    // A command need not read its input.
+    std::thread::spawn(move || input.write_all(&payload));
+    Ok(supervisor)
+}
+
+/// Keeps the message hidden until the command has ended, and the supervisor's deadline at the end of the delivery.
 fn attend(
-    mut child: Child,
+    mut supervisor: Supervisor,
     message: &Received,
     visibility: Duration,
     stops: &mut Stops,
-) -> io::Result<ExitStatus> {
-    let (begun, every) = (Instant::now(), visibility / EXTENSIONS);
+) -> Result<Option<Report>, Failure> {
+    let (begun, every) = (Moment::now(), visibility / EXTENSIONS);
     let (mut extended_at, mut extending) = (begun, None);
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status);
-        }
-        let (now, mut is_lost) = (Instant::now(), message.session_remaining().is_zero());
-        if now >= extended_at + every {
+    while !supervisor.has_ended()? {
+        let (now, mut is_lost) = (Moment::now(), false);
+        if now >= extended_at.after(every) {
             let (asked_at, mut call) =
                 extending.take().unwrap_or_else(|| (now, message.extend(visibility)));
             match Pin::new(&mut call).poll(&mut Context::from_waker(Waker::noop())) {
@@ -143,17 +167,16 @@ fn attend(
                 Poll::Ready(Err(_)) => {}
             }
         }
-        if is_lost || now >= extended_at + visibility || stops.count() > 1 {
-            // Stopped, it starts nothing more. What earlier commands left running is not below it.
-            let pid = Pid::from_child(&child);
-            kill_process(pid, Signal::STOP)?;
-            let below = tree::signal_below(pid, Signal::KILL);
-            child.kill()?;
-            return below.and(child.wait());
+        if is_lost || stops.count() > 1 {
+            supervisor.revoke(Duration::ZERO);
         }
+        // The margin is for a server's faster clock, and for the time that a kill takes.
+        let hidden_until = extended_at.after(visibility - visibility / 10);
+        supervisor.hold_until(hidden_until.min(now.after(message.session_remaining())));
         // A short command is looked at often.
         std::thread::sleep(
-            (begun.elapsed() / 8).min(every / 2).clamp(LOOK_EVERY / 100, LOOK_EVERY),
+            (now.since(begun) / 8).min(every / 2).clamp(LOOK_EVERY / 100, LOOK_EVERY),
         );
     }
+    supervisor.finish()
 }

@@ -1,0 +1,117 @@
+//! The tool's side of a supervisor process: starting it, moving its deadline, and reading its report.
+
+use super::{Moment, Order, Report, Terms};
+use crate::output::Failure;
+use crate::signals::ENDING;
+use crate::tree::{self, Reaped};
+use clap::ValueEnum;
+use rustix::process::Signal;
+use std::ffi::OsString;
+use std::io::{self, PipeReader, PipeWriter, pipe};
+use std::os::fd::AsRawFd;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, ChildStdin, Command};
+use std::time::Duration;
+
+/// By how much a deadline has to move on for the supervisor to be told.
+const TOLD_MIN: Duration = Duration::from_millis(20);
+
+/// A supervisor process that runs one command.
+pub struct Supervisor {
+    process: Child,
+    orders: PipeWriter,
+    report: PipeReader,
+    /// The supervisor's ends of the pipes. It opens them through `/proc`, so the command inherits neither.
+    its_ends: (PipeReader, PipeWriter),
+    /// The deadline that was sent last.
+    told: Option<Moment>,
+    /// The deadline is final.
+    is_revoked: bool,
+}
+
+impl Supervisor {
+    /// Starts it; it starts the command once it has a deadline. The command inherits what `prepare` sets.
+    pub fn start(
+        terms: Terms,
+        command: &[OsString],
+        prepare: impl FnOnce(&mut Command),
+    ) -> io::Result<Supervisor> {
+        // Its orphans come here, if it is killed.
+        tree::adopt()?;
+        let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
+        let mut keeper = Command::new("/proc/self/exe");
+        keeper.arg0("tercet").args(["lock", "keep"]);
+        keeper.args(["--grace-ms", &millis(terms.grace)]);
+        if let Some(linger) = terms.linger {
+            keeper.args(["--linger-ms", &millis(linger)]);
+        }
+        let on_lost = terms.on_lost.to_possible_value().expect("no value is left out");
+        keeper.args(["--on-lost", on_lost.get_name()]);
+        keeper.args(["--process", &std::process::id().to_string()]);
+        keeper.args(["--orders", &ordered.as_raw_fd().to_string()]);
+        keeper.args(["--report", &reported.as_raw_fd().to_string(), "--"]).args(command);
+        prepare(&mut keeper);
+        let (process, its_ends) = (keeper.spawn()?, (ordered, reported));
+        Ok(Supervisor { process, orders, report, its_ends, told: None, is_revoked: false })
+    }
+
+    /// The command's standard input, if it is piped.
+    pub fn take_stdin(&mut self) -> Option<ChildStdin> {
+        self.process.stdin.take()
+    }
+
+    /// Lets the command run until then.
+    pub fn hold_until(&mut self, until: Moment) {
+        let has_moved = self.told.is_none_or(|told| until > told.after(TOLD_MIN) || until < told);
+        if has_moved && !self.is_revoked {
+            self.told = Some(until);
+            self.order(Order::Held(until));
+        }
+    }
+
+    /// Gives the command a last deadline, so long from now.
+    pub fn revoke(&mut self, within: Duration) {
+        if !std::mem::replace(&mut self.is_revoked, true) {
+            self.order(Order::Held(Moment::now().after(within)));
+        }
+    }
+
+    pub fn order(&mut self, order: Order) {
+        // One that has ended is noticed by its end.
+        let _unheard = order.send(&mut self.orders);
+    }
+
+    pub fn has_ended(&mut self) -> io::Result<bool> {
+        Ok(self.process.try_wait()?.is_some())
+    }
+
+    /// Waits for its report. None: it was killed, and so is by now every process below this one.
+    pub fn finish(self) -> Result<Option<Report>, Failure> {
+        let Supervisor { mut process, mut report, its_ends, .. } = self;
+        let status = process.wait()?;
+        drop(its_ends);
+        // It handles these signals from before it starts the command.
+        let was_early = status.signal().is_some_and(|signal| ENDING.contains(&signal));
+        let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
+        if report.is_none() {
+            end_orphans()?;
+        }
+        Ok(report)
+    }
+}
+
+fn millis(time: Duration) -> String {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX).to_string()
+}
+
+/// Kills what a killed supervisor left.
+fn end_orphans() -> Result<(), Failure> {
+    loop {
+        tree::signal_all(Signal::KILL)?;
+        match tree::reap()? {
+            Reaped::Empty => return Ok(()),
+            Reaped::One(..) => {}
+            Reaped::None => std::thread::sleep(Duration::from_millis(5)),
+        }
+    }
+}

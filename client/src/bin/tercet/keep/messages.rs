@@ -1,0 +1,142 @@
+//! Messages between the tool and its supervisor process. Each is two numbers of eight bytes.
+
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+/// A moment of the clock that also passes while the machine sleeps, in nanoseconds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Moment(pub u64);
+
+impl Moment {
+    pub const PAST: Moment = Moment(0);
+    pub const NEVER: Moment = Moment(u64::MAX);
+
+    pub fn now() -> Moment {
+        let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        let (seconds, nanos) = (t.tv_sec.unsigned_abs(), t.tv_nsec.unsigned_abs());
+        Moment(seconds * 1_000_000_000 + nanos)
+    }
+
+    pub fn after(self, time: Duration) -> Moment {
+        Moment(self.0.saturating_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)))
+    }
+
+    pub fn before(self, time: Duration) -> Moment {
+        Moment(self.0.saturating_sub(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)))
+    }
+
+    pub fn since(self, earlier: Moment) -> Duration {
+        Duration::from_nanos(self.0.saturating_sub(earlier.0))
+    }
+}
+
+/// A message from the tool to the supervisor.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// The lock or the message is surely held until then.
+    Held(Moment),
+    /// Send this signal to the command.
+    Signal(i32),
+    /// The user wants it to end: do not wait for processes that outlive the command.
+    StopLingering,
+}
+
+impl Order {
+    pub fn send(self, to: &mut impl Write) -> io::Result<()> {
+        let (what, value) = match self {
+            Order::Held(until) => (0, until.0),
+            Order::Signal(signal) => (1, u64::from(signal.unsigned_abs())),
+            Order::StopLingering => (2, 0),
+        };
+        to.write_all(&pair(what, value))
+    }
+
+    pub fn read(from: &mut impl Read) -> Option<Order> {
+        match read_pair(from)? {
+            (0, until) => Some(Order::Held(Moment(until))),
+            (1, signal) => Some(Order::Signal(i32::try_from(signal).ok()?)),
+            _ => Some(Order::StopLingering),
+        }
+    }
+}
+
+/// The supervisor's only message, sent when it ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Report {
+    /// The command can't be started: the operating system's error number.
+    CannotRun(i32),
+    /// The command was not started: the deadline had passed, or a signal came first.
+    NotStarted,
+    /// The command ran.
+    Ran(Outcome),
+}
+
+/// The result of a command that ran.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Outcome {
+    pub how: Ended,
+    /// It was stopped for the deadline, or ran past it.
+    pub lost: bool,
+    /// Processes that outlived it were terminated.
+    pub leftovers_ended: bool,
+    /// The supervisor received a signal that ends processes, such as the command's `kill $PPID`.
+    pub signalled: bool,
+}
+
+/// How the command ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ended {
+    Status(i32),
+    Signal(i32),
+}
+
+/// Flags in the first number of a report, above its kind.
+const LOST: u64 = 1 << 8;
+const LEFTOVERS_ENDED: u64 = 1 << 9;
+const SIGNALLED: u64 = 1 << 10;
+
+impl Report {
+    pub fn send(self, to: &mut impl Write) -> io::Result<()> {
+        let (what, value) = match self {
+            Report::CannotRun(error) => (0, error),
+            Report::NotStarted => (1, 0),
+            Report::Ran(Outcome { how, lost, leftovers_ended, signalled }) => {
+                let flags = (u64::from(lost) * LOST)
+                    | (u64::from(leftovers_ended) * LEFTOVERS_ENDED)
+                    | (u64::from(signalled) * SIGNALLED);
+                match how {
+                    Ended::Status(status) => (2 | flags, status),
+                    Ended::Signal(signal) => (3 | flags, signal),
+                }
+            }
+        };
+        to.write_all(&pair(what, u64::from(value.unsigned_abs())))
+    }
+
+    pub fn read(from: &mut impl Read) -> Option<Report> {
+        let (what, value) = read_pair(from)?;
+        let value = i32::try_from(value).ok()?;
+        let how = match what & 0xff {
+            0 => return Some(Report::CannotRun(value)),
+            1 => return Some(Report::NotStarted),
+            2 => Ended::Status(value),
+            _ => Ended::Signal(value),
+        };
+        let [lost, leftovers_ended, signalled] =
+            [LOST, LEFTOVERS_ENDED, SIGNALLED].map(|flag| what & flag != 0);
+        Some(Report::Ran(Outcome { how, lost, leftovers_ended, signalled }))
+    }
+}
+
+fn pair(first: u64, second: u64) -> [u8; 16] {
+    let mut bytes = [0; 16];
+    bytes[..8].copy_from_slice(&first.to_le_bytes());
+    bytes[8..].copy_from_slice(&second.to_le_bytes());
+    bytes
+}
+
+fn read_pair(from: &mut impl Read) -> Option<(u64, u64)> {
+    let (mut first, mut second) = ([0; 8], [0; 8]);
+    from.read_exact(&mut first).and_then(|()| from.read_exact(&mut second)).ok()?;
+    Some((u64::from_le_bytes(first), u64::from_le_bytes(second)))
+}
