@@ -6,7 +6,7 @@ use crate::core::Freshness;
 use crate::error::Error;
 use crate::fill::{self, Filled, Meanwhile};
 use crate::handle::Handle;
-use crate::lines::{List, Watch};
+use crate::lines::{List, Position, Watch};
 use crate::lock::LockGuard;
 use crate::namespaces::Namespaces;
 use crate::pending::Pending;
@@ -225,6 +225,12 @@ impl Cache {
     /// that, and nothing is missed.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Several<Watch> {
         Watch::begin(&self.handle, prefix.as_ref())
+    }
+
+    /// Goes on where a watch of the same prefix was at [`Watch::position`]: no change is left out, and none is told twice. The
+    /// code is `ChangesForgotten` if the nodes no longer remember that far back.
+    pub fn watch_from(&self, prefix: impl AsRef<[u8]>, position: &Position) -> Several<Watch> {
+        Watch::resume(&self.handle, prefix.as_ref(), position)
     }
 
     /// Writes a line, and gives its version. It is sent when it is waited for or awaited.

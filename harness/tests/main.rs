@@ -29,4 +29,5 @@ mod sim;
 mod spans;
 mod top;
 mod upgrade;
+mod watches;
 mod workers;

@@ -3,6 +3,7 @@
 mod check;
 mod namespace;
 mod stats;
+mod watch;
 mod why;
 
 use crate::Done;
@@ -75,7 +76,9 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
         }
         Cache::Stats => stats::stats(common, output),
         Cache::Ls { prefix } => list(common, &prefix, output),
-        Cache::Watch { prefix } => watch(common, &prefix, output),
+        Cache::Watch { prefix, from, position_file } => {
+            watch(common, (&prefix, watch::Resume { from, position_file }), output)
+        }
         Cache::Why { key } => why::why(common, &key, output),
         Cache::Namespace(command) => namespace::namespace(common, command, output),
         Cache::Top(rounds) => stats::top(common, &rounds, output),
@@ -116,24 +119,23 @@ fn list(common: &Common, prefix: &OsStr, output: &Output) -> Done {
 }
 
 /// Tells what changes, until somebody stops it.
-fn watch(common: &Common, prefix: &OsStr, output: &Output) -> Done {
-    let client = common.connect()?;
-    let changes = client.cache().watch(prefix.as_bytes()).wait()?;
-    for change in changes {
-        let Change { key, became, number, value } = change?;
+fn watch(common: &Common, watched: (&OsStr, watch::Resume), output: &Output) -> Done {
+    watch::follow(common, watched, output, |Change { key, became, number, value }, watch| {
         let word = format!("{became:?}").to_lowercase();
         let mut document = Map::new();
         document.insert(String::from("key"), name(&key));
         document.insert(String::from("became"), json!(word));
         document.insert(String::from("number"), json!(number));
+        if output.json {
+            document.insert(String::from("position"), json!(watch.position().to_string()));
+        }
         if became == Became::Written {
             add_bytes(&mut document, "value", &value);
         }
         let key = String::from_utf8_lossy(&key);
         let text = format!("{word:<8} {key}  {}", value.escape_ascii());
-        output.rows([(document.into(), String::from(text.trim_end()))].into_iter())?;
-    }
-    Ok(ExitCode::SUCCESS)
+        output.rows([(document.into(), String::from(text.trim_end()))].into_iter())
+    })
 }
 
 fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output) -> Done {

@@ -5,21 +5,29 @@
 //! - Each replica notes it while it applies entries. It is no state: no snapshot has it, and nothing follows from it.
 //! - Each change has a number of the shard's counter, which is the same on every replica. So whoever leads next goes on where
 //!   the one before stopped.
-//! - Changes lie one behind the other in two pieces of memory. When the newer one is full the older one is forgotten, and used
-//!   again: a change costs the bytes of its key, and no allocation.
+//! - Recent changes lie one behind the other in pieces of memory. When all are full the oldest one is used again: a change
+//!   costs the bytes of its key, and no allocation.
+//! - The changes of that piece go to the [`archive`], which forgets those of busy keys first. So a watcher of a quiet prefix
+//!   can be far behind.
 //!
 //! # Invariants
 //!
-//! - All changes from [`Changes::since`]'s first number on are here, in order. Who asks for earlier ones is refused.
+//! - [`Changes::since`] gives all changes of a prefix from a number on, in order, or refuses.
 
+mod archive;
+
+use self::archive::Archive;
 use crate::limits::LINE_CHANGES_BYTES_MAX;
 use crate::mutant::{self, Mutant};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::bytes::{Reader, Short, put_u16_at, put_u64_at};
 use wire::lines::Became;
 
 /// When a piece is full, in bytes.
-const PIECE_BYTES: usize = LINE_CHANGES_BYTES_MAX / 2;
+const PIECE_BYTES: usize = 64 << 10;
+/// Full pieces. With the newest one and the archive they take [`LINE_CHANGES_BYTES_MAX`].
+const PIECES_MAX: usize = (LINE_CHANGES_BYTES_MAX - archive::BYTES_MAX) / PIECE_BYTES - 1;
 /// Of a change, beside its key.
 const HEAD_BYTES: usize = 11;
 /// How far it is from one change whose place is known to the next, in bytes.
@@ -28,10 +36,14 @@ const MARK_EVERY: usize = 4 << 10;
 /// What changed lately.
 #[derive(Default)]
 pub(super) struct Changes {
-    older: Piece,
+    archive: Archive,
+    /// The full pieces, the oldest first.
+    older: VecDeque<Piece>,
     newer: Piece,
-    /// The first number from which on all changes are known.
+    /// Nothing is known of changes before this number.
     from: u64,
+    /// The number of the last change that went to the archive; 0 = none did.
+    archived: u64,
     /// The last change's number; 0 = there was none.
     last: u64,
 }
@@ -71,28 +83,47 @@ impl Changes {
     pub(super) fn note(&mut self, number: u64, became: Became, key: &[u8]) {
         assert!(number > self.last, "later changes have higher numbers");
         self.last = number;
-        if self.newer.bytes.len() >= PIECE_BYTES {
-            self.forget_older();
+        if self.newer.bytes.len() + HEAD_BYTES + key.len() > PIECE_BYTES {
+            self.begin_piece();
         }
         self.newer.note(number, became, key);
     }
 
     #[cold]
-    fn forget_older(&mut self) {
-        let forgets = !self.older.bytes.is_empty();
-        core::mem::swap(&mut self.older, &mut self.newer);
-        self.newer.bytes.clear();
-        self.newer.marks.clear();
-        assert!(!self.older.marks.is_empty(), "the older piece is full, and begins with a mark");
-        if forgets {
-            self.from = self.older.marks[0].0;
+    fn begin_piece(&mut self) {
+        let oldest = if self.older.len() == PIECES_MAX { self.older.pop_front() } else { None };
+        let mut piece = oldest.unwrap_or_default();
+        for (noted, bytes) in each(&piece.bytes) {
+            self.archive.add(noted.key, bytes);
+            self.archived = noted.number;
         }
+        piece.bytes.clear();
+        piece.bytes.reserve_exact(PIECE_BYTES);
+        piece.marks.clear();
+        assert!(!self.newer.marks.is_empty(), "a full piece begins with a mark");
+        self.older.push_back(core::mem::replace(&mut self.newer, piece));
+        assert!(self.older.len() <= PIECES_MAX, "memory is bounded");
     }
 
-    /// The changes from a number on. None: some of them are not known any more.
-    pub(super) fn since(&self, number: u64) -> Option<impl Iterator<Item = Noted<'_>>> {
-        let pieces = self.older.since(number).chain(self.newer.since(number));
-        (number >= self.from || skips_forgotten()).then_some(pieces)
+    /// The changes of a prefix from a number on, and perhaps others between them. None: some may not be known any more.
+    pub(super) fn since(
+        &self,
+        number: u64,
+        prefix: &[u8],
+    ) -> Option<impl Iterator<Item = Noted<'_>>> {
+        let archived = match number > self.archived {
+            true => Some(Vec::new()),
+            false => self.archive.since(number, prefix),
+        };
+        let known = archived.filter(|_| number >= self.from);
+        let archived = known.or_else(|| skips_forgotten().then(Vec::new))?;
+        // Mostly the watcher is in the newest piece.
+        let begun = match self.newer.begins_by(number) {
+            true => self.older.len(),
+            false => self.older.partition_point(|it| it.begins_by(number)).saturating_sub(1),
+        };
+        let pieces = self.older.range(begun..).chain([&self.newer]);
+        Some(archived.into_iter().chain(pieces.flat_map(move |piece| piece.since(number))))
     }
 }
 
@@ -115,12 +146,27 @@ impl Piece {
     fn since(&self, number: u64) -> impl Iterator<Item = Noted<'_>> {
         let before = self.marks.partition_point(|(first, _)| *first <= number);
         let from = before.checked_sub(1).map_or(0, |mark| self.marks[mark].1);
-        let mut rest = Reader::new(&self.bytes[from..]);
-        let all = core::iter::from_fn(move || {
-            (!rest.is_empty()).then(|| read(&mut rest).expect("a change was noted whole"))
-        });
+        let all = each(&self.bytes[from..]).map(|(noted, _)| noted);
         all.skip_while(move |noted| noted.number < number)
     }
+
+    /// Whether its first change has this number or a lower one.
+    fn begins_by(&self, number: u64) -> bool {
+        self.marks.first().is_some_and(|(first, _)| *first <= number)
+    }
+}
+
+/// The changes that lie in some bytes, each with its own.
+fn each(mut rest: &[u8]) -> impl Iterator<Item = (Noted<'_>, &[u8])> {
+    core::iter::from_fn(move || {
+        if rest.is_empty() {
+            return None;
+        }
+        let noted = read(&mut Reader::new(rest)).expect("a change was noted whole");
+        let (bytes, behind) = rest.split_at(HEAD_BYTES + noted.key.len());
+        rest = behind;
+        Some((noted, bytes))
+    })
 }
 
 fn read<'a>(from: &mut Reader<'a>) -> Result<Noted<'a>, Short> {
@@ -141,37 +187,4 @@ fn skips_forgotten() -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn numbers(changes: &Changes, since: u64) -> Option<Vec<u64>> {
-        Some(changes.since(since)?.map(|noted| noted.number).collect())
-    }
-
-    #[test]
-    fn changes_are_known_from_any_number_on_until_they_are_forgotten() {
-        let mut changes = Changes::default();
-        let key = [b'k'; 500];
-        for number in (2..=20_000).step_by(2) {
-            changes.note(number, Became::Written, &key);
-        }
-        let first = changes.from;
-        assert!(first > 2, "more was noted than is remembered");
-        assert_eq!(numbers(&changes, first - 1), None);
-        for since in [first, first + 1, 17_000, 17_001, 20_000, 20_001] {
-            let expected: Vec<u64> = (since.div_ceil(2) * 2..=20_000).step_by(2).collect();
-            assert_eq!(numbers(&changes, since), Some(expected), "from {since} on");
-        }
-        let bytes = changes.older.bytes.len() + changes.newer.bytes.len();
-        assert!(bytes <= LINE_CHANGES_BYTES_MAX + 2 * (key.len() + 11), "memory is bounded");
-    }
-
-    #[test]
-    fn a_replica_that_was_restored_knows_nothing_of_before() {
-        let mut changes = Changes::default();
-        changes.begin(8);
-        assert_eq!((numbers(&changes, 7), numbers(&changes, 8)), (None, Some(Vec::new())));
-        changes.note(9, Became::Deleted, b"k");
-        assert_eq!(numbers(&changes, 8), Some(alloc::vec![9]));
-    }
-}
+mod tests;

@@ -111,7 +111,8 @@ impl Cache {
         let (mut cursor, mut rows) = (end, Vec::new());
         if watch.cursor > 0 {
             // Another history may have come further than this one.
-            let known = self.changes.since(watch.cursor).filter(|_| watch.cursor <= end);
+            let known =
+                self.changes.since(watch.cursor, watch.prefix).filter(|_| watch.cursor <= end);
             let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
             for (looked, noted) in changes.enumerate() {
                 let is_full = looked >= LINES_LOOKED_MAX || rows.len() >= LINES_TOLD_BYTES_MAX;

@@ -3,8 +3,10 @@
 use super::duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args as Group, Subcommand, value_parser};
+use client::lines::Position;
 use client::namespaces::{Eviction, Sharing};
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// The words for [`Sharing`], by its numbers.
@@ -110,13 +112,21 @@ pub enum Cache {
     /// Go on and tell what changes, a line for each change, until interrupted
     ///
     /// A line was written, passed (written, and changed again since), deleted, expired, evicted, or lost with its owner.
-    /// Nothing is left out. If more changed than the nodes remember, that is an error: the exit status is 1.
+    /// Nothing is left out. If more changed than the nodes remember, that is an error: the exit status is 1. Once it has
+    /// begun, it waits for a cluster that is down, and goes on where it was.
     #[command(after_help = "Examples:\n  tercet cache watch config/\n  \
+        tercet cache watch config/ --position-file config.position\n  \
         tercet cache watch --json | jq -c '[.became, .key, .value]'")]
     Watch {
         /// Only lines whose keys begin so
         #[arg(default_value = "")]
         prefix: OsString,
+        /// Go on behind a change of an earlier watch of this prefix: the "position" that --json gave with it
+        #[arg(long, value_name = "POSITION")]
+        from: Option<Position>,
+        /// Go on from the position in this file, and save it there every second: after a restart the last second may repeat
+        #[arg(long, value_name = "PATH")]
+        position_file: Option<PathBuf>,
     },
     /// Explain who has a line, whether copies of it are given out, and what a write of it waits for
     ///

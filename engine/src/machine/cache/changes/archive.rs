@@ -1,0 +1,186 @@
+//! Older changes, kept by key range: a busy range forgets its own changes, and not those of a quiet one.
+//!
+//! # How it works
+//!
+//! - Keys are ordered by their first [`SORTED_BYTES`] bytes. A key outside all ranges begins a range of its own.
+//! - Each range keeps its newest changes, and the number of the last one that it forgot.
+//! - With too many ranges, the two neighbours with the longest common prefix become the range of that prefix. So ranges
+//!   come to follow the structure of the keys, whatever separates their parts.
+//! - Busy neighbours that differ only in their last byte are joined, too. That leaves room for quiet ranges, and keeps the
+//!   search short.
+//!
+//! # Invariants
+//!
+//! - Ranges are sorted and disjoint. Every key that was added lies in one.
+//! - A range has all its changes after the last one that it forgot, in order.
+
+use super::{Noted, each};
+use alloc::vec::Vec;
+use core::ops::Range;
+
+/// Keys that agree in so many bytes are of one range.
+const SORTED_BYTES: usize = 32;
+const RANGES_MAX: usize = 64;
+/// The changes of one range, in bytes. Past it, half of them are forgotten.
+const RANGE_BYTES_MAX: usize = 8 << 10;
+/// All changes that are kept, in bytes.
+pub(super) const BYTES_MAX: usize = RANGES_MAX * RANGE_BYTES_MAX;
+
+/// The first bytes of a key, padded, as big-endian numbers: they compare as the bytes do, and faster.
+type SortKey = (u128, u128);
+
+#[derive(Default)]
+pub(super) struct Archive {
+    ranges: Vec<KeyRange>,
+}
+
+struct KeyRange {
+    low: SortKey,
+    /// Included.
+    high: SortKey,
+    /// The number of the last change that it forgot; 0 = none.
+    forgotten: u64,
+    /// As in a piece.
+    changes: Vec<u8>,
+}
+
+impl Archive {
+    /// Takes the bytes of a change that is newer than all before it.
+    #[inline]
+    pub(super) fn add(&mut self, key: &[u8], change: &[u8]) {
+        let key = sort_key(key, 0);
+        let at = self.ranges.partition_point(|range| range.high < key);
+        let Some(range) = self.ranges.get_mut(at).filter(|range| range.low <= key) else {
+            return self.begin_range(at, key, change);
+        };
+        if range.changes.len() + change.len() <= RANGE_BYTES_MAX {
+            return range.changes.extend_from_slice(change);
+        }
+        assert!(change.len() <= RANGE_BYTES_MAX / 2, "a key has its limit");
+        range.forget_down_to(RANGE_BYTES_MAX / 2);
+        range.changes.extend_from_slice(change);
+        self.join_if_siblings(at + 1);
+        self.join_if_siblings(at);
+    }
+
+    /// The changes of a prefix from a number on, in order. None: some may be forgotten.
+    pub(super) fn since(&self, number: u64, prefix: &[u8]) -> Option<Vec<Noted<'_>>> {
+        let ranges = &self.ranges[self.touching(sort_key(prefix, 0), sort_key(prefix, u8::MAX))];
+        if ranges.iter().any(|range| range.forgotten >= number) {
+            return None;
+        }
+        let all = ranges.iter().flat_map(|range| each(&range.changes)).map(|(noted, _)| noted);
+        let wanted = all.filter(|noted| noted.number >= number && noted.key.starts_with(prefix));
+        let mut wanted: Vec<_> = wanted.collect();
+        wanted.sort_by_key(|noted| noted.number);
+        Some(wanted)
+    }
+
+    /// The places of the ranges that overlap another one.
+    fn touching(&self, low: SortKey, high: SortKey) -> Range<usize> {
+        let first = self.ranges.partition_point(|range| range.high < low);
+        first..self.ranges.partition_point(|range| range.low <= high)
+    }
+
+    #[cold]
+    fn begin_range(&mut self, at: usize, key: SortKey, change: &[u8]) {
+        let range = KeyRange { low: key, high: key, forgotten: 0, changes: change.to_vec() };
+        assert!(self.touching(key, key) == (at..at), "ranges are sorted and disjoint");
+        self.ranges.insert(at, range);
+        if self.ranges.len() > RANGES_MAX {
+            let pairs = self.ranges.windows(2);
+            let shared = pairs.map(|pair| (common(pair[0].low, pair[1].high), pair[0].low));
+            let (length, key) = shared.max().expect("there are several");
+            self.join_prefix(&bytes_of(key)[..length]);
+        }
+        assert!(self.ranges.len() <= RANGES_MAX, "ranges are bounded");
+    }
+
+    /// Joins a range and the one before it, if both are busy and are one byte longer than their common prefix at most.
+    #[cold]
+    fn join_if_siblings(&mut self, at: usize) {
+        let Some([left, right]) = at.checked_sub(1).and_then(|first| self.ranges.get(first..=at))
+        else {
+            return;
+        };
+        let length = common(left.low, right.high);
+        let is_sibling = |it: &KeyRange| it.forgotten > 0 && common(it.low, it.high) <= length + 1;
+        if !is_sibling(left) || !is_sibling(right) {
+            return;
+        }
+        let prefix = &bytes_of(left.low)[..length];
+        // Within an identifier, as in `log/17` and `log/18`, the next keys will be `log/19`. Behind a separator other names may
+        // follow: `log/1` and `log/2` are not to cover `log/level`.
+        match prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
+            true => self.join_prefix(prefix),
+            false => self.join(left.low, right.high),
+        }
+    }
+
+    fn join_prefix(&mut self, prefix: &[u8]) {
+        self.join(sort_key(prefix, 0), sort_key(prefix, u8::MAX));
+    }
+
+    /// Makes one range of all that lie within these bounds.
+    fn join(&mut self, low: SortKey, high: SortKey) {
+        let places = self.touching(low, high);
+        let parts = &self.ranges[places.clone()];
+        assert!(parts.len() > 1, "there is something to join");
+        let (low, high) = (low.min(parts[0].low), high.max(parts[parts.len() - 1].high));
+        let forgotten = parts.iter().map(|part| part.forgotten).max().unwrap_or(0);
+        let all = parts.iter().flat_map(|part| each(&part.changes));
+        let mut kept: Vec<_> = all.filter(|(noted, _)| noted.number > forgotten).collect();
+        kept.sort_by_key(|(noted, _)| noted.number);
+        let mut joined = KeyRange { low, high, forgotten, changes: Vec::new() };
+        kept.iter().for_each(|(_, bytes)| joined.changes.extend_from_slice(bytes));
+        joined.forget_down_to(RANGE_BYTES_MAX);
+        joined.changes.shrink_to_fit();
+        self.ranges.splice(places, [joined]);
+    }
+}
+
+impl KeyRange {
+    /// Forgets the oldest changes until so many bytes are left at most.
+    #[cold]
+    fn forget_down_to(&mut self, bytes_max: usize) {
+        let mut cut = 0;
+        for (noted, bytes) in each(&self.changes) {
+            if self.changes.len() - cut <= bytes_max {
+                break;
+            }
+            assert!(noted.number > self.forgotten, "changes lie in their order");
+            (self.forgotten, cut) = (noted.number, cut + bytes.len());
+        }
+        self.changes.drain(..cut);
+        assert!(self.changes.len() <= bytes_max, "a range is bounded");
+    }
+}
+
+#[inline]
+fn sort_key(key: &[u8], padding: u8) -> SortKey {
+    let (mut halves, length) = ([[padding; 16]; 2], key.len().min(SORTED_BYTES));
+    halves.as_flattened_mut()[..length].copy_from_slice(&key[..length]);
+    (u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
+}
+
+fn bytes_of(key: SortKey) -> [u8; SORTED_BYTES] {
+    let halves = [key.0.to_be_bytes(), key.1.to_be_bytes()];
+    core::array::from_fn(|at| halves.as_flattened()[at])
+}
+
+/// The length of the common prefix of two keys, in bytes.
+fn common(one: SortKey, other: SortKey) -> usize {
+    let bits = match one.0 ^ other.0 {
+        0 => u128::BITS + (one.1 ^ other.1).leading_zeros(),
+        differs => differs.leading_zeros(),
+    };
+    bits as usize / 8
+}
+
+#[cfg(test)]
+impl Archive {
+    /// The bytes of the changes that it keeps.
+    pub(super) fn bytes(&self) -> usize {
+        self.ranges.iter().map(|range| range.changes.len()).sum()
+    }
+}
