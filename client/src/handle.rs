@@ -334,6 +334,11 @@ impl Handle {
         });
     }
 
+    /// As [`Handle::send_off`], once another call is over. That one waits no longer.
+    pub fn send_off_after(&self, call: CallId, op: Op, bound: SessionId) {
+        self.shared.with(|inner, now| inner.give_back_after(now, call, (self.session, op, bound)));
+    }
+
     /// Closes the session, then ends everything.
     pub fn close(&self) {
         self.close_within(self.shared.config.deadline);

@@ -2,7 +2,7 @@
 //!
 //! Here the core's data becomes what users see: answers with bytes of their own, and errors in words.
 
-use crate::call::{Answer, Errand, Given, To};
+use crate::call::{Answer, Errand, Given, Op, To};
 use crate::clock::Moment;
 use crate::connection::{Outbox, Target};
 use crate::core::{
@@ -86,6 +86,8 @@ pub(crate) struct Inner {
     notices: Notices,
     /// Who is to be woken, and when.
     sleepers: BTreeMap<Moment, Vec<Arc<Slot>>>,
+    /// Releases that are sent once another call is over.
+    deferred: Vec<(CallId, (SessionKey, Op, SessionId))>,
     todo: Todo,
 }
 
@@ -102,6 +104,7 @@ impl Inner {
             readers: Vec::new(),
             notices: Notices::default(),
             sleepers: BTreeMap::new(),
+            deferred: Vec::new(),
             todo: Todo::default(),
             core,
         }
@@ -127,6 +130,17 @@ impl Inner {
         };
         let order = Order { ask: errand, session, shard, limit, bound, caller };
         self.core.submit(now, order)
+    }
+
+    /// Ends a call's wait, and gives something back once that call is over.
+    pub fn give_back_after(
+        &mut self,
+        now: Moment,
+        call: CallId,
+        back: (SessionKey, Op, SessionId),
+    ) {
+        self.core.end_wait(now, call);
+        self.deferred.push((call, back));
     }
 
     /// Makes a call that writes a line for a near cache.
@@ -240,6 +254,10 @@ impl Inner {
 
     /// Takes what is to be done, and hands bytes to the connections' writers.
     pub fn take_todo(&mut self, now: Moment) -> Todo {
+        while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
+            let (_, (session, op, bound)) = self.deferred.swap_remove(at);
+            self.submit(now, (session, op.into()), None, Duration::MAX, Some(bound));
+        }
         self.drain(now);
         while let Some(link) = self.core.next_to_send() {
             let bytes = self.core.bytes_of(link).expect("it has bytes to be sent");

@@ -47,10 +47,8 @@
 //! - A waiting upgrade keeps a place in its shard's window of 256 calls, which can't run ahead of it by more, 64 of them for
 //!   what gives something back. (A waiting acquire has a window of its own, and a waiting pop gives its place away and pops
 //!   anew.)
-//! - A lease is counted from when it was asked for, since no answer says how old a grant is: one that had
-//!   to be waited for as long as its lease comes with a guard that is not valid.
-//! - A waiting pop or upgrade that is given up keeps its place until it is served or its wait runs out; what it brings is given
-//!   back at once. (A waiting acquire leaves the line at once.)
+//! - A waiting pop that is given up keeps its place until it is served or its wait runs out; what it brings is given
+//!   back at once. (A waiting acquire or upgrade leaves the line at once.)
 //!
 //! # Sources
 //! Exactly-once by session and sequence: Ongaro, Consensus: Bridging Theory and Practice, section

@@ -1,18 +1,23 @@
 //! Locks: shared or exclusive, with a fence.
 
+mod lease;
+
+pub(crate) use self::lease::Grants;
+
 use crate::call::{Answer, Given, Guard, Op};
 use crate::clock::{Moment, millis};
-use crate::core::{Mode, SessionId, surely};
+use crate::core::{CallId, Mode, SessionId, surely};
 use crate::error::Error;
 use crate::handle::Handle;
 use crate::notice::{Awaited, Held, News};
 use crate::pending::Pending;
+use crate::several::Several;
 use crate::token::Token;
 use crate::transaction::{Owner, Transaction};
 use bytes::Bytes;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use wire::limits::{LEASE_MS_MAX, LOCK_VALUE_BYTES_MAX, NOTE_BYTES_MAX, WAIT_MS_MAX};
+use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX, LOCK_VALUE_BYTES_MAX, NOTE_BYTES_MAX, WAIT_MS_MAX};
 use wire::message::{
     LockAcquireFor, LockConvert, LockHandOver, LockReleaseWith, LockResume, LockValue,
 };
@@ -32,6 +37,8 @@ pub struct Lock {
     name: Vec<u8>,
     /// None: each guard is by itself.
     owner: Option<Owner>,
+    /// The guards of its [`Transaction`].
+    grants: Option<Arc<Grants>>,
     mode: Mode,
     wait: Duration,
     /// The most who may wait for it already.
@@ -49,7 +56,15 @@ impl Lock {
         let wait = handle.shared().config.deadline;
         let (mode, lease, hold_min) = (Mode::Exclusive, None, Duration::ZERO);
         let (permits, weight, ahead_max, note) = (0, 0, u32::MAX, String::new());
-        Lock { handle, name, owner, mode, wait, ahead_max, lease, hold_min, permits, weight, note }
+        let grants = None;
+        #[rustfmt::skip]
+        let lock = Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, hold_min, permits, weight, note };
+        lock
+    }
+
+    /// The client that it is of.
+    pub(crate) fn handle(&self) -> &Arc<Handle> {
+        &self.handle
     }
 
     /// Its name.
@@ -79,7 +94,7 @@ impl Lock {
 
     /// To be held by a transaction.
     pub(crate) fn within(self, transaction: &Transaction) -> Lock {
-        Lock { owner: Some(transaction.owner()), ..self }
+        Lock { owner: Some(transaction.owner()), grants: Some(transaction.grants()), ..self }
     }
 
     /// To be held beside others that hold it shared.
@@ -115,15 +130,17 @@ impl Lock {
 
     /// To be held for at most this long, up to 12 hours, however long the session lives.
     ///
-    /// The guard counts it from when it asked, since the answer does not say when the lock was granted: a
-    /// lease has to be longer than the wait for the guard to be valid whenever it comes.
+    /// The lease begins with the grant, however long that was waited for. Within a [`Transaction`], acquiring the lock again
+    /// with a longer lease extends it for all guards of the grant.
     pub fn lease(mut self, lease: Duration) -> Lock {
         self.lease = Some(lease);
         self
     }
 
-    /// Nobody else gets the lock for so long after its grant, up to 12 hours, even if it is released earlier or its holder
+    /// Nobody else gets the lock for so long after its grant, up to 30 days, even if it is released earlier or its holder
     /// dies. For what is to run once in a period, however quickly it is done. Only for exclusive locks.
+    ///
+    /// More than 12 hours need feature level 14. [`Locks::reopen`](crate::locks::Locks::reopen) ends the time early.
     pub fn hold_at_least(mut self, hold_min: Duration) -> Lock {
         self.hold_min = hold_min;
         self
@@ -141,7 +158,19 @@ impl Lock {
     /// Fails with [`Error::Refused`] and the code `LockHeld` or `LockTimeout` when somebody else
     /// holds it. When the pending call is dropped, the lock is released as soon as it is granted.
     pub fn acquire(self) -> Pending<LockGuard> {
-        let Lock { handle, name, owner, mode, wait, ahead_max, lease, .. } = self;
+        let owner = self.owner.unwrap_or_else(|| by_itself(&self.handle));
+        let Some(lease) = self.lease.filter(|_| !self.wait.is_zero()) else {
+            return self.ask(owner);
+        };
+        let asked = Lock { owner: Some(owner), ..self.clone() };
+        let granted = self.ask(owner);
+        let guard = async move { Ok(lease::recount(granted.await?, asked, lease).await) };
+        Pending::of_steps(Several::new(guard))
+    }
+
+    /// Sends the acquire.
+    fn ask(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
+        let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
         let Lock { hold_min, permits, weight, .. } = self;
         let (wait_ms, lease_ms) = (millis(wait), lease.map_or(0, millis));
         let note = full_note(&handle.shared().whoami, &self.note);
@@ -154,14 +183,13 @@ impl Lock {
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         let hold_min_ms = millis(hold_min);
-        if hold_min_ms > LEASE_MS_MAX || (hold_min_ms > 0 && mode != Mode::Exclusive) {
-            let what = format!(
-                "only an exclusive lock is held for a time at least, of up to {LEASE_MS_MAX} ms"
-            );
+        if hold_min_ms > HOLD_MS_MAX || (hold_min_ms > 0 && mode != Mode::Exclusive) {
+            let got = crate::words::span(hold_min);
+            let what =
+                format!("a minimum hold time needs an exclusive lock and at most 30d; got {got}");
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         let stands_alone = owner.is_none();
-        let Owner { transaction, begun_ms } = owner.unwrap_or_else(|| by_itself(&handle));
         let op = Op::new(LockAcquireFor {
             call: Call::NONE,
             transaction,
@@ -177,7 +205,7 @@ impl Lock {
             note: note.as_bytes(),
         });
         handle.call(op, wait, None, move |handle, outcome| {
-            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)))
+            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)).among(grants))
         })
     }
 
@@ -189,7 +217,7 @@ impl Lock {
     /// any more: acquire it as others do. The same holds after a deadline: if the resuming came to pass after it, the lock is
     /// released to who is next. Of what was said of the lock only the lease, the note and the transaction count.
     pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
-        let Lock { handle, name, owner, lease, .. } = self;
+        let Lock { handle, name, owner, grants, lease, .. } = self;
         let subject = || format!("resume lock \"{}\"", name.escape_ascii());
         let Some(Token { session: from, fence, mode }) = Token::read(token.as_ref()) else {
             let what = String::from("this is no token that a guard gave");
@@ -212,7 +240,7 @@ impl Lock {
             note: note.as_bytes(),
         });
         handle.call(op, Duration::ZERO, None, move |handle, outcome| {
-            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)))
+            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)).among(grants))
         })
     }
 }
@@ -254,6 +282,10 @@ pub struct LockGuard {
     stands_alone: bool,
     /// What releases it; none: it is being released, or is to stay.
     back: Option<Op>,
+    /// The guards of its [`Transaction`], this one among them.
+    grants: Option<Arc<Grants>>,
+    /// Its conversion that is under way, if other guards can be of the same grant.
+    converting: Option<Arc<OnceLock<CallId>>>,
 }
 
 impl LockGuard {
@@ -272,7 +304,21 @@ impl LockGuard {
         let tenure = answer.tenure.expect("a grant is stamped");
         let until = lease.map_or(Moment::MAX, |lease| answer.granted_at + surely(lease));
         let held = Held::new(name, fence, tenure, until);
-        LockGuard { handle, held, mode, stands_alone, back: Some(back) }
+        LockGuard {
+            handle,
+            held,
+            mode,
+            stands_alone,
+            back: Some(back),
+            grants: None,
+            converting: None,
+        }
+    }
+
+    /// The same, as one of a transaction's guards.
+    fn among(mut self, grants: Option<Arc<Grants>>) -> LockGuard {
+        self.grants = grants.inspect(|grants| grants.add(&self.held));
+        self
     }
 
     /// The fencing token: higher than that of any earlier grant of this lock.
@@ -316,7 +362,7 @@ impl LockGuard {
         let now = Moment::now();
         match self.held.lost(now) {
             Some(_) => Duration::ZERO,
-            None => self.held.until.min(self.held.tenure.until()).since(now),
+            None => self.held.until().min(self.held.tenure.until()).since(now),
         }
     }
 
@@ -400,22 +446,33 @@ impl LockGuard {
         let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
         let op = Op::new(LockConvert { call, fence, wait_ms, mode, name });
         let (handle, bound) = (Arc::clone(&self.handle), Some(self.held.tenure.life.id));
+        let converting = (!self.stands_alone).then(Arc::<OnceLock<CallId>>::default);
+        self.converting = converting.clone();
         // If it comes to nothing the guard is dropped, which releases the lock.
-        handle.call(op, wait, bound, move |_, outcome| {
+        let pending = handle.call(op, wait, bound, move |_, outcome| {
             let answer = outcome?;
+            self.converting = None;
             let Given::Token(fence) = answer.given else {
                 unreachable!("a conversion is answered with a token")
             };
             self.mode = mode;
             // Under the same fence it is the same grant: what it is released by, and who waits for news of it, stay.
             if let Some((back, _)) = answer.undo {
-                let Held { name, tenure, until, .. } = &*self.held;
-                let held = Held::new(name.clone(), fence, Arc::clone(tenure), *until);
+                let Held { name, tenure, .. } = &*self.held;
+                let held = Held::new(name.clone(), fence, Arc::clone(tenure), self.held.until());
+                if let Some(grants) = &self.grants {
+                    grants.remove(&self.held);
+                    grants.add(&held);
+                }
                 std::mem::replace(&mut self.held, held).leave();
                 self.back = Some(back);
             }
             Ok(self)
-        })
+        });
+        if let (Some(converting), Some(call)) = (converting, pending.call()) {
+            converting.get_or_init(|| call);
+        }
+        pending
     }
 
     /// Releases the lock, and says whether it was held to the end: otherwise
@@ -521,9 +578,18 @@ impl LockGuard {
 impl Drop for LockGuard {
     fn drop(&mut self) {
         self.held.leave();
-        if let Some(back) = self.back.take().filter(|_| self.held.tenure.life.ended.get().is_none())
-        {
-            self.handle.send_off(back, self.held.tenure.life.id);
+        if let Some(grants) = &self.grants {
+            grants.remove(&self.held);
+        }
+        let life = &self.held.tenure.life;
+        let Some(back) = self.back.take().filter(|_| life.ended.get().is_none()) else { return };
+        // The release must not overtake a conversion that was given up:
+        // 1. Guards A and B are of one grant. A's conversion is lost with its connection.
+        // 2. A's release arrives, and the grant is B's alone.
+        // 3. The conversion is sent again. It converts B's grant, and its new fence is released.
+        match self.converting.as_ref().and_then(|call| call.get()) {
+            Some(call) => self.handle.send_off_after(*call, back, life.id),
+            None => self.handle.send_off(back, life.id),
         }
     }
 }

@@ -33,10 +33,10 @@ use crate::pending::Pending;
 use crate::several::Several;
 use std::sync::Arc;
 use std::time::Duration;
-use wire::Call;
 use wire::limits::{LOCK_ROWS_MAX, NOTE_BYTES_MAX};
 use wire::locks::{read_parties, read_rows};
 use wire::message::{self, LockList, LockMode, LockRows, LockShow, LockState, LockTake};
+use wire::{Call, Code};
 
 /// Looks at locks. Made by [`Client::locks`](crate::Client::locks).
 #[derive(Clone)]
@@ -156,6 +156,9 @@ impl Locks {
     /// The holder goes on until it notices: at once if it [waits for that](crate::LockGuard::until_lost). Else its next release,
     /// or write under its guard, is refused with the code `Taken` and the reason, which has 1 to 128 bytes. So make sure that the holder is gone, or that what the lock protects refuses
     /// old fences.
+    ///
+    /// From feature level 14 on, this also ends a [minimum hold time](crate::Lock::hold_at_least), and reopens a lock that one
+    /// keeps closed.
     pub fn take(
         &self,
         name: impl AsRef<[u8]>,
@@ -173,6 +176,32 @@ impl Locks {
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
             Given::Token(fence) => Ok(fence),
             _ => unreachable!("who takes a lock away is answered with a token"),
+        })
+    }
+
+    /// Reopens a lock that a [minimum hold time](crate::Lock::hold_at_least) keeps closed, and gives the fence of its last grant.
+    /// Unlike [`Locks::take`] it never revokes a grant.
+    ///
+    /// None: the lock is not closed, or the cluster is below feature level 14.
+    pub fn reopen(&self, name: impl AsRef<[u8]>, reason: impl AsRef<str>) -> Several<Option<u64>> {
+        let (name, reason) = (name.as_ref().to_vec(), String::from(reason.as_ref()));
+        let shard = wire::name::shard(&name, self.handle.shards());
+        // Only a list shows the fence of a closed lock.
+        let (locks, mut rest) = (self.clone(), Some(self.list().prefix(&name).shard(shard)));
+        Several::new(async move {
+            while let Some(list) = rest {
+                let page = list.page().await?;
+                if let Some(lock) =
+                    page.locks.iter().find(|it| it.name == name && it.closed().is_some())
+                {
+                    return match locks.take(&name, Some(lock.party.number), reason).await {
+                        Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
+                        taken => taken.map(Some),
+                    };
+                }
+                rest = page.rest;
+            }
+            Ok(None)
         })
     }
 

@@ -13,7 +13,7 @@ use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
 use crate::pending::{Outcome, Slot};
 use crate::tenure::Tenure;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use wire::Code;
@@ -45,7 +45,7 @@ pub(crate) struct Held {
     pub fence: u64,
     pub tenure: Arc<Tenure>,
     /// When the lease runs out.
-    pub until: Moment,
+    until: AtomicU64,
     /// What a node said when it was lost.
     told: OnceLock<Error>,
     /// Whether the guard is there.
@@ -57,7 +57,18 @@ pub(crate) struct Held {
 impl Held {
     pub fn new(name: Vec<u8>, fence: u64, tenure: Arc<Tenure>, until: Moment) -> Arc<Held> {
         let (told, guarded, number) = (OnceLock::new(), AtomicBool::new(true), OnceLock::new());
+        let until = AtomicU64::new(until.0);
         Arc::new(Held { name, fence, tenure, until, told, guarded, number })
+    }
+
+    /// When the lease runs out.
+    pub fn until(&self) -> Moment {
+        Moment(self.until.load(Ordering::Acquire))
+    }
+
+    /// The lease is known to last until then at least.
+    pub fn extend(&self, until: Moment) {
+        self.until.fetch_max(until.0, Ordering::AcqRel);
     }
 
     /// Why it is lost, if it is.
@@ -65,7 +76,7 @@ impl Held {
         if let Some(error) = self.told.get() {
             return Some(error.clone());
         }
-        let run_out = (now >= self.until).then(|| String::from("the lease ran out"));
+        let run_out = (now >= self.until()).then(|| String::from("the lease ran out"));
         let why = self.tenure.lost(now).or(run_out)?;
         let subject = format!("lock \"{}\"", self.name.escape_ascii());
         Some(Error::SessionLost { subject, why })
@@ -172,7 +183,7 @@ impl Notices {
             wait_ms: millis(NOTICE_WAIT),
             name: &held.name,
         });
-        let limit = held.until.since(now).min(2 * NOTICE_WAIT);
+        let limit = held.until().since(now).min(2 * NOTICE_WAIT);
         let (ask, session) = (Errand::own(op, To::Watch(key)), ways.session);
         let (shard, bound, caller) = (None, None, Caller::Waits);
         ways.core.submit(now, Order { ask, session, shard, limit, bound, caller });
@@ -226,7 +237,7 @@ impl Notices {
     /// No node is asked for a while, at most until the lease ends.
     fn rest(&mut self, now: Moment, key: WatchKey, rest: Duration) {
         let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
-        self.rests.insert(((now + rest).min(held.until), key));
+        self.rests.insert(((now + rest).min(held.until()), key));
     }
 
     /// Tells all who wait for it.

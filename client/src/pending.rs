@@ -158,6 +158,11 @@ impl<T> Pending<T> {
         Pending { stage: Some(Under::Steps(steps)) }
     }
 
+    /// The call, if it is a single one that was taken.
+    pub(crate) fn call(&self) -> Option<CallId> {
+        if let Some(Under::Way { call, .. }) = &self.stage { *call } else { None }
+    }
+
     /// Ends the call's wait in its shard. It is still answered, perhaps with what it waited for.
     pub(crate) fn cut_short(&self) {
         if let Some(Under::Way { handle, call: Some(call), .. }) = &self.stage {

@@ -3,7 +3,7 @@
 //! - **All.** One transaction acquires them as [`Together`] says: nobody is given anything before all are held. What was acquired
 //!   until then goes back when one fails, when the time is over, and when the caller gives up.
 //! - **Any.** Each is tried once, from a random one on. If none is free, all are waited for at a time. The first to come is
-//!   kept, and the others go back.
+//!   kept, and the others go back. A shard that does not answer holds the tries up for [`TRIES_TIMEOUT`] at most.
 
 use crate::clock::Moment;
 use crate::core::Together;
@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
+
+/// How long locks are tried one after the other. Then the rest are asked for at once.
+const TRIES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Several calls that are one to their caller: wait for it, or await it. Dropping it gives all of it up, and what it had
 /// acquired goes back.
@@ -118,23 +121,44 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Several<LockG
         let (mut locks, until) = (locks, Moment::now() + wait);
         let first = usize::try_from(first % locks.len() as u64).expect("there are few");
         locks.rotate_left(first);
-        let mut refused = None;
-        for lock in &locks {
-            match lock.clone().try_once().acquire().await {
-                Ok(guard) => return Ok(guard),
-                Err(error @ Error::Invalid { .. }) => return Err(error),
+        let mut timeout = locks[0].handle().sleep(Moment::now() + TRIES_TIMEOUT);
+        let mut tries = locks.iter().map(|lock| lock.clone().try_once().acquire());
+        let (mut refused, mut open) = (None, Vec::new());
+        for mut tried in tries.by_ref() {
+            match before(&mut timeout, &mut tried).await {
+                Some(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
                 // Another one may be free all the same.
-                Err(error) => refused = Some(error),
+                Some(Err(error)) => refused = Some(error),
+                None => {
+                    open.push(tried);
+                    break;
+                }
             }
         }
         if wait.is_zero() {
-            return Err(refused.expect("there is a lock"));
+            open.extend(tries);
+        } else {
+            // Who asked to wait is told that its time is over, however long the tries took.
+            let wait = until.since(Moment::now()).max(Duration::from_millis(1));
+            open.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
         }
-        // Who asked to wait is told that its time is over, however long the tries took.
-        let wait = until.since(Moment::now()).max(Duration::from_millis(1));
-        let waits = locks.into_iter().map(|lock| lock.wait(wait).acquire());
-        first_of(waits.collect()).await
+        match open.is_empty() {
+            true => Err(refused.expect("there is a lock")),
+            false => first_of(open).await,
+        }
     })
+}
+
+/// The result of an acquire, unless a timer ends first.
+async fn before(
+    timer: &mut Pending<()>,
+    acquire: &mut Pending<LockGuard>,
+) -> Option<Result<LockGuard, Error>> {
+    poll_fn(|context| match Pin::new(&mut *acquire).poll(context) {
+        Poll::Ready(result) => Poll::Ready(Some(result)),
+        Poll::Pending => Pin::new(&mut *timer).poll(context).map(|_| None),
+    })
+    .await
 }
 
 /// The first of some acquires that is granted. If none is: why the last one was not.

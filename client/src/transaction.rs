@@ -1,7 +1,7 @@
 //! Transactions: locks that belong together.
 
 use crate::handle::Handle;
-use crate::lock::Lock;
+use crate::lock::{Grants, Lock};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -27,6 +27,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub struct Transaction {
     handle: Arc<Handle>,
     owner: Owner,
+    grants: Arc<Grants>,
 }
 
 /// Whose a lock is to be, as the cluster is told.
@@ -44,7 +45,7 @@ impl Transaction {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let begun_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1);
         let transaction = handle.shared().with(|inner, _| inner.core.new_transaction());
-        Transaction { handle, owner: Owner { transaction, begun_ms } }
+        Transaction { handle, owner: Owner { transaction, begun_ms }, grants: Arc::default() }
     }
 
     /// Whose its locks are.
@@ -52,8 +53,13 @@ impl Transaction {
         self.owner
     }
 
+    /// Its guards.
+    pub(crate) fn grants(&self) -> Arc<Grants> {
+        Arc::clone(&self.grants)
+    }
+
     /// The lock of this name, to be held by the transaction.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
-        Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), Some(self.owner))
+        Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), None).within(self)
     }
 }

@@ -34,6 +34,23 @@ fn locks_semaphores_values_and_sets_of_locks_do_what_their_pages_say() {
     cluster.stop().expect("the nodes stop");
 }
 
+#[test]
+fn leases_and_minimum_holds_last_as_long_as_their_pages_say() {
+    let config = ClusterConfig { nodes: 1, shards: Some(3), ..three_nodes("holds") };
+    let mut cluster = Cluster::start(config).expect("a node starts");
+    let connect = || Client::connect(servers(&cluster)).expect("the node answers");
+    let (one, two) = (connect(), connect());
+    an_upgrade_that_is_given_up_leaves_the_line_and_releases_the_lock(&one, &two);
+    a_lease_that_its_transaction_extends_lasts_for_all_its_guards(&one);
+    a_lease_begins_with_its_grant_however_long_that_was_waited_for(&one, &two);
+    a_lock_that_is_closed_for_days_is_reopened_by_the_tool(&one, &servers(&cluster));
+    a_command_that_never_started_does_not_close_its_lock(&one, &servers(&cluster));
+    the_arguments_of_a_command_are_not_published(&servers(&cluster));
+    one.close();
+    two.close();
+    cluster.stop().expect("the nodes stop");
+}
+
 fn code<T>(result: Result<T, Error>) -> Option<Code> {
     result.err().and_then(|error| error.code())
 }
@@ -271,6 +288,83 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
         .expect("held");
     assert_eq!(acquires(), 1, "the second guard still holds it");
     second.release().wait().expect("it was held to the end");
+}
+
+fn an_upgrade_that_is_given_up_leaves_the_line_and_releases_the_lock(one: &Client, two: &Client) {
+    let theirs = two.lock("draft").shared().acquire().wait().expect("it is free");
+    let ours = one.transaction().lock("draft").shared().acquire().wait().expect("it is shared");
+    let upgrade = ours.upgrade(LONG * 20);
+    let until = |parties| {
+        let begun = Instant::now();
+        let look = || one.locks().show("draft").wait().map(|it| (it.holders, it.waiters));
+        while look() != Ok(parties) {
+            assert!(begun.elapsed() < LONG, "{:?}", look());
+        }
+    };
+    until((2, 1));
+    drop(upgrade);
+    until((1, 0));
+    theirs.release().wait().expect("it was held");
+}
+
+fn a_lease_that_its_transaction_extends_lasts_for_all_its_guards(one: &Client) {
+    let (both, short) = (one.transaction(), Duration::from_secs(2));
+    let acquire = |lease| both.lock("extended").lease(lease).acquire().wait().expect("it is ours");
+    let first = acquire(short);
+    acquire(LONG * 20).release().wait().expect("it is held");
+    let third = acquire(SHORT);
+    std::thread::sleep(short);
+    assert_eq!((first.lost(), third.lost()), (None, None));
+    first.release().wait().expect("it was held to the end");
+}
+
+fn a_lease_begins_with_its_grant_however_long_that_was_waited_for(one: &Client, two: &Client) {
+    let lease = Duration::from_secs(3);
+    let held = two.lock("late").acquire().wait().expect("it is free");
+    // More than a look at the lock shows.
+    let waits = (0..70).map(|_| one.lock("late").shared().lease(lease).wait(LONG).acquire());
+    let waits: Vec<_> = waits.collect();
+    std::thread::sleep(lease);
+    drop(held);
+    let guards: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = waits.into_iter().map(|it| scope.spawn(|| it.wait())).collect();
+        threads.into_iter().map(|it| it.join().expect("it ends").expect("it is next")).collect()
+    });
+    assert!(guards.iter().all(|guard| guard.is_valid() && guard.remaining() < lease));
+    let seen = one.locks().show("late").wait().expect("the cluster answers");
+    assert_eq!(seen.holders, 70);
+    drop(guards);
+}
+
+fn a_lock_that_is_closed_for_days_is_reopened_by_the_tool(one: &Client, nodes: &[String]) {
+    let run = || tercet(nodes, &["run", "weekly", "--at-least", "6d", "--wait", "0", "--", "true"]);
+    assert_eq!([run(), run()].map(|it| it.status.code()), [Some(0), Some(3)]);
+    let closed = one.locks().show("weekly").wait().expect("the cluster answers").closed;
+    assert!(closed > Duration::from_secs(5 * 86_400), "{closed:?}");
+    let wrong = tercet(nodes, &["break", "weekly", "--reason", "rerun", "--fence", "1"]);
+    assert_eq!(wrong.status.code(), Some(3), "{wrong:?}");
+    let broken = tercet(nodes, &["break", "weekly", "--reason", "rerun"]);
+    assert!(broken.status.success() && documents(&broken)[0]["reopened"] == true, "{broken:?}");
+    assert_eq!(run().status.code(), Some(0));
+}
+
+fn a_command_that_never_started_does_not_close_its_lock(one: &Client, nodes: &[String]) {
+    let ran = tercet(nodes, &["run", "typo", "--at-least", "1h", "--", "/dev/null"]);
+    assert_eq!(ran.status.code(), Some(126), "{ran:?}");
+    drop(one.lock("typo").wait(LONG).acquire().wait().expect("it is free"));
+}
+
+fn the_arguments_of_a_command_are_not_published(nodes: &[String]) {
+    let (tool, servers) = (program("tercet").display().to_string(), nodes.join(","));
+    let note = |options: &[&str]| {
+        let show = ["--", &tool, "--servers", &servers, "--json", "lock", "show", "noted"];
+        let shown = documents(&tercet(nodes, &[&["run", "noted"], options, &show].concat()));
+        let note = shown[0]["held"][0]["note"].as_str().expect("it is held");
+        // It begins with the host and the process.
+        note.splitn(3, ' ').last().map(String::from)
+    };
+    assert_eq!(note(&[]).as_deref(), Some("tercet"));
+    assert_eq!(note(&["--note", "a report"]).as_deref(), Some("a report"));
 }
 
 /// A name for a lock of each of two shards.

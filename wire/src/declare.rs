@@ -218,7 +218,7 @@ macro_rules! requests {
                     $($(Request::$family($group::$name($name { $($field,)* })) => $crate::request::Route {
                         name: None $(.or($crate::declare::name_of!($word $field)))*,
                         call: None $(.or($crate::declare::call_of!($word $field)))*,
-                        level: $crate::request::highest(&[$level $(, $crate::declare::level_of!($word $field))*]),
+                        level: $crate::request::highest(&[$level $(, $crate::declare::level_of!($word $field $field))*]),
                     },)*)*
                 }
             }
@@ -601,8 +601,14 @@ macro_rules! name_of {
 }
 pub(crate) use name_of;
 
-/// From which level on what a field says has its meaning; of all but choices: from the first.
+/// From which level on what a field says has its meaning; of all but choices and long minimum hold times: from the first.
 macro_rules! level_of {
+    (u32 hold_min_ms $field:ident) => {
+        if *$field > $crate::limits::LEASE_MS_MAX { 14 } else { 1 }
+    };
+    ($word:ident $name:ident $field:ident) => {
+        $crate::declare::level_of!($word $field)
+    };
     (u8 $field:ident) => {
         1
     };

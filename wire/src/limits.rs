@@ -25,6 +25,8 @@ pub const WINDOW_WAITS_MAX: u64 = 16_384;
 pub const WAIT_MS_MAX: u32 = 600_000;
 /// The longest lease, visibility timeout or delay, in milliseconds (12 hours).
 pub const LEASE_MS_MAX: u32 = 43_200_000;
+/// The longest minimum hold time of a lock, in milliseconds (30 days). Below feature level 14 it is [`LEASE_MS_MAX`].
+pub const HOLD_MS_MAX: u32 = 2_592_000_000;
 /// The longest time to live of a cache line, in milliseconds (30 days).
 pub const LINE_TTL_MS_MAX: u32 = 2_592_000_000;
 /// The longest note of an acquire, in bytes.

@@ -18,7 +18,7 @@ use crate::declare::requests;
 use crate::header::Kind;
 use crate::layout::{Field, WireError};
 use crate::limits::{
-    COPIES_WAIT_MS_MAX, DELAY_MS_MAX, LABEL_BYTES_MAX, LEASE_MS_MAX, LINE_ROWS_MAX,
+    COPIES_WAIT_MS_MAX, DELAY_MS_MAX, HOLD_MS_MAX, LABEL_BYTES_MAX, LEASE_MS_MAX, LINE_ROWS_MAX,
     LINE_TTL_MS_MAX, LOCK_ROWS_MAX, LOCK_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX,
     PARTITIONS_MAX, PUSHES_UNREAD_MAX, RECEIVE_MESSAGES_MAX, SCHEDULE_BYTES_MAX,
     SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, WAIT_MS_MAX,
@@ -188,8 +188,8 @@ queues::requests_around! {[
             /// How long the grant lasts, in milliseconds; 0 = as long as the session.
             lease_ms: u32 in (0..=LEASE_MS_MAX) = 30_000,
             /// For how long from its grant on nobody else gets an exclusive lock, even if it is released earlier or its
-            /// session ends, in milliseconds.
-            hold_min_ms: u32 in (0..=LEASE_MS_MAX) = 0,
+            /// session ends, in milliseconds. More than 12 hours need feature level 14.
+            hold_min_ms: u32 in (0..=HOLD_MS_MAX) = 0,
             /// With more callers than that ahead of it, it does not wait.
             ahead_max: u32 = 100,
             /// Of a semaphore: how many permits there are. What the newest acquire says holds from then on.
@@ -264,7 +264,7 @@ queues::requests_around! {[
 
         /// Takes a lock away from whoever holds it; who is next in line is served. As long as the session lives that held it,
         /// a release or a write under that fence is refused with `taken`. Answered with [`Done`], its token the fence that was
-        /// taken.
+        /// taken. From feature level 14 on it also ends a minimum hold time, and reopens a lock that one keeps closed.
         0x2a LockTake<'a> "take lock away": level 6 -> Done {
             /// What makes it exactly-once.
             call: call = call(22, 21),

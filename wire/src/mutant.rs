@@ -132,6 +132,7 @@ mutants! {
     LostGrantLeavesValue "Who lost a lock leaves a value with it all the same.",
     StaleGuardWrites "A write that a lost lock guards is done all the same.",
     TakenStaysHeld "A lock that was taken away is still held.",
+    BrokenStaysClosed "A lock that was broken stays closed for its minimum hold time.",
     TakenUntold "From whom a lock was taken is told that its time ran out.",
     TakenNotRestored "A snapshot forgets which locks were taken away.",
     ResumeKeepsOldFence "A lock that is resumed goes on under the fence that it had.",

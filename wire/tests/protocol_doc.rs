@@ -92,7 +92,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 30] = [
+    let expected: [(&str, u64); 31] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -104,6 +104,7 @@ fn the_limits_are_the_documents() {
         ("WINDOW_WAITS_MAX", limits::WINDOW_WAITS_MAX),
         ("WAIT_MS_MAX", limits::WAIT_MS_MAX.into()),
         ("LEASE_MS_MAX", limits::LEASE_MS_MAX.into()),
+        ("HOLD_MS_MAX", limits::HOLD_MS_MAX.into()),
         ("LINE_TTL_MS_MAX", limits::LINE_TTL_MS_MAX.into()),
         ("NOTE_BYTES_MAX", limits::NOTE_BYTES_MAX as u64),
         ("LOCK_VALUE_BYTES_MAX", limits::LOCK_VALUE_BYTES_MAX as u64),

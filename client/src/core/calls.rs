@@ -443,10 +443,23 @@ impl<A: Ask> Core<A> {
 
     /// Gives up a call that waits, if it is numbered apart. Should it have to be sent again, it does not wait.
     fn cancel_apart(&mut self, now: Moment, id: CallId) {
+        let seated = self.calls.get(id.0).and_then(|call| call.seated);
+        if seated.is_some_and(|seated| wire::Call::is_apart(seated.sequence)) {
+            self.end_wait(now, id);
+        }
+    }
+
+    /// Whether a call is still tried, perhaps for nobody.
+    pub fn is_open(&self, id: CallId) -> bool {
+        self.calls.get(id.0).is_some()
+    }
+
+    /// Ends the wait of a call by a call of its own, which needs feature level 6. It stays open until it is answered.
+    pub fn end_wait(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(Seated { sequence, life }) = call.seated else { return };
         let is_over = life != self.sessions[call.session.0 as usize].life;
-        if !wire::Call::is_apart(sequence) || call.ask.wait_ms() == 0 || is_over {
+        if call.ask.wait_ms() == 0 || is_over {
             return;
         }
         call.ask.set_wait_ms(0);

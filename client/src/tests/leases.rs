@@ -1,11 +1,13 @@
 //! What a guard believes of its lease and of a session that another process opened.
 
+use super::fake::locks::party;
 use super::fake::{Act, Fake};
 use super::{config, eventually, ms};
 use crate::clock::Moment;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use wire::message::{CachePut, Heartbeat, LockAcquireFor};
+use wire::locks::Party;
+use wire::message::{CachePut, Heartbeat, LockAcquireFor, LockShow};
 
 #[test]
 fn a_client_that_stood_still_does_not_believe_in_a_lease_that_ended() {
@@ -46,6 +48,19 @@ fn a_lease_gives_a_twentieth_away_to_a_clock_that_is_faster() {
     let whole = (Moment::now() + lease).since(Moment(0));
     assert!(counted + lease / 20 <= whole, "{:?} too long", (counted + lease / 20) - whole);
     assert!(guard.remaining() > lease * 9 / 10, "and no more than that");
+}
+
+#[test]
+fn a_lease_that_was_waited_for_lasts_as_long_as_the_cluster_says() {
+    let fake = Fake::new(1, 1);
+    let client = config(&fake).session_ttl(Duration::from_secs(600)).connect().unwrap();
+    let held = client.lock("l").lease(ms(600_000)).acquire().wait().unwrap();
+    assert!(fake.seen(LockShow::KIND).is_empty(), "without a wait nothing is read");
+    let next = Party { left_ms: 100_000, ..party(1, 1, held.fence() + 1, 1) };
+    fake.memory.lock().unwrap().looks.set("m", next, &[]);
+    fake.once(LockAcquireFor::KIND, Act::Late(ms(100)));
+    let remaining = client.lock("m").lease(ms(50)).acquire().wait().unwrap().remaining();
+    assert!((ms(80_000)..=ms(95_000)).contains(&remaining), "{remaining:?}");
 }
 
 #[test]

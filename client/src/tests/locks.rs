@@ -1,8 +1,9 @@
-use super::connect;
-use super::fake::Fake;
 use super::fake::locks::party;
+use super::fake::{Act, Fake};
+use super::{config, connect, eventually, ms};
 use std::collections::BTreeSet;
-use wire::message::LockList;
+use std::time::Duration;
+use wire::message::{CallCancel, LockConvert, LockList, LockRelease};
 
 /// Twenty locks, each held by an owner of its own; for every other one somebody waits.
 fn twenty(shards: u32) -> std::sync::Arc<Fake> {
@@ -26,7 +27,7 @@ fn a_look_shows_who_holds_a_lock_and_who_waits() {
     let (holds, waits) = (&seen.held[0], &seen.line[0]);
     assert_eq!((holds.owner, holds.transaction, holds.number, holds.acquires), (5, 7, 24, 1));
     assert_eq!((waits.owner, waits.number, &waits.note[..]), (104, 54, &b"web-3 4711"[..]));
-    assert_eq!((holds.since, holds.left), (Some(super::ms(1_500)), None));
+    assert_eq!((holds.since, holds.left), (Some(ms(1_500)), None));
     assert_eq!(client.locks().show("none").wait().unwrap().holders, 0);
 }
 
@@ -60,4 +61,42 @@ fn a_list_is_of_what_was_asked_for() {
     let asked = fake.seen(LockList::KIND).len();
     assert_eq!(names(client.locks().list().prefix("b/{x}/")), 0);
     assert_eq!(fake.seen(LockList::KIND).len(), asked + 1, "all such names live in one shard");
+}
+
+#[test]
+fn any_lock_is_acquired_while_the_shard_of_another_one_does_not_answer() {
+    let fake = Fake::new(1, 2);
+    let long = Duration::from_secs(600);
+    let client = config(&fake).deadline(long).session_ttl(long).connect().unwrap();
+    let in_shard = |shard| {
+        (0..)
+            .map(|n| format!("l{n}"))
+            .find(|it| wire::name::shard(it.as_bytes(), 2) == shard)
+            .unwrap()
+    };
+    fake.rule(|seen| if seen.header.shard == 1 { Act::Swallow } else { Act::Serve });
+    for wait in [Duration::ZERO, long] {
+        let locks = [1, 0].map(|shard| client.lock(in_shard(shard)));
+        let any = std::thread::spawn(move || crate::several::any(locks.into(), wait, 0).wait());
+        eventually("one is acquired", || any.is_finished());
+        assert_eq!(any.join().unwrap().unwrap().name(), in_shard(0).as_bytes());
+    }
+}
+
+#[test]
+fn a_release_does_not_overtake_a_conversion_that_was_given_up() {
+    let fake = Fake::new(1, 1);
+    let client = config(&fake).session_ttl(Duration::from_secs(600)).connect().unwrap();
+    let guard = client.transaction().lock("l").shared().acquire().wait().unwrap();
+    let fence = guard.fence();
+    fake.rule(|seen| if seen.kind == LockConvert::KIND { Act::Close } else { Act::Serve });
+    let upgrade = guard.upgrade(Duration::from_secs(600));
+    eventually("it is sent again", || fake.seen(LockConvert::KIND).len() > 1);
+    drop(upgrade);
+    eventually("its wait is cancelled", || !fake.seen(CallCancel::KIND).is_empty());
+    let sent = fake.seen(LockConvert::KIND).len();
+    eventually("it is still sent", || fake.seen(LockConvert::KIND).len() > sent);
+    assert!(fake.seen(LockRelease::KIND).is_empty());
+    fake.rule(|_| Act::Serve);
+    eventually("it is released", || fake.memory.lock().unwrap().released.contains(&fence));
 }

@@ -78,7 +78,8 @@ struct Text<const N: usize> {
 struct TakenAway {
     at: Elapsed,
     fence: u64,
-    from: SessionId,
+    /// None: nobody held it, and it was closed.
+    from: Option<SessionId>,
     by: SessionId,
     name: Box<[u8]>,
     reason: Box<[u8]>,
@@ -284,11 +285,11 @@ impl Ledger {
     pub(in crate::machine) fn note_forced(
         &mut self,
         (name, fence): (&[u8], u64),
-        (from, by): (u32, u32),
+        (from, by): (Option<u32>, u32),
         reason: &[u8],
     ) {
         assert!(fence <= self.issued, "a fence was issued");
-        let (from, by) = (self.session_id(from), self.session_id(by));
+        let (from, by) = (from.map(|from| self.session_id(from)), self.session_id(by));
         let (at, name, reason) = (self.clock, name.into(), reason.into());
         let taken = TakenAway { at, fence, from, by, name, reason };
         keep_last(&mut self.past.taken, taken, LOCK_TAKEN_NOTED_MAX);
@@ -314,7 +315,8 @@ impl Ledger {
             }),
             Told::Taken => past.taken.iter().rev().for_each(|it| {
                 let (ended_ms, fence) = (millis_since(it.at, now), it.fence);
-                let [owner, by] = [it.from, it.by].map(|session| detail::owner(session.0));
+                let [owner, by] = [it.from, Some(it.by)]
+                    .map(|it| it.map_or(0, |session| detail::owner(session.0)));
                 let (name, reason) = (&it.name[..], &it.reason[..]);
                 Forced { ended_ms, fence, owner, by, name, reason }.write(&mut rows);
             }),

@@ -238,10 +238,15 @@ fn age(ledger: &Ledger, wait: u32) -> (u64, SessionId, u64) {
 
 fn member(ledger: &Ledger, wait: u32) -> Member<'static> {
     let row = ledger.waiter(wait);
-    let Owner { session, transaction } = owner_of(row);
+    member_of(ledger, owner_of(row), &row.wait.name)
+}
+
+/// An owner that waits for a lock, as a report of a deadlock shows it.
+pub(super) fn member_of(ledger: &Ledger, owner: Owner, lock: &[u8]) -> Member<'static> {
+    let Owner { session, transaction } = owner;
     Member {
         owner: detail::owner(ledger.session_id(session).0),
         transaction: transaction.id,
-        lock: Cow::Owned(row.wait.name.to_vec()),
+        lock: Cow::Owned(lock.to_vec()),
     }
 }

@@ -7,6 +7,7 @@
 //! - A grant that stands for several acquires is not converted: whoever made the others counts on its mode, and on its
 //!   fence. For the same reason nothing is granted again to whoever waits to have it alone.
 
+use super::circles::member_of;
 use super::{Grant, Locks, owner_of};
 use crate::level::Level;
 use crate::machine::ledger::{Ask, Ledger, Owner};
@@ -14,9 +15,9 @@ use crate::machine::request::SessionCall;
 use crate::machine::sessions::Verdict;
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
-use wire::Code;
 use wire::message::{LockConvert, LockMode};
 use wire::past::Ended;
+use wire::{Code, Detail};
 
 impl Locks {
     pub(super) fn convert(
@@ -64,8 +65,10 @@ impl Locks {
             return Verdict::Now(outcome);
         }
         let first = ledger.first_in(&self.locks[lock].waitlist);
-        let upgrades = first.is_some_and(|first| matches!(first.wait.ask, Ask::Upgrade { .. }));
-        if upgrades && refuses_second() {
+        let upgrader = first.filter(|first| matches!(first.wait.ask, Ask::Upgrade { .. }));
+        if let Some(other) = upgrader.filter(|_| refuses_second()).map(owner_of) {
+            let members = [owner, other].map(|it| member_of(ledger, it, name));
+            ledger.note_deadlock(&Detail::circle(members.into()));
             self.deadlocks += 1;
             return Verdict::Now(self.refusal(ledger, lock, Code::Deadlock));
         }

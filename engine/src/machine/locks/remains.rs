@@ -3,7 +3,8 @@
 //! - **Value.** Who holds a lock exclusively may leave a value when it releases it. Only the next one who does so changes
 //!   it. So whoever holds the lock reads the same as long as it holds it, by a read of its own.
 //! - **Hold at least.** A grant may keep others out for a time from its beginning, whatever ends it: a release, a lease, or
-//!   its session's end. The lock is closed for what is left of that time, and its line waits.
+//!   its session's end. The lock is closed for what is left of that time, and its line waits, unless it is broken
+//!   (`take.rs`).
 //!
 //! A lock with either keeps its record. Few have one, or are semaphores, so a record has room for a pointer and no more.
 
@@ -46,6 +47,11 @@ impl Locks {
         self.locks[lock].remains.as_ref()?.closed.map(|(until, _)| until)
     }
 
+    /// The fence of the grant whose minimum hold time keeps a lock closed.
+    pub(super) fn closed_by(&self, lock: u32) -> Option<u64> {
+        self.locks[lock].remains.as_ref()?.closed.map(|(_, fence)| fence)
+    }
+
     /// An exclusive grant is over that was to keep others out until then.
     pub(super) fn close(&mut self, ledger: &mut Ledger, lock: u32, until: Elapsed, fence: u64) {
         assert!(!self.is_closed(lock), "a closed lock is not granted");
@@ -67,10 +73,15 @@ impl Locks {
 
     /// Opens a closed lock whose time for that has come. The caller advances it.
     pub(super) fn open(&mut self, ledger: &mut Ledger, lock: u32) {
+        assert!(self.opens_at(lock) <= Some(ledger.clock()), "a lock never opens early by itself");
+        self.unclose(ledger, lock);
+    }
+
+    /// Opens a closed lock, whatever is left of its time. The caller advances it.
+    pub(super) fn unclose(&mut self, ledger: &mut Ledger, lock: u32) {
         self.keep_lock(ledger, lock);
         let remains = self.locks.row_mut(lock).remains.as_mut();
         let (until, fence) = remains.and_then(|it| it.closed.take()).expect("it was closed");
-        assert!(until <= ledger.clock(), "a lock never opens early");
         ledger.disarm(until, fence);
         self.drop_remains(lock);
     }

@@ -3,9 +3,10 @@
 use super::kit::*;
 use crate::level::Level;
 use crate::limits::{GRANTS_TAKEN_REMEMBERED_MAX, LOCK_PARTIES_SHOWN_MAX};
-use crate::machine::{Applied, Outcome};
-use wire::message::{LockHandOver, LockResume, LockTake};
-use wire::{Call, Code};
+use crate::machine::{Applied, Machine, Outcome};
+use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX};
+use wire::message::{LockAcquireFor, LockHandOver, LockResume, LockTake};
+use wire::{Call, Code, Request};
 
 #[test]
 fn an_exclusive_lock_has_one_holder() {
@@ -220,4 +221,44 @@ fn a_lock_is_handed_over_to_one_of_the_first_who_wait_and_to_none_behind_them() 
     assert_eq!(hand_over(&mut kit, first + 1), refused(Code::NotWaiting));
     assert_eq!(hand_over(&mut kit, first), done(0));
     assert!(matches!(kit.wakes()[..], [(n, 1, Outcome::Done { .. })] if n == first));
+}
+
+/// An acquire of the lock `l` with a minimum hold time.
+fn held_at_least(call: Call, hold_min_ms: u32) -> LockAcquireFor<'static> {
+    let (transaction, begun_ms, wait_ms, lease_ms, ahead_max) = (1, 0, 0, 0, u32::MAX);
+    let (permits, weight, mode, name, note) = (0, 0, EXCLUSIVE, &b"l"[..], &b""[..]);
+    #[rustfmt::skip]
+    let acquire = LockAcquireFor {
+        call, transaction, begun_ms, wait_ms, lease_ms, hold_min_ms, ahead_max, permits, weight, mode, name, note,
+    };
+    acquire
+}
+
+#[test]
+fn a_minimum_hold_of_over_twelve_hours_needs_its_level() {
+    let level = |ms| Level(Request::from(held_at_least(Call::NONE, ms)).level());
+    assert_eq!(level(LEASE_MS_MAX), Level::LOCKS);
+    assert_eq!([LEASE_MS_MAX + 1, HOLD_MS_MAX].map(level), [Level::MINIMUM_HOLDS; 2]);
+}
+
+#[test]
+fn below_its_level_breaking_a_lock_leaves_its_minimum_hold() {
+    let mut kit = Kit::new();
+    kit.machine = Machine::new(CONFIG);
+    kit.raise(Level::BACKLOGS);
+    kit.open(1);
+    let take = |kit: &mut Kit| {
+        let (fence, name, reason) = (0, &b"l"[..], &b"why"[..]);
+        kit.call(1, |call| {
+            body(LockTake::KIND, |b| LockTake { call, fence, name, reason }.encode(b))
+        })
+    };
+    let held = |call| body(LockAcquireFor::KIND, |b| held_at_least(call, 60_000).encode(b));
+    let fence = token(kit.call(1, held));
+    assert_eq!(take(&mut kit), done(fence));
+    assert_eq!(take(&mut kit), refused(Code::NotHolder));
+    kit.raise(Level::MINIMUM_HOLDS);
+    assert_eq!(kit.acquire(1, "l", EXCLUSIVE, 0, 0), refused(Code::LockHeld));
+    assert_eq!(take(&mut kit), done(fence));
+    token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
 }

@@ -6,8 +6,8 @@ use crate::limits::{LOCK_BUSY_SHOWN_MAX, LOCK_PAST_RINGS, LOCK_PAST_ROWS, LOCK_T
 use crate::machine::{Applied, Outcome, ReadAsk, ReadAt, View};
 use wire::Detail;
 use wire::detail::owner;
-use wire::message::{LockAcquireIn, LockJournal, LockPast, LockTake, Told};
-use wire::past::{Ended, Rows};
+use wire::message::{LockAcquireIn, LockConvert, LockJournal, LockPast, LockTake, Told};
+use wire::past::{Broken, Ended, Rows};
 
 /// What is told: how far back it goes, and the rows.
 fn told<T>(kit: &Kit, told: Told, lock: &str, read: impl FnOnce(u64, Rows<'_>) -> T) -> T {
@@ -142,5 +142,24 @@ fn of_deadlocks_and_of_locks_that_were_taken_the_last_are_told() {
         let Rows::Forced(forced) = rows else { panic!("{rows:?}") };
         assert_eq!(forced.len(), LOCK_TAKEN_NOTED_MAX);
         assert_eq!(forced.last().unwrap().reason, b"round 1");
+    });
+}
+
+#[test]
+fn a_second_upgrade_is_in_the_history_of_deadlocks() {
+    let mut kit = Kit::open_to(2);
+    kit.raise(Level::NEWEST);
+    let fences = [1, 2].map(|n| (n, token(kit.acquire(n, "l", SHARED, 0, 0))));
+    for (n, fence) in fences {
+        let with = |call| LockConvert { call, fence, wait_ms: 9_000, mode: EXCLUSIVE, name: b"l" };
+        kit.call(n, |call| body(LockConvert::KIND, |out| with(call).encode(out)));
+    }
+    told(&kit, Told::Deadlocks, "", |_, rows| {
+        let Rows::Broken(broken) = rows else { panic!("{rows:?}") };
+        let [Broken { circle: Detail::Circle { length: 2, members }, .. }] = &broken[..] else {
+            panic!("{broken:?}")
+        };
+        assert!(members.iter().map(|it| it.owner).eq([owner(id(2).0), owner(id(1).0)]));
+        assert!(members.iter().all(|it| *it.lock == *b"l"));
     });
 }

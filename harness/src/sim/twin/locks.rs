@@ -12,6 +12,9 @@ use wire::message::{
 use wire::past::Ended;
 use wire::{Code, Detail, Kind, Request, detail};
 
+/// From this level on, breaking a lock ends its minimum hold time.
+const MINIMUM_HOLDS: u32 = 14;
+
 /// A grant that was taken away.
 #[derive(Debug)]
 pub struct Taken {
@@ -47,6 +50,8 @@ impl Taken {
 pub struct Closed {
     pub lock: Vec<u8>,
     pub span: Span,
+    /// Of that grant.
+    fence: Token,
 }
 
 impl Twin {
@@ -143,7 +148,7 @@ impl Twin {
         let grant = self.take_grant(at, end);
         let (exclusive, span) = (grant.exclusive, Span { number: grant.span.number, ..grant.hold });
         if exclusive && span.lasts_ms > 0 && span.deadline > self.clock {
-            self.closed.push(Closed { lock: grant.lock.clone(), span });
+            self.closed.push(Closed { lock: grant.lock.clone(), span, fence: grant.fence });
         }
         grant
     }
@@ -246,11 +251,35 @@ impl Twin {
         let held = self.grants.iter().enumerate().filter(|(_, grant)| grant.lock == m.name);
         let asked = held.filter(|(_, grant)| m.fence == 0 || self.is(grant.fence, m.fence));
         let Some((at, _)) = asked.min_by_key(|(_, grant)| grant.fence) else {
-            return Answer::Refused(Code::NotHolder, None);
+            return self.reopen(m);
         };
+        if self.level >= MINIMUM_HOLDS {
+            self.grants[at].hold.lasts_ms = 0;
+        }
         let Grant { lock, owner, fence, fences_before, .. } = self.end_grant(at, Ended::Taken);
         let (session, reason, at) = (owner.session, Some(number(m.reason)), self.now);
         self.taken.push(Taken { lock, session, fence, fences_before, reason, at });
+        self.advance_lock(m.name);
+        Answer::Done(Some(fence))
+    }
+
+    /// Breaks a lock that nobody holds: it opens if it is closed. It is taken from no session.
+    fn reopen(&mut self, m: &LockTake<'_>) -> Answer {
+        let asked = |it: &Closed| it.lock == m.name && (m.fence == 0 || self.is(it.fence, m.fence));
+        let Some(at) = self.closed.iter().position(asked).filter(|_| self.level >= MINIMUM_HOLDS)
+        else {
+            return Answer::Refused(Code::NotHolder, None);
+        };
+        let Closed { lock, fence, .. } = self.closed.remove(at);
+        let (reason, at) = (Some(number(m.reason)), self.now);
+        self.taken.push(Taken {
+            lock,
+            session: [0; 16],
+            fence,
+            fences_before: Vec::new(),
+            reason,
+            at,
+        });
         self.advance_lock(m.name);
         Answer::Done(Some(fence))
     }
