@@ -20,8 +20,8 @@ use crate::bytes::{Put, Reader};
 use crate::layout::WireError;
 use crate::limits::DETAIL_BYTES_MAX;
 use crate::message::{DetailedError, Error, LockMode};
+use crate::text::Readable;
 use alloc::borrow::Cow;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -228,7 +228,7 @@ impl fmt::Display for Detail<'_> {
             Detail::Circle { length, members } => {
                 write!(f, "{length} transactions wait for each other:")?;
                 for Member { owner, transaction, lock } in members {
-                    write!(f, " {owner:016x}/{transaction} for {};", lock.escape_ascii())?;
+                    write!(f, " {owner:016x}/{transaction} for {};", lock.readable())?;
                 }
                 f.write_str(" and the last for the first")
             }
@@ -236,7 +236,7 @@ impl fmt::Display for Detail<'_> {
                 write!(f, "{taken} of its {permits} permits are taken")
             }
             Detail::Reason(reason) => {
-                write!(f, "the reason: {}", String::from_utf8_lossy(reason).escape_debug())
+                write!(f, "the reason: {}", reason.readable())
             }
             Detail::InBatch { place, version: 0 } => {
                 write!(f, "write {} of them was refused", place + 1)

@@ -50,6 +50,7 @@ mod push;
 pub mod queues;
 pub mod random;
 pub mod request;
+pub mod text;
 pub mod topology;
 
 pub use code::Code;

@@ -7,6 +7,7 @@ use crate::layout::{Field, WireError};
 use crate::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use crate::message::Done;
 use crate::messages::{Message, Value};
+use crate::text::Readable;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -232,7 +233,7 @@ impl fmt::Display for crate::Request<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.facts().phrase)?;
         match self.name() {
-            Some(name) => write!(f, " \"{}\"", name.escape_ascii()),
+            Some(name) => write!(f, " \"{}\"", name.readable()),
             None => Ok(()),
         }
     }
