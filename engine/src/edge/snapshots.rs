@@ -20,7 +20,7 @@
 //! # How it works
 //!
 //! [`Writing`] takes the state part by part, while the engine makes it, and writes under a temporary name
-//! with glommio's direct I/O (the state is not read again before the next start, so it has no business in
+//! with direct I/O (the state is not read again before the next start, so it has no business in
 //! the page cache). The first page, which has the header, comes last; then the file is synced, gets its
 //! name, and the directory is synced. Only then may the engine say in its journal that the snapshot is there, and only after
 //! that free the log behind it. [`load`] believes nothing that its checksums do not cover.
@@ -33,13 +33,15 @@
 use super::files;
 use super::wal::segments::is_lost;
 use crate::ids::{GroupId, Index, Term};
-use glommio::io::{BufferedFile, Directory, DmaFile, OpenOptions};
+use glommio::io::{BufferedFile, Directory, OpenOptions};
 use glommio::{LocalExecutorBuilder, Placement};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
 
 /// Size of the header, in bytes.
@@ -250,9 +252,13 @@ pub struct Writing {
 }
 
 /// Dropped without having been finished, it leaves its descriptor to glommio to close.
-enum File {
-    Direct(DmaFile),
-    Buffered(BufferedFile),
+///
+/// glommio's `DmaFile` is not used: it looks a disk up in sysfs under minor number 0, and panics if that is a partition,
+/// as it can be with NVMe.
+struct File {
+    file: BufferedFile,
+    /// The same file, opened with `O_DIRECT`, if its file system allows that.
+    direct: Option<Arc<fs::File>>,
 }
 
 impl Writing {
@@ -268,14 +274,7 @@ impl Writing {
     ) -> io::Result<Writing> {
         let last = path(engine_dir, group, index);
         let new = last.with_extension("snap.new");
-        let mut options = OpenOptions::new();
-        // The right to read is for glommio, which tries the file system out with a read.
-        options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        let file = match options.dma_open(&new).await {
-            Ok(file) => File::Direct(file),
-            Err(e) if no_direct_io(&e) => File::Buffered(options.buffered_open(&new).await?),
-            Err(e) => return Err(e.into()),
-        };
+        let file = File::create(&new).await?;
         let (first, rest) = (vec![0; HEADER_BYTES], Vec::with_capacity(PIECE_BYTES));
         let (at, dir) = (PAGE_BYTES as u64, dir(engine_dir));
         Ok(Writing { file, new, last, dir, group, index, term, sum: 0, length: 0, first, rest, at })
@@ -360,34 +359,40 @@ pub fn save(
 }
 
 impl File {
+    async fn create(path: &Path) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let (file, path) = (options.buffered_open(path).await?, path.to_owned());
+        let open = move || fs::File::options().write(true).custom_flags(libc::O_DIRECT).open(path);
+        match glommio::executor().spawn_blocking(open).await {
+            Ok(direct) => Ok(File { file, direct: Some(Arc::new(direct)) }),
+            Err(e) if no_direct_io(&e) => Ok(File { file, direct: None }),
+            Err(e) => Err(e),
+        }
+    }
+
     /// Writes `bytes` at `at`, which is a page's beginning. The last page may be filled up with zeros.
     async fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        let (wrote, length) = match self {
-            File::Direct(file) => {
-                let length = bytes.len().next_multiple_of(PAGE_BYTES);
-                let mut buffer = file.alloc_dma_buffer(length);
-                let page = &mut buffer.as_bytes_mut()[..length];
-                page[..bytes.len()].copy_from_slice(bytes);
-                page[bytes.len()..].fill(0);
-                (file.write_at(buffer, at).await?, length)
+        if let Some(direct) = self.direct.clone() {
+            let length = bytes.len().next_multiple_of(PAGE_BYTES);
+            let mut buffer = vec![0; length + PAGE_BYTES];
+            let aligned = buffer.as_ptr().align_offset(PAGE_BYTES);
+            buffer[aligned..][..bytes.len()].copy_from_slice(bytes);
+            let write = move || direct.write_all_at(&buffer[aligned..][..length], at);
+            match glommio::executor().spawn_blocking(write).await {
+                // The device needs a larger alignment, or a short write lost it.
+                Err(e) if no_direct_io(&e) => {}
+                written => return written,
             }
-            File::Buffered(file) => (file.write_at(bytes.to_vec(), at).await?, bytes.len()),
-        };
-        if wrote == length { Ok(()) } else { Err(ErrorKind::StorageFull.into()) }
+        }
+        let wrote = self.file.write_at(bytes.to_vec(), at).await?;
+        if wrote == bytes.len() { Ok(()) } else { Err(ErrorKind::StorageFull.into()) }
     }
 
     async fn finish(self, length: u64) -> io::Result<()> {
-        match self {
-            File::Direct(file) => {
-                file.truncate(length).await?;
-                file.fdatasync().await?;
-                Ok(file.close().await?)
-            }
-            File::Buffered(file) => {
-                file.fdatasync().await?;
-                Ok(file.close().await?)
-            }
-        }
+        self.file.truncate(length).await?;
+        self.file.fdatasync().await?;
+        Ok(self.file.close().await?)
     }
 }
 
@@ -422,7 +427,7 @@ where
     }
 }
 
-fn no_direct_io(e: &glommio::GlommioError<()>) -> bool {
+fn no_direct_io(e: &io::Error) -> bool {
     [Errno::INVAL, Errno::NOTTY, Errno::OPNOTSUPP]
         .iter()
         .any(|errno| e.raw_os_error() == Some(errno.raw_os_error()))

@@ -71,7 +71,7 @@ fn a_snapshot_is_saved_where_there_is_no_direct_io() {
         let (dir, saved) = (temp.path().to_owned(), saved.clone());
         async move {
             let mut file = Writing::begin(&dir, GROUP, Index(1), Term(3)).await.unwrap();
-            file.file = File::Buffered(BufferedFile::create(&new).await.unwrap());
+            file.file = File { file: BufferedFile::create(&new).await.unwrap(), direct: None };
             file.add(&saved).await.unwrap();
             file.finish().await.unwrap();
         }
