@@ -20,7 +20,7 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
         (422, &long, "", "not 513"),
         (400, "GET /v1/cache/100%", "", "%25"),
         (400, "POST /v1/locks/a?wiat=1s", "", "wait"),
-        (400, "POST /v1/locks/a?wait=soon", "", "wait: \"soon\" is no duration"),
+        (400, "POST /v1/locks/a?wait=soon", "", "wait: \"soon\" is not a duration"),
         (400, "POST /v1/locks/a?wait=1&wait=2", "", "duplicate"),
         (400, "POST /v1/locks/a", "{\"wait\": \"1s\"}", "takes no body"),
         (400, "POST /v1/locks/a/release", "", "token"),

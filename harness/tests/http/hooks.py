@@ -4,7 +4,9 @@ import re
 
 import schemathesis
 
-DURATION = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)(ms|s|m|h|d)?")
+NUMBER = r"([0-9]+\.?[0-9]*|\.[0-9]+)[ \t\r\n]*"
+UNIT = r"(ns|us|µs|ms|s|secs?|seconds?|m|mins?|minutes?|h|hours?|d|days?)[ \t\r\n]*"
+DURATION = re.compile(rf"[ \t\r\n]*({NUMBER}|({NUMBER}{UNIT})+)")
 
 
 def is_duration(value):

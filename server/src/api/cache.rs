@@ -66,7 +66,7 @@ enum Freshness {
     Near,
 }
 textual!(read Freshness, {
-    "pattern": "^(linearizable|near|version:[0-9]{1,20}|age:([0-9]{1,12}\\.?[0-9]*|\\.[0-9]+)(ms|s|m|h|d)?)$",
+    "pattern": format!("^(linearizable|near|version:[0-9]{{1,20}}|age:{})$", wire::text::DURATION_PATTERN),
     "examples": ["age:1s"],
 });
 

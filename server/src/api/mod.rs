@@ -78,6 +78,7 @@ pub async fn answer(gateway: &Rc<Gateway>, request: Request<Incoming>) -> Answer
     let (head, body) = request.into_parts();
     let origins = &gateway.api.origins;
     let allowed = origins.allowed(&head);
+    let wait_applied = values::wait_applied(&head);
     let answered = match origins.vet(&head) {
         Ok(()) => dispatch(gateway, head, body).await,
         Err(foreign) => Err(foreign),
@@ -87,6 +88,7 @@ pub async fn answer(gateway: &Rc<Gateway>, request: Request<Incoming>) -> Answer
         Err(problem) => problem.with_what_is_known(gateway).await.answer(),
     };
     origins::grant(allowed, &mut answer);
+    answer.headers_mut().extend(wait_applied);
     answer
 }
 

@@ -3,6 +3,8 @@
 use super::Problem;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
@@ -219,7 +221,7 @@ impl fmt::Display for Decimal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span(pub Duration);
 textual!(Span, {
-    "pattern": "^([0-9]+\\.?[0-9]*|\\.[0-9]+)(ms|s|m|h|d)?$",
+    "pattern": format!("^{}$", wire::text::DURATION_PATTERN),
     "maxLength": Span::LETTERS_MAX,
     "examples": ["5s"],
 });
@@ -232,8 +234,8 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Span, String> {
-        match text.len() <= Span::LETTERS_MAX {
-            true => client::words::duration(text).map(Span),
+        match text.chars().count() <= Span::LETTERS_MAX {
+            true => wire::text::duration(text).map(Span),
             false => Err(format!("a duration has {} letters at most", Span::LETTERS_MAX)),
         }
     }
@@ -268,6 +270,25 @@ impl FromStr for Prefer {
 pub fn wait(parameter: Option<Span>, prefer: Option<Prefer>) -> Duration {
     let asked = parameter.map(|span| span.0).or(prefer.and_then(|prefer| prefer.0));
     asked.unwrap_or_default().min(WAIT_MAX)
+}
+
+/// The header that tells a caller that its wait was cut to [`WAIT_MAX`], if it asks for more.
+pub fn wait_applied(head: &Parts) -> Option<(HeaderName, HeaderValue)> {
+    let mut query = head.uri.query().unwrap_or_default().split('&');
+    let asked = match query.find_map(|pair| pair.strip_prefix("wait=")) {
+        Some(text) => {
+            percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().parse::<Span>().ok()?.0
+        }
+        None => head
+            .headers
+            .get_all("prefer")
+            .iter()
+            .find_map(|it| it.to_str().ok()?.parse::<Prefer>().ok()?.0)?,
+    };
+    (asked > WAIT_MAX).then(|| {
+        let applied = format!("wait={}", WAIT_MAX.as_secs()).try_into();
+        (HeaderName::from_static("preference-applied"), applied.expect("it is plain ASCII"))
+    })
 }
 
 /// Where a list goes on.
@@ -341,6 +362,17 @@ mod tests {
         let json = serde_json::to_string(&Name::of(&all)).unwrap();
         assert_eq!(serde_json::from_str::<Name>(&json).unwrap().0, all);
         assert_eq!(Name::of("bill/{é} 5%".as_bytes()).to_string(), "bill/{é} 5%25");
+    }
+
+    #[test]
+    fn only_a_wait_that_is_cut_gets_a_header() {
+        let applied = |uri: &str, prefer: &str| {
+            let request = hyper::Request::post(uri).header("prefer", prefer).body(()).unwrap();
+            wait_applied(&request.into_parts().0).map(|(_, value)| value)
+        };
+        assert_eq!(applied("/pop?max=1&wait=1m30s", "").unwrap(), "wait=55");
+        assert_eq!(applied("/pop", "wait=56").unwrap(), "wait=55");
+        assert_eq!([applied("/pop?wait=55", "wait=99"), applied("/pop", "")], [None, None]);
     }
 
     #[test]
