@@ -5,6 +5,7 @@ use crate::limits::CONNECTIONS_MAX;
 use crate::{Client, Pending};
 use std::time::Duration;
 use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
+use wire::text::{PORT, address, items};
 
 /// How a client is set up. Made with [`Config::new`], changed by its methods, used by
 /// [`Config::connect`].
@@ -29,10 +30,15 @@ pub struct Config {
 }
 
 impl Config {
-    /// The default set-up for a cluster, some of whose nodes are at `addresses` ("host:port").
+    /// The default set-up for a cluster, some of whose nodes are at `addresses`.
+    ///
+    /// Each is `host:port`, a host alone for port 7400, or a list of these with commas or white space between them.
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Config {
+        let list = addresses.into_iter().map(Into::into).collect::<Vec<String>>().join(",");
+        // A malformed address is kept as written, and `check` reports it.
+        let complete = |item: &str| address(item, PORT).unwrap_or_else(|_| String::from(item));
         Config {
-            addresses: addresses.into_iter().map(Into::into).collect(),
+            addresses: items(&list).map(complete).collect(),
             session_ttl: Duration::from_secs(10),
             deadline: Duration::from_secs(5),
             name: String::from("rust"),
@@ -85,8 +91,8 @@ impl Config {
     /// Makes a client and waits until a node has told it where everything is.
     ///
     /// # Errors
-    /// [`Error::Connect`] when no node answers within the deadline, [`Error::Invalid`] when a
-    /// setting is out of its range.
+    /// [`Error::Connect`] when no node answers within the deadline, [`Error::Invalid`] when an
+    /// address is malformed or a setting is out of its range.
     pub fn connect(self) -> Result<Client, Error> {
         self.start().wait()
     }
@@ -104,6 +110,9 @@ impl Config {
         let ttl = self.session_ttl.as_millis();
         if self.addresses.is_empty() {
             return wrong(String::from("no address given. Name at least one node as host:port"));
+        }
+        if let Some(why) = self.addresses.iter().find_map(|it| address(it, PORT).err()) {
+            return wrong(why);
         }
         if ttl < u128::from(SESSION_TTL_MS_MIN) || ttl > u128::from(SESSION_TTL_MS_MAX) {
             return wrong(format!(

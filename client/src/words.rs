@@ -4,24 +4,12 @@ use crate::LockMode;
 use crate::locks::{Ended, Party, Seen};
 use std::time::Duration;
 
-/// Reads a time as people write it: `250ms`, `10s`, `5m`, `2h`, `1d`, or seconds.
+/// Reads a duration as people write it: `250ms`, `1.5s`, `1h30m`, or seconds. See [`wire::text::duration`].
 ///
 /// # Errors
 /// What is wrong, for people.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is no duration; write 250ms, 10s, 5m or 2h");
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let seconds = match unit {
-        "ms" => number / 1e3,
-        "" | "s" => number,
-        "m" => number * 60.0,
-        "h" => number * 3600.0,
-        "d" => number * 86_400.0,
-        _ => return Err(wrong()),
-    };
-    Duration::try_from_secs_f64(seconds).map_err(|_| wrong())
+    wire::text::duration(text)
 }
 
 /// A time for people: two numbers at most.
@@ -126,6 +114,13 @@ mod tests {
         let spans = [5, 1_250, 59_999, 123_000, 3_600_000, 90_000_000];
         let told = spans.map(|ms| span(Duration::from_millis(ms)));
         assert_eq!(told, ["5ms", "1.2s", "59.9s", "2m03s", "1h00m", "1d01h"]);
+    }
+
+    #[test]
+    fn a_printed_time_is_read_back() {
+        for ms in [5, 1_200, 123_000, 5_400_000, 90_000_000] {
+            assert_eq!(duration(&span(Duration::from_millis(ms))), Ok(Duration::from_millis(ms)));
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod dependencies;
 #[path = "../src/tests/fake.rs"]
 #[allow(dead_code)]
 mod fake;
+mod input;
 mod looks;
 mod run;
 mod series;

@@ -39,9 +39,10 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
 
 pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Told {
     text(on, "pause slip", 3);
-    text(on, "push slip", 2);
-    // The last argument is empty.
-    text(on, "push slip ", 2);
+    // An empty message comes from an empty standard input, and from an empty last argument.
+    text(on, "push slip", 0);
+    text(on, "push slip ", 0);
+    assert_eq!(json(on, "stats slip")["ready"], 2);
     text(on, "push slip x --priority 256", 2);
     let id = text(on, "push slip -", 0);
     text(on, "cancel slip", 2);

@@ -1,6 +1,7 @@
 //! What can be said on the command line.
 
 mod cache;
+mod environment;
 pub mod queue;
 mod top;
 pub mod topic;
@@ -33,7 +34,9 @@ Exit status:
   126  `lock run`: the command can't be run (127: not found)
 `lock run` otherwise ends with the status of its command, 128 + N if signal N ended it.
 
-Durations are a number and a unit: 250ms, 10s, 5m, 2h; without a unit, seconds.";
+Durations: 250ms, 1.5s, 5m, 1h30m, 7d; without a unit, seconds.
+Sizes: 4096, 64KiB, 512Mi, 1.5GiB, or 1GB for 10^9 bytes.
+An empty environment variable counts as unset.";
 
 /// Locks, queues and a cache, from the shell.
 #[derive(Parser, Debug)]
@@ -44,13 +47,16 @@ pub struct Args {
     pub common: Common,
     #[command(subcommand)]
     pub command: Command,
+    /// A notice about an argument that is not used as given.
+    #[arg(skip)]
+    pub warning: Option<String>,
 }
 
 /// What every command takes.
 #[derive(Group, Debug)]
 pub struct Common {
-    /// Some of the cluster's nodes, as host:port, separated by commas
-    #[arg(long, short, global = true, env = "TERCET_SERVERS", value_delimiter = ',')]
+    /// Some of the cluster's nodes, separated by commas or white space; the default port is 7400
+    #[arg(long, short, global = true, env = "TERCET_SERVERS", value_parser = servers)]
     #[arg(default_value = "127.0.0.1:7400", value_name = "HOST:PORT")]
     pub servers: Vec<String>,
     /// Give results and errors as JSON
@@ -490,12 +496,21 @@ fn session(text: &str) -> Result<Session, String> {
 }
 
 fn address(text: &str) -> Result<String, String> {
-    let wrong = || format!("{text:?} is no address; write host:port");
-    let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
-    match port.parse::<u16>() {
-        Ok(port) if port > 0 && !host.is_empty() => Ok(String::from(text)),
-        _ => Err(wrong()),
+    wire::text::address(text, wire::text::PORT)
+}
+
+/// One `--servers`: a list, which [`Args::of_process`] splits at its commas.
+fn servers(text: &str) -> Result<String, String> {
+    let addresses = wire::text::addresses(text)?;
+    match addresses.is_empty() {
+        true => Err(String::from("the list is empty. Name at least one node as HOST:PORT")),
+        false => Ok(addresses.join(",")),
     }
+}
+
+/// The longest grace time of a command under a lock with this time to live.
+pub fn grace_max(ttl: Duration) -> Duration {
+    ttl / 3
 }
 
 /// A duration after which something is done again.
@@ -520,16 +535,17 @@ mod tests {
         assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(duration("1.5"), Ok(Duration::from_millis(1500)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
-        for wrong in ["", "s", "-1s", "5 s", "1w", "1e9d", "nan"] {
+        for wrong in ["", "s", "-1s", "1h30", "1w", "1e9d", "nan"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn an_address_has_a_host_and_a_port() {
+    fn an_address_has_a_host_and_gets_a_port() {
         assert_eq!(address("a:1"), Ok(String::from("a:1")));
         assert_eq!(address("[::1]:7400"), Ok(String::from("[::1]:7400")));
-        for wrong in ["", "a", "a:", ":1", "a:0", "a:65536"] {
+        assert_eq!(address("a"), Ok(String::from("a:7400")));
+        for wrong in ["", "http://a:1", "a:", ":1", "a:0", "a:65536"] {
             assert!(address(wrong).is_err(), "{wrong}");
         }
     }

@@ -18,13 +18,16 @@ mod top;
 mod tree;
 
 use args::{Args, Command};
-use clap::Parser;
 use output::{Failure, Output};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::of_process();
     let output = Output::new(args.common.json);
+    if let Some(warning) = &args.warning {
+        // A warning that cannot be printed stops no command.
+        let _unread = output.note(&format!("tercet: warning: {warning}"));
+    }
     let done = match args.command {
         Command::Status(status) => status::status(&args.common, &status, &output),
         Command::Top(top) => top::top(&args.common, top, &output),

@@ -1,4 +1,9 @@
 //! What is printed, for people and for scripts, and how a failure becomes an exit status.
+//!
+//! Commands escape names with [`wire::text::Readable`]. Everything but a piped payload is filtered here once more, because
+//! messages also quote text from servers and files.
+
+mod safe;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -166,9 +171,13 @@ impl Output {
         }
     }
 
+    fn shown(&self, document: &Value, text: &str) -> String {
+        if self.json { safe::json(document) } else { safe::text(text, self.colour) }
+    }
+
     /// Prints a result: `document` for scripts, `text` for people.
     pub fn result(&self, document: &Value, text: &str) -> Result<(), Failure> {
-        let text = if self.json { document.to_string() } else { String::from(text) };
+        let text = self.shown(document, text);
         put(&mut io::stdout().lock(), &[text.as_bytes(), b"\n"])?;
         Ok(())
     }
@@ -177,26 +186,28 @@ impl Output {
     pub fn rows(&self, rows: impl Iterator<Item = (Value, String)>) -> Result<(), Failure> {
         let mut lines = String::new();
         for (document, text) in rows {
-            lines.push_str(&if self.json { document.to_string() } else { text });
+            lines.push_str(&self.shown(&document, &text));
             lines.push('\n');
         }
         put(&mut io::stdout().lock(), &[lines.as_bytes()])?;
         Ok(())
     }
 
-    /// Prints bytes: `document` for scripts; else as they are, and `note` to the standard error.
+    /// Prints bytes: `document` for scripts; else `note` to the standard error, and the bytes, escaped only for a terminal.
     pub fn bytes(&self, document: &Value, bytes: &[u8], note: &str) -> Result<(), Failure> {
         if self.json {
             return self.result(document, "");
         }
         if !note.is_empty() {
-            put(&mut io::stderr().lock(), &[note.as_bytes(), b"\n"])?;
+            self.note(note)?;
         }
         let mut out = io::stdout().lock();
-        // A prompt should not stand behind the value. A pipe gets what was stored and nothing else.
-        let ends = bytes.ends_with(b"\n") || !io::stdout().is_terminal();
-        put(&mut out, &[bytes, if ends { b"" } else { b"\n" }])?;
-        Ok(())
+        if !out.is_terminal() {
+            return Ok(put(&mut out, &[bytes])?);
+        }
+        // A prompt should not stand behind the value.
+        let text = safe::payload(bytes.strip_suffix(b"\n").unwrap_or(bytes));
+        Ok(put(&mut out, &[text.as_bytes(), b"\n"])?)
     }
 
     /// Waits until what was printed is on the disk, if it goes to a file: before that it has not arrived.
@@ -211,7 +222,7 @@ impl Output {
     /// Says something to people only.
     pub fn note(&self, text: &str) -> Result<(), Failure> {
         if !self.json {
-            put(&mut io::stderr().lock(), &[text.as_bytes(), b"\n"])?;
+            put(&mut io::stderr().lock(), &[safe::text(text, self.colour).as_bytes(), b"\n"])?;
         }
         Ok(())
     }
@@ -219,12 +230,13 @@ impl Output {
     /// Tells scripts how something went whose output is a command's own: on the standard error.
     pub fn report(&self, document: &Value) {
         // Where even this can't be written, the exit status remains.
-        let _unread = put(&mut io::stderr().lock(), &[document.to_string().as_bytes(), b"\n"]);
+        let _unread = put(&mut io::stderr().lock(), &[safe::json(document).as_bytes(), b"\n"]);
     }
 
     /// Shows a person at a terminal how far something is, in place of what was shown before; nothing clears it.
     pub fn progress(&self, text: &str) {
         if !self.json && io::stderr().is_terminal() {
+            let text = safe::text(text, false);
             // Where it can't be shown it is not missed.
             let _unseen = put(&mut io::stderr().lock(), &[b"\r\x1b[K", text.as_bytes()]);
         }
@@ -249,9 +261,9 @@ impl Output {
                     fields.insert(String::from("detail"), document_of(detail));
                 }
             }
-            document.to_string()
+            safe::json(&document)
         } else {
-            format!("tercet: {message}")
+            safe::text(&format!("tercet: {message}"), false)
         };
         // Where even this can't be written, the exit status remains.
         let _unread = put(&mut io::stderr().lock(), &[text.as_bytes(), b"\n"]);

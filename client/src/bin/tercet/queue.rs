@@ -16,9 +16,11 @@ use client::{Client, Pending};
 use serde_json::{Value, json};
 use shown::{about, id_of, with_payload};
 use std::ffi::OsStr;
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
+use wire::text::Readable;
 
 /// How much longer than the visibility a session lives that is left behind: the visibility ends the
 /// delivery, never the session's end.
@@ -30,7 +32,7 @@ const LEFT_MAX: Duration = Duration::from_secs(595);
 pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
     match command {
         Queue::Push { name, payload, priority, extras } => {
-            let payload = payload_of(&payload)?;
+            let payload = given_or_piped(payload.as_deref())?;
             connected(common, |client| push(client, &name, (payload, priority, extras), output))
         }
         Queue::Pop { name, wait, visibility, ack, dead } => {
@@ -86,6 +88,15 @@ fn payload_of(payload: &OsStr) -> Result<Vec<u8>, Failure> {
         return Err(Failure::Usage(what.into()));
     }
     argument(payload)
+}
+
+fn given_or_piped(payload: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
+    if payload.is_none() && std::io::stdin().is_terminal() {
+        let what =
+            "the payload is missing. Give it as an argument, pipe it in, or write `-` to type it";
+        return Err(Failure::Usage(what.into()));
+    }
+    argument(payload.unwrap_or(OsStr::new("-")))
 }
 
 fn push(
@@ -171,7 +182,8 @@ fn hand_over(
     output: &Output,
 ) -> Result<(), Failure> {
     let empty = || {
-        let what = format!("queue \"{}\" has no message that is ready", queue.to_string_lossy());
+        let what =
+            format!("queue \"{}\" has no message that is ready", queue.as_bytes().readable());
         Failure::Other(exit::NOT_THERE, what)
     };
     // Printed before it is acknowledged: at least once, never lost in between.

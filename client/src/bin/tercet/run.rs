@@ -66,7 +66,7 @@ impl Under {
     /// The grace time lies before the moment at which the lock may be free, so it is at most a third of what the lock
     /// outlives its last confirmation by: else the first heartbeat that is late would end the command.
     fn grace(&self) -> Duration {
-        self.grace.min(self.ttl / 3)
+        self.grace.min(crate::args::grace_max(self.ttl))
     }
 
     fn ask(&self, client: &Client, wait: Duration) -> Pending<LockGuard> {

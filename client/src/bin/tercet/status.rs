@@ -240,10 +240,15 @@ fn led_by(node: u32, view: &View) -> Vec<u32> {
 
 /// Fetches /status from a node's HTTP address: one plain GET, the connection closed after it.
 fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
-    let rest = url.strip_prefix("http://").ok_or("write it as http://host:port")?;
+    let rest = match url.split_once("://") {
+        Some(("http", rest)) => rest,
+        Some(_) => return Err(String::from("write it as http://host:port")),
+        None => url,
+    };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let path = if path.is_empty() { "status" } else { path };
-    let mut stream = TcpStream::connect(host).map_err(|e| e.to_string())?;
+    let host = wire::text::address(host, wire::text::HTTP_PORT)?;
+    let mut stream = TcpStream::connect(&host).map_err(|e| e.to_string())?;
     stream.set_read_timeout(Some(deadline)).map_err(|e| e.to_string())?;
     let request =
         format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n\r\n");

@@ -242,9 +242,5 @@ pub fn millis(text: &str) -> Result<u32, String> {
 }
 
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let mut units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("", 0)].into_iter();
-    let bytes = units.find_map(|(unit, shift)| {
-        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift)
-    });
-    bytes.ok_or_else(|| format!("{text:?} is no size; write 4096, 64KiB, 16MiB or 1GiB"))
+    wire::text::size(text)
 }

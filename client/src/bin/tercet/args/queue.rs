@@ -19,8 +19,8 @@ pub enum Queue {
     Push {
         /// The queue's name
         name: OsString,
-        /// The message; `-` reads it from the standard input, byte for byte
-        payload: OsString,
+        /// The message; `-` reads it from the standard input, byte for byte. Without it, piped input is read
+        payload: Option<OsString>,
         /// 0 is delivered first, 255 last
         #[arg(long, default_value_t = client::PRIORITY)]
         priority: u8,
@@ -29,7 +29,7 @@ pub enum Queue {
     },
     /// Take the first message that is ready, and print it
     ///
-    /// The payload goes to the standard output byte for byte, the message's numbers to the standard
+    /// The payload goes to the standard output (byte for byte, unless that is a terminal), the message's numbers to the standard
     /// error. Without --ack the message stays hidden from others until its visibility runs out,
     /// also after this process has ended: acknowledge it with `tercet queue ack` within that
     /// time, or it is delivered again. The exit status is 3 if the queue is empty.

@@ -10,6 +10,7 @@ use client::words::{span, word};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStringExt;
 use std::time::{Duration, Instant, SystemTime};
+use wire::text::Readable;
 
 /// How often `tail` looks.
 const TAIL_EVERY: Duration = Duration::from_millis(100);
@@ -69,7 +70,7 @@ fn read(
 
 fn summed(stats: &Stats) -> (Value, String) {
     let (is_topic, partitions) = (stats.total.version > 0, stats.total.policy.partitions);
-    let mut label = stats.name.escape_ascii().to_string();
+    let mut label = stats.name.readable();
     label.extend(is_topic.then(|| format!(", {partitions} partition(s)")));
     let (mut document, text) = shown::standing(&stats.total, &label);
     document["queue"] = name(&stats.name);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use wire::text::Readable;
 
 /// What stands above the lines of [`standing`].
 pub const HEAD: &str = "    READY IN FLIGHT   DELAYED      DEAD      KEPT       BYTES   OLDEST  ";
@@ -110,13 +111,13 @@ pub fn letter(it: &Letter) -> (Value, String) {
     text.extend((!it.due.is_zero()).then(|| format!(" for {}", span(it.due))));
     text += &format!(", priority {}, {} old", it.priority, span(it.age));
     for (what, label) in [("group", &it.group), ("tag", &it.tag)] {
-        text.extend((!label.is_empty()).then(|| format!(", {what} {}", label.escape_ascii())));
+        text.extend((!label.is_empty()).then(|| format!(", {what} {}", label.readable())));
     }
     if let Some(last) = it.history.last() {
         text += &format!(", {} failure(s), last {}", it.failures, word(last.event));
     }
     let (head, rest) = it.payload.split_at(it.payload.len().min(PAYLOAD_BYTES_MAX));
-    text += &format!(": {}", head.escape_ascii());
+    text += &format!(": {}", head.readable());
     text.extend((!rest.is_empty()).then(|| format!("... ({} bytes)", it.payload.len())));
     (with_payload(document, &it.payload), text)
 }
@@ -151,7 +152,7 @@ pub fn scheduled(it: &Scheduled) -> (Value, String) {
         "pushed": pushed,
         "skipped": skipped,
     });
-    let (label, when) = (label.escape_ascii(), &schedule.when);
+    let (label, when) = (label.readable(), schedule.when.readable());
     let mut text = format!("{label}: {when} ({zone}), {pushed} pushed, {skipped} skipped");
     text.extend(after(SystemTime::now()).map(|left| format!(", next in {}", span(left))));
     (with_payload(document, &schedule.payload), text)

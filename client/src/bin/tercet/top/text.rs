@@ -146,7 +146,7 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
 fn plain(value: &Value) -> String {
     match value {
         Value::Null => String::from("-"),
-        Value::String(text) => text.escape_debug().to_string(),
+        Value::String(text) => wire::text::Readable::readable(text.as_str()),
         other => other.to_string(),
     }
 }
@@ -184,7 +184,7 @@ mod tests {
     fn a_name_does_not_steer_the_terminal() {
         let frame = json!({ "locks": [{ "lock": "a\u{1b}[2J\n\u{9b}b" }] });
         let text = lines(&frame, 50, &PLAIN).concat();
-        assert!(text.contains(r"a\u{1b}[2J\n\u{9b}b") && !text.contains(char::is_control));
+        assert!(text.contains(r"a\x1b[2J\n\u{9b}b") && !text.contains(char::is_control));
     }
 
     #[test]

@@ -1,0 +1,48 @@
+//! Reads the command line together with the variables `TERCET_*`.
+
+use super::{Args, Command, Lock, grace_max};
+use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use std::ffi::OsStr;
+use wire::text::items;
+
+impl Args {
+    /// This process's arguments. An empty variable counts as unset. Exits on a usage error, as clap does.
+    pub fn of_process() -> Args {
+        let is_empty =
+            |name: &OsStr| std::env::var(name).is_ok_and(|value| items(&value).next().is_none());
+        let command = Args::command()
+            .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg });
+        let matches = command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit());
+        let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        args.warning = cut_grace(&args.command, &matches);
+        let lists = args.common.servers.iter();
+        args.common.servers = lists.flat_map(|list| items(list)).map(String::from).collect();
+        args
+    }
+}
+
+/// A warning if `--grace` is given and cannot be granted. Its default is cut without one.
+fn cut_grace(command: &Command, matches: &ArgMatches) -> Option<String> {
+    let Command::Lock(Lock::Run { grace, ttl, .. }) = command else { return None };
+    let source = matches.subcommand()?.1.subcommand()?.1.value_source("grace");
+    let most = grace_max(*ttl);
+    (source == Some(ValueSource::CommandLine) && *grace > most).then(|| {
+        format!("--grace {grace:?} is cut to {most:.1?}, a third of --ttl. Raise --ttl to get more")
+    })
+}
+
+/// clap names the flag even when the bad value came from its variable.
+fn with_variable(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
+        && let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
+        && let Some(key) = flag.trim_start_matches('-').split(' ').next()
+        && let variable = format!("TERCET_{}", key.to_uppercase())
+        && std::env::var(&variable).is_ok_and(|set| set == *value)
+    {
+        let named = format!("{variable} (--{key})");
+        error.insert(ContextKind::InvalidArg, ContextValue::String(named));
+    }
+    error
+}
