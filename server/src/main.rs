@@ -7,7 +7,6 @@ mod console;
 mod health;
 mod manual;
 
-use clap::Parser;
 use engine::cluster::Origin;
 use engine::edge::birth::{self, BirthError, Newborn};
 use engine::edge::bridge::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
@@ -128,12 +127,12 @@ fn is_disk_full(error: &io::Error) -> bool {
 fn main() -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
-    let arguments = Arguments::parse();
+    let arguments = Arguments::of_process();
     match run(&arguments, started) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // The one line that must be seen, whatever is logged and however.
-            eprintln!("tercetd: {failure}");
+            logs::last_line(&format!("tercetd: {failure}"));
             ExitCode::from(failure.exit_code())
         }
     }
@@ -143,8 +142,7 @@ fn main() -> ExitCode {
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
-        std::process::abort();
+        logs::abort_after(|| report(panic));
     }));
 }
 
@@ -159,11 +157,9 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
         return Ok(health::check(config.http)?);
     }
     if arguments.check_config {
-        let text = toml::to_string(&config.settings()).expect("settings are plain values");
-        print!("{text}");
-        return Ok(());
+        return Ok(manual::settings(&config)?);
     }
-    logs::start(&config)?;
+    logs::start(&config);
     environment::check()?;
     memory::start().map_err(|e| Failure::System(format!("no thread can be started: {e}")))?;
     if let Some(Command::Restore(arguments)) = &arguments.command {
@@ -272,6 +268,9 @@ fn http_connections(config: &Config) -> u32 {
 fn serve(mut node: Node) -> Result<(), Failure> {
     keep_durable(&mut node.manifest, node.dir.path());
     let threads = node.config.cores.min(node.manifest.engines);
+    if threads < node.config.cores {
+        info!("cores is {}, but only {threads} are used: one for each engine", node.config.cores);
+    }
     let cpus = place(&node.config.pin, threads);
     let mut facts = facts(&node, threads, cpus.clone());
     let named = Named::default();
@@ -478,7 +477,7 @@ fn bind(
 ) -> Result<TcpListener, Failure> {
     let until = Instant::now() + BIND_WITHIN;
     loop {
-        match TcpListener::bind(address) {
+        match environment::listen(address) {
             Err(e) if e.kind() == io::ErrorKind::AddrInUse && Instant::now() < until => {
                 std::thread::sleep(BIND_AGAIN);
             }

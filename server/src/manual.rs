@@ -1,8 +1,8 @@
-//! `tercetd completions` and `tercetd man`: what follows from the declaration of the command line.
+//! `tercetd completions`, `man` and `--check-config`: what follows from the declaration of the command line.
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use engine::edge::config::Arguments;
+use engine::edge::config::{Arguments, Config};
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -19,7 +19,19 @@ pub fn completions(shell: Shell) -> Result<(), Unwritten> {
     // Into memory first: the generator panics where it can't write.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "tercetd", &mut script);
-    let written = io::stdout().write_all(&script);
+    print(&script)
+}
+
+/// Prints the effective settings as TOML, and their warnings to the standard error.
+pub fn settings(config: &Config) -> Result<(), Unwritten> {
+    for warning in &config.warnings {
+        engine::edge::logs::last_line(&format!("tercetd: warning: {warning}"));
+    }
+    print(toml::to_string(&config.settings()).expect("settings are plain values").as_bytes())
+}
+
+fn print(bytes: &[u8]) -> Result<(), Unwritten> {
+    let written = io::stdout().write_all(bytes);
     written.map_err(|why| Unwritten { place: "the standard output".into(), why })
 }
 

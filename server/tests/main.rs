@@ -4,5 +4,6 @@
 mod bootstrap;
 mod deploy;
 mod docs;
+mod input;
 mod restart;
 mod server;

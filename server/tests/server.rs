@@ -51,7 +51,7 @@ pub fn tercetd(arguments: &[&str]) -> Command {
 
 /// A running node, killed with the test.
 pub struct Node {
-    child: Child,
+    pub child: Child,
     http: SocketAddr,
     /// Where its log is.
     log: PathBuf,
@@ -72,6 +72,12 @@ impl Node {
         let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
         command.stdout(Stdio::null()).stderr(file);
         Node { child: command.spawn().unwrap(), http, log }
+    }
+
+    /// A node whose log goes to `stderr`.
+    pub fn logging_to(stderr: impl Into<Stdio>, mut command: Command, http: SocketAddr) -> Node {
+        let child = command.stdout(Stdio::null()).stderr(stderr).spawn().unwrap();
+        Node { child, http, log: PathBuf::from("/dev/null") }
     }
 
     /// Asks until a path is answered with 200, and gives the body.
@@ -194,6 +200,8 @@ fn a_node_serves_refuses_a_second_owner_stops_in_order_and_starts_again_with_few
     assert!(groups.iter().all(|g| g["role"] == "leader" && g["leader"] == 1), "{groups:?}");
     let metrics = node.wait_for("/metrics");
     assert!(metrics.contains("\ntercet_node_ready 1.0\n"));
+    assert!(metrics.contains("\ntercet_cache_evictions_since_start{group=\"1\"} 0"));
+    assert_eq!(first["config"]["engines"], 2);
 
     let at = other.to_string();
     let (line, code) = refusal(&["--data-dir", dir.to_str().unwrap(), "--listen", &at]);

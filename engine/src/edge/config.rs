@@ -7,8 +7,12 @@
 //! # Invariants
 //!
 //! - A key that is not known is an error that names it, never ignored.
+//! - An empty environment variable counts as unset.
 //! - After [`Config::load`] nothing is optional that the server needs.
 
+mod filter;
+mod interfaces;
+mod sources;
 mod values;
 
 pub use values::{Bytes, LogFormat, Peers, Pin, ReadMode, Wal};
@@ -21,10 +25,11 @@ use crate::limits::UNIT_BYTES_MAX;
 use crate::raft;
 use crate::timing::{Observed, Traced};
 use clap::{Parser, Subcommand};
-use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, SocketAddr};
+use serde::Serialize;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use wire::text::{Address, HTTP_PORT, PORT};
 
 pub use crate::cluster::limits::*;
 
@@ -66,6 +71,9 @@ CONFIGURATION:
       peers    = \"1=a.example:7400,2=b.example:7400,3=c.example:7400\"
       data-dir = \"/var/lib/tercet\"
 
+  An empty variable counts as unset. Commas or white space separate the items of a list. An address
+  may leave out its port. Sizes are written as 4096, 512Mi, 1.5GiB or 1GB (10^9 bytes).
+
 EXAMPLES:
   A node by itself, for development:
       tercetd --data-dir ./data
@@ -85,7 +93,7 @@ EXAMPLES:
       tercetd recover tercet.backup --data-dir ./data
 
 SIGNALS:
-  SIGTERM and SIGINT stop the node in order; a second one ends it at once.
+  SIGTERM and SIGINT stop the node in order; a second one ends it at once. SIGHUP is ignored.
 
 EXIT CODES:
    0  stopped in order
@@ -129,6 +137,8 @@ pub struct Arguments {
     /// The settings.
     #[command(flatten)]
     pub settings: Settings,
+    #[arg(skip)]
+    sources: sources::Sources,
 }
 
 /// What tercetd does instead of running a node.
@@ -205,17 +215,41 @@ pub struct RestoreArguments {
     pub settings: Settings,
 }
 
+/// Parses a setting by its own parser, or else by `FromStr`, as clap does.
+macro_rules! parse {
+    ($text:expr, $ty:ty) => {
+        $text.parse::<$ty>().map_err(|why| why.to_string())
+    };
+    ($text:expr, $ty:ty, $parser:expr) => {
+        $parser($text)
+    };
+}
+
 macro_rules! settings {
-    ($($(#[$meta:meta])* $field:ident: $ty:ty,)*) => {
+    ($($(#[$meta:meta])* $field:ident: $ty:ty $(= $parser:path)?,)*) => {
         /// The settings as they are given: in flags, in the environment and in the file.
-        #[derive(clap::Args, Deserialize, Serialize, Clone, Default, PartialEq, Debug)]
-        #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
-        pub struct Settings { $($(#[$meta])* pub $field: Option<$ty>,)* }
+        #[derive(clap::Args, Serialize, Clone, Default, PartialEq, Debug)]
+        #[serde(rename_all = "kebab-case")]
+        pub struct Settings {
+            $($(#[$meta])* $(#[arg(value_parser = $parser)])? pub $field: Option<$ty>,)*
+        }
 
         impl Settings {
             /// These settings, and what they leave open taken from `below`.
             pub fn over(self, below: Settings) -> Settings {
                 Settings { $($field: self.$field.or(below.$field),)* }
+            }
+
+            /// Takes one key of a file.
+            fn set(&mut self, key: &str, value: &toml::Value) -> Result<(), String> {
+                $(if key == stringify!($field).replace('_', "-") {
+                    let text = sources::as_flag(key, value);
+                    let parsed = text.and_then(|text| parse!(&text, $ty $(, $parser)?));
+                    self.$field = Some(parsed.map_err(|why| format!("{key}: {why}"))?);
+                    return Ok(());
+                })*
+                let keys = [$(stringify!($field)),*].join(", ").replace('_', "-");
+                Err(format!("unknown key `{}`; the keys are {keys}", key.escape_debug()))
             }
         }
     };
@@ -224,7 +258,7 @@ macro_rules! settings {
 settings! {
     /// This node's id, from 1; a node keeps it for life [default: 1]
     #[arg(long, env = "TERCET_NODE", value_name = "ID", help_heading = "Identity")]
-    node: u32,
+    node: u32 = values::number,
     /// All founders of the cluster, nine at most, this node included; empty for a single node. For a node
     /// that joins a cluster later: some nodes of that cluster, and itself.
     ///
@@ -239,30 +273,30 @@ settings! {
     /// same on all its nodes [default: as many as the cluster, or the founder with the lowest id, has; that one takes
     /// as many as --cores, or --shards if fewer]
     #[arg(long, env = "TERCET_ENGINES", value_name = "N", help_heading = "Identity")]
-    engines: u32,
+    engines: u32 = values::number,
     /// Shards of the cluster. Counts only at its birth: to grow to more nodes it needs at least as many as they will
     /// have engines together [default: 3 for each of a node's engines, or as many as founders if more]
     #[arg(long, env = "TERCET_SHARDS", value_name = "N", help_heading = "Identity")]
-    shards: u32,
-    /// Where clients and nodes connect. Every address, 0.0.0.0, needs --advertise or --peers
+    shards: u32 = values::number,
+    /// Where clients and nodes connect. With 0.0.0.0, also give --advertise or --peers, or else the node detects an address to advertise
     /// [default: 0.0.0.0:7400 with one of these, else 127.0.0.1:7400]
     #[arg(long, env = "TERCET_LISTEN", value_name = "ADDR:PORT", help_heading = "Network")]
-    listen: SocketAddr,
+    listen: SocketAddr = values::listen::<PORT>,
     /// How others reach this node [default: its entry in --peers, else the listen address]
     #[arg(long, env = "TERCET_ADVERTISE", value_name = "HOST:PORT", help_heading = "Network")]
     advertise: String,
     /// Where HTTP is served: the API, the console, metrics and probes. Whoever reaches it may do everything [default: 127.0.0.1:7480]
     #[arg(long, env = "TERCET_HTTP", value_name = "ADDR:PORT", help_heading = "Network")]
-    http: SocketAddr,
+    http: SocketAddr = values::listen::<HTTP_PORT>,
     /// Connections that HTTP has seats for; 16 of them are kept for probes and metrics [default: 10016, or an eighth of the files that the process may open]
     #[arg(long, env = "TERCET_HTTP_CONNECTIONS", value_name = "N", help_heading = "Network")]
-    http_connections: u32,
+    http_connections: u32 = values::number,
     /// Pages of these origins may call the API from a browser, such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
     /// Data-plane threads [default: as many as there are CPUs]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
-    cores: u32,
+    cores: u32 = values::number,
     /// Which CPUs the threads are pinned to: auto, none, or a list such as 0,2,4-7. With auto they
     /// are pinned when there is a CPU for each; with fewer, pinning costs up to a fifth
     /// [default: auto]
@@ -277,7 +311,7 @@ settings! {
     segment_size: Bytes,
     /// Segments of a journal, at most [default: 12]
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
-    segments_max: u32,
+    segments_max: u32 = values::number,
     /// What the cache lines of one shard may take. The same on all nodes, for ever [default: the cluster's; 64MiB for a new one]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
@@ -292,18 +326,18 @@ settings! {
     queue_disk: Bytes,
     /// Shortest silence of a leader after which a node campaigns [default: 150]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MIN_MS", value_name = "MS", help_heading = "Consensus")]
-    election_timeout_min_ms: u32,
+    election_timeout_min_ms: u32 = values::millis,
     /// Longest silence of a leader after which a node campaigns [default: 300]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MAX_MS", value_name = "MS", help_heading = "Consensus")]
-    election_timeout_max_ms: u32,
+    election_timeout_max_ms: u32 = values::millis,
     /// How often an idle leader is heard [default: 50]
     #[arg(long, env = "TERCET_HEARTBEAT_MS", value_name = "MS", help_heading = "Consensus")]
-    heartbeat_ms: u32,
+    heartbeat_ms: u32 = values::millis,
     /// The newest feature level that the cluster may go to while this node belongs to it. Hold it while a
     /// new version proves itself: the one before can be started again as long as its level is not passed
     /// [default: the newest that this version knows]
     #[arg(long, env = "TERCET_LEVEL_MAX", value_name = "N", help_heading = "Consensus")]
-    level_max: u32,
+    level_max: u32 = values::number,
     /// How reads are made linearizable: lease (the leader answers while its lease is valid) or
     /// read-index (it asks a majority first) [default: lease]
     #[arg(long, env = "TERCET_READS", value_name = "lease|read-index", help_heading = "Consensus")]
@@ -318,14 +352,14 @@ settings! {
     /// A request that takes so long, apart from the wait that it asks for, is logged with the parts of its time: one line a
     /// second at most. 0 logs none [default: 500]
     #[arg(long, env = "TERCET_SLOW_MS", value_name = "MS", help_heading = "Logs")]
-    slow_ms: u32,
+    slow_ms: u32 = values::millis,
     /// The collector that takes spans, by OTLP over HTTP. Without one nothing is traced
     #[arg(long, env = "TERCET_OTLP", value_name = "http://HOST:4318", help_heading = "Tracing")]
     otlp: Collector,
     /// Every request with a trace id is traced, and by chance one in so many of the others. 0 traces none of the others
     /// [default: 1000]
     #[arg(long, env = "TERCET_TRACE_ONE_IN", value_name = "N", help_heading = "Tracing")]
-    trace_one_in: u32,
+    trace_one_in: u32 = values::number,
 }
 
 /// Everything a node needs to know, checked.
@@ -347,6 +381,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// How others reach this node, if it was said.
     pub advertise: Option<String>,
+    /// The address to advertise, if the node listens on all interfaces and was given none.
+    pub detected: Option<IpAddr>,
     /// Where HTTP is served.
     pub http: SocketAddr,
     /// Connections that HTTP has seats for; `None` follows the limit of open files.
@@ -389,6 +425,8 @@ pub struct Config {
     pub otlp: Option<Collector>,
     /// Of so many requests without a trace id one is traced; 0: none is.
     pub trace_one_in: u32,
+    /// Notices for the operator about settings that were guessed, ignored or limited.
+    pub warnings: Vec<String>,
 }
 
 /// What is wrong with a configuration.
@@ -413,33 +451,23 @@ pub enum ConfigError {
         why: String,
     },
     /// A setting is out of its range or contradicts another.
+    #[error("E142 {why}")]
+    Setting {
+        /// The setting's key.
+        key: &'static str,
+        /// What is wrong.
+        why: String,
+    },
+    /// The settings do not fit the backup or the data directory.
     #[error("E142 {0}")]
     Invalid(String),
 }
 
 impl Config {
-    /// Takes the arguments (flags and environment) over the file over the defaults, and checks them.
-    ///
-    /// # Errors
-    /// [`ConfigError`], in one line.
-    pub fn load(arguments: &Arguments) -> Result<Config, ConfigError> {
-        let (files, mut settings) = match &arguments.command {
-            Some(Command::Restore(it)) => ([&it.config, &it.defaults], it.settings.clone()),
-            Some(Command::Recover(it)) => ([&it.config, &it.defaults], it.settings.clone()),
-            _ => ([&arguments.config, &arguments.defaults], arguments.settings.clone()),
-        };
-        for path in files.into_iter().flatten() {
-            let text = std::fs::read_to_string(path)
-                .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
-            settings = settings.over(read_file(path, &text)?);
-        }
-        Config::resolve(settings)
-    }
-
     /// Fills the defaults in and checks the whole.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`], naming the setting.
+    /// [`ConfigError::Setting`].
     pub fn resolve(s: Settings) -> Result<Config, ConfigError> {
         let cores = s.cores.unwrap_or_else(cpus);
         // Each engine keeps at least one shard.
@@ -453,6 +481,16 @@ impl Config {
         // A node that is not told how others reach it is for this machine alone.
         let is_local = s.advertise.is_none() && peers.is_empty();
         let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
+        let port = if listen.port() == 0 { PORT } else { listen.port() };
+        let advertise = s.advertise.map(|text| wire::text::address(&text, port)).transpose();
+        let mut warnings = Vec::new();
+        let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
+        let is_unknown = is_local && listen.ip().is_unspecified();
+        let detected = is_unknown.then(|| interfaces::detect(listen.ip()));
+        warnings.extend(detected.map(|ip| format!(
+            "listen is {listen}, and neither advertise nor peers is set, so clients are sent to the detected address {ip}. The cluster stores it. If it is wrong or can change, set --advertise HOST:{port}"
+        )));
         let config = Config {
             node: NodeId(s.node.unwrap_or(1)),
             peers,
@@ -460,9 +498,11 @@ impl Config {
             engines,
             engines_asked: s.engines,
             shards: s.shards.unwrap_or_else(shards),
-            listen: s.listen.unwrap_or_else(|| SocketAddr::from((ip, 7400))),
-            advertise: s.advertise,
-            http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 7480))),
+            listen,
+            advertise: advertise
+                .map_err(|why| invalid("advertise", format!("advertise: {why}")))?,
+            detected,
+            http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
             http_connections: s.http_connections,
             cors_origins: s.cors_origins,
             cores,
@@ -478,11 +518,12 @@ impl Config {
             heartbeat: ms(s.heartbeat_ms, 50),
             level_max: s.level_max.map_or(Level::NEWEST, Level),
             reads: s.reads.unwrap_or_default().into(),
-            log: s.log.unwrap_or_else(|| "info".into()),
+            log: log.map_err(|why| invalid("log", why))?,
             log_format: s.log_format.unwrap_or_default(),
             slow_after: s.slow_ms.map_or(SLOW_AFTER_DEFAULT, crate::time::millis),
             otlp: s.otlp,
             trace_one_in: s.trace_one_in.unwrap_or(TRACE_ONE_IN_DEFAULT),
+            warnings,
         };
         config.check()?;
         Ok(config)
@@ -521,7 +562,7 @@ impl Config {
         if let Some(listed) = self.peers.address(self.node) {
             return listed.to_owned();
         }
-        bound.to_string()
+        self.detected.map_or(bound, |ip| SocketAddr::new(ip, bound.port())).to_string()
     }
 
     /// The whole as settings, to print or to compare.
@@ -560,21 +601,24 @@ impl Config {
     }
 
     fn check(&self) -> Result<(), ConfigError> {
-        let within = |name: &str, value: u64, min: u64, max: u64| {
+        let within = |name: &'static str, value: u64, min: u64, max: u64| {
             if (min..=max).contains(&value) {
                 return Ok(());
             }
-            Err(ConfigError::Invalid(format!("{name} is {value}; it must be {min} to {max}")))
+            Err(invalid(name, format!("{name} is {value}; it must be {min} to {max}")))
         };
         within("node", u64::from(self.node.0), 1, u64::from(u32::MAX))?;
         within("engines", u64::from(self.engines), 1, u64::from(ENGINES_MAX))?;
         within("cores", u64::from(self.cores), 1, u64::from(ENGINES_MAX))?;
         within("shards", u64::from(self.shards), 1, u64::from(SHARDS_MAX))?;
         if self.engines > self.shards {
-            return Err(ConfigError::Invalid(format!(
-                "engines is {}, but shards {}, and each engine keeps at least one",
-                self.engines, self.shards
-            )));
+            return Err(invalid(
+                "engines",
+                format!(
+                    "engines is {}, but shards {}, and each engine keeps at least one",
+                    self.engines, self.shards
+                ),
+            ));
         }
         within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
@@ -591,62 +635,72 @@ impl Config {
         within("election-timeout-max-ms", max, min + 1, 1_200_000)?;
         let newest = u64::from(Level::NEWEST.0);
         within("level-max", u64::from(self.level_max.0), u64::from(Level::OLDEST.0), newest)?;
-        let invalid = |why: String| Err(ConfigError::Invalid(why));
         if !self.segment_bytes.is_multiple_of(4096) {
-            return invalid("segment-size must be a multiple of 4096".into());
-        }
-        if self.peers.len() > FOUNDERS_MAX {
-            return invalid(format!(
-                "peers names {} nodes, and at most {FOUNDERS_MAX} found a cluster. Name {FOUNDERS_MAX} founders in the --peers of these. Start each other node with --peers that name some of them and itself, and add it: tercet cluster add-node HOST:PORT",
-                self.peers.len()
-            ));
-        }
-        if !self.peers.is_empty() && self.peers.address(self.node).is_none() {
-            return invalid(format!(
-                "peers does not name this node, {}. List all founders (or, to join a cluster, some of its nodes), this one included",
-                self.node
-            ));
-        }
-        self.check_advertised()?;
-        if self.listen == self.http && self.listen.port() != 0 {
-            return invalid(format!("listen and http are both {}; give each its own", self.http));
+            let why = format!(
+                "segment-size is {}; it must be a multiple of 4096, such as any whole number of MiB",
+                self.segment_bytes
+            );
+            return Err(invalid("segment-size", why));
         }
         if let Pin::Cpus(cpus) = &self.pin {
             let threads = self.cores.min(self.engines) as usize;
             if cpus.len() < threads {
-                return invalid(format!(
+                let why = format!(
                     "pin names {} CPUs for {threads} threads; name one for each",
                     cpus.len()
-                ));
+                );
+                return Err(invalid("pin", why));
             }
+        }
+        self.check_addresses()
+    }
+
+    fn check_addresses(&self) -> Result<(), ConfigError> {
+        let refuse = |key, why| Err(invalid(key, why));
+        if self.peers.len() > FOUNDERS_MAX {
+            return refuse(
+                "peers",
+                format!(
+                    "peers names {} nodes, and at most {FOUNDERS_MAX} found a cluster. Name {FOUNDERS_MAX} founders in the --peers of these. Start each other node with --peers that name some of them and itself, and add it: tercet cluster add-node HOST:PORT",
+                    self.peers.len()
+                ),
+            );
+        }
+        if !self.peers.is_empty() && self.peers.address(self.node).is_none() {
+            return refuse(
+                "peers",
+                format!(
+                    "peers does not name this node, {}. List all founders (or, to join a cluster, some of its nodes), this one included",
+                    self.node
+                ),
+            );
+        }
+        if self.listen == self.http && self.listen.port() != 0 {
+            return refuse(
+                "http",
+                format!("listen and http are both {}; give each its own", self.http),
+            );
+        }
+        // Clients are sent to the address that a node advertises, so that must name a host.
+        let advertised = self.advertised(self.listen);
+        if let Ok(address) = Address::parse(&advertised)
+            && address.ip().is_some_and(|ip| ip.is_unspecified())
+        {
+            let key = if self.advertise.is_some() { "advertise" } else { "peers" };
+            let port = address.port().unwrap_or(PORT);
+            return refuse(
+                key,
+                format!(
+                    "{advertised} is every address of this machine, and clients can't be sent there. Say how they reach this node: --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all are on this machine"
+                ),
+            );
         }
         Ok(())
     }
-
-    /// Clients are sent to the address that a node advertises, so that must name a machine.
-    fn check_advertised(&self) -> Result<(), ConfigError> {
-        if let Some(said) = &self.advertise {
-            values::host_port(said)
-                .map_err(|why| ConfigError::Invalid(format!("advertise: {why}")))?;
-        }
-        match self.advertised(self.listen).parse::<SocketAddr>() {
-            Ok(address) if address.ip().is_unspecified() => Err(ConfigError::Invalid(format!(
-                "{address} is every address of this machine, and clients can't be sent there. Say how they reach this node: --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all are on this machine",
-                port = address.port()
-            ))),
-            _ => Ok(()),
-        }
-    }
 }
 
-/// Reads a configuration file's text.
-fn read_file(path: &std::path::Path, text: &str) -> Result<Settings, ConfigError> {
-    toml::from_str(text).map_err(|e| {
-        let at = e.span().map_or(0, |s| s.start.min(text.len()));
-        let line = text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count() + 1;
-        let why = e.message().replace('\n', " ").replace("unknown field", "unknown key");
-        ConfigError::Malformed { path: path.to_owned(), line, why }
-    })
+fn invalid(key: &'static str, why: String) -> ConfigError {
+    ConfigError::Setting { key, why }
 }
 
 /// How many CPUs this process may use.

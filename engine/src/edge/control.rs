@@ -597,10 +597,14 @@ fn gather(state: &Rc<State>) -> http::Gather {
 /// # Errors
 /// When the handlers or the thread can't be made.
 pub fn watch_signals(stop: Stop, second_code: i32) -> io::Result<()> {
-    use signal_hook::consts::{SIGINT, SIGTERM};
-    let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM])?;
+    use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+    let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     let watch = move || {
         for signal in signals.forever() {
+            if signal == SIGHUP {
+                tracing::info!("SIGHUP is ignored: settings are read only at the start");
+                continue;
+            }
             if stop.is_asked() {
                 error!(signal, "a second signal: ending at once");
                 std::process::exit(second_code);

@@ -6,6 +6,7 @@ use super::net::{CLIENTS_MAX, NEWCOMERS_MAX, Seats};
 use super::ring::{Ring, RingError, SMALL_SIZES};
 use crate::secret::Secret;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 /// The oldest kernel that is good enough: major and minor version.
@@ -27,6 +28,17 @@ const FILES_OF_ENGINE: u64 = 16;
 const LINKS_MIN: u64 = 8;
 /// Clients of a thread, below which a node does not start.
 const CLIENTS_MIN: u64 = 8;
+
+/// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard library asks for 128,
+/// and each client beyond that waits a second to send its SYN again.
+///
+/// # Errors
+/// What the system says.
+pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    rustix::net::listen(&listener, i32::MAX)?;
+    Ok(listener)
+}
 
 /// Too few descriptors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

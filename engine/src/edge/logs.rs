@@ -2,7 +2,11 @@
 //!
 //! The last lines are also kept in memory, for the console.
 
-use super::config::{Config, ConfigError, LogFormat};
+mod stderr;
+
+pub use stderr::{abort_after, dropped, last_line};
+
+use super::config::{Config, LogFormat};
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 use std::sync::{Mutex, PoisonError};
@@ -17,23 +21,18 @@ pub const TAIL_LINE_BYTES_MAX: usize = 1 << 10;
 /// The last lines, the oldest first. A process has one log.
 static TAIL: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
-/// Starts logging as the configuration says.
-///
-/// # Errors
-/// [`ConfigError::Invalid`] when the filter is malformed.
-pub fn start(config: &Config) -> Result<(), ConfigError> {
-    let filter = EnvFilter::builder()
-        .parse(&config.log)
-        .map_err(|e| ConfigError::Invalid(format!("log is \"{}\": {e}", config.log)))?;
+/// Starts logging as the configuration says, and logs the configuration's warnings.
+pub fn start(config: &Config) {
+    let filter = EnvFilter::builder().parse(&config.log).expect("the configuration checked it");
     let logs = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| stderr::Queued)
         .with_ansi(std::io::stderr().is_terminal());
     match config.log_format {
         LogFormat::Human => logs.with_target(false).finish().with(kept()).init(),
         LogFormat::Json => logs.json().flatten_event(true).finish().with(kept()).init(),
     }
-    Ok(())
+    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
 }
 
 /// The last lines, the oldest first: each a time, a level and what happened.

@@ -87,6 +87,12 @@ impl Families<'_> {
         self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&number)
     }
 
+    /// One counter without labels.
+    fn total(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
+        let mut counter = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+        counter.encode_counter::<NoLabelSet, _, f64>(&number, None)
+    }
+
     /// A family of histograms, whose numbers are divided by `per`.
     fn histogram<'h, L: EncodeLabelSet>(
         &mut self,
@@ -280,13 +286,13 @@ impl Scrape {
         out.number("node_stopping", "1 while the node stops", f64::from(u8::from(stopping)))?;
         let anon = self.process.anon_bytes as f64;
         out.number("process_resident_anon_bytes", "Anonymous memory in use", anon)?;
-        let mut cpu = out.0.encode_descriptor(
+        out.total(
             "process_cpu_seconds",
             "CPU time that the process took",
-            None,
-            MetricType::Counter,
+            self.process.cpu_seconds,
         )?;
-        cpu.encode_counter::<NoLabelSet, _, f64>(&self.process.cpu_seconds, None)?;
+        let what = "Log lines dropped because the standard error was blocked or failed";
+        out.total("node_log_lines_dropped", what, super::logs::dropped() as f64)?;
         let n = &gathered.notes;
         let notes = [
             ("leader_changed", n.leader_changes),
@@ -373,6 +379,9 @@ impl Scrape {
         for (name, help, read) in GROUP_COUNTERS {
             out.counter(name, help, groups().map(|g| ([label(g)], read(g))))?;
         }
+        let evictions = groups().map(|g| ([label(g)], g.machine.evictions as f64));
+        let what = "The older name of tercet_cache_evictions_total";
+        out.gauge("cache_evictions_since_start", what, evictions)?;
         let messages = groups().flat_map(|g| {
             let m = &g.machine;
             let rows = [

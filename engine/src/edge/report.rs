@@ -203,7 +203,7 @@ pub struct Report<'a> {
     /// Each kind of request that was answered since the start.
     requests: Vec<RequestRow>,
     notes: NoteCounts,
-    config: &'a Settings,
+    config: Settings,
 }
 
 #[derive(Serialize, Debug)]
@@ -444,7 +444,10 @@ impl<'a> Report<'a> {
                 })
                 .collect(),
             notes: gathered.notes,
-            config: &facts.settings,
+            config: Settings {
+                engines: facts.settings.engines.or(Some(facts.engines)),
+                ..facts.settings.clone()
+            },
         }
     }
 

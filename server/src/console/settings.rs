@@ -1,6 +1,5 @@
 //! The node's settings, and where each came from.
 
-use clap::CommandFactory;
 use clap::parser::ValueSource;
 use engine::edge::config::{Arguments, Config, Settings};
 use std::path::PathBuf;
@@ -26,7 +25,7 @@ pub(super) enum Source {
 impl Setting {
     /// All settings of this process, from whose arguments `config` was just loaded.
     pub fn all(config: &Config) -> Vec<Setting> {
-        let given = Arguments::command().get_matches();
+        let given = Arguments::matches();
         let values = toml::Table::try_from(config.settings()).expect("settings are plain values");
         let files = FILES.iter().filter_map(|id| {
             let path = given.try_get_one::<PathBuf>(id).ok()??;

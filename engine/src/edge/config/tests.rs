@@ -1,5 +1,9 @@
 use super::*;
 
+fn read_file(path: &std::path::Path, text: &str) -> Result<Settings, ConfigError> {
+    sources::read_file(path, text, &mut sources::Sources::new())
+}
+
 fn arguments(line: &str) -> Arguments {
     Arguments::try_parse_from(line.split_whitespace()).expect("the flags are known")
 }
@@ -94,7 +98,8 @@ fn contradictions_are_refused_in_one_line() {
         ("--listen 127.0.0.1:7480", "both 127.0.0.1:7480"),
         ("--cores 2 --engines 2 --pin 0", "name one for each"),
         ("--engines 20 --shards 4", "engines is 20"),
-        ("--advertise nowhere", "HOST:PORT"),
+        ("--advertise http://a:1", "is a URL"),
+        ("--log engine=dbug", "The levels are"),
         ("--config /does/not/exist", "E140"),
     ] {
         let e = Config::load(&arguments(&format!("tercetd {line}"))).unwrap_err().to_string();
@@ -109,7 +114,19 @@ fn a_peer_that_is_named_again_at_the_same_address_counts_once() {
 
 #[test]
 fn malformed_values_are_refused() {
-    for peers in ["1", "0=a:1", "x=a:1", "1=a", "1=a:0", "1=:5", "1=a:1,1=b:1", "1=a:1,2=a:1"] {
+    for peers in [
+        "1",
+        "0=a:1",
+        "x=a:1",
+        "1=http://a:1",
+        "1=,2=b",
+        "1= 2=b",
+        "1=a:1 b:1",
+        "1=a:0",
+        "1=:5",
+        "1=a:1,1=b:1",
+        "1=a:1,2=a:1",
+    ] {
         assert!(peers.parse::<Peers>().is_err(), "{peers}");
     }
     assert!("".parse::<Peers>().unwrap().is_empty());
@@ -138,13 +155,65 @@ fn a_node_listens_beyond_its_machine_only_once_it_is_told_how_it_is_reached() {
     assert_eq!(listen("tercetd").unwrap(), "127.0.0.1:7400");
     assert_eq!(listen("tercetd --advertise x:1").unwrap(), "0.0.0.0:7400");
     assert_eq!(listen("tercetd --peers 1=y:2").unwrap(), "0.0.0.0:7400");
-    for flag in
-        ["--listen 0.0.0.0:9", "--listen [::]:9", "--advertise 0.0.0.0:9", "--peers 1=0.0.0.0:9"]
-    {
+    for flag in ["--advertise 0.0.0.0:9", "--advertise [::]:9", "--peers 1=0.0.0.0:9"] {
         let refusal = listen(&format!("tercetd {flag}")).unwrap_err().to_string();
         assert!(
             refusal.starts_with("E142 ") && refusal.contains("--advertise HOST:9"),
             "{refusal}"
         );
+    }
+}
+
+#[test]
+fn a_node_that_listens_everywhere_advertises_a_detected_address_and_warns() {
+    for (flag, port) in [("0.0.0.0", 7400), ("0.0.0.0:9", 9), ("[::]:9", 9)] {
+        let config = Config::load(&arguments(&format!("tercetd --listen {flag}"))).unwrap();
+        let advertised: SocketAddr = config.advertised(config.listen).parse().unwrap();
+        assert!(!advertised.ip().is_unspecified() && advertised.port() == port, "{advertised}");
+        assert!(config.warnings[0].contains(&advertised.ip().to_string()), "{config:?}");
+    }
+}
+
+#[test]
+fn every_way_to_write_peers_names_all_of_them() {
+    let three = "1=a:7400,2=b:7400,3=c:7400";
+    for text in [
+        r#"peers = "1=a:7400 2=b:7400 3=c:7400""#,
+        r#"peers = "1 = a, 2 = b; 3 = c,""#,
+        "peers = '''\r\n1=a:7400\r\n2=b:7400\r\n3=c:7400\r\n'''",
+        r#"peers = ["1=a:7400", "2=b", "3=c"]"#,
+        "[peers]\n1 = 'a'\n2 = 'b'\n3 = 'c:7400'",
+    ] {
+        assert_eq!(file(text).peers.unwrap().to_string(), three, "{text}");
+    }
+}
+
+#[test]
+fn a_file_and_a_flag_take_the_same_spellings() {
+    let flags = "tercetd --listen localhost --http [::1] --cache-size 1.5GiB --queue-disk 1GB --slow-ms 2s --pin 0,1";
+    let text = "listen = 'localhost'\nhttp = '[::1]'\ncache-size = '1.5GiB'\nqueue-disk = 1_000_000_000\nslow-ms = '2s'\npin = [0, 1]";
+    let settings = arguments(flags).settings;
+    assert_eq!(settings, file(text));
+    assert_eq!(settings.listen.unwrap().to_string(), "127.0.0.1:7400");
+    assert_eq!(settings.http.unwrap().to_string(), "[::1]:7480");
+    assert_eq!((settings.cache_size, settings.slow_ms), (Some(Bytes(3 << 29)), Some(2000)));
+}
+
+#[test]
+fn an_advertised_host_without_a_port_gets_that_of_the_listener() {
+    let config = Config::load(&arguments("tercetd --listen 0.0.0.0:9 --advertise a")).unwrap();
+    assert_eq!((config.advertised(config.listen).as_str(), config.warnings.len()), ("a:9", 0));
+}
+
+#[test]
+fn a_malformed_value_in_a_file_is_refused_by_key_and_line() {
+    for (text, says) in [
+        ("peers = ['a:1', 'b:1']", "peers: \"a:1\" has no node id"),
+        ("cache-size = '1,5GiB'", "cache-size: \"1,5GiB\" is not a size"),
+        ("heartbeat-ms = '1.5'", "heartbeat-ms: \"1.5\" is not a whole number"),
+        ("data-dir = ['a', 'b']", "data-dir: expected a string"),
+    ] {
+        let e = read_file("t.toml".as_ref(), &format!("node = 1\n{text}")).unwrap_err().to_string();
+        assert!(e.contains("line 2") && e.contains(says), "{e}");
     }
 }

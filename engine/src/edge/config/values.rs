@@ -2,14 +2,17 @@
 
 use crate::ids::NodeId;
 use crate::raft;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
+use std::time::Duration;
+use wire::text::{self, Address, PORT};
 
 /// The founders of a cluster and how they are reached: `1=a:7400,2=b:7400,3=c:7400`.
-#[derive(Clone, PartialEq, Eq, Default, Debug, Deserialize, Serialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
+#[serde(into = "String")]
 pub struct Peers(BTreeMap<NodeId, String>);
 
 impl Peers {
@@ -43,18 +46,18 @@ impl FromStr for Peers {
     type Err = String;
     fn from_str(text: &str) -> Result<Peers, String> {
         let mut peers = BTreeMap::new();
-        for row in text.split(',').map(str::trim).filter(|row| !row.is_empty()) {
+        // White space separates peers, except around an equals sign.
+        let text = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
+        for row in text::items(&text) {
             let (id, address) = row
                 .split_once('=')
-                .ok_or_else(|| format!("\"{row}\" is not of the form ID=HOST:PORT"))?;
+                .ok_or_else(|| format!("{row:?} has no node id; write ID=HOST:PORT"))?;
             let id: u32 = id
-                .trim()
                 .parse()
                 .ok()
                 .filter(|id| *id > 0)
-                .ok_or_else(|| format!("\"{id}\" is not a node id; ids are numbers from 1"))?;
-            let address = address.trim();
-            host_port(address)?;
+                .ok_or_else(|| format!("{id:?} is not a node id; ids are numbers from 1"))?;
+            let address = &text::address(address, PORT)?;
             // So one template serves all nodes: the founders, and the node itself.
             if peers.get(&NodeId(id)).is_some_and(|known| known == address) {
                 continue;
@@ -79,54 +82,53 @@ impl fmt::Display for Peers {
     }
 }
 
-/// Checks that a text is `host:port`.
-pub(super) fn host_port(text: &str) -> Result<(), String> {
-    let ok = text
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0));
-    if ok { Ok(()) } else { Err(format!("\"{text}\" is not of the form HOST:PORT")) }
-}
-
-/// A number of bytes: `1048576`, `64MiB`, `1GiB`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(try_from = "BytesGiven", into = "String")]
-pub struct Bytes(pub u64);
-
-/// In a file a size may be a number or a text.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum BytesGiven {
-    Number(u64),
-    Text(String),
-}
-
-impl TryFrom<BytesGiven> for Bytes {
-    type Error = String;
-    fn try_from(given: BytesGiven) -> Result<Bytes, String> {
-        match given {
-            BytesGiven::Number(n) => Ok(Bytes(n)),
-            BytesGiven::Text(text) => text.parse(),
-        }
+/// An address to listen on. A host name must resolve to one address, or to one IPv4 address beside others.
+pub(super) fn listen<const DEFAULT_PORT: u16>(text: &str) -> Result<SocketAddr, String> {
+    let address = Address::parse(text)?;
+    let port = address.port().unwrap_or(DEFAULT_PORT);
+    if address.host().eq_ignore_ascii_case("localhost") {
+        return Ok((Ipv4Addr::LOCALHOST, port).into());
+    }
+    let found = (address.host(), port).to_socket_addrs();
+    let mut found =
+        Vec::from_iter(found.map_err(|why| format!("{text:?} can't be resolved: {why}"))?);
+    if found.iter().any(SocketAddr::is_ipv4) {
+        found.retain(SocketAddr::is_ipv4);
+    }
+    found.sort_unstable();
+    found.dedup();
+    match found[..] {
+        [only] => Ok(only),
+        _ => Err(format!("{text:?} resolves to {found:?}; write one of these addresses")),
     }
 }
+
+/// A count or an id.
+pub(super) fn number(text: &str) -> Result<u32, String> {
+    text.trim()
+        .parse()
+        .map_err(|_| format!("{text:?} is not a whole number from 0 to {}", u32::MAX))
+}
+
+/// Whole milliseconds: `1500`, `1500ms` or `1.5s`.
+pub(super) fn millis(text: &str) -> Result<u32, String> {
+    let unsigned = text.strip_prefix('+').unwrap_or(text);
+    let duration = text::duration_in(unsigned, Duration::from_millis(1))?;
+    if !duration.subsec_nanos().is_multiple_of(1_000_000) {
+        return Err(format!("{text:?} is not a whole number of milliseconds"));
+    }
+    u32::try_from(duration.as_millis()).map_err(|_| format!("{text:?} is longer than 49 days"))
+}
+
+/// A number of bytes, as [`text::size`] reads it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(into = "String")]
+pub struct Bytes(pub u64);
 
 impl FromStr for Bytes {
     type Err = String;
     fn from_str(text: &str) -> Result<Bytes, String> {
-        let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at(end);
-        let shift = match unit.trim().to_ascii_lowercase().as_str() {
-            "" | "b" => 0,
-            "kib" | "k" => 10,
-            "mib" | "m" => 20,
-            "gib" | "g" => 30,
-            _ => return Err(format!("\"{text}\" is no size; write bytes, or 64MiB")),
-        };
-        let number: Option<u64> = number.parse().ok();
-        number
-            .and_then(|n| n.checked_mul(1 << shift))
-            .map(Bytes)
-            .ok_or_else(|| format!("\"{text}\" is no size; write bytes, or 64MiB"))
+        text::size(text).map(Bytes)
     }
 }
 
@@ -141,8 +143,8 @@ impl fmt::Display for Bytes {
 }
 
 /// Which CPUs the data plane's threads are pinned to.
-#[derive(Clone, PartialEq, Eq, Default, Debug, Deserialize, Serialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
+#[serde(into = "String")]
 pub enum Pin {
     /// One CPU each, when there are as many CPUs as threads; otherwise none.
     #[default]
@@ -157,7 +159,7 @@ impl FromStr for Pin {
     type Err = String;
     fn from_str(text: &str) -> Result<Pin, String> {
         let wrong = || format!("\"{text}\" is not auto, none or a list of CPUs such as 0,2,4-7");
-        match text {
+        match text.trim() {
             "auto" => return Ok(Pin::Auto),
             "none" => return Ok(Pin::None),
             _ => {}
@@ -194,14 +196,14 @@ impl fmt::Display for Pin {
 macro_rules! words {
     ($($(#[$doc:meta])* $ty:ident { $($(#[$vdoc:meta])* $word:literal $variant:ident,)* })*) => {$(
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Deserialize, Serialize)]
-        #[serde(try_from = "String", into = "String")]
+        #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
+        #[serde(into = "String")]
         pub enum $ty { $($(#[$vdoc])* $variant,)* }
 
         impl FromStr for $ty {
             type Err = String;
             fn from_str(text: &str) -> Result<$ty, String> {
-                match text {
+                match text.trim() {
                     $($word => Ok($ty::$variant),)*
                     _ => Err(format!("\"{text}\" is not one of: {}", [$($word),*].join(", "))),
                 }
@@ -217,12 +219,6 @@ macro_rules! words {
 }
 macro_rules! as_text {
     ($ty:ident) => {
-        impl TryFrom<String> for $ty {
-            type Error = String;
-            fn try_from(text: String) -> Result<$ty, String> {
-                text.parse()
-            }
-        }
         impl From<$ty> for String {
             fn from(it: $ty) -> String {
                 it.to_string()
@@ -232,11 +228,7 @@ macro_rules! as_text {
 }
 as_text!(Peers);
 as_text!(Pin);
-impl From<Bytes> for String {
-    fn from(it: Bytes) -> String {
-        it.to_string()
-    }
-}
+as_text!(Bytes);
 
 words! {
     /// How the journal is written.

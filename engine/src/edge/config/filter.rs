@@ -1,0 +1,69 @@
+//! The setting `log`: a level, or a filter such as `info,engine=debug`.
+//!
+//! `tracing` takes any word that is no level for the name of a module, and then logs that module alone. So a
+//! misspelt level would turn the log off.
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+
+/// The crates that log.
+const CRATES: [&str; 3] = ["engine", "tercetd", "glommio"];
+
+/// The filter to use for `text`. A directive that can match nothing is left out, with a warning.
+pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, String> {
+    let level = |word: &str| match word.trim().to_ascii_lowercase().as_str() {
+        "warning" => Some(String::from("warn")),
+        word => word.parse::<LevelFilter>().is_ok().then(|| word.to_owned()),
+    };
+    let (mut kept, mut unknown, mut has_level) = (Vec::new(), Vec::new(), false);
+    for directive in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        let target = directive.split([':', '=', '[']).next().unwrap_or_default();
+        if let Some(level) = level(directive) {
+            kept.push(level);
+            has_level = true;
+        } else if CRATES.iter().any(|name| name.starts_with(target.trim())) {
+            let parts = directive.rsplit_once('=').and_then(|(of, word)| Some((of, level(word)?)));
+            let respelt = parts.map(|(of, level)| format!("{}={level}", of.trim()));
+            kept.push(respelt.unwrap_or_else(|| directive.to_owned()));
+        } else {
+            unknown.push(directive);
+        }
+    }
+    if !has_level && (kept.is_empty() || !unknown.is_empty()) {
+        kept.insert(0, String::from("info"));
+    }
+    let filter = kept.join(",");
+    let advice = "The levels are off, error, warn, info, debug and trace; the modules begin with engine or tercetd";
+    EnvFilter::builder().parse(&filter).map_err(|e| format!("log is {text:?}: {e}. {advice}"))?;
+    warnings.extend(unknown.iter().map(|directive| {
+        format!(
+            "log: {directive:?} names no level and no module, so the filter is {filter:?}. {advice}"
+        )
+    }));
+    Ok(filter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_level_off_turns_the_log_off() {
+        for (text, filter, warned) in [
+            ("off", "off", 0),
+            ("WARNING", "warn", 0),
+            ("info, engine=warning", "info,engine=warn", 0),
+            ("engine::edge=debug", "engine::edge=debug", 0),
+            ("tercetd", "tercetd", 0),
+            ("", "info", 0),
+            ("dbug", "info", 1),
+            ("inof,engine=debug", "info,engine=debug", 1),
+            ("warn,raft=debug", "warn", 1),
+        ] {
+            let mut warnings = Vec::new();
+            assert_eq!(parse(text, &mut warnings).as_deref(), Ok(filter));
+            assert_eq!(warnings.len(), warned, "{text}: {warnings:?}");
+        }
+        assert!(parse("engine=dbug", &mut Vec::new()).unwrap_err().contains("The levels are"));
+    }
+}

@@ -1,0 +1,143 @@
+//! Where settings come from: flags, the environment and TOML files. All three go through the same parsers.
+
+use super::{Arguments, Command, Config, ConfigError, Settings};
+use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::path::Path;
+use toml::{Spanned, Value};
+
+/// The source of each setting that was given, by its key: "--node", "TERCET_NODE" or "/etc/tercet.toml, line 3".
+pub(super) type Sources = BTreeMap<String, String>;
+
+impl Arguments {
+    /// This process's flags and environment. An empty variable counts as unset. Exits on a usage error, as clap does.
+    pub fn matches() -> ArgMatches {
+        let command = without_empty_variables(Arguments::command());
+        command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit())
+    }
+
+    /// As [`Arguments::matches`], with the source of each setting.
+    pub fn of_process() -> Arguments {
+        let matches = Arguments::matches();
+        let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
+        let given = matches.subcommand().map_or(&matches, |(_, matches)| matches);
+        for id in given.ids().map(clap::Id::as_str) {
+            let key = id.replace('_', "-");
+            let source = match given.value_source(id) {
+                Some(ValueSource::CommandLine) => format!("--{key}"),
+                Some(ValueSource::EnvVariable) => variable(&key),
+                _ => continue,
+            };
+            arguments.sources.insert(key, source);
+        }
+        arguments
+    }
+}
+
+fn variable(key: &str) -> String {
+    format!("TERCET_{}", key.to_uppercase().replace('-', "_"))
+}
+
+/// A template leaves a variable empty when it has no value for it. That must not hide the file's setting.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |name: &OsStr| {
+        std::env::var(name).is_ok_and(|value| wire::text::items(&value).next().is_none())
+    };
+    command
+        .mut_subcommands(without_empty_variables)
+        .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg })
+}
+
+/// clap names the flag even when the bad value came from its variable.
+fn with_variable(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
+        && let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
+        && let Some(key) = flag.trim_start_matches('-').split(' ').next()
+        && std::env::var(variable(key)).is_ok_and(|set| set == *value)
+    {
+        let named = format!("{} (--{key})", variable(key));
+        error.insert(ContextKind::InvalidArg, ContextValue::String(named));
+    }
+    error
+}
+
+impl Config {
+    /// Takes the arguments (flags and environment) over the file over the defaults, and checks them.
+    ///
+    /// # Errors
+    /// [`ConfigError`], in one line.
+    pub fn load(arguments: &Arguments) -> Result<Config, ConfigError> {
+        let (files, mut settings) = match &arguments.command {
+            Some(Command::Restore(it)) => ([&it.config, &it.defaults], it.settings.clone()),
+            Some(Command::Recover(it)) => ([&it.config, &it.defaults], it.settings.clone()),
+            _ => ([&arguments.config, &arguments.defaults], arguments.settings.clone()),
+        };
+        let (mut sources, mut warnings) = (arguments.sources.clone(), Vec::new());
+        for path in files.into_iter().flatten() {
+            let text = std::fs::read_to_string(path)
+                .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
+            let below = read_file(path, &text, &mut sources)?;
+            if settings.peers.as_ref().is_some_and(|peers| peers.is_empty())
+                && below.peers.as_ref().is_some_and(|peers| !peers.is_empty())
+            {
+                warnings.push(format!(
+                    "peers is set to nothing, which overrides the peers in {}. With an empty data directory this node founds a cluster of its own",
+                    path.display()
+                ));
+            }
+            settings = settings.over(below);
+        }
+        let mut config = Config::resolve(settings).map_err(|error| match error {
+            ConfigError::Setting { key, why } => {
+                let source = sources.get(key).map_or("its default", String::as_str);
+                ConfigError::Setting { key, why: format!("{why} ({key} comes from {source})") }
+            }
+            other => other,
+        })?;
+        config.warnings.append(&mut warnings);
+        Ok(config)
+    }
+}
+
+/// Reads a configuration file's text, and records the line of each setting that has no source yet.
+pub(super) fn read_file(
+    path: &Path,
+    text: &str,
+    sources: &mut Sources,
+) -> Result<Settings, ConfigError> {
+    let line = |at: usize| text.bytes().take(at).filter(|b| *b == b'\n').count() + 1;
+    let malformed = |at, why| ConfigError::Malformed { path: path.to_owned(), line: line(at), why };
+    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text).map_err(|e| {
+        malformed(e.span().map_or(0, |span| span.start), e.message().replace('\n', " "))
+    })?;
+    let mut settings = Settings::default();
+    for (key, value) in &table {
+        let (at, key) = (key.span().start, key.get_ref());
+        settings.set(key, value).map_err(|why| malformed(at, why))?;
+        let source = || format!("{}, line {}", path.display(), line(at));
+        sources.entry(key.clone()).or_insert_with(source);
+    }
+    Ok(settings)
+}
+
+/// A value of a file as a flag would spell it. Only settings that are lists take an array, and only `peers` takes a table.
+pub(super) fn as_flag(key: &str, value: &Value) -> Result<String, String> {
+    let scalar = |value: &Value| match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Integer(number) => Ok(number.to_string()),
+        other => Err(format!("expected a string or an integer, found {}", other.type_str())),
+    };
+    let items: Result<Vec<String>, String> = match (key, value) {
+        ("peers" | "pin" | "cors-origins", Value::Array(items)) => {
+            items.iter().map(scalar).collect()
+        }
+        ("peers", Value::Table(peers)) => {
+            peers.iter().map(|(id, address)| Ok(format!("{id}={}", scalar(address)?))).collect()
+        }
+        _ => return scalar(value),
+    };
+    Ok(items?.join(","))
+}

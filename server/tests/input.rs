@@ -1,0 +1,110 @@
+//! The server's environment, standard error, signals and listener.
+
+use crate::server::{Node, PATIENCE, Place, free, tercetd};
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+fn lone_node(place: &Place, [listen, http]: [SocketAddr; 2]) -> Command {
+    let mut command = tercetd(&["--listen", &listen.to_string(), "--http", &http.to_string()]);
+    command.args(["--cores", "1", "--shards", "1", "--pin", "none", "--segment-size", "17Mi"]);
+    command.args(["--wal", "mapped", "--data-dir"]).arg(place.0.join("data"));
+    command
+}
+
+fn signal(node: &Node, signal: Signal) {
+    kill_process(Pid::from_child(&node.child), signal).unwrap();
+}
+
+/// The exit code, the output and the errors of `--check-config` with a file and one variable.
+fn check(name: &str, file: &str, (variable, value): (&str, &str)) -> (i32, String, String) {
+    let place = Place::new(name);
+    let path = place.0.join("tercet.toml");
+    fs::write(&path, file).unwrap();
+    let mut command = tercetd(&["--check-config", "--config", path.to_str().unwrap()]);
+    let ended = command.env(variable, value).output().unwrap();
+    let [out, err] = [ended.stdout, ended.stderr].map(|it| String::from_utf8(it).unwrap());
+    (ended.status.code().unwrap(), out, err)
+}
+
+#[test]
+fn an_empty_variable_does_not_hide_the_file() {
+    let file = "peers = \"1=a:1,2=b:1,3=c:1\"\n";
+    for variable in [("TERCET_PEERS", ""), ("TERCET_PEERS", " ,,\n"), ("TERCET_NODE", "")] {
+        let (code, out, err) = check("empty", file, variable);
+        assert!(code == 0 && out.contains(file), "{variable:?}: {out}{err}");
+    }
+}
+
+#[test]
+fn a_refused_setting_is_named_with_its_source() {
+    for (file, variable, exit, says) in [
+        ("", ("TERCET_CACHE_SIZE", "1,5G"), 2, "TERCET_CACHE_SIZE (--cache-size)"),
+        ("", ("TERCET_CACHE_SIZE", "1k"), 78, "cache-size comes from TERCET_CACHE_SIZE"),
+        ("\nadvertise = 'http://a'", ("TERCET_NODE", "1"), 78, "tercet.toml, line 2"),
+    ] {
+        let (code, _, err) = check("source", file, variable);
+        assert!(code == exit && err.contains(says), "{code}: {err}");
+    }
+}
+
+#[test]
+fn a_node_serves_and_stops_in_order_when_its_log_cannot_be_written() {
+    let closed = Stdio::from(std::io::pipe().unwrap().1);
+    let full = Stdio::from(File::options().write(true).open("/dev/full").unwrap());
+    for stderr in [closed, full] {
+        let (place, addresses) = (Place::new("unwritable"), free());
+        let mut node = Node::logging_to(stderr, lone_node(&place, addresses), addresses[1]);
+        node.wait_for("/readyz");
+        let until = Instant::now() + PATIENCE;
+        while node.wait_for("/metrics").contains("\ntercet_node_log_lines_dropped_total 0") {
+            assert!(Instant::now() < until, "no dropped line was counted");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(node.stop(), Some(0));
+    }
+}
+
+#[test]
+fn a_node_serves_and_stops_in_order_while_nobody_reads_its_log() {
+    let (_reader, mut writer) = std::io::pipe().unwrap();
+    fcntl_setfl(&writer, OFlags::NONBLOCK).unwrap();
+    while writer.write(&[b'x'; 4096]).is_ok() {}
+    fcntl_setfl(&writer, OFlags::empty()).unwrap();
+    let (place, addresses) = (Place::new("unread"), free());
+    let mut node = Node::logging_to(writer, lone_node(&place, addresses), addresses[1]);
+    node.wait_for("/readyz");
+    assert_eq!(node.stop(), Some(0));
+}
+
+#[test]
+fn a_node_logs_a_misspelt_level_and_outlives_a_hangup() {
+    let (place, addresses) = (Place::new("hangup"), free());
+    let mut command = lone_node(&place, addresses);
+    command.args(["--log", "inof"]);
+    let mut node = Node::logging_to(Stdio::piped(), command, addresses[1]);
+    node.wait_for("/readyz");
+    signal(&node, Signal::HUP);
+    let mut log = BufReader::new(node.child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(log.next().unwrap().contains("\"inof\" names no level"));
+    assert!(log.any(|line| line.contains("SIGHUP is ignored")));
+    node.wait_for("/readyz");
+    assert_eq!(node.stop(), Some(0));
+}
+
+#[test]
+fn a_crowd_connects_while_the_node_accepts_nobody() {
+    let (place, addresses) = (Place::new("crowd"), free());
+    let mut node = Node::logging_to(Stdio::null(), lone_node(&place, addresses), addresses[1]);
+    node.wait_for("/readyz");
+    signal(&node, Signal::STOP);
+    let allowed = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+    for _ in 0..allowed.trim().parse::<u32>().unwrap().min(400) {
+        // A connection that is closed still takes its place in the backlog.
+        TcpStream::connect_timeout(&addresses[0], Duration::from_secs(10)).unwrap();
+    }
+}
