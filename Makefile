@@ -236,14 +236,20 @@ verify: ## Check formatting, lints, tidy, purity, documentation and dependencies
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml --check
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
 	$(CARGO) clippy -p wire -p engine --no-default-features -- -D warnings
+	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir "$(TARGET)" --all-targets -- -D warnings
+	$(MAKE) lint-python
 	$(MAKE) tidy
 	$(MAKE) pure-proof
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
 		$(CARGO) doc --workspace --all-features --no-deps --document-private-items --lib --bins --examples
 	$(MAKE) deny
 
+.PHONY: lint-python
+lint-python: ## Check Python files with ruff, and those that are not tests with mypy (needs python3-venv)
+	.ci/lint-python "$(TOOLS)"
+
 .PHONY: deny
-deny: ## Check the licences, bans and sources of dependencies, and advisories where they are at hand
+deny: ## Check the licences, bans and sources of dependencies, and advisories if their database can be had
 	.ci/deny "$(TOOLS)"
 
 .PHONY: fix
