@@ -138,7 +138,7 @@ pure: ## Check that wire, the engine's pure part and the client's core build wit
 	$(CARGO) check -p wire
 	$(CARGO) check -p wire --features archive
 	$(CARGO) check -p engine --no-default-features
-	$(CARGO) check -p client --no-default-features
+	$(CARGO) check -p client-core
 
 .PHONY: pure-proof
 pure-proof: ## Plant a clock in each pure module and see `make pure` fail

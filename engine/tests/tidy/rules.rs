@@ -362,7 +362,7 @@ pub fn not_compiled(sources: &[Source], manifests: &[(String, String)]) -> Vec<S
             let inside = path.strip_prefix(manifest.trim_end_matches("Cargo.toml"));
             inside.is_some_and(|inside| text.contains(&format!("\npath = \"{inside}\"\n")))
         });
-        let roots = ["/src/lib.rs", "/main.rs"];
+        let roots = ["/src/lib.rs", "/main.rs", "/build.rs"];
         let alone = ["src/bin", "benches", "examples"];
         let (dir, _) = path.rsplit_once('/').unwrap_or_default();
         listed
