@@ -1,5 +1,7 @@
 //! Error codes: stable numbers, each with what to do.
 
+mod older;
+
 macro_rules! codes {
     ($($(#[$doc:meta])* $number:literal $name:ident $slug:literal $advice:literal,)*) => {
         /// Why a request was refused. The numbers are stable and never used again.

@@ -130,6 +130,11 @@ impl Conns {
         self.get(id).is_some_and(|conn| conn.version >= DETAILS_FROM)
     }
 
+    /// The code that a caller understands in place of `code`.
+    pub fn code_for(&mut self, to: Caller, code: wire::Code) -> wire::Code {
+        self.get(to.conn).map_or(code, |conn| code.for_client(conn.version, to.kind))
+    }
+
     /// How many are open.
     pub fn open_count(&self) -> u32 {
         self.open

@@ -82,7 +82,8 @@ impl<'a> Desk<'a> {
 
     /// The request was refused.
     pub fn error(&mut self, to: Caller, code: Code, hint: Hint) {
-        self.answer(to, Error::KIND, Some(code), |b| refusal(code, hint).encode(b));
+        let error = Error { code: self.conns.code_for(to, code).number(), ..refusal(code, hint) };
+        self.answer(to, Error::KIND, Some(code), |b| error.encode(b));
     }
 
     /// The request was refused, for how things stood. Who speaks an older version of the protocol is told no more than
@@ -94,7 +95,8 @@ impl<'a> Desk<'a> {
         let mut bytes = Vec::new();
         detail.encode(&mut bytes);
         assert!(bytes.len() <= DETAIL_BYTES_MAX, "a detail is short");
-        let Error { code: number, retry_ms, node, engine, text } = refusal(code, Hint::NONE);
+        let Error { retry_ms, node, engine, text, .. } = refusal(code, Hint::NONE);
+        let number = self.conns.code_for(to, code).number();
         let error = DetailedError { code: number, retry_ms, node, engine, text, detail: &bytes };
         self.answer(to, DetailedError::KIND, Some(code), |b| error.encode(b));
     }
