@@ -119,6 +119,23 @@ release: ## Build every binary with optimizations
 test: pure ## Run every test, and prove that the engine's pure part is pure
 	$(CARGO) test --workspace --all-features
 	$(CARGO) test -p wire
+	$(MAKE) compat
+
+# The first command links `client` without features, which a build of the whole workspace cannot do.
+.PHONY: compat
+compat: ## Check that the programs and the stored data of each release still work (ONLY=stored, surface or programs)
+	$(CARGO) check -p compat --all-targets
+	$(CARGO) build --workspace --all-features --bins --examples
+	TERCET_BIN="$(TARGET)/debug" python3 -B -m unittest discover -s compat/tests -p "test_$(or $(ONLY),*).py"
+
+.PHONY: golden
+golden: ## Have this build write compat/stored/level-N.tar.xz (PROGRAMS=DIR: the build in DIR does)
+	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
+	python3 -B -m compat.tools.stored "$(or $(PROGRAMS),$(TARGET)/debug)"
+
+.PHONY: record-release
+record-release: ## Record a release's API, flags, JSON, routes and metrics in compat/releases (RELEASE=commit)
+	.ci/record-release "$(TARGET)" "$(RELEASE)" $(PROGRAMS)
 
 .PHONY: api-test
 api-test: $(TOOLS)/python/bin/st ## Hold three nodes to their OpenAPI document with schemathesis, and kill leaders meanwhile (EXAMPLES=100 an operation; needs python3-venv)
