@@ -21,6 +21,10 @@ pub const WINDOW_REPLIES_MAX: u64 = 256;
 /// The same of the calls that are numbered apart, since they may wait for long: also how many of them a connection may
 /// have unanswered.
 pub const WINDOW_WAITS_MAX: u64 = 16_384;
+/// Frames that a connection may have unanswered beyond [`WINDOW_WAITS_MAX`], if they keep a near cache's leases: write-backs and follows.
+pub const CREDIT_NEAR_FRAMES: u32 = 2_048;
+/// The same in bytes.
+pub const CREDIT_NEAR_BYTES: u32 = 2 << 20;
 /// The longest wait of an acquire or a pop, in milliseconds.
 pub const WAIT_MS_MAX: u32 = 600_000;
 /// The longest lease, visibility timeout or delay, in milliseconds (12 hours).

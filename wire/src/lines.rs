@@ -10,8 +10,10 @@
 //!
 //! `what` is a number of [`Became`]. A change has a value only if the line still has it.
 
+use crate::Kind;
 use crate::bytes::{Put, Reader};
 use crate::layout::WireError;
+use crate::message::{CacheFollow, CacheWriteBack};
 use alloc::vec::Vec;
 
 /// What became of a line.
@@ -193,6 +195,11 @@ pub(crate) fn example_change() -> Vec<u8> {
     let mut out = Vec::new();
     Change { number: 81, became: Became::Written, key: b"user/1", value: b"Ada" }.write(&mut out);
     out
+}
+
+/// Whether a request keeps a near cache's leases, and so has [credit of its own](crate::limits::CREDIT_NEAR_FRAMES).
+pub fn renews_lease(kind: Kind) -> bool {
+    matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND)
 }
 
 #[cfg(test)]

@@ -287,7 +287,7 @@ impl<A: Ask> Core<A> {
         match replica.map_or_else(|| self.way(now, shard), Ok) {
             Ok(link) => {
                 let to = self.links.get_mut(link.0).expect("it was just found");
-                to.line(Asks::of(&self.calls[id.0].ask)).push_back(id);
+                to.line(&self.calls[id.0].ask).push_back(id);
                 self.place(id, Place::Queued(link));
                 self.pump(now, link);
             }

@@ -16,7 +16,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Header;
-use wire::limits::{NAME_BYTES_MAX, WINDOW_WAITS_MAX};
+use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, NAME_BYTES_MAX, WINDOW_WAITS_MAX};
+use wire::lines::renews_lease;
 use wire::message::{QueueSettle, Topology, Welcome};
 
 /// What a connection is to.
@@ -87,6 +88,8 @@ pub(super) struct Link {
     pub queue: VecDeque<CallId>,
     /// Those of them that may wait for long.
     pub queue_apart: VecDeque<CallId>,
+    /// Those that keep a near cache's leases: they have credit of their own, and pass the waits for locks.
+    pub queue_near: VecDeque<CallId>,
     /// Those of them that give something back: they go first, past the credit.
     pub owed: VecDeque<CallId>,
     /// How many frames are unanswered. The last try of each open call is in the call's row.
@@ -121,6 +124,7 @@ impl Link {
             tells: false,
             queue: VecDeque::new(),
             queue_apart: VecDeque::new(),
+            queue_near: VecDeque::new(),
             owed: VecDeque::new(),
             unanswered: 0,
             others: BTreeMap::new(),
@@ -147,8 +151,10 @@ impl Link {
         }
         let more = ask.bytes() + CALL_FRAME_BYTES_MAX;
         if ask.facts().apart {
-            return self.apart < WINDOW_WAITS_MAX as usize
-                && self.apart_bytes + more <= self.credit_bytes;
+            let is_near = usize::from(renews_lease(ask.kind()));
+            return self.apart < WINDOW_WAITS_MAX as usize + is_near * CREDIT_NEAR_FRAMES as usize
+                && self.apart_bytes + more
+                    <= self.credit_bytes + is_near * CREDIT_NEAR_BYTES as usize;
         }
         let bytes = self.bytes + more;
         self.unanswered == 0 || (self.unanswered < self.credit_frames && bytes <= self.credit_bytes)
@@ -163,14 +169,18 @@ impl Link {
     /// Whether calls wait for credit.
     #[inline]
     pub fn has_line(&self) -> bool {
-        !(self.owed.is_empty() && self.queue.is_empty() && self.queue_apart.is_empty())
+        !(self.owed.is_empty()
+            && self.queue.is_empty()
+            && self.queue_apart.is_empty()
+            && self.queue_near.is_empty())
     }
 
     /// The line of calls in which one waits for credit.
-    pub fn line(&mut self, asks: Asks) -> &mut VecDeque<CallId> {
-        match asks {
+    pub fn line(&mut self, ask: &impl Ask) -> &mut VecDeque<CallId> {
+        match Asks::of(ask) {
             Asks::Call => &mut self.queue,
             Asks::GiveBack => &mut self.owed,
+            Asks::Apart if renews_lease(ask.kind()) => &mut self.queue_near,
             Asks::Apart => &mut self.queue_apart,
         }
     }
@@ -343,7 +353,8 @@ impl<A: Ask> Core<A> {
                 What::Beat(_) | What::Map | What::Subscription(_) | What::PushesRead => {}
             }
         }
-        for call in link.owed.into_iter().chain(link.queue).chain(link.queue_apart) {
+        let apart = link.queue_near.into_iter().chain(link.queue_apart);
+        for call in link.owed.into_iter().chain(link.queue).chain(apart) {
             if self.calls.get(call.0).is_some_and(|c| c.place == Place::Queued(id)) {
                 let pause = self.pause(call);
                 self.retry(now, call, pause, lost.clone());
@@ -373,20 +384,21 @@ impl<A: Ask> Core<A> {
 
     /// Sends what waits on a connection, as far as its credit goes.
     pub(super) fn pump(&mut self, now: Moment, id: LinkId) {
-        self.pump_line(now, id, Asks::GiveBack);
-        self.pump_line(now, id, Asks::Call);
-        self.pump_line(now, id, Asks::Apart);
+        self.pump_line(now, id, |link| &mut link.owed);
+        self.pump_line(now, id, |link| &mut link.queue);
+        self.pump_line(now, id, |link| &mut link.queue_near);
+        self.pump_line(now, id, |link| &mut link.queue_apart);
     }
 
-    fn pump_line(&mut self, now: Moment, id: LinkId, asks: Asks) {
+    fn pump_line(&mut self, now: Moment, id: LinkId, line: fn(&mut Link) -> &mut VecDeque<CallId>) {
         loop {
             let Some(link) = self.links.get_mut(id.0).filter(|l| l.up) else { return };
-            let Some(next) = link.line(asks).front().copied() else { return };
+            let Some(next) = line(link).front().copied() else { return };
             let call = self.calls.get(next.0).filter(|c| c.place == Place::Queued(id));
             if call.is_some_and(|call| !link.has_credit(&call.ask)) {
                 return;
             }
-            link.line(asks).pop_front();
+            line(link).pop_front();
             if call.is_some() {
                 self.send_call(now, id, next);
             }

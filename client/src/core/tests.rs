@@ -1,4 +1,5 @@
 mod guests;
+mod near;
 mod pushes;
 mod seeds;
 

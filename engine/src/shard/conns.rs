@@ -10,7 +10,7 @@ use crate::time::{Duration, Time};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::u32_at;
-use wire::limits::WINDOW_WAITS_MAX;
+use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, WINDOW_WAITS_MAX};
 use wire::request::Facts;
 
 /// From which version of the protocol on a refusal may come with a detail.
@@ -150,6 +150,9 @@ impl Conns {
         unanswered.frames += 1;
         unanswered.bytes += u64::from(from.bytes);
         let (frames, bytes) = match facts {
+            Some(facts) if from.apart && wire::lines::renews_lease(facts.kind()) => {
+                (WINDOW_WAITS_MAX as u32 + CREDIT_NEAR_FRAMES, CREDIT_BYTES + CREDIT_NEAR_BYTES)
+            }
             _ if from.apart => (WINDOW_WAITS_MAX as u32, CREDIT_BYTES),
             Some(facts) if facts.gives_back => {
                 (CREDIT_FRAMES + CREDIT_FRAMES_RESERVED, CREDIT_BYTES + CREDIT_BYTES_RESERVED)
