@@ -57,6 +57,9 @@ pub mod kind {
     /// Lines that are evicted, as the leader chose them: u64 the last entry that it had applied, then of each line u64 version,
     /// u16 length of its key, key.
     pub const EVICT: Kind = Kind(0x8007);
+    /// Lines that move into their namespace's budget: u64 the last entry that the leader had applied, then an
+    /// [`Adoption`](crate::machine::Adoption): u64 version, u16 length of the namespace, namespace, lines as in [`EVICT`].
+    pub const ADOPT: Kind = Kind(0x800e);
     /// What the shard's queues may take from here on: [`QueueRoom`](crate::machine::QueueRoom).
     pub const QUEUE_ROOM: Kind = Kind(0x8008);
     /// A schedule's tick has come: [`Strike`](crate::machine::Strike).

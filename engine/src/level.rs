@@ -193,6 +193,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::DEADLOCK => Level::LOCKS,
         kind::COPIES => Level::COPIES,
         kind::EVICT => Level::CHOSEN,
+        kind::ADOPT => Level::EVICTION,
         kind::QUEUE_ROOM | kind::STRIKE => Level::TOPICS,
         kind::OUTAGE => Level::OUTAGES,
         kind::PAGE_LOST => Level::SALVAGE,

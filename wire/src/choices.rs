@@ -84,6 +84,16 @@ choice! {
 }
 
 choice! {
+    /// What a cache namespace does when its budget is used up.
+    OnFull {
+        /// It evicts entries, as its [`Eviction`] says.
+        0 Evict level 14,
+        /// It never evicts, and refuses the writes that would grow it.
+        1 Refuse level 14,
+    }
+}
+
+choice! {
     /// What the owner of a line does with it.
     Back {
         /// It gives the line up, as the shard has it.

@@ -122,9 +122,9 @@ codes! {
     /// The line is not owned under this version.
     46 NotOwner "not-owner" "the line is not owned under this version, and nothing was written: its lease ran out, or it was written back before. Read it again, or make it anew",
     /// A namespace can't have this budget.
-    47 BudgetUnfit "budget-unfit" "a namespace can't have this budget, and nothing was changed. All budgets together leave an eighth of the cache to other lines, one that was given does not go back to zero, and lru needs one",
+    47 BudgetUnfit "budget-unfit" "a namespace can't have this budget, and nothing was changed. All budgets together leave an eighth of the cache to other lines, one that was given does not go back to zero, and lru and never need one",
     /// The state is at its limit of memory.
-    50 StateFull "state-full" "the shard's state is at its limit. Remove something, or raise the limit",
+    50 StateFull "state-full" "the shard's state is at its limit, or a cache namespace that never evicts is at its budget. Remove something, or raise the limit or the budget",
     /// The node has stopped acknowledging.
     51 Stopping "stopping" "the node is stopping. Send the request to another node",
     /// The id is taken by another data directory.

@@ -12,7 +12,7 @@
 mod queues;
 
 pub use crate::answer::*;
-pub use crate::choices::{Back, Eviction, Expect, Listed, LockMode, Sharing, Told};
+pub use crate::choices::{Back, Eviction, Expect, Listed, LockMode, OnFull, Sharing, Told};
 use crate::code::Code;
 use crate::declare::requests;
 use crate::header::Kind;
@@ -539,7 +539,7 @@ queues::requests_around! {[
         0x70 CacheConfigure<'a> "configure namespace": level 11 -> Done {
             /// What makes it exactly-once.
             call: call = call(32, 31),
-            /// What the lines that are written from now on may take of the shard's budget, in bytes; 0 = they share what is left.
+            /// What its lines may take of the shard's budget, in bytes; 0 = they share what is left.
             bytes_max: u64 = 1 << 20,
             /// How long a line lives that is written without a time to live, in milliseconds; 0 = until it is replaced.
             ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
@@ -563,6 +563,53 @@ queues::requests_around! {[
         0x72 CacheShow<'a> "show line": level 11, reads -> CacheState {
             /// The line's key.
             key: name = b"user/1",
+        }
+
+        /// Sets the policy of a namespace as [`CacheConfigure`] does, and also what it does when it is full. [`CacheConfigure`] leaves
+        /// that as it is. Answered with [`Done`], its token 0.
+        0x74 CacheSetPolicy<'a> "set namespace policy": level 14 -> Done {
+            /// What makes it exactly-once.
+            call: call = call(33, 32),
+            /// As in [`CacheConfigure`].
+            bytes_max: u64 = 1 << 20,
+            /// As in [`CacheConfigure`].
+            ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
+            /// As in [`CacheConfigure`].
+            jitter_ms: u32 in (0..=LEASE_MS_MAX) = 5_000,
+            /// As in [`CacheConfigure`].
+            sharing: Sharing = Sharing::WriteThrough,
+            /// As in [`CacheConfigure`].
+            eviction: Eviction = Eviction::S3Fifo,
+            /// 0 = evict, 1 = never evict: a write that would grow the namespace past its budget is refused as `state-full`.
+            on_full: OnFull = OnFull::Refuse,
+            /// The part of its keys before the first `/`.
+            namespace: bytes in (0..=NAME_BYTES_MAX) = b"counters",
+        }
+
+        /// Lists the namespaces of a shard that never evict. Below level 14 there are none. The header names the shard. Answered
+        /// with [`CachePolicies`].
+        0x75 CacheNeverEvicting "list namespaces that never evict": level 11, reads -> CachePolicies {
+            /// Must be zero.
+            reserved: u32 in (0..=0) = 0,
+        }
+
+        /// Writes a value as [`CacheOwn`] does, but a key that exists keeps its TTL, also through the write-backs that follow. A key
+        /// with at most four seconds left is not owned. Answered with [`Done`], its token as for [`CacheOwn`].
+        0x76 CacheUpdate<'a> "update": level 14 -> Done {
+            /// What makes it exactly-once.
+            call: call = call(34, 33),
+            /// The agent, as in [`CacheFollow`].
+            agent: session = id(0x60),
+            /// With `expect` 2: the version that the key must have.
+            version: u64 = 79,
+            /// 0 = whatever is there, 1 = nothing may be there, 2 = `version` must be there.
+            expect: Expect = Expect::Version,
+            /// 0 = only write it, 1 = also own it where the namespace allows that.
+            claims: u8 in (0..=1) = 1,
+            /// The key.
+            key: name = b"visits/1",
+            /// The value.
+            value: value = b"2",
         }
     }
 

@@ -8,7 +8,7 @@
 use crate::bytes::{Put, Reader};
 use crate::layout::WireError;
 use crate::lines::put_key;
-use crate::message::{CacheConfigure, Eviction, Sharing};
+use crate::message::{CacheConfigure, CacheSetPolicy, Eviction, OnFull, Sharing};
 use crate::request::Call;
 use alloc::vec::Vec;
 
@@ -62,6 +62,18 @@ impl Policy {
     pub fn request(self, call: Call, namespace: &[u8]) -> CacheConfigure<'_> {
         let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
         CacheConfigure { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, namespace }
+    }
+
+    /// The one that a [`CacheSetPolicy`] sets.
+    pub fn set_by(request: &CacheSetPolicy<'_>) -> Policy {
+        let &CacheSetPolicy { bytes_max, ttl_ms, jitter_ms, sharing, eviction, .. } = request;
+        Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
+    }
+
+    /// The request that sets it, and what the namespace does when it is full.
+    pub fn request_with(self, on_full: OnFull, call: Call, namespace: &[u8]) -> CacheSetPolicy<'_> {
+        let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
+        CacheSetPolicy { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, on_full, namespace }
     }
 
     /// How long a line lives that is written without a time to live at a moment of its shard's clock, in milliseconds; 0 = until

@@ -3,6 +3,7 @@
 mod answers;
 mod backup;
 mod circles;
+mod evictions;
 mod full_peers;
 mod levels;
 mod notices;

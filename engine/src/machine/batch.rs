@@ -8,6 +8,7 @@
 //! - What was looked at and not refused is done. Nothing is evicted before all are done, and no time passes.
 
 use super::Machine;
+use super::cache::room::Growth;
 use super::queues::Pushed;
 use super::request::SessionCall;
 use super::sessions::Verdict;
@@ -63,6 +64,7 @@ impl Machine {
     ) -> Result<(), Outcome> {
         let (mut lines, mut messages, mut groups) = (Vec::new(), Vec::new(), BTreeSet::new());
         let (mut line_bytes, mut pushed) = (Vec::new(), BTreeMap::new());
+        let mut growth = Growth::default();
         for (place, write) in batch::split(of.writes).enumerate() {
             let refused = match self.write_of(asked, of, write) {
                 Ok(_) if place >= BATCH_WRITES_MAX => Err(Outcome::refused(Code::BadMessage)),
@@ -71,7 +73,7 @@ impl Machine {
                     let is_new = !lines.contains(&key);
                     lines.push(key);
                     match is_new && self.cache.has_room(&write, &mut line_bytes) {
-                        true => self.cache.vet(&mut self.ledger, &write),
+                        true => self.cache.vet(&mut self.ledger, &write, &mut growth),
                         false if is_new => Err(Outcome::refused(Code::OverBudget)),
                         false => Err(Outcome::refused(Code::BadMessage)),
                     }

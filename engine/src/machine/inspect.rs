@@ -59,7 +59,7 @@ impl Machine {
         let mut census = Census::default();
         self.locks.verify(&self.ledger, &mut census);
         self.queues.verify(&self.ledger, &mut census);
-        self.cache.verify(&mut census);
+        self.cache.verify(self.ledger.level(), &mut census);
         self.mails.verify(self.ledger.level());
         self.ledger.verify(&census);
     }

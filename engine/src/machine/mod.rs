@@ -78,7 +78,9 @@ mod small;
 mod tests;
 
 pub use cache::LINE_OVERHEAD_BYTES;
-pub use cache::replacement::read_victims;
+pub use cache::adoption::Adoption;
+pub use cache::cost::new_line_cost;
+pub use cache::replacement::{EvictionRound, read_victims};
 pub use cache::warm::{WARM_MAX, Warm};
 pub use circles::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
 #[cfg(any(test, feature = "simulator"))]
@@ -383,6 +385,12 @@ impl Machine {
                 self.count_outage(payload, turn);
                 Applied::Nothing
             }
+            kind::ADOPT if self.ledger.level() >= Level::EVICTION => {
+                if let Some(adoption) = payload.get(8..).and_then(Adoption::decode) {
+                    self.cache.adopt(&adoption);
+                }
+                Applied::Nothing
+            }
             kind::QUEUE_ROOM if self.ledger.level() >= Level::TOPICS => {
                 self.queues.set_room(payload);
                 Applied::Nothing
@@ -465,6 +473,7 @@ impl Machine {
             CacheList::KIND | CacheWatch::KIND | CacheRead::KIND | CacheNamespaces::KIND => {
                 self.cache.look(&self.ledger, ask, at)
             }
+            wire::message::CacheNeverEvicting::KIND => self.cache.look(&self.ledger, ask, at),
             QueueShow::KIND | QueueList::KIND => self.queues.look(&self.ledger, ask, at),
             LockWatch::KIND => self.locks.watch(&self.ledger, ask, at),
             LockValue::KIND => {
@@ -496,10 +505,15 @@ impl Machine {
         self.cache.ends(key).map(|deadline| self.ledger.group_time(deadline))
     }
 
-    /// Whether lines should go: little room is left for others.
+    /// Whether the leader has lines to name: little room is left, or a namespace adopts.
     #[inline]
     pub fn is_crowded(&self) -> bool {
         self.cache.is_crowded()
+    }
+
+    /// Whether writes have outrun eviction, and should wait.
+    pub fn is_overfull(&self) -> bool {
+        self.cache.is_overfull()
     }
 
     /// This replica sees who is read from now on. What it noted when it led before says nothing of today.
@@ -507,9 +521,20 @@ impl Machine {
         self.cache.forget_reads();
     }
 
-    /// Appends the payload of a [`kind::EVICT`] entry, but for its first field: lines that are to go, since nobody reads them.
-    pub fn choose_lines(&mut self, is_copied: impl Fn(&[u8]) -> bool, victims: &mut Vec<u8>) {
-        self.cache.choose(is_copied, victims);
+    /// Chooses the lines for a [`kind::EVICT`] entry: those that nobody reads.
+    pub fn choose_lines(&mut self, is_copied: impl Fn(&[u8]) -> bool, choice: &mut EvictionRound) {
+        self.cache.choose(is_copied, choice);
+    }
+
+    /// Searches on for lines that a namespace adopts. Appends the payload of a [`kind::ADOPT`] entry, but for its first field, if one
+    /// is due. False: no namespace adopts.
+    pub fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
+        self.cache.choose_adopted(payload)
+    }
+
+    /// The owner of a line, if it is to give the line up although nobody else wants it.
+    pub fn overstaying_owner(&self, key: &[u8]) -> Option<SessionId> {
+        self.cache.overstaying(&self.ledger, key)
     }
 
     /// Up to when agents may keep copies of lines, by the group's clock.

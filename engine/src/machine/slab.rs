@@ -186,6 +186,11 @@ impl Links {
     pub(super) fn next(&self) -> Option<u32> {
         (self.next != NIL).then_some(self.next)
     }
+
+    /// The previous one's slot.
+    pub(super) fn prev(&self) -> Option<u32> {
+        (self.prev != NIL).then_some(self.prev)
+    }
 }
 
 /// A row that a [`List`] can hold.

@@ -31,6 +31,8 @@ const BUCKETS_BITS: u32 = 10;
 const NEIGHBOURS: u64 = 64;
 /// The largest room of an empty bucket that is used again, in bytes: it is wiped each time.
 const SPARE_BYTES_MAX: usize = 4 << 10;
+/// Spare places that a bucket keeps however empty it is.
+const TRIMMED_ABOVE: usize = 16;
 /// Spreads the 32 bits that a bucket keeps over the 64 that hashbrown looks at (2^64 / phi).
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -259,6 +261,15 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
             }
         }
         row
+    }
+
+    /// Shrinks the bucket of a probe if it is less than a quarter full: a table that had many rows once would keep their memory.
+    #[inline]
+    pub(super) fn trim(&mut self, probe: &Probe) {
+        let bucket = &mut self.buckets[probe.bucket()];
+        if bucket.capacity() > 4 * bucket.len() + TRIMMED_ABOVE {
+            bucket.shrink_to(2 * bucket.len(), BucketEntry::spread);
+        }
     }
 
     /// The row at `slot`, which no walk owes, to be changed.

@@ -10,6 +10,8 @@
 //! - The directory lives in the leader alone. Who leads next does not know it, and writes no line before all copies of before are
 //!   void. Who may have some stands in the log before it is given a lease ([`roll`]).
 //! - A line that an agent owns is the state's affair. Here its owner is only told that somebody wants it.
+//! - The directory is not told of copies that expire or make room in an agent. So near its limits it has an older copy dropped for
+//!   each new one, in turn.
 //! - No copy is given out of a line that is written more often than read ([`restless`]).
 //!
 //! This file is the directory. What a shard does with it is in [`serve`].
@@ -31,7 +33,7 @@ mod restless;
 mod serve;
 
 pub(super) use self::restless::Restless;
-pub(super) use self::serve::hides_copied_line;
+pub(super) use self::serve::{hides_copied_line, lines_written};
 
 use self::roll::Roll;
 use super::calls::Caller;
@@ -48,6 +50,7 @@ use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Bound;
 use wire::lines::{agent_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
@@ -55,6 +58,9 @@ use wire::message::{CacheFill, CacheFollow};
 const WRITTEN: usize = 1024;
 /// How long an agent's copies count as used after it was last heard: its own clock may be slower, and this one faster.
 const LEASE: Duration = Duration::from_millis(COPIES_LEASE_MS as u64 * 11 / 10);
+
+/// Copies are dropped once less than one part in so many of a limit is left: that part is for those whose drop is under way.
+const RESERVE_PART: usize = 8;
 
 /// A line's key.
 type LineKey = Arc<[u8]>;
@@ -67,6 +73,8 @@ pub(super) struct Directory {
     lines: BTreeMap<LineKey, Copied>,
     /// How many copies there are.
     count: usize,
+    /// The line whose copies were last dropped for the limit of all copies.
+    hand: Option<LineKey>,
     /// When each agent is to be looked at: what it asked has waited for long enough, or its lease is over.
     looks: BTreeSet<(Time, SessionId)>,
     /// Agents for whom there is news.
@@ -101,6 +109,8 @@ struct Agent {
     /// When its lease is over.
     until: Time,
     lines: BTreeSet<LineKey>,
+    /// The one that was last dropped for its own limit.
+    hand: Option<LineKey>,
     /// What it has to drop and did not say to have dropped: each with its number, and since when.
     news: VecDeque<(u64, LineKey, Time)>,
     /// The last number.
@@ -139,6 +149,7 @@ impl Directory {
             agents: BTreeMap::new(),
             lines: BTreeMap::new(),
             count: 0,
+            hand: None,
             looks: BTreeSet::new(),
             fresh: VecDeque::new(),
             free: VecDeque::new(),
@@ -224,6 +235,34 @@ impl Directory {
             self.fresh.push_back(*id);
         }
         Some(Awaited::Copies(self.ticket))
+    }
+
+    /// Has all copies of a line dropped, although no write waits for that.
+    pub fn revoke(&mut self, now: Time, key: &[u8]) {
+        self.hold(now, key);
+    }
+
+    /// Makes room for one more copy of an agent, where a limit is near.
+    fn make_room(&mut self, now: Time, id: SessionId) {
+        let Some(agent) = self.agents.get_mut(&id) else { return };
+        let is_near = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
+        let behind = |hand: Option<LineKey>| {
+            (hand.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
+        };
+        let victim = if is_near(agent.lines.len(), COPIES_AGENT_MAX) {
+            let mut lap = agent.lines.range(behind(agent.hand.take())).chain(&agent.lines);
+            agent.hand = lap.next().cloned();
+            agent.hand.clone()
+        } else if is_near(self.count, COPIES_MAX) {
+            let mut lap = self.lines.range(behind(self.hand.take())).chain(&self.lines);
+            self.hand = lap.next().map(|(key, _)| Arc::clone(key));
+            self.hand.clone()
+        } else {
+            None
+        };
+        if let Some(key) = victim {
+            self.revoke(now, &key);
+        }
     }
 
     /// Somebody wants a line that an agent owns. If the agent does not hear of it, it does when that one asks again.
@@ -350,6 +389,7 @@ impl Directory {
                     epoch: *epoch,
                     until,
                     lines,
+                    hand: None,
                     news,
                     last: 0,
                     recalls: BTreeSet::new(),
@@ -368,6 +408,7 @@ impl Directory {
     /// Gives an agent a copy of a line as it is applied, if nothing speaks against it.
     fn grant(&mut self, now: Time, fill: &CacheFill<'_>, applied: Index) -> bool {
         let (id, place) = (SessionId(fill.agent), self.place(fill.key));
+        self.make_room(now, id);
         let Some(agent) = self.agents.get_mut(&id) else { return false };
         let is_current = agent.epoch == fill.epoch && now < agent.until;
         let is_written = applied < self.unseen || applied < self.written[place];

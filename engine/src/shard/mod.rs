@@ -75,6 +75,7 @@ use calls::{CallId, Caller, Calls};
 use circles::Circles;
 use copies::{Directory, Restless};
 use desk::Hint;
+use evictions::Evictions;
 use liveness::Liveness;
 use mail::Carrier;
 use messages::{ColdAnswer, Wanted};
@@ -157,10 +158,7 @@ pub struct Shard {
     resignations: Option<u8>,
     /// Whether it has once had all that its group had committed, since it was opened.
     has_caught_up: bool,
-    /// The last entry proposed that evicts lines.
-    evicted: Index,
-    /// None is chosen before this moment: nobody was to go, or it was refused.
-    room_at: Time,
+    evictions: Evictions,
     /// The last tick proposed: none is proposed again before it is applied.
     ticked: Index,
     /// No tick before this moment, and no renewal: one was refused.
@@ -222,8 +220,7 @@ impl Shard {
             heir: None,
             resignations: None,
             has_caught_up: false,
-            evicted: Index::ZERO,
-            room_at: now,
+            evictions: Evictions::NONE,
             ticked: Index::ZERO,
             retry_at: now,
             raised: Index::ZERO,
@@ -276,6 +273,7 @@ impl Shard {
             return step.desk().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
         if self.refuses_for_queues(step, &proposal)
+            || self.awaits_room(step, &proposal)
             || self.awaits_copies(step, &proposal)
             || self.propose(step, &proposal)
         {
@@ -470,6 +468,7 @@ impl Shard {
         if self.raft.is_leader() {
             at = at.min(self.carrier.wake_at()).min(self.circles.wake_at());
             at = at.min(self.copies.wake_at()).min(self.duties.wake_at).min(self.outage.wake_at());
+            at = at.min(self.evictions_wake_at());
             at = self.cold.front().map_or(at, |cold| at.min(cold.until));
         }
         at
@@ -554,6 +553,7 @@ impl Shard {
         self.hear_of_pages();
         self.review_outage(step);
         self.due = self.state.next_deadline();
+        self.evictions.is_crowded = self.state.is_crowded();
         let sessions = self.state.sessions_expired() - expired;
         if sessions > 0 {
             step.effects.notes.push(Note::SessionsExpired { group: self.group, sessions });
@@ -645,7 +645,7 @@ impl Shard {
         if leads.is_some() {
             self.has_caught_up = true;
             self.begin_copies(step.now);
-            self.state.begin_leading();
+            self.begin_evicting(step.now);
         }
     }
 

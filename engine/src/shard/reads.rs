@@ -278,6 +278,7 @@ fn reads_many(ask: ReadAsk<'_>) -> bool {
         CacheList::KIND
             | CacheWatch::KIND
             | CacheNamespaces::KIND
+            | wire::message::CacheNeverEvicting::KIND
             | QueueList::KIND
             | QueuePeek::KIND
             | QueueShow::KIND

@@ -35,6 +35,8 @@ pub enum Awaited {
     HandOver,
     /// Until nobody has a copy of a line; 0 = of any line, from a leader before. See [`copies`](super::copies).
     Copies(u64),
+    /// Until eviction has caught up with the writes. See [`evictions`](super::evictions).
+    Room,
 }
 
 /// A request that waits.
@@ -196,10 +198,11 @@ impl Shard {
             let request = staged.proposal();
             let waits_on = match awaited {
                 Awaited::HandOver => forgets_staged() || self.awaits_copies(step, &request),
-                Awaited::Copies(_) if self.raft.is_handing_over() => {
+                Awaited::Copies(_) | Awaited::Room if self.raft.is_handing_over() => {
                     self.await_hand_over(step, &request);
                     true
                 }
+                Awaited::Room => self.awaits_copies(step, &request),
                 // It may write other lines too.
                 Awaited::Copies(_) => self.awaits_more_copies(step, &request),
             };

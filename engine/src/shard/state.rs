@@ -336,10 +336,11 @@ impl State {
         }
     }
 
-    /// As [`Machine::choose_lines`].
-    pub(super) fn choose_lines(&mut self, is_copied: impl Fn(&[u8]) -> bool, out: &mut Vec<u8>) {
-        if let State::Data(machine) = self {
-            machine.choose_lines(is_copied, out);
+    /// As [`State::lines`], for a leader to choose lines.
+    pub(super) fn lines_mut(&mut self) -> &mut Machine {
+        match self {
+            State::Meta(..) => unreachable!("the meta group has no lines"),
+            State::Data(machine) => machine,
         }
     }
 

@@ -123,14 +123,14 @@ pub enum Did {
     Follow { shard: u32, agent: [u8; 16], epoch: u64, dropped: u64, wait_ms: u32 },
     /// Told a new leader that it has no copies of before.
     Announce { shard: u32, agent: [u8; 16], tenure: u64 },
-    /// Wrote a line to own it.
-    Own { key: u8, value: u64, agent: [u8; 16], expect: Expect },
+    /// Wrote a line to own it, perhaps as an update that keeps its TTL.
+    Own { key: u8, value: u64, agent: [u8; 16], expect: Expect, keeps_ttl: bool },
     /// Wrote back what it owns, or gave it up.
     WriteBack { key: u8, value: u64, version: u64, back: Back },
     /// Read a line, or all of [`RULED`], as they were at a moment that is neither before a mark nor before `since`.
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
-    Configure { policy: Policy },
+    Configure { policy: Policy, on_full: Option<wire::message::OnFull> },
     /// Listed the policies of the shard of [`RULED`].
     Policies,
     /// Asked how things stand with a line.
@@ -466,6 +466,11 @@ impl Did {
             Did::Announce { agent, tenure, .. } => CacheAnnounce { agent, tenure }.into(),
             Did::Why { .. } => CacheShow { key: name }.into(),
             Did::Policies => CacheNamespaces { reserved: 0 }.into(),
+            Did::Own { agent, expect, keeps_ttl: true, .. } => {
+                let ((expect, version), claims, key, value) = (expect.wire(), 1, name, payload);
+                wire::message::CacheUpdate { call, agent, version, expect, claims, key, value }
+                    .into()
+            }
             Did::Own { agent, expect, .. } => {
                 let (expect, version) = expect.wire();
                 CacheOwn { call, agent, version, expect, key: name, value: payload }.into()
@@ -474,7 +479,10 @@ impl Did {
                 CacheWriteBack { call, version, back, key: name, value: payload }.into()
             }
             Did::Read { at_least, .. } => CacheRead { at_least, key: name, more: payload }.into(),
-            Did::Configure { policy } => policy.request(call, NAMESPACE.as_bytes()).into(),
+            Did::Configure { policy, on_full: Some(on_full) } => {
+                policy.request_with(on_full, call, NAMESPACE.as_bytes()).into()
+            }
+            Did::Configure { policy, .. } => policy.request(call, NAMESPACE.as_bytes()).into(),
             Did::Append { .. } => CacheAppend { call, key: name, value: b"1" }.into(),
             _ => unreachable!("{self:?} is of something else"),
         }

@@ -37,6 +37,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("look at a line", &["free", "owned"]),
     ("list policies", &["the last"]),
     ("put and own", &["done"]),
+    ("update and own", &["done", "state-full"]),
     ("put, and not own", &["done"]),
     ("owned line", &["read", "written"]),
     ("write back and keep", &["done", "not-owner"]),
@@ -134,6 +135,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("ran out", &["a session", "a lock's lease", "a wait", "a delay", "a visibility", "a line"]),
     ("ran out", &["the room for a line", "a hold", "a circle over several shards"]),
     ("ran out", &["the room that a leader keeps", "a namespace's budget", "an owner's lease"]),
+    ("ran out", &["a line's stay in the common budget"]),
 ];
 
 impl Cells {
@@ -319,6 +321,7 @@ fn asked_of_lines(did: &Did) -> &'static str {
             Second::Checked => "write a line and check one",
         },
         Did::Announce { .. } => "announce",
+        Did::Own { keeps_ttl: true, .. } => "update and own",
         Did::Own { expect, .. } => {
             with(expect == Expect::Any, "put and own", "own what is expected")
         }

@@ -8,7 +8,7 @@ use super::clients::History;
 use super::twin::OwnedUse;
 use client::core::{Backed, Freshness, Outcome, Reply, WriteBack, Wrote};
 use engine::time::{Duration, Time};
-use wire::message::{Eviction, Sharing};
+use wire::message::{Eviction, OnFull, Sharing};
 use wire::namespaces::Policy;
 
 /// For so long at a time clients get in each other's way, and then for twice as long each leaves the others' lines alone, in nanoseconds.
@@ -22,12 +22,12 @@ impl Client {
         }
         if !std::mem::replace(&mut self.copies.as_mut()?.may_own, true) {
             let policy = Policy { sharing: Sharing::WriteBack, ..self.policy() };
-            return Some(Did::Configure { policy });
+            return Some(Did::Configure { policy, on_full: self.on_full() });
         }
         let is_calm = !(now.0 / SEASON_NANOS).is_multiple_of(3);
         let key = if is_calm { { RULED }.nth(self.id as usize)? } else { self.chance.u8(RULED) };
         Some(match self.chance.u32(..22) {
-            0 => Did::Configure { policy: self.policy() },
+            0 => Did::Configure { policy: self.policy(), on_full: self.on_full() },
             1..6 => self.claim_line(now, key, value)?,
             6..10 => {
                 let key = self.chance.u8(..KEYS);
@@ -44,6 +44,10 @@ impl Client {
         })
     }
 
+    fn on_full(&mut self) -> Option<OnFull> {
+        OnFull::ALL.get(self.chance.usize(..4)).copied()
+    }
+
     fn policy(&mut self) -> Policy {
         let sharing = *Sharing::ALL.get(self.chance.usize(..8)).unwrap_or(&Sharing::WriteBack);
         // Room for two short lines, or for many.
@@ -52,6 +56,8 @@ impl Client {
         let bytes_max = if self.load.evicts { 0 } else { bytes_max };
         let eviction = if self.chance.u32(..4) == 0 { Eviction::Lru } else { Eviction::S3Fifo };
         let (ttl_ms, jitter_ms) = (self.upto(100..1_200), self.upto(1..300));
+        // An update owns only a line that outlasts two leases.
+        let ttl_ms = if ttl_ms > 1_000 { 5 * ttl_ms } else { ttl_ms };
         Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
     }
 
@@ -66,7 +72,7 @@ impl Client {
             Wrote::Claims => {
                 let agent = keeper.copies.agent();
                 let expect = if self.chance.bool() { Expect::Any } else { self.expect(key, true) };
-                Did::Own { key, value, agent, expect }
+                Did::Own { key, value, agent, expect, keeps_ttl: self.chance.bool() }
             }
             Wrote::Through => Did::put(key, value),
             Wrote::Here => unreachable!("it is not owned"),

@@ -287,7 +287,8 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
             let of_lines = matches!(code, KeyUnknown | VersionMismatch | OverBudget | NotANumber);
             // What it draws is no row of writes or keys, and no namespace.
             let loose = [CacheBatch::KIND, CacheRead::KIND, CacheConfigure::KIND];
-            let mixed = loose.contains(&facts.kind()) && code == BadMessage;
+            let sets_policy = facts.kind() == wire::message::CacheSetPolicy::KIND;
+            let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
             mixed
                 || led
                 || of_calls

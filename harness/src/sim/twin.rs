@@ -219,8 +219,8 @@ pub struct Line {
     pool: Option<Vec<u8>>,
     /// What it counts, if it is a number.
     count: Option<i64>,
-    /// What it takes of the budget, in bytes.
-    cost: usize,
+    /// The size of the block that it is charged for; none if it was written below the level.
+    block: Option<usize>,
     pub span: Span,
 }
 
@@ -279,6 +279,7 @@ pub struct Twin {
     /// In the order in which they were written.
     pub lines: Vec<Line>,
     policies: BTreeMap<Vec<u8>, Policy>,
+    budgets: namespaces::Budgets,
     /// How those were, and from when on.
     policies_past: Vec<(Time, BTreeMap<Vec<u8>, Policy>)>,
     /// The agents that the log named, from when on; none = anybody.
@@ -319,7 +320,7 @@ pub struct Twin {
     /// What ended by itself.
     pub ran_out: BTreeSet<&'static str>,
     /// How many there are of everything, once somebody has counted.
-    pub sums: Option<[u64; 7]>,
+    pub sums: Option<[u64; 8]>,
     /// Who judges topics, in the seeds that have them.
     pub judge: Option<Box<Judge>>,
 }
@@ -348,6 +349,7 @@ impl Twin {
             messages: Vec::new(),
             lines: Vec::new(),
             policies: BTreeMap::new(),
+            budgets: namespaces::Budgets::default(),
             policies_past: Vec::new(),
             rolls: Vec::new(),
             leases: Vec::new(),
@@ -411,6 +413,9 @@ impl Twin {
         }
         if entry.header.kind == kind::COPIES {
             self.rolls.push((self.now, entry.payload[8..].as_chunks().0.to_vec()));
+        }
+        if entry.header.kind == kind::ADOPT {
+            return self.adopt(entry.payload);
         }
         if entry.header.kind == kind::EVICT {
             self.evict_chosen(entry.payload);

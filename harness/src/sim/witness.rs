@@ -242,13 +242,14 @@ impl Twin {
             holds.messages_in_flight,
             holds.messages_delayed,
             holds.lines,
+            holds.line_bytes,
         ];
         let all = self.sums.unwrap_or_else(|| self.count());
         self.sums = Some(all);
         match all == theirs {
             true => Ok(()),
             false => Err(format!(
-                "at {} there are sessions, locks, waiters, messages ready, in flight and delayed, lines: \
+                "at {} there are sessions, locks, waiters, messages ready, in flight and delayed, lines, their bytes: \
                  {theirs:?}, and the log says {all:?}",
                 self.index
             )),
@@ -271,7 +272,7 @@ impl Twin {
         }
     }
 
-    fn count(&self) -> [u64; 7] {
+    fn count(&self) -> [u64; 8] {
         let held = self.grants.iter().map(|grant| &grant.lock[..]);
         let closed = self.closed.iter().map(|closed| &closed.lock[..]);
         let locks: BTreeSet<&[u8]> =
@@ -289,6 +290,7 @@ impl Twin {
             placed(|place| matches!(place, Place::InFlight { .. })) + of_topics(Stage::InFlight),
             placed(|place| matches!(place, Place::Delayed(_))) + of_topics(Stage::Delayed),
             self.lines.len(),
+            self.lines.iter().map(|line| line.cost()).sum(),
         ]
         .map(|count| count as u64)
     }
@@ -304,6 +306,7 @@ impl Twin {
             && self.messages.iter().all(|message| is_strange(&message.queue))
             && self.messages.iter().all(|message| matches!(message.place, Place::Ready))
             && self.lines.iter().all(|line| line.span.lasts_ms == 0)
+            && self.keeps_budgets()
     }
 
     /// Holds that nothing is there any more that had to end.

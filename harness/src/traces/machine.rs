@@ -2,7 +2,7 @@
 
 use engine::entry::kind;
 use engine::level::Level;
-use engine::machine::{LINE_OVERHEAD_BYTES, Machine, MachineConfig, View};
+use engine::machine::{EvictionRound, Machine, MachineConfig, View, new_line_cost};
 use engine::secret::Secret;
 use engine::status::ShadowStatus;
 use engine::time::Elapsed;
@@ -27,7 +27,7 @@ pub fn tercet_lru(trace: &[u32], room: usize) -> usize {
 
 /// How many are served under a policy, and what the machine says of the other one.
 pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, ShadowStatus) {
-    let bytes_max = room as u64 * (6 + VALUE.len() as u64 + LINE_OVERHEAD_BYTES);
+    let bytes_max = room as u64 * new_line_cost(6 + VALUE.len());
     let secret = Secret::new([7; 16]);
     let config = MachineConfig { cluster: 1, cache_bytes_max: 2 * bytes_max, secret };
     let (mut machine, now, mut wakes) = (Machine::new(config), Elapsed::ZERO, Vec::new());
@@ -52,11 +52,14 @@ pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, S
             CachePut { call, version: 0, ttl_ms: 0, expect, key, value }.encode(&mut body);
             machine.apply(now, CachePut::KIND, &body, &mut wakes);
         }
-        if at % TURN == 0 && machine.is_crowded() {
-            body.clear();
-            body.extend_from_slice(&[0; 8]);
-            machine.choose_lines(|_| false, &mut body);
-            machine.apply(now, kind::EVICT, &body, &mut wakes);
+        while at % TURN == 0 && machine.is_crowded() {
+            let (mut choice, mut adopted) =
+                (EvictionRound { victims: vec![0; 8], ..EvictionRound::default() }, vec![0; 8]);
+            machine.choose_lines(|_| false, &mut choice);
+            machine.apply(now, kind::EVICT, &choice.victims, &mut wakes);
+            if machine.choose_adopted(&mut adopted) {
+                machine.apply(now, kind::ADOPT, &adopted, &mut wakes);
+            }
         }
     }
     assert!(wakes.is_empty(), "nobody waits");

@@ -1,11 +1,14 @@
 //! The cache's rows in a snapshot.
 //!
 //! ```text
-//! line:       version u64 | deadline u64 | key | value
-//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name
-//! owner:      agent 16 | version u64 | number u64 | deadline u64 | key
+//! line:       version u64 | deadline u64 | key | value [ | charge u8 ]
+//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 ]
+//! owner:      agent 16 | version u64 | number u64 | deadline u64 | key [ | the line's deadline u64 ]
 //! ```
+//!
+//! A row has the fields in brackets only if they say something, which none does below level 14.
 
+use super::cost::Charge;
 use super::namespaces::Namespace;
 use super::owners::LineOwner;
 use super::{Blocks, Cache, HitCounts, Line};
@@ -16,6 +19,7 @@ use crate::machine::snapshot::{Slice, SliceProgress, walk};
 use crate::machine::table::Row;
 use alloc::vec::Vec;
 use wire::bytes::Put;
+use wire::message::OnFull;
 
 impl Cache {
     pub(in crate::machine) fn begin_walk(&mut self) {
@@ -44,8 +48,11 @@ impl Cache {
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
         let (version, deadline) = (from.u64()?, from.time()?);
         let (key, value) = (from.bytes()?, from.bytes()?);
+        let charge = if from.left() > 0 { from.u8()? } else { 0 };
+        let charge = Charge::from_number(charge).ok_or(Corrupt::Malformed)?;
         let probe = self.lines.probe(key);
-        let slot = self.lines.insert_by(probe, |it| it.insert(key, value, version, deadline));
+        let slot =
+            self.lines.insert_by(probe, |it| it.insert(key, value, version, deadline, charge));
         self.read.insert(version, slot);
         Ok(Part::Last)
     }
@@ -74,6 +81,9 @@ pub(super) fn put_line(out: &mut Vec<u8>, line: &Line) {
     out.put_u64(line.deadline.0);
     put_bytes(out, line.key());
     put_bytes(out, line.value());
+    if line.charge != Charge::FLAT {
+        out.put_u8(line.charge.number());
+    }
 }
 
 // ---- Namespaces ----
@@ -112,7 +122,19 @@ impl Cache {
         let (policy, since) = (from.policy()?, from.time()?);
         let (pool, pooled_above) = (from.u8()?.into(), from.u64()?);
         let (name, reads) = (from.bytes()?.into(), HitCounts::default());
-        self.add_namespace(Namespace { name, policy, since, pool, pooled_above, reads });
+        let (on_full, adopts) =
+            if from.left() > 0 { (from.u8()?, from.u8()? > 0) } else { (0, false) };
+        let on_full = OnFull::from_number(on_full).ok_or(Corrupt::Malformed)?;
+        self.add_namespace(Namespace {
+            name,
+            policy,
+            on_full,
+            since,
+            pool,
+            pooled_above,
+            adopts,
+            reads,
+        });
         Ok(Part::Last)
     }
 }
@@ -123,6 +145,9 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
     out.put_u8(u8::try_from(namespace.pool).expect("namespaces are few"));
     out.put_u64(namespace.pooled_above);
     put_bytes(out, &namespace.name);
+    if namespace.on_full != OnFull::Evict || namespace.adopts {
+        out.put(&[namespace.on_full.number(), namespace.adopts.into()]);
+    }
 }
 
 // ---- Owners ----
@@ -157,7 +182,8 @@ impl Cache {
     ) -> Result<Part, Corrupt> {
         let (agent, version, number) = (from.session()?, from.u64()?, from.u64()?);
         let (deadline, key) = (from.time()?, from.bytes()?.into());
-        self.add_owner(ledger, LineOwner { key, agent, version, number, deadline });
+        let ends = if from.left() > 0 { Some(from.time()?) } else { None };
+        self.add_owner(ledger, LineOwner { key, agent, version, number, deadline, ends });
         Ok(Part::Last)
     }
 
@@ -173,4 +199,7 @@ pub(super) fn put_owner(out: &mut Vec<u8>, owner: &LineOwner) {
     out.put_u64(owner.number);
     out.put_u64(owner.deadline.0);
     put_bytes(out, &owner.key);
+    if let Some(ends) = owner.ends {
+        out.put_u64(ends.0);
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::codec::{put_line, put_namespace, put_owner};
 use super::{Cache, LineTable, Pool};
+use crate::level::Level;
 use crate::machine::inspect::{put_sorted, row};
 use crate::machine::ledger::Census;
 use crate::machine::table::Row;
@@ -22,7 +23,7 @@ impl Cache {
     ///
     /// # Panics
     /// When an invariant does not hold.
-    pub(in crate::machine) fn verify(&self, census: &mut Census) {
+    pub(in crate::machine) fn verify(&self, level: Level, census: &mut Census) {
         for (slot, line) in self.lines.iter() {
             census.timers += usize::from(line.deadline != Elapsed::MAX);
             assert_eq!(self.lines.find(line.key()), Some(slot));
@@ -42,11 +43,18 @@ impl Cache {
                 "bytes are counted"
             );
             // Only a budget of a namespace lowers another one.
-            assert!(pool.bytes <= pool.bytes_max || self.pools.len() > 1, "the budget is kept");
+            let may_exceed = self.pools.len() > 1 || level >= Level::EVICTION;
+            assert!(pool.bytes <= pool.bytes_max || may_exceed, "the budget is kept");
             assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
             assert!(lines().is_sorted_by_key(|line| line.version));
             pool.verify_replacement(&self.lines);
         }
+    }
+
+    /// Lowers the limit of lines, which no test could reach.
+    #[cfg(test)]
+    pub(in crate::machine) fn limit_lines(&mut self, lines_max: usize) {
+        self.lines_max = lines_max;
     }
 
     /// Appends every namespace, sorted by its bytes.

@@ -1,31 +1,35 @@
 //! Cache lines: the truth behind every copy.
 //!
-//! A write gives a line the next number of the machine's counter as its version. Key, value and
-//! a fixed overhead count against the budget. When little is left of it the leader chooses who goes ([`replacement`]); a
-//! put that exceeds it evicts the lines that were written longest ago.
+//! A write gives a line the next number of the machine's counter as its version. Its [`cost`] counts
+//! against the budget. When little is left of that ([`room`]) the leader chooses who goes ([`replacement`]).
 //! A line is one block of memory ([`mod@line`]), and knows no neighbour ([`order`]). What changes is noted for whoever watches lines ([`changes`]).
-//! A namespace may have a policy, and a part of the budget to itself ([`namespaces`]). An agent may own a line ([`owners`]).
+//! A namespace may have a policy, and a part of the budget to itself ([`namespaces`], [`adoption`]). An agent may own a line ([`owners`]).
 //!
 //! # Invariants
 //!
-//! - The lines' cost never exceeds their budget, unless that was just lowered. No write adds to such an excess.
+//! - Below [`Level::EVICTION`] the lines' cost never exceeds their budget, unless that was just lowered, and no write adds to such
+//!   an excess. From that level on no write evicts.
 //! - The order of eviction is the order of versions.
 //! - A line whose time is over is never seen: a read says [`View::Due`] until an entry has moved the clock so far, a
 //!   write removes it first.
 //!
 //! # Cost
 //!
-//! A put of a large value may evict as many small lines as make room, all within its entry.
+//! Below that level a put of a large value may evict as many small lines as make room, all within its entry.
 
+pub(super) mod adoption;
 mod changes;
 mod codec;
+pub(super) mod cost;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 mod line;
 mod namespaces;
 mod order;
 mod owners;
+mod recency;
 pub(super) mod replacement;
+pub(super) mod room;
 mod shadow;
 mod show;
 mod together;
@@ -33,12 +37,16 @@ pub(super) mod warm;
 
 pub(super) use self::show::keys_of;
 
+use self::adoption::AdoptionCursor;
 use self::changes::Changes;
+use self::cost::Charge;
 use self::line::{Blocks, Line, LineTable};
 use self::namespaces::Namespace;
-use self::order::LineOrder;
+use self::order::{LINES_MAX, LineOrder};
 use self::owners::LineOwner;
+use self::recency::Recency;
 use self::replacement::Replacement;
+use self::room::writes_evict;
 use crate::level::Level;
 use crate::machine::ledger::{Ledger, Timer};
 use crate::machine::sessions::Verdict;
@@ -53,10 +61,11 @@ use core::cell::Cell;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::lines::Became;
 use wire::message::{self, CacheIncrement, CacheRequest};
+use wire::namespaces::Policy;
 use wire::{Code, Detail};
 
-/// What a line takes besides its key and its value, in bytes: the rest of its block, and its places in the table
-/// and in the order of eviction.
+/// What a line that was written below [`Level::EVICTION`] costs besides its key and its value, in bytes. At every level a line is
+/// refused that exceeds its whole budget by this count.
 pub const LINE_OVERHEAD_BYTES: u64 = 96;
 
 /// The longest text of a number of 64 bits, in bytes.
@@ -87,7 +96,10 @@ pub(super) struct Cache {
     pools: Vec<Pool>,
     /// What all of them may take.
     bytes_max: u64,
+    /// [`LINES_MAX`], but for tests.
+    lines_max: usize,
     namespaces: Table<Namespace>,
+    adoption: Option<AdoptionCursor>,
     owners: Table<LineOwner>,
     /// How many lines were written back since the start, and how many lost: no state.
     write_backs: u64,
@@ -122,14 +134,35 @@ struct Pool {
     bytes_max: u64,
     /// How much room the entry that is being applied has to make at most; 0 between entries.
     owed_bytes: u64,
+    /// As its namespace says: whether lines are evicted from it, and whether it still takes older ones in.
+    evicts: bool,
+    adopts: bool,
+    /// The least that it held since its budget or its leader changed. Writes do not wait for that to be evicted: no state.
+    tolerated: u64,
     /// Who is to go next: no state.
     replacement: Replacement,
+    recency: Recency,
 }
 
 impl Pool {
     fn new(bytes_max: u64) -> Pool {
-        let replacement = Replacement::default();
-        Pool { by_version: LineOrder::EMPTY, bytes: 0, bytes_max, owed_bytes: 0, replacement }
+        Pool {
+            by_version: LineOrder::EMPTY,
+            bytes: 0,
+            bytes_max,
+            owed_bytes: 0,
+            evicts: true,
+            adopts: false,
+            tolerated: 0,
+            replacement: Replacement::default(),
+            recency: Recency::new(),
+        }
+    }
+
+    /// Somebody read one of its lines, or wrote it again.
+    #[inline]
+    fn note_read(&self, line: &Line) {
+        self.recency.on_read(line, self.by_version.len());
     }
 
     /// Counts a line in this pool, which has this number, arms its timer and puts it last in the order of eviction. Gives its cost.
@@ -148,9 +181,14 @@ impl Pool {
 
     #[inline]
     fn unlink(&mut self, ledger: &mut Ledger, slot: u32, line: &Line) {
-        assert!(self.bytes >= line.cost(), "it was counted here");
-        self.bytes -= line.cost();
         ledger.disarm_expiry(line.deadline, line.version);
+        self.leave(slot, line);
+    }
+
+    /// A line is counted here no more, and leaves the order of eviction.
+    #[inline]
+    fn leave(&mut self, slot: u32, line: &Line) {
+        self.bytes = self.bytes.checked_sub(line.cost()).expect("it was counted here");
         if self.replacement.is_on() {
             self.replacement.on_unlinked(slot, line, &self.by_version);
         }
@@ -162,10 +200,12 @@ impl Cache {
     /// No lines, which may take so many bytes.
     pub(super) fn new(secret: Secret, bytes_max: u64) -> Cache {
         Cache {
-            lines: Table::of(secret, Blocks::default()),
+            lines: Table::of(secret, Blocks::new(bytes_max)),
             pools: alloc::vec![Pool::new(bytes_max)],
             bytes_max,
+            lines_max: LINES_MAX,
             namespaces: Table::new(secret),
+            adoption: None,
             owners: Table::new(secret),
             write_backs: 0,
             lost: 0,
@@ -223,9 +263,9 @@ impl Cache {
         if line.deadline <= ledger.expiry_time(at) {
             return View::Due;
         }
-        line.note_read();
         self.count_read(key, |reads| &reads.hits);
         let pool = &self.pools[usize::from(line.pool)];
+        pool.note_read(line);
         pool.replacement.in_shadow(|shadow| shadow.on_read(&probe, Some(line.cost())));
         View::Line { version: line.version, value: line.value() }
     }
@@ -253,7 +293,13 @@ impl Cache {
             CacheRequest::CacheAppend(it) => self.append(ledger, it.key, it.value),
             CacheRequest::CacheOwn(it) => self.own(ledger, &it),
             CacheRequest::CacheWriteBack(it) => self.write_back(ledger, &it),
-            CacheRequest::CacheConfigure(it) => self.configure(ledger, &it),
+            CacheRequest::CacheUpdate(it) => self.update(ledger, &it),
+            CacheRequest::CacheConfigure(it) => {
+                self.configure(ledger, it.namespace, Policy::of(&it), None)
+            }
+            CacheRequest::CacheSetPolicy(it) => {
+                self.configure(ledger, it.namespace, Policy::set_by(&it), Some(it.on_full))
+            }
             CacheRequest::CacheCheck(it) => {
                 let found = self.live_line(ledger, &self.lines.probe(it.key), it.key);
                 let refused = self.refusal(ledger, found, together::checked(it.expect, it.version));
@@ -269,6 +315,7 @@ impl Cache {
             | CacheRequest::CacheAnnounce(_)
             | CacheRequest::CacheRead(_)
             | CacheRequest::CacheNamespaces(_)
+            | CacheRequest::CacheNeverEvicting(_)
             | CacheRequest::CacheShow(_)
             // It is served where the queues are known too.
             | CacheRequest::CacheBatch(_) => Outcome::refused(Code::UnknownKind),
@@ -291,6 +338,9 @@ impl Cache {
         if let Some(refused) = self.refusal(ledger, found, expect) {
             return refused;
         }
+        if self.is_full(ledger, found, key, value.len()) {
+            return Outcome::refused(Code::StateFull);
+        }
         let deadline = self.deadline_of(key, ttl_ms, ledger.expiry_clock());
         Outcome::Done { token: self.write(ledger, (probe, found), (key, 0, value), deadline) }
     }
@@ -300,7 +350,7 @@ impl Cache {
         (key.len() + value_bytes) as u64 + LINE_OVERHEAD_BYTES <= self.budget_of(key)
     }
 
-    /// Writes a line, which was found so or is not there, and evicts what has no room beside it. The value goes behind
+    /// Writes a line, which was found so or is not there, and below [`Level::EVICTION`] evicts what has no room. The value goes behind
     /// the `kept` bytes that the line has. Gives its version.
     #[inline]
     fn write(
@@ -312,40 +362,54 @@ impl Cache {
     ) -> u64 {
         let version = ledger.issue();
         let pool = self.pool_of(key, version);
-        let (slot, line) = match found {
+        let length = key.len() + kept + value.len();
+        let charged = |before: Charge| match ledger.level() >= Level::EVICTION {
+            true => before.after_write(length),
+            false => before,
+        };
+        let (slot, line, resized) = match found {
             Some(slot) => {
                 self.keep_line(slot);
                 let line = self.lines.row_mut(slot);
+                let charge = charged(line.charge);
                 self.pools[usize::from(line.pool)].unlink(ledger, slot, line);
-                line.version = version;
+                (line.version, line.charge) = (version, charge);
                 line.deadline = newest_deadline(deadline, line.deadline);
-                line.set_value(kept, value);
-                line.note_read();
-                (slot, line)
+                let resized = line.set_value(kept, value);
+                self.pools[pool].note_read(line);
+                (slot, line, resized)
             }
             None => {
-                let slot =
-                    self.lines.insert_by(probe, |it| it.insert(key, value, version, deadline));
+                let charge = charged(Charge::FLAT);
+                let insert = |it: &mut Blocks| it.insert(key, value, version, deadline, charge);
+                let slot = self.lines.insert_by(probe, insert);
                 let line = self.lines.row_mut(slot);
-                let replacement = &mut self.pools[pool].replacement;
-                if replacement.is_on() && replacement.takes_back(&probe) {
-                    line.note_read();
-                }
-                (slot, line)
+                self.pools[pool].note_added(&probe, line);
+                (slot, line, None)
             }
         };
         let cost = self.pools[pool].link(pool, ledger, slot, line);
-        self.pools[pool].owed_bytes += cost;
+        if let Some(resized) = resized {
+            self.lines.rows_mut().on_resized(slot, resized);
+        }
+        let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
+        if by_version.is_sparse(*bytes_max) {
+            // A rank is in no snapshot.
+            let lines = self.lines.rows_mut();
+            by_version.merge_next(|slot, rank| lines[slot].rank = rank);
+        }
         self.pools[pool].replacement.in_shadow(|shadow| shadow.on_written(&probe, cost));
         if ledger.level() >= Level::WATCHED {
             self.changes.note(version, Became::Written, key);
         }
-        self.make_room(ledger, pool);
+        if writes_evict(ledger) {
+            self.pools[pool].owed_bytes += cost;
+            self.make_room(ledger, pool);
+        }
         version
     }
 
     /// Evicts what was written longest ago, until a pool's budget is kept or what was written is made up for.
-    #[inline]
     fn make_room(&mut self, ledger: &mut Ledger, pool: usize) {
         if self.is_batch {
             return;
@@ -389,6 +453,9 @@ impl Cache {
         if !self.may_have(key, kept + more.len()) {
             return Outcome::refused(Code::OverBudget);
         }
+        if self.is_full(ledger, Some(slot), key, kept + more.len()) {
+            return Outcome::refused(Code::StateFull);
+        }
         Outcome::Done {
             token: self.write(ledger, (probe, Some(slot)), (key, kept, more), deadline),
         }
@@ -405,6 +472,9 @@ impl Cache {
         let text = alloc::format!("{sum}");
         if !self.may_have(key, text.len()) {
             return Outcome::refused(Code::OverBudget);
+        }
+        if self.is_full(ledger, found, key, text.len()) {
+            return Outcome::refused(Code::StateFull);
         }
         let deadline = match found {
             Some(slot) => counted_deadline(self.lines[slot].deadline),
@@ -517,6 +587,7 @@ impl Cache {
         }
         let version = line.version;
         self.lines.remove_by(probe, slot, Blocks::remove);
+        self.lines.trim(&probe);
         version
     }
 }

@@ -1,40 +1,46 @@
 //! Namespaces that have a policy: how long their lines live, what they may take, what agents may do with them.
 //!
-//! A budget is a [`Pool`] of its own, cut out of the common one. Lines get there as they are written: those of before stay where
-//! they are, so that no entry has to look for them. A pool is never taken away, since that would have to move its lines.
+//! A budget is a [`Pool`] of its own, cut out of the common one. Lines get there as they are written, and those of before by
+//! [`adoption`](super::adoption), if the policy was set at [`Level::EVICTION`] or later. A pool is never taken away, since that would have to move its lines.
 //!
 //! # Invariants
 //!
 //! - The budgets of all pools add up to the shard's.
 //! - Where no namespace has a policy, no key is looked up here.
 
+use super::adoption::covers_older_lines;
+use super::room::writes_evict;
 use super::{COMMON, Cache, HitCounts, Pool, line_deadline};
+use crate::level::Level;
 use crate::limits::NAMESPACES_MAX;
 use crate::machine::ledger::Ledger;
 use crate::machine::small::SmallBytes;
-use crate::machine::table::Row;
+use crate::machine::table::{Row, Table};
 use crate::machine::{Outcome, View};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::message::{CacheConfigure, CachePolicies, Eviction, Sharing};
+use wire::message::{CachePolicies, Eviction, OnFull, Sharing};
 use wire::namespaces::{self, Policy};
 use wire::{Code, name};
 
 /// The part of a shard's budget that stays common: one in so many.
-const COMMON_PART: u64 = 8;
+pub(super) const COMMON_PART: u64 = 8;
 
 /// A namespace that has a policy.
 pub(super) struct Namespace {
     pub name: SmallBytes,
     pub policy: Policy,
+    pub on_full: OnFull,
     /// When that was set.
     pub since: Elapsed,
     /// Where its lines are whose versions are above `pooled_above`.
     pub pool: usize,
     pub pooled_above: u64,
+    /// Its older lines are being moved there.
+    pub adopts: bool,
     pub reads: HitCounts,
 }
 
@@ -42,6 +48,14 @@ impl Row for Namespace {
     type Key = [u8];
     fn key(&self) -> &[u8] {
         &self.name
+    }
+}
+
+impl Table<Namespace> {
+    /// Whether a key's namespace forbids its eviction.
+    pub(super) fn protects(&self, key: &[u8]) -> bool {
+        let found = if self.len() == 0 { None } else { self.find(name::namespace(key)) };
+        found.is_some_and(|slot| !evicts(self[slot].on_full))
     }
 }
 
@@ -91,11 +105,19 @@ impl Cache {
         Some(&self.namespaces[self.namespaces.find(name::namespace(key))?])
     }
 
-    /// Sets the policy of a namespace.
+    /// Sets the policy of a namespace. Without `on_full` that stays as it is: a client that does not know of it must not undo it.
     #[cold]
-    pub(super) fn configure(&mut self, ledger: &mut Ledger, asked: &CacheConfigure<'_>) -> Outcome {
-        let (policy, found) = (Policy::of(asked), self.namespaces.find(asked.namespace));
-        if let Err(code) = self.vet_policy(asked.namespace, policy, found) {
+    pub(super) fn configure(
+        &mut self,
+        ledger: &mut Ledger,
+        name: &[u8],
+        policy: Policy,
+        on_full: Option<OnFull>,
+    ) -> Outcome {
+        let found = self.namespaces.find(name);
+        let on_full = on_full.or(found.map(|slot| self.namespaces[slot].on_full));
+        let on_full = on_full.unwrap_or(OnFull::Evict);
+        if let Err(code) = self.vet_policy(name, (policy, on_full), found) {
             return Outcome::refused(code);
         }
         let before = found.map(|slot| {
@@ -109,20 +131,39 @@ impl Cache {
         };
         assert_eq!(pool == COMMON, policy.bytes_max == 0, "a budget is a pool");
         if policy != Policy::DEFAULT {
-            let (name, since) = (asked.namespace.into(), ledger.clock());
+            let (name, since) = (name.into(), ledger.clock());
             let reads = before.map(|before| before.reads).unwrap_or_default();
-            self.add_namespace(Namespace { name, policy, since, pool, pooled_above, reads });
+            let adopts =
+                ledger.level() >= Level::EVICTION && pooled_above > 0 && covers_older_lines();
+            self.add_namespace(Namespace {
+                name,
+                policy,
+                on_full,
+                since,
+                pool,
+                pooled_above,
+                adopts,
+                reads,
+            });
         }
-        // As much as one write may have to. The leader names the lines that are still too many.
         for pool in [COMMON, pool] {
-            self.pools[pool].owed_bytes = VALUE_BYTES_MAX as u64;
-            self.make_room(ledger, pool);
+            if writes_evict(ledger) {
+                // As much as one write may have to. The leader names the lines that are still too many.
+                self.pools[pool].owed_bytes = VALUE_BYTES_MAX as u64;
+                self.make_room(ledger, pool);
+            }
+            self.pools[pool].tolerated = self.pools[pool].bytes;
         }
         assert!(self.namespaces.len() <= NAMESPACES_MAX, "they are bounded");
         Outcome::Done { token: 0 }
     }
 
-    fn vet_policy(&self, name: &[u8], policy: Policy, found: Option<u32>) -> Result<(), Code> {
+    fn vet_policy(
+        &self,
+        name: &[u8],
+        (policy, on_full): (Policy, OnFull),
+        found: Option<u32>,
+    ) -> Result<(), Code> {
         if name.contains(&b'/') {
             return Err(Code::BadMessage);
         }
@@ -133,7 +174,7 @@ impl Cache {
         let spare =
             (self.pools[COMMON].bytes_max + before).saturating_sub(self.bytes_max / COMMON_PART);
         let fits = match policy.bytes_max {
-            0 => before == 0 && policy.eviction == Eviction::S3Fifo,
+            0 => before == 0 && policy.eviction == Eviction::S3Fifo && on_full == OnFull::Evict,
             bytes_max => bytes_max <= spare,
         };
         if fits { Ok(()) } else { Err(Code::BudgetUnfit) }
@@ -141,7 +182,7 @@ impl Cache {
 
     /// Takes a namespace in, and gives its pool what its policy says.
     pub(super) fn add_namespace(&mut self, namespace: Namespace) {
-        let Namespace { policy, pool, .. } = namespace;
+        let Namespace { policy, on_full, pool, adopts, .. } = namespace;
         self.namespaces.insert(namespace);
         if pool == COMMON {
             return;
@@ -149,15 +190,18 @@ impl Cache {
         // A snapshot has them in any order.
         self.pools.resize_with(self.pools.len().max(pool + 1), || Pool::new(0));
         self.pools[pool].bytes_max = policy.bytes_max;
+        (self.pools[pool].evicts, self.pools[pool].adopts) = (evicts(on_full), adopts);
         self.pools[pool].replacement.go_by(policy.eviction);
         let given = self.pools[COMMON + 1..].iter().map(|pool| pool.bytes_max);
         self.pools[COMMON].bytes_max = given.fold(self.bytes_max, u64::saturating_sub);
     }
 
-    /// All of them.
-    pub(super) fn list_namespaces(&self) -> View<'static> {
+    /// All of them, or those that do this when they are full.
+    pub(super) fn list_namespaces(&self, only: Option<OnFull>) -> View<'static> {
         let (mut rows, mut body) = (Vec::new(), Vec::new());
-        for (_, Namespace { name, policy, pool, reads, .. }) in self.namespaces.iter() {
+        let all =
+            self.namespaces.iter().filter(|(_, it)| only.is_none_or(|only| only == it.on_full));
+        for (_, Namespace { name, policy, pool, reads, .. }) in all {
             let bytes = if *pool == COMMON { 0 } else { self.pools[*pool].bytes };
             let (hits, misses) = (reads.hits.get(), reads.misses.get());
             namespaces::Row { name, policy: listed(*policy), bytes, hits, misses }.write(&mut rows);
@@ -170,6 +214,11 @@ impl Cache {
 /// A line without a time to live of its own has its namespace's.
 fn lives_by_policy(ttl_ms: u32) -> bool {
     ttl_ms == 0 && !mutant::on(Mutant::DefaultTimeIgnored)
+}
+
+/// A namespace that refuses writes when it is full loses no line to eviction.
+fn evicts(on_full: OnFull) -> bool {
+    on_full == OnFull::Evict || mutant::on(Mutant::NeverEvictIgnored)
 }
 
 /// A policy is listed as it was set.

@@ -7,6 +7,7 @@
 //! - Nobody else reads or writes the line from then on: they are told `busy`, and the leader tells the owner to give it up.
 //! - Each write-back names the version under which the line is owned, and makes the next one. So none overtakes another.
 //! - When a lease runs out, the owner may have had a newer value. The line is removed, and whoever watches it is told *lost*.
+//! - A line that was claimed by an update keeps its TTL through all write-backs. No lease on it lasts until that TTL ends.
 //!
 //! Who owns a line is a row apart from the line. The line may expire or be evicted under its owner, and nobody gets in by that.
 //!
@@ -29,7 +30,7 @@ use crate::machine::table::Row;
 use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
 use wire::limits::OWNED_LEASE_MS;
-use wire::message::{Back, CacheOwn, CacheRequest, CacheWriteBack, Sharing};
+use wire::message::{Back, CacheOwn, CacheRequest, CacheUpdate, CacheWriteBack, Sharing};
 use wire::{Code, Request};
 
 /// What is answered to whoever does not own the line afterwards.
@@ -44,6 +45,8 @@ pub(super) struct LineOwner {
     /// Of its timer: the line's own has the version.
     pub number: u64,
     pub deadline: Elapsed,
+    /// The line's deadline, if write-backs keep it.
+    pub ends: Option<Elapsed>,
 }
 
 impl Row for LineOwner {
@@ -94,12 +97,67 @@ impl Cache {
     #[inline(never)]
     pub(super) fn own(&mut self, ledger: &mut Ledger, asked: &CacheOwn<'_>) -> Outcome {
         let &CacheOwn { agent, version, expect, key, value, .. } = asked;
-        let may_own = self.sharing(key).0 == Sharing::WriteBack && self.owned() < OWNED_LINES_MAX;
+        let may_own = self.may_own(key);
         match self.put(ledger, key, value, 0, claimed(Precondition::of(expect, version))) {
-            Outcome::Done { token } if may_own => self.lease(ledger, key, SessionId(agent), token),
+            Outcome::Done { token } if may_own => {
+                self.lease(ledger, key, SessionId(agent), token, None)
+            }
             Outcome::Done { .. } => UNOWNED,
             refused => refused,
         }
+    }
+
+    /// Writes a line and keeps its TTL. Its agent owns it if it asks for that, and the TTL is far from its end.
+    #[inline(never)]
+    pub(super) fn update(&mut self, ledger: &mut Ledger, asked: &CacheUpdate<'_>) -> Outcome {
+        let &CacheUpdate { agent, version, expect, claims, key, value, .. } = asked;
+        let found = self.live_line(ledger, &self.lines.probe(key), key);
+        let ends = found.map(|slot| self.lines[slot].deadline);
+        let written = self.put_until(ledger, (key, value), ends, Precondition::of(expect, version));
+        let Outcome::Done { token } = written else { return written };
+        match self.ends(key) {
+            Some(ends) if claims > 0 && self.may_own(key) && outlasts(ledger, ends, 2) => {
+                self.lease(ledger, key, SessionId(agent), token, Some(ends))
+            }
+            _ => UNOWNED,
+        }
+    }
+
+    /// Writes a line with a deadline that it had before; without one, as a put without a TTL does.
+    fn put_until(
+        &mut self,
+        ledger: &mut Ledger,
+        (key, value): (&[u8], &[u8]),
+        ends: Option<Elapsed>,
+        expect: Precondition,
+    ) -> Outcome {
+        let Some(ends) = ends.filter(|_| keeps_ttl()) else {
+            return self.put(ledger, key, value, 0, expect);
+        };
+        if !self.may_have(key, value.len()) {
+            return Outcome::refused(Code::OverBudget);
+        }
+        let probe = self.lines.probe(key);
+        let found = self.live_line(ledger, &probe, key);
+        if let Some(refused) = self.refusal(ledger, found, expect) {
+            return refused;
+        }
+        if self.is_full(ledger, found, key, value.len()) {
+            return Outcome::refused(Code::StateFull);
+        }
+        Outcome::Done { token: self.write(ledger, (probe, found), (key, 0, value), ends) }
+    }
+
+    fn may_own(&self, key: &[u8]) -> bool {
+        self.sharing(key).0 == Sharing::WriteBack && self.owned() < OWNED_LINES_MAX
+    }
+
+    /// The owner of a line, if it is to give the line up: its namespace is write-back no more, or its TTL ends soon.
+    pub(in crate::machine) fn overstaying(&self, ledger: &Ledger, key: &[u8]) -> Option<SessionId> {
+        let owner = &self.owners[self.owners.find(key)?];
+        let may_stay = self.sharing(key).0 == Sharing::WriteBack
+            && owner.ends.is_none_or(|ends| outlasts(ledger, ends, 2));
+        (!may_stay).then_some(owner.agent)
     }
 
     /// Takes a line from its owner. One that is refused leaves the lease as it is: the owner counts on that.
@@ -112,8 +170,13 @@ impl Cache {
         let &CacheWriteBack { mut version, back, key, value, .. } = asked;
         let found = self.owners.find(key).filter(|slot| is_current(&self.owners[*slot], version));
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
+        let ends = self.owners[slot].ends;
+        // The leader recalled the line a lease ago. To release it now would leave its owner using it beside others.
+        if back == Back::Kept && ends.is_some_and(|ends| !outlasts(ledger, ends, 1)) {
+            return Outcome::refused(Code::NotOwner);
+        }
         if back != Back::Unchanged {
-            version = match self.put(ledger, key, value, 0, Precondition::Any) {
+            version = match self.put_until(ledger, (key, value), ends, Precondition::Any) {
                 Outcome::Done { token } => token,
                 refused => return refused,
             };
@@ -121,7 +184,7 @@ impl Cache {
             self.write_backs += 1;
         }
         let LineOwner { agent, .. } = self.remove_owner(ledger, slot);
-        if back == Back::Kept { self.lease(ledger, key, agent, version) } else { UNOWNED }
+        if back == Back::Kept { self.lease(ledger, key, agent, version, ends) } else { UNOWNED }
     }
 
     /// An owner's lease ran out.
@@ -140,11 +203,15 @@ impl Cache {
         key: &[u8],
         agent: SessionId,
         version: u64,
+        ends: Option<Elapsed>,
     ) -> Outcome {
         assert!(self.owner_of(key).is_none(), "a line has one owner");
         assert!(self.owned() < OWNED_LINES_MAX, "owners are bounded");
         let (number, deadline) = (ledger.issue(), ledger.clock() + millis(OWNED_LEASE_MS));
-        self.add_owner(ledger, LineOwner { key: key.into(), agent, version, number, deadline });
+        self.add_owner(
+            ledger,
+            LineOwner { key: key.into(), agent, version, number, deadline, ends },
+        );
         Outcome::Done { token: version }
     }
 
@@ -159,6 +226,16 @@ impl Cache {
         ledger.disarm(owner.deadline, owner.number);
         owner
     }
+}
+
+/// Whether a line that ends then lives for more than so many leases from now.
+fn outlasts(ledger: &Ledger, ends: Elapsed, leases: u32) -> bool {
+    ends > ledger.expiry_clock() + millis(leases * OWNED_LEASE_MS)
+}
+
+/// An update and its write-backs leave the TTL as it is.
+fn keeps_ttl() -> bool {
+    !mutant::on(Mutant::UpdateDropsTtl)
 }
 
 /// Who claims a line expects of it what any write may.

@@ -3,12 +3,16 @@
 //! # How it works
 //!
 //! - Reads are in no log, so replicas can't agree on them. The leader chooses, and names the lines that are to go in an entry
-//!   ([`kind::EVICT`](crate::entry::kind::EVICT)). If none comes in time, each replica evicts what was written longest ago.
+//!   ([`kind::EVICT`](crate::entry::kind::EVICT)). When to do so is decided in [`room`](super::room).
 //! - It is S3-FIFO on the one list that there is, that of versions. The last tenth of the budget is *young*. A line that nobody read
 //!   while it was young goes. A *hand* walks round the old ones, and takes those that were not read since it last came by.
 //! - A key whose line went young is remembered for a while. If it is written again, that counts as a read.
 //! - A lap of the hand ends at the line that was the last old one when the lap began. What became old meanwhile waits for its turn.
 //! - Under [`Eviction::Lru`] nobody goes young, and a line counts as read once at most. That is the clock algorithm.
+//! - The hand spares [recent](super::recency) lines, and lines of which a near cache has a copy: the leader does not see those reads.
+//! - Where copies pin a quarter of a pool, the next lap is a *probe*: it has all copies dropped. The hand then rests, so that near
+//!   caches fetch again what they still read. A new leader's hand rests too. Meanwhile young lines make room.
+//! - After laps that found nothing to evict, the hand stops sparing copies, and then recent lines. So it always finds a line.
 //! - Each pool has all of this for itself.
 //!
 //! None of this is state: no snapshot has it, and a leader who knows nothing of reads takes what is old.
@@ -22,8 +26,10 @@
 //!
 //! Yang, Zhang, Qiu, Yue, Rashmi: FIFO queues are all you need for cache eviction, 2023.
 
+use super::recency::READS_MAX;
+use super::room::{CROWDED, ROOMY};
 use super::shadow::Shadow;
-use super::{Became, Cache, Line, LineOrder, LineTable, Pool};
+use super::{Became, COMMON, Cache, Line, LineOrder, LineTable, Pool};
 use crate::limits::{LINES_EVICTED_BYTES_MAX, LINES_LOOKED_MAX};
 use crate::machine::ledger::Ledger;
 use crate::machine::table::{Probe, Row as _};
@@ -33,19 +39,62 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use wire::bytes::{Put, Reader, Short};
+use wire::lines::put_key;
 use wire::message::Eviction;
 
-/// Room is made once less than this part of the budget is left: one in so many.
-const CROWDED: u64 = 32;
-/// Until this part is left.
-const ROOMY: u64 = 16;
-/// The young lines' part.
+/// The young lines' part of the budget: one in so many.
 pub(super) const YOUNG: u64 = 10;
-/// More reads of a line count as so many.
-pub(super) const READS_MAX: u8 = 3;
+/// Lines that one round inspects, at most.
+const LOOKED_MAX: usize = 4 * LINES_LOOKED_MAX;
+/// A probe follows a lap in which more than one byte in so many had a copy.
+const COPIED: u64 = 4;
+/// After so many laps without a victim all counts have run down, also those of what a probe had fetched again: copies are spared no more.
+const COPIES_SPARED_LAPS: u8 = READS_MAX + 3;
+/// After so many, recent lines are not spared either.
+const RECENT_SPARED_LAPS: u8 = COPIES_SPARED_LAPS + 1;
 /// Places that remember keys of lines that went young, at least and at most: powers of two.
 const GHOSTS_MIN: usize = 1 << 10;
 const GHOSTS_MAX: usize = 1 << 20;
+
+/// One round of the leader's choice: what it knows beside the state, and what comes of it.
+#[derive(Default)]
+pub struct EvictionRound {
+    /// Readers have not had time to show what they want, since the leader began or had copies dropped.
+    pub awaits_readers: bool,
+    /// The lines that are to go are appended here: see [`read_victims`].
+    pub victims: Vec<u8>,
+    /// The keys whose copies are to be dropped.
+    pub probed: Vec<Box<[u8]>>,
+    /// The round ended at its limit of work, so the next one need not wait.
+    pub is_cut_short: bool,
+}
+
+/// One lap of the hand.
+#[derive(Clone, Copy, Default)]
+struct Lap {
+    /// Its last version.
+    end: u64,
+    /// The laps without a victim since the last one, this lap included.
+    fruitless: u8,
+    /// The cost of the lines that it passed with a copy.
+    copied_bytes: u64,
+    spares_copies: bool,
+    spares_recent: bool,
+    /// It has copies dropped, and the hand rests at its end.
+    probes: bool,
+}
+
+impl Lap {
+    /// The lap after this one, up to the version `end`, in a pool that holds so many bytes.
+    fn next(self, end: u64, bytes: u64) -> Lap {
+        // One probe is enough until there is a victim again: what was fetched since then is in use.
+        let probes = !self.probes && self.fruitless <= 1 && self.copied_bytes > bytes / COPIED;
+        let fruitless = self.fruitless.saturating_add(1);
+        let spares_copies = fruitless <= COPIES_SPARED_LAPS;
+        let spares_recent = fruitless <= RECENT_SPARED_LAPS;
+        Lap { end, fruitless, copied_bytes: 0, spares_copies, spares_recent, probes }
+    }
+}
 
 /// What the leader goes by. Nothing is noted before room first ran out.
 #[derive(Default)]
@@ -59,8 +108,7 @@ pub(super) struct Replacement {
     young_bytes: u64,
     /// The old line at which the hand looks next.
     hand: Option<u32>,
-    /// The last version of its lap.
-    lap: u64,
+    lap: Lap,
     /// By place: a part of the hash of a key whose line went young; 0 = none. Empty: nothing is noted yet.
     ghosts: Vec<u32>,
     /// Reads feed it, and they change no state.
@@ -78,6 +126,8 @@ impl Replacement {
         let places = lines.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
         (self.grown, self.ghosts) = (newest, alloc::vec![0; places]);
+        // A leader that has just begun knows as little of readers as one that had all copies dropped.
+        self.lap.probes = true;
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
         let shadow = Shadow::new(other, lines, bytes_max - bytes_max / ROOMY);
         self.shadow = Some(Box::new(RefCell::new(shadow)));
@@ -121,6 +171,15 @@ impl Replacement {
         }
     }
 
+    fn is_lap_over(&self, lines: &LineTable) -> bool {
+        self.hand.is_none_or(|slot| lines[slot].version > self.lap.end)
+    }
+
+    /// Whether the hand stands at the end of a probe.
+    fn rests(&self, lines: &LineTable) -> bool {
+        self.lap.probes && self.is_lap_over(lines)
+    }
+
     fn ghost(&self, key: &Probe) -> (usize, u32) {
         let number = key.number();
         let place = usize::try_from(number >> 12).expect("a key's number has few bits");
@@ -129,7 +188,7 @@ impl Replacement {
     }
 
     /// Whether the line of a key went young a while ago.
-    pub(super) fn takes_back(&mut self, key: &Probe) -> bool {
+    fn takes_back(&mut self, key: &Probe) -> bool {
         let (place, part) = self.ghost(key);
         let is_known = self.ghosts[place] == part;
         if is_known {
@@ -139,68 +198,91 @@ impl Replacement {
     }
 }
 
-impl Line {
-    /// Somebody read the line, or wrote it again.
-    #[inline]
-    pub(super) fn note_read(&self) {
-        self.reads.set((self.reads.get() + 1).min(READS_MAX));
-    }
-}
-
 impl Pool {
-    /// Whether little room is left.
+    /// A line is new in this pool.
     #[inline]
-    fn is_crowded(&self) -> bool {
-        self.bytes > self.bytes_max - self.bytes_max / CROWDED
+    pub(super) fn note_added(&mut self, key: &Probe, line: &Line) {
+        if !self.replacement.is_on() {
+            return;
+        }
+        match self.replacement.takes_back(key) {
+            true => self.note_read(line),
+            false => self.recency.on_used(self.by_version.len()),
+        }
     }
 
-    /// Names lines that are to go, so that there is room again, or as many as may go at a time. Whoever has a copy of a line reads it where nobody sees that.
+    /// Names lines that cost `wanted` bytes together, or as many as one round may.
     fn choose(
         &mut self,
         lines: &LineTable,
-        looked_max: usize,
-        is_copied: impl Fn(&[u8]) -> bool,
-        victims: &mut Vec<u8>,
+        (wanted, looked_max): (u64, usize),
+        (is_copied, is_protected): (impl Fn(&[u8]) -> bool, impl Fn(&[u8]) -> bool),
+        choice: &mut EvictionRound,
     ) {
-        let wanted = self.bytes.saturating_sub(self.bytes_max - self.bytes_max / ROOMY);
         if !self.replacement.is_on() {
             let newest = self.by_version.last().map_or(0, |slot| lines[slot].version);
             self.replacement.begin(self.by_version.len(), newest, self.bytes_max);
         }
         let (mut freed, mut looked) = (0, 0);
-        while freed < wanted
-            && looked < looked_max
-            && victims.len() < LINES_EVICTED_BYTES_MAX
-            && let Some((slot, is_young)) = self.next_looked_at(lines)
-        {
-            looked += 1;
-            let line = &lines[slot];
-            let is_lru = self.replacement.is_lru;
-            if is_young && is_lru {
-                continue;
+        while freed < wanted {
+            if looked >= looked_max || choice.victims.len() >= LINES_EVICTED_BYTES_MAX {
+                choice.is_cut_short = true;
+                return;
             }
-            let reads = line.reads.get();
-            // Whoever grows up begins anew.
-            line.reads.set(if is_young || is_lru { 0 } else { reads.saturating_sub(1) });
-            if reads > 0 || is_copied(line.key()) {
+            looked += 1;
+            let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
+            let rests = awaits_readers && self.replacement.rests(lines);
+            // In a new lap the hand would meet the victims of this round again.
+            let Some((slot, is_young)) = self.next_looked_at(lines, rests, freed == 0) else {
+                return;
+            };
+            let line = &lines[slot];
+            let stays = match is_young {
+                // The hand goes by its count later.
+                true if self.replacement.is_lru && !rests => true,
+                // Whoever grows up begins anew.
+                true => self.recency.pass(line, READS_MAX).0 > 0 || is_copied(line.key()),
+                false => self.hand_spares(line, is_copied(line.key()), choice),
+            };
+            if stays || is_protected(line.key()) {
                 continue;
             }
             freed += line.cost();
-            victims.put_u64(line.version);
-            victims.put_u16(u16::try_from(line.key().len()).expect("a name has its limit"));
-            victims.put(line.key());
+            put_victim(&mut choice.victims, line);
             if is_young {
                 let (place, part) = self.replacement.ghost(&lines.probe(line.key()));
                 self.replacement.ghosts[place] = part;
+            } else {
+                self.replacement.lap.fruitless = 0;
             }
         }
     }
 
+    /// The hand passes an old line. Whether it stays.
+    fn hand_spares(&mut self, line: &Line, is_copied: bool, choice: &mut EvictionRound) -> bool {
+        let Replacement { is_lru, lap, .. } = &mut self.replacement;
+        let (reads, is_recent) = self.recency.pass(line, if *is_lru { READS_MAX } else { 1 });
+        if is_copied {
+            lap.copied_bytes += line.cost();
+            choice.probed.extend(lap.probes.then(|| line.key().into()));
+        }
+        reads > 0 || (is_copied && lap.spares_copies) || (is_recent && lap.spares_recent)
+    }
+
     /// The next line that may have to go, and whether it was young until now.
-    fn next_looked_at(&mut self, lines: &LineTable) -> Option<(u32, bool)> {
+    fn next_looked_at(
+        &mut self,
+        lines: &LineTable,
+        rests: bool,
+        may_begin_lap: bool,
+    ) -> Option<(u32, bool)> {
         let it = &mut self.replacement;
         let old = self.by_version.first().filter(|slot| lines[*slot].version <= it.grown);
-        let young_bytes_max = if it.is_lru { 0 } else { self.bytes_max / YOUNG };
+        let young_bytes_max = match (rests, it.is_lru) {
+            (true, _) => self.bytes_max / CROWDED,
+            (false, true) => 0,
+            (false, false) => self.bytes_max / YOUNG,
+        };
         if it.young_bytes > young_bytes_max || old.is_none() {
             let slot = it.young?;
             let line = &lines[slot];
@@ -209,8 +291,11 @@ impl Pool {
             it.young_bytes -= line.cost();
             return Some((slot, true));
         }
-        if it.hand.is_none_or(|slot| lines[slot].version > it.lap) {
-            (it.hand, it.lap) = (old, it.grown);
+        if it.is_lap_over(lines) {
+            if rests || !may_begin_lap {
+                return None;
+            }
+            (it.hand, it.lap) = (old, it.lap.next(it.grown, self.bytes));
         }
         let slot = it.hand?;
         it.hand = self.by_version.after(lines[slot].rank);
@@ -230,17 +315,11 @@ impl Pool {
         let young = || self.slots(lines).filter(|slot| lines[*slot].version > it.grown);
         assert_eq!(young().next(), it.young, "the first young line is known");
         assert_eq!(young().map(|slot| lines[slot].cost()).sum::<u64>(), it.young_bytes);
-        assert!(it.lap <= it.grown, "the hand walks among the old");
+        assert!(it.lap.end <= it.grown, "the hand walks among the old");
     }
 }
 
 impl Cache {
-    /// Whether little room is left in some pool.
-    #[inline]
-    pub(in crate::machine) fn is_crowded(&self) -> bool {
-        self.pools.iter().any(Pool::is_crowded)
-    }
-
     /// What the other policy would have served, over all pools.
     pub(in crate::machine) fn shadows(&self) -> ShadowStatus {
         let mut all = ShadowStatus::default();
@@ -252,18 +331,27 @@ impl Cache {
 
     /// Begins anew: nothing is young.
     pub(in crate::machine) fn forget_reads(&mut self) {
-        self.pools.iter_mut().for_each(|pool| pool.replacement.forget());
+        self.adoption = None;
+        for pool in &mut self.pools {
+            pool.replacement.forget();
+            pool.tolerated = pool.bytes;
+        }
     }
 
     /// Names lines that are to go, of each pool in which little room is left.
     pub(in crate::machine) fn choose(
         &mut self,
         is_copied: impl Fn(&[u8]) -> bool,
-        victims: &mut Vec<u8>,
+        choice: &mut EvictionRound,
     ) {
-        let crowded = self.pools.iter().filter(|pool| pool.is_crowded()).count();
-        for pool in self.pools.iter_mut().filter(|pool| pool.is_crowded()) {
-            pool.choose(&self.lines, LINES_LOOKED_MAX / crowded, &is_copied, victims);
+        self.pools.iter_mut().for_each(|pool| pool.tolerated = pool.tolerated.min(pool.bytes));
+        let surpluses = self.surpluses().enumerate().filter(|(_, wanted)| *wanted > 0);
+        let surpluses: Vec<(usize, u64)> = surpluses.collect();
+        let looked_max = LOOKED_MAX / surpluses.len().max(1);
+        for (pool, wanted) in surpluses {
+            let is_protected = |key: &[u8]| pool == COMMON && self.namespaces.protects(key);
+            let asks = (&is_copied, is_protected);
+            self.pools[pool].choose(&self.lines, (wanted, looked_max), asks, choice);
         }
     }
 
@@ -273,12 +361,20 @@ impl Cache {
             let found = self.live_line(ledger, &self.lines.probe(key), key);
             // What was written since stays.
             let found = found.filter(|slot| self.lines[*slot].version == version);
+            // Its namespace may have forbidden it since.
+            let found = found.filter(|_| !self.namespaces.protects(key));
             if let Some(slot) = found.filter(|slot| !spares(&self.lines[*slot])) {
                 self.remove_line(ledger, slot, Became::Evicted);
                 self.evictions += 1;
             }
         }
     }
+}
+
+/// Appends a line to those that an entry names.
+pub(super) fn put_victim(out: &mut Vec<u8>, line: &Line) {
+    out.put_u64(line.version);
+    put_key(out, line.key());
 }
 
 /// The lines that an entry names: version and key of each.
@@ -293,5 +389,5 @@ pub fn read_victims(victims: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
 
 /// Who was read is no state: all replicas evict the same.
 fn spares(line: &Line) -> bool {
-    mutant::on(Mutant::ChosenStay) && line.reads.get() > 0
+    mutant::on(Mutant::ChosenStay) && line.reads.get() & READS_MAX > 0
 }

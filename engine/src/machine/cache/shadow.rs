@@ -7,7 +7,8 @@
 //!
 //! Waldspurger, Saemundsson, Ahmad, Park: Cache modeling and optimization using miniature simulations, 2017.
 
-use super::replacement::{READS_MAX, YOUNG};
+use super::recency::READS_MAX;
+use super::replacement::YOUNG;
 use crate::machine::table::Probe;
 use crate::status::ShadowStatus;
 use alloc::collections::BTreeMap;

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use wire::limits::{NAME_BYTES_MAX, READ_LINES_MAX, VALUE_BYTES_MAX};
 use wire::lines::{Change, Row, agent_number, read_keys};
 use wire::message::{
-    CacheChanges, CacheList, CacheRead, CacheRequest, CacheRows, CacheState, CacheWatch,
+    CacheChanges, CacheList, CacheRead, CacheRequest, CacheRows, CacheState, CacheWatch, OnFull,
 };
 use wire::{Code, Request, name};
 
@@ -33,7 +33,10 @@ impl Cache {
             Ok(Request::Cache(CacheRequest::CacheList(it))) => self.list(ledger, &it, at),
             Ok(Request::Cache(CacheRequest::CacheWatch(it))) => self.watch(ledger, &it),
             Ok(Request::Cache(CacheRequest::CacheRead(it))) => self.read_together(ledger, &it, at),
-            Ok(Request::Cache(CacheRequest::CacheNamespaces(_))) => self.list_namespaces(),
+            Ok(Request::Cache(CacheRequest::CacheNamespaces(_))) => self.list_namespaces(None),
+            Ok(Request::Cache(CacheRequest::CacheNeverEvicting(_))) => {
+                self.list_namespaces(Some(OnFull::Refuse))
+            }
             _ => View::Refused(Code::UnknownKind),
         }
     }

@@ -1,5 +1,6 @@
 //! What several writes that are done together need of the lines: to know first whether one would be refused.
 
+use super::room::Growth;
 use super::{Cache, LINE_OVERHEAD_BYTES, NUMBER_BYTES_MAX, Precondition};
 use crate::machine::Outcome;
 use crate::machine::ledger::Ledger;
@@ -30,7 +31,7 @@ impl Cache {
         taken[pool] <= self.pools[pool].bytes_max
     }
 
-    /// Whether a write would be done now.
+    /// Whether a write would be done now, beside what the `earlier` ones add.
     ///
     /// # Errors
     /// What it would be refused with.
@@ -38,6 +39,7 @@ impl Cache {
         &mut self,
         ledger: &mut Ledger,
         write: &CacheRequest<'_>,
+        earlier: &mut Growth,
     ) -> Result<(), Outcome> {
         if self.awaits_owner(write) {
             return Err(Outcome::refused(Code::Busy));
@@ -59,11 +61,17 @@ impl Cache {
         if is_needed && found.is_none() {
             return Err(Outcome::refused(Code::KeyUnknown));
         }
-        match write {
-            CacheRequest::CacheIncrement(it) if self.sum(found, it.by.cast_signed()).is_none() => {
-                Err(Outcome::refused(Code::NotANumber))
-            }
-            _ => Ok(()),
+        let value_bytes = match write {
+            CacheRequest::CachePut(it) => it.value.len(),
+            CacheRequest::CacheIncrement(it) => match self.sum(found, it.by.cast_signed()) {
+                Some(sum) => alloc::format!("{sum}").len(),
+                None => return Err(Outcome::refused(Code::NotANumber)),
+            },
+            _ => return Ok(()),
+        };
+        match self.is_full_beside(ledger, found, (key, value_bytes), Some(earlier)) {
+            true => Err(Outcome::refused(Code::StateFull)),
+            false => Ok(()),
         }
     }
 

@@ -109,7 +109,7 @@ fn lines_that_are_written_together_evict_others_and_never_each_other() {
     let mut kit =
         Kit::with(MachineConfig { cluster: 1, cache_bytes_max: 3 * line, secret: SECRET });
     kit.open(1);
-    kit.raise(Level::NEWEST);
+    kit.raise(Level::BACKLOGS);
     for key in ["{t}a", "{t}b", "{t}c"] {
         token(kit.put(1, key, b"1"));
     }

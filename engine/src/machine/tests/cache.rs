@@ -1,11 +1,12 @@
 //! Claims about cache lines: versions, expectations, time to live, replacement.
 
+use super::eviction::kit_for;
 use super::kit::*;
 use crate::entry::kind;
 use crate::level::Level;
 use crate::limits::{LINES_LOOKED_MAX, LINES_TOLD_BYTES_MAX};
 use crate::machine::cache::LINE_OVERHEAD_BYTES;
-use crate::machine::{Applied, MachineConfig, ReadAsk, ReadAt, View, read_victims};
+use crate::machine::{Applied, EvictionRound, ReadAsk, ReadAt, View, read_victims};
 use wire::Code;
 use wire::lines::{Became, Change, read_changes, read_rows};
 use wire::message::{CacheChanges, CacheIncrement, CacheList, CacheRows, CacheTouch, CacheWatch};
@@ -64,11 +65,8 @@ fn a_put_takes_the_old_time_to_live_away() {
 }
 
 #[test]
-fn the_lines_written_longest_ago_make_room() {
-    let line = LINE_OVERHEAD_BYTES + 11;
-    let mut kit =
-        Kit::with(MachineConfig { cluster: 1, cache_bytes_max: 3 * line, secret: SECRET });
-    kit.open(1);
+fn below_level_14_the_lines_written_longest_ago_make_room() {
+    let (mut kit, line) = (kit_for(3, Level::OLDEST), LINE_OVERHEAD_BYTES + 16);
     for key in ["a", "b", "c", "a"] {
         token(kit.put(1, key, &[0; 10]));
     }
@@ -85,18 +83,14 @@ fn the_lines_written_longest_ago_make_room() {
 /// The payload of an entry that evicts what the leader chooses.
 fn choose(kit: &mut Kit, copied: &str) -> Vec<u8> {
     assert!(kit.machine.is_crowded());
-    let mut payload = alloc::vec![0; 8];
-    kit.machine.choose_lines(|key| key == copied.as_bytes(), &mut payload);
-    payload
+    let mut choice = EvictionRound { victims: alloc::vec![0; 8], ..EvictionRound::default() };
+    kit.machine.choose_lines(|key| key == copied.as_bytes(), &mut choice);
+    choice.victims
 }
 
 #[test]
 fn of_lines_that_nobody_reads_the_leader_makes_room() {
-    let line = LINE_OVERHEAD_BYTES + 12;
-    let mut kit =
-        Kit::with(MachineConfig { cluster: 1, cache_bytes_max: 40 * line, secret: SECRET });
-    kit.open(1);
-    kit.raise(Level::NEWEST);
+    let mut kit = kit_for(40, Level::NEWEST);
     let key = |number: u32| alloc::format!("{number:02}");
     for number in 0..40 {
         token(kit.put(1, &key(number), &[0; 10]));
@@ -118,11 +112,7 @@ fn of_lines_that_nobody_reads_the_leader_makes_room() {
 
 #[test]
 fn a_key_that_comes_again_soon_after_it_went_stays_longer() {
-    let line = LINE_OVERHEAD_BYTES + 12;
-    let mut kit =
-        Kit::with(MachineConfig { cluster: 1, cache_bytes_max: 40 * line, secret: SECRET });
-    kit.open(1);
-    kit.raise(Level::NEWEST);
+    let mut kit = kit_for(40, Level::NEWEST);
     let put = |kit: &mut Kit, number: u32| {
         token(kit.put(1, &alloc::format!("{number:02}"), &[0; 10]));
         if kit.machine.is_crowded() {

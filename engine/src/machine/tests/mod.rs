@@ -7,6 +7,7 @@ mod circles;
 mod clock;
 mod crowded;
 mod deadlocks;
+mod eviction;
 mod kit;
 mod limits;
 mod locks;

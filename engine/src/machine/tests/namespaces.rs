@@ -1,9 +1,10 @@
 //! Claims about the policies of namespaces.
 
 use super::batch::{kit, put, together};
+use super::eviction::{kit_for, lead};
 use super::kit::*;
 use crate::level::Level;
-use crate::machine::{Applied, Machine, MachineConfig, Outcome};
+use crate::machine::{Applied, Machine, Outcome};
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CacheAppend, CacheTouch, Eviction};
 use wire::namespaces::Policy;
@@ -13,26 +14,29 @@ fn budget(kit: &mut Kit, name: &str, bytes_max: u64) -> Applied {
     kit.ask(Policy { bytes_max, ..Policy::DEFAULT }.request(Call::NONE, name.as_bytes()))
 }
 
-fn large() -> Kit {
-    let mut kit = Kit::with(MachineConfig { cache_bytes_max: 8 << 20, ..CONFIG });
-    kit.open(1);
-    kit.raise(Level::NEWEST);
-    kit
+/// A machine with a budget of about 8 MiB.
+fn large(level: Level) -> Kit {
+    kit_for(74_898, level)
 }
 
 #[test]
 fn a_namespace_with_a_budget_makes_room_among_its_own_lines_also_after_a_restore() {
-    let mut kit = kit();
-    token(kit.put(1, "other", b"v"));
-    token(kit.put(1, "n/before", b"v"));
-    assert_eq!(budget(&mut kit, "n", 250), done(0));
-    token(kit.put(1, "n/1", b"v"));
-    token(kit.put(1, "n/2", b"v"));
-    kit.machine = Machine::restore(CONFIG, &kit.snapshot()).unwrap();
-    token(kit.put(1, "n/3", b"v"));
-    let are_there =
-        ["other", "n/before", "n/1", "n/2", "n/3"].map(|key| kit.get(key.as_bytes()).is_some());
-    assert_eq!(are_there, [true, true, false, true, true]);
+    // Below level 14 a budget covers only the keys that are written after it.
+    for (level, is_older_there) in [(Level::BACKLOGS, true), (Level::NEWEST, false)] {
+        let mut kit = large(level);
+        token(kit.put(1, "other", b"v"));
+        token(kit.put(1, "n/before", b"v"));
+        assert_eq!(budget(&mut kit, "n", 250), done(0));
+        token(kit.put(1, "n/1", b"v"));
+        token(kit.put(1, "n/2", b"v"));
+        kit.machine = Machine::restore(kit.machine.config, &kit.snapshot()).unwrap();
+        token(kit.put(1, "n/3", b"v"));
+        ["n/2", "n/3"].iter().for_each(|key| assert!(kit.get(key.as_bytes()).is_some()));
+        lead(&mut kit);
+        let are_there =
+            ["other", "n/before", "n/1", "n/2", "n/3"].map(|key| kit.get(key.as_bytes()).is_some());
+        assert_eq!(are_there, [true, is_older_there, false, true, true]);
+    }
 }
 
 #[test]
@@ -47,10 +51,10 @@ fn a_budget_that_can_not_be_is_refused() {
 }
 
 #[test]
-fn a_budget_that_is_lowered_is_not_made_good_in_one_entry() {
-    let mut kit = large();
+fn below_level_14_a_budget_that_is_lowered_is_not_made_good_in_one_entry() {
+    let mut kit = large(Level::BACKLOGS);
     (0..80).for_each(|n| _ = token(kit.put(1, &format!("k{n:02}"), &[0; 100_000])));
-    assert_eq!(budget(&mut kit, "n", 7 << 20), done(0));
+    assert_eq!(budget(&mut kit, "n", 7_340_000), done(0));
     assert_eq!(kit.machine.status().evictions, 11, "a megabyte");
     token(kit.put(1, "new", &[0; 100_000]));
     assert_eq!(kit.machine.status().evictions, 12, "a write makes up for itself");
@@ -90,7 +94,7 @@ fn a_line_without_a_time_to_live_has_its_namespaces() {
 
 #[test]
 fn a_line_is_appended_to_until_it_is_as_large_as_a_value_may_be() {
-    let (mut kit, call, key) = (large(), Call::NONE, &b"k"[..]);
+    let (mut kit, call, key) = (large(Level::NEWEST), Call::NONE, &b"k"[..]);
     token(kit.ask(CacheAppend { call, key, value: b"one" }));
     let version = token(kit.ask(CacheAppend { call, key, value: b" two" }));
     let much = CacheAppend { call, key, value: &vec![0; VALUE_BYTES_MAX - 6] };

@@ -1,10 +1,11 @@
 //! Claims about lines that agents own.
 
 use super::batch::{kit, put, together};
+use super::eviction::lead;
 use super::kit::*;
 use crate::machine::{Applied, Machine, View};
 use wire::limits::OWNED_LEASE_MS;
-use wire::message::{Back, CacheOwn, CacheWriteBack, Expect, Sharing};
+use wire::message::{Back, CacheOwn, CacheUpdate, CacheWriteBack, Expect, Sharing};
 use wire::namespaces::Policy;
 use wire::{Call, Code};
 
@@ -64,8 +65,36 @@ fn the_line_of_a_dead_owner_is_gone_with_its_lease_also_after_a_restore() {
 fn a_line_that_is_evicted_under_its_owner_is_owned_still() {
     let (mut kit, version) = owned();
     token(kit.put(1, "n/other", b"v"));
+    (0..3).for_each(|_| assert!(kit.get(b"n/other").is_some()));
+    lead(&mut kit);
+    assert_eq!(kit.machine.line_ends(KEY.as_bytes()), None);
     assert_eq!(kit.machine.status().evictions, 1);
     assert_eq!(kit.put(1, KEY, b"v"), refused(Code::Busy));
     assert_eq!(write_back(&mut kit, version, Back::Written, b"last"), done(0));
     assert_eq!(kit.get(KEY.as_bytes()).unwrap().1, b"last");
+}
+
+fn update(kit: &mut Kit, claims: u8, value: &[u8]) -> u64 {
+    let (call, agent, key) = (Call::NONE, [9; 16], KEY.as_bytes());
+    token(kit.ask(CacheUpdate { call, agent, version: 0, expect: Expect::Any, claims, key, value }))
+}
+
+#[test]
+fn an_update_and_its_write_backs_keep_the_ttl_and_no_lease_outlasts_it() {
+    let mut kit = kit();
+    kit.ask(Policy { sharing: Sharing::WriteBack, ..Policy::DEFAULT }.request(Call::NONE, b"n"));
+    token(kit.put_if(1, KEY, b"0", 5_000, (0, 0)));
+    assert_eq!(update(&mut kit, 0, b"1"), 0, "it did not ask to own the key");
+    let mut version = update(&mut kit, 1, b"2");
+    kit.machine = Machine::restore(CONFIG, &kit.snapshot()).unwrap();
+    for is_recalled in [false, true, true] {
+        kit.tick(900);
+        version = token(write_back(&mut kit, version, Back::Kept, b"3"));
+        assert_eq!(kit.machine.overstaying_owner(KEY.as_bytes()).is_some(), is_recalled);
+    }
+    kit.tick(900);
+    assert_eq!(write_back(&mut kit, version, Back::Kept, b"4"), refused(Code::NotOwner));
+    assert_eq!(write_back(&mut kit, version, Back::Written, b"4"), done(0));
+    assert_eq!(update(&mut kit, 1, b"5"), 0, "it ends too soon to be owned");
+    assert_eq!(kit.machine.line_ends(KEY.as_bytes()), Some(at(5_000)));
 }

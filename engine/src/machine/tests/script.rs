@@ -57,6 +57,11 @@ impl Play {
         match name {
             // An empty machine, whose lines may take so many bytes.
             "machine" => self.kit = machine(number(args, "bytes")?.unwrap_or(1 << 20)),
+            // The same at a feature level.
+            "level" => {
+                let level = crate::level::Level(word(args)?.parse()?);
+                self.kit = Kit::at(level, self.kit.machine.config);
+            }
             // Time passes, and no entry comes.
             "pass" => self.kit.now = self.kit.now + millis(word(args)?.parse()?),
             // Time passes, and a tick does what is due.

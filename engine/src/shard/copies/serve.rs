@@ -19,8 +19,8 @@ use alloc::vec::Vec;
 use wire::bytes::u64_bytes;
 use wire::lines::agent_number;
 use wire::message::{
-    CacheConfigure, CacheFill, CacheFollow, CacheNews, CacheRequest, CacheState, LockGuarded,
-    LockRequest, Sharing,
+    CacheConfigure, CacheFill, CacheFollow, CacheNews, CacheRequest, CacheSetPolicy, CacheState,
+    LockGuarded, LockRequest, Sharing,
 };
 use wire::request::Family;
 use wire::{Code, Kind, Request, batch};
@@ -78,14 +78,16 @@ impl Shard {
         }
         let claimant = match Request::read(request.kind, request.body) {
             Ok(Request::Cache(CacheRequest::CacheWriteBack(it))) => {
-                let may_go_on = lines.sharing(it.key).0 == Sharing::WriteBack;
-                if let Some(owner) = lines.line_owner(it.key).filter(|_| !may_go_on) {
+                if let Some(owner) = lines.overstaying_owner(it.key) {
                     self.copies.recall(owner, it.key);
                 }
                 return false;
             }
             // It may ask again for what it was given, and never heard of.
             Ok(Request::Cache(CacheRequest::CacheOwn(it))) => Some(SessionId(it.agent)),
+            Ok(Request::Cache(CacheRequest::CacheUpdate(it))) if it.claims > 0 => {
+                Some(SessionId(it.agent))
+            }
             _ => None,
         };
         let mut is_owned = false;
@@ -130,9 +132,12 @@ impl Shard {
             self.copies.note_written(key, index);
             self.restless.on_written(key);
         }
-        if request.kind == CacheConfigure::KIND
-            && CacheConfigure::decode(request.body).is_ok_and(|it| it.sharing == Sharing::Uncopied)
-        {
+        let sharing = match request.kind {
+            CacheConfigure::KIND => CacheConfigure::decode(request.body).ok().map(|it| it.sharing),
+            CacheSetPolicy::KIND => CacheSetPolicy::decode(request.body).ok().map(|it| it.sharing),
+            _ => None,
+        };
+        if sharing == Some(Sharing::Uncopied) {
             self.copies.cut_all_off(index);
         }
     }
@@ -375,7 +380,7 @@ fn hides(now: Time, copies: &mut Directory, state: &State, key: &[u8]) -> bool {
 }
 
 /// The lines that a request writes: whatever changes something of the cache does, under a lock or not, alone or with others.
-fn lines_written(kind: Kind, body: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(in crate::shard) fn lines_written(kind: Kind, body: &[u8]) -> impl Iterator<Item = &[u8]> {
     let of_lines = Request::facts_of(kind).filter(|facts| facts.is_call);
     let of_lines =
         of_lines.filter(|facts| facts.family == Family::Cache || kind == LockGuarded::KIND);

@@ -116,3 +116,28 @@ fn who_acknowledges_what_it_was_not_asked_speaks_for_nobody_else_and_for_nothing
     copies.on_said(Time(4), &said(2, 3, u64::MAX), LAST);
     assert_eq!((copies.next_free(Time(4)), copies.count), (None, 1));
 }
+
+#[test]
+fn an_agent_gets_new_copies_however_many_it_had_before() {
+    let mut copies = copied(1);
+    let id = SessionId([1; 16]);
+    for number in 0..COPIES_AGENT_MAX + 1_000 {
+        let key = number.to_string();
+        assert!(copies.grant(Time(1), &CacheFill { key: key.as_bytes(), ..fill(1, 3) }, LAST));
+        if number % 1_000 == 0 {
+            copies.on_said(Time(1), &said(1, 3, copies.agents[&id].last), LAST);
+            while copies.next_free(Time(1)).is_some() {}
+        }
+    }
+    assert!(copies.count < COPIES_AGENT_MAX && copies.lines.len() == copies.count);
+}
+
+#[test]
+fn a_copy_that_makes_room_is_not_given_out_again_before_its_drop_is_acknowledged() {
+    let mut copies = copied(2);
+    copies.count += COPIES_MAX - 3;
+    assert!(copies.grant(Time(1), &CacheFill { key: b"other", ..fill(1, 3) }, LAST));
+    assert!(copies.agents.values().all(|agent| agent.news.len() == 1), "both have a copy of k");
+    copies.count -= COPIES_MAX - 3;
+    assert!(!copies.grant(Time(1), &fill(2, 3), LAST));
+}

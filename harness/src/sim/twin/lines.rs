@@ -8,7 +8,31 @@ use crate::sim::calls::Expect;
 use engine::machine::read_victims;
 use wire::lines::Became;
 use wire::message::{CacheIncrement, CacheRequest};
+use wire::namespaces::Policy;
 use wire::{Code, Request};
+
+/// From this level on only leaders evict, and a line costs the memory that it takes.
+pub(super) const EVICTION: u32 = 14;
+
+impl Line {
+    /// What it takes of its budget, in bytes.
+    pub fn cost(&self) -> usize {
+        let timer = if self.block.is_some() && self.span.lasts_ms > 0 { 48 } else { 0 };
+        cost(self.block, self.key.len() + self.bytes.len()) + timer
+    }
+}
+
+/// The block of a new line whose key and value have this length.
+fn block_for(length: usize) -> usize {
+    [64, 128, 192, 256].into_iter().find(|block| 42 + length <= *block).unwrap_or(64)
+}
+
+/// The cost of a line without a timer.
+fn cost(block: Option<usize>, length: usize) -> usize {
+    let Some(block) = block else { return length + LINE_OVERHEAD_BYTES };
+    let step = (length.next_power_of_two() / 8).clamp(16, 64 << 10);
+    48 + block + if 42 + length <= block { 0 } else { length.next_multiple_of(step) }
+}
 
 impl Twin {
     /// What a call of the cache does, and what it is answered.
@@ -32,7 +56,11 @@ impl Twin {
             CacheRequest::CacheBatch(m) => self.write_together(by, &m),
             CacheRequest::CacheAppend(m) => self.append(m.key, m.value),
             CacheRequest::CacheOwn(m) => self.own(&m),
-            CacheRequest::CacheConfigure(m) => self.configure(&m),
+            CacheRequest::CacheUpdate(m) => self.update(&m),
+            CacheRequest::CacheConfigure(m) => self.configure(m.namespace, Policy::of(&m), None),
+            CacheRequest::CacheSetPolicy(m) => {
+                self.configure(m.namespace, Policy::set_by(&m), Some(m.on_full))
+            }
             // No call, or one that the twin has to learn before the clients use it.
             other => unreachable!("the twin does not know how to {}", Request::Cache(other)),
         }
@@ -59,32 +87,76 @@ impl Twin {
     }
 
     pub(super) fn put(&mut self, key: &[u8], bytes: &[u8], ttl_ms: u32, expect: Expect) -> Answer {
-        let (value, cost) = (number(bytes), key.len() + bytes.len() + LINE_OVERHEAD_BYTES);
-        if cost > self.budget(self.pool_of(key).as_deref()) {
-            return Answer::Refused(Code::OverBudget, None);
-        }
-        match self.meets(key, expect) {
-            Err(refused) => return refused,
-            Ok(Some(at)) => drop(self.lines.remove(at)),
-            Ok(None) => {}
-        }
-        let span = self.span(self.lives_ms(key, ttl_ms));
-        Answer::Done(Some(self.write(key, bytes, (value, cost), span)))
+        self.put_until(key, bytes, (ttl_ms, None), expect)
     }
 
-    /// Writes a line that is not there any more. Gives its version.
-    fn write(
+    /// Writes a line that ends with a span that it had before, or else lives as `ttl_ms` says.
+    pub(super) fn put_until(
         &mut self,
         key: &[u8],
         bytes: &[u8],
-        (value, cost): (u64, usize),
-        span: Span,
-    ) -> Token {
-        let version = self.token();
+        (ttl_ms, kept): (u32, Option<Span>),
+        expect: Expect,
+    ) -> Answer {
+        if self.exceeds_budget_alone(key, bytes) {
+            return Answer::Refused(Code::OverBudget, None);
+        }
+        if let Err(refused) = self.meets(key, expect) {
+            return refused;
+        }
+        if self.is_full(key, bytes) {
+            return Answer::Refused(Code::StateFull, None);
+        }
+        let fresh = self.span(self.lives_ms(key, ttl_ms));
+        // It is newer than what ends at the same moment, and ends when it would have.
+        let span = kept.map_or(fresh, |kept| Span { number: fresh.number, ..kept });
+        Answer::Done(Some(self.write(key, bytes, span)))
+    }
+
+    pub(super) fn line_of(&self, key: &[u8]) -> Option<&Line> {
+        self.lines.iter().find(|line| line.key == key)
+    }
+
+    fn exceeds_budget_alone(&self, key: &[u8], bytes: &[u8]) -> bool {
+        cost(None, key.len() + bytes.len()) > self.budget(self.pool_of(key).as_deref())
+    }
+
+    /// Whether the write would grow a namespace that never evicts past its budget.
+    fn is_full(&self, key: &[u8], bytes: &[u8]) -> bool {
+        let (length, pool) = (key.len() + bytes.len(), self.pool_of(key));
+        let after = cost(self.block_after(key, length), length);
+        let grown = match self.line_of(key) {
+            None => after,
+            Some(line) if bytes.len() <= line.bytes.len() => 0,
+            Some(line) => after.saturating_sub(cost(line.block, key.len() + line.bytes.len())),
+        };
+        let pool = pool.as_deref();
+        self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.budget(pool)
+    }
+
+    /// The block of a key's line after a write: it keeps the one that it has.
+    fn block_after(&self, key: &[u8], length: usize) -> Option<usize> {
+        let kept = self.line_of(key).and_then(|line| line.block);
+        kept.or((self.level >= EVICTION).then(|| block_for(length)))
+    }
+
+    /// Writes a line, or replaces it. Gives its version.
+    fn write(&mut self, key: &[u8], bytes: &[u8], span: Span) -> Token {
+        let (version, block) = (self.token(), self.block_after(key, key.len() + bytes.len()));
         let count = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= 20);
         let count = count.and_then(|text| text.parse().ok());
-        let (bytes, pool) = (bytes.to_vec(), self.pool_of(key));
-        self.lines.push(Line { key: key.to_vec(), version, value, bytes, pool, count, cost, span });
+        let (value, bytes, pool) = (number(bytes), bytes.to_vec(), self.pool_of(key));
+        self.lines.retain(|line| line.key != key);
+        self.lines.push(Line {
+            key: key.to_vec(),
+            version,
+            value,
+            bytes,
+            pool,
+            count,
+            block,
+            span,
+        });
         self.note_written(key);
         self.make_room();
         version
@@ -93,24 +165,20 @@ impl Twin {
     /// The lines that were written longest ago go until there is room for the others.
     pub(super) fn make_room(&mut self) {
         let is_over = |twin: &Twin, line: &Line| {
-            let beside = twin.lines.iter().filter(|other| other.pool == line.pool);
-            beside.map(|line| line.cost).sum::<usize>() > twin.budget(line.pool.as_deref())
+            twin.taken_of(line.pool.as_deref()) > twin.budget(line.pool.as_deref())
         };
         while !self.is_batch
+            && self.level < EVICTION
             && let Some(at) = self.lines.iter().position(|line| is_over(self, line))
         {
-            let is_common = self.lines[at].pool.is_none();
-            self.ran_out.insert(if is_common {
-                "the room for a line"
-            } else {
-                "a namespace's budget"
-            });
+            self.ran_out.insert("the room for a line");
             self.evict(at);
         }
     }
 
     fn evict(&mut self, at: usize) {
         let line = self.lines.remove(at);
+        self.ran_out.extend(line.pool.is_some().then_some("a namespace's budget"));
         self.evicted.insert(line.key.clone(), (self.now, line.value));
         self.gone.remove(&line.key);
         self.note_end(&line.key, Became::Evicted);
@@ -122,7 +190,9 @@ impl Twin {
         let seen = u64::from_le_bytes(*seen);
         for (_, key) in read_victims(victims) {
             let is_same = |line: &Line| line.key == key && line.version.index <= seen;
-            if let Some(at) = self.lines.iter().position(is_same) {
+            if let Some(at) =
+                self.lines.iter().position(is_same).filter(|_| !self.never_evicts(key))
+            {
                 self.ran_out.insert("the room that a leader keeps");
                 self.evict(at);
             }
@@ -130,18 +200,14 @@ impl Twin {
     }
 
     pub(super) fn touch(&mut self, key: &[u8], ttl_ms: u32) -> Answer {
-        let Some(at) = self.lines.iter().position(|line| line.key == key) else {
+        let Some(bytes) = self.line_of(key).map(|line| line.bytes.clone()) else {
             return Answer::Refused(Code::KeyUnknown, None);
         };
-        if self.lines[at].cost > self.budget(self.pool_of(key).as_deref()) {
+        if self.exceeds_budget_alone(key, &bytes) {
             return Answer::Refused(Code::OverBudget, None);
         }
-        let line = self.lines.remove(at);
-        let (version, span) = (self.token(), self.span(ttl_ms));
-        self.lines.push(Line { version, span, pool: self.pool_of(key), ..line });
-        self.note_written(key);
-        self.make_room();
-        Answer::Done(Some(version))
+        let span = self.span(ttl_ms);
+        Answer::Done(Some(self.write(key, &bytes, span)))
     }
 
     pub(super) fn increment(&mut self, m: &CacheIncrement<'_>) -> Answer {
@@ -163,18 +229,8 @@ impl Twin {
 
     /// Writes a line, which keeps its time to live if it is there.
     fn rewrite(&mut self, key: &[u8], bytes: &[u8], ttl_ms: u32) -> Answer {
-        let at = self.lines.iter().position(|line| line.key == key);
-        let cost = key.len() + bytes.len() + LINE_OVERHEAD_BYTES;
-        if cost > self.budget(self.pool_of(key).as_deref()) {
-            return Answer::Refused(Code::OverBudget, None);
-        }
-        let fresh = self.span(self.lives_ms(key, ttl_ms));
-        let span = match at {
-            // It is newer than what ends at the same moment, and ends when it would have.
-            Some(at) => Span { number: fresh.number, ..self.lines.remove(at).span },
-            None => fresh,
-        };
-        Answer::Done(Some(self.write(key, bytes, (number(bytes), cost), span)))
+        let kept = self.line_of(key).map(|line| line.span);
+        self.put_until(key, bytes, (ttl_ms, kept), Expect::Any)
     }
 
     pub(super) fn delete(&mut self, key: &[u8], expect: Expect) -> Answer {

@@ -11,7 +11,8 @@ impl Twin {
             Place::Delayed(span) => Some(span),
             Place::Ready | Place::InFlight { .. } => None,
         });
-        let spans = self.lines.iter_mut().map(|line| &mut line.span).chain(delays);
+        let kept = self.leases.iter_mut().filter_map(|lease| lease.kept.as_mut());
+        let spans = self.lines.iter_mut().map(|line| &mut line.span).chain(delays).chain(kept);
         let mut spans: Vec<_> = spans.filter(|span| span.deadline != NEVER).collect();
         spans.sort_by_key(|span| (span.deadline, span.number));
         for (span, place) in spans.into_iter().zip(0..) {

@@ -11,7 +11,7 @@ use engine::time::Time;
 use wire::Code;
 use wire::limits::OWNED_LEASE_MS;
 use wire::lines::Became;
-use wire::message::{Back, CacheOwn, CacheState, CacheWriteBack, Sharing};
+use wire::message::{Back, CacheOwn, CacheState, CacheUpdate, CacheWriteBack, Sharing};
 
 /// The value of a line that is owned, to everybody else.
 const HIDDEN: u64 = u64::MAX;
@@ -24,6 +24,8 @@ pub struct Lease {
     /// What the shard has.
     value: u64,
     pub span: Span,
+    /// The line's own span, if write-backs keep it.
+    pub(super) kept: Option<Span>,
 }
 
 /// A stretch in which one agent owned a line.
@@ -108,14 +110,52 @@ impl Twin {
     pub(super) fn own(&mut self, m: &CacheOwn<'_>) -> Answer {
         match self.put(m.key, m.value, 0, Expect::of(m.expect, m.version)) {
             Answer::Done(Some(version)) if self.policy(m.key).sharing == Sharing::WriteBack => {
-                let (key, agent, value) = (m.key.to_vec(), m.agent, number(m.value));
-                let (from, until) = (self.now, Time::MAX);
-                self.ownerships.push(Ownership { key, agent, from, until, value, left: None });
-                self.lease(m.key, version, value)
+                self.begin_ownership(m.key, m.agent, (version, number(m.value)), None)
             }
             Answer::Done(_) => Answer::Done(None),
             refused => refused,
         }
+    }
+
+    pub(super) fn update(&mut self, m: &CacheUpdate<'_>) -> Answer {
+        let (kept, expect) =
+            (self.line_of(m.key).map(|line| line.span), Expect::of(m.expect, m.version));
+        let version = match self.put_until(m.key, m.value, (0, kept), expect) {
+            Answer::Done(Some(version)) => version,
+            refused => return refused,
+        };
+        let kept = self.line_of(m.key).map(|line| line.span);
+        let may_own = self.policy(m.key).sharing == Sharing::WriteBack && self.outlasts(kept, 2);
+        match m.claims > 0 && may_own {
+            true => self.begin_ownership(m.key, m.agent, (version, number(m.value)), kept),
+            false => Answer::Done(None),
+        }
+    }
+
+    /// Whether a span that is kept lasts for more than so many leases from now.
+    fn outlasts(&self, kept: Option<Span>, leases: u64) -> bool {
+        kept.is_none_or(|it| {
+            it.deadline > self.clock + leases * u64::from(OWNED_LEASE_MS) * 1_000_000
+        })
+    }
+
+    fn begin_ownership(
+        &mut self,
+        key: &[u8],
+        agent: Id,
+        (version, value): (Token, u64),
+        kept: Option<Span>,
+    ) -> Answer {
+        let (from, until) = (self.now, Time::MAX);
+        self.ownerships.push(Ownership {
+            key: key.to_vec(),
+            agent,
+            from,
+            until,
+            value,
+            left: None,
+        });
+        self.lease(key, (version, value), kept)
     }
 
     pub(super) fn write_back(&mut self, m: &CacheWriteBack<'_>) -> Answer {
@@ -123,16 +163,19 @@ impl Twin {
         let Some(at) = self.leases.iter().position(is) else {
             return Answer::Refused(Code::NotOwner, None);
         };
-        let Lease { mut version, mut value, .. } = self.leases[at];
+        let Lease { mut version, mut value, kept, .. } = self.leases[at];
+        if m.back == Back::Kept && !self.outlasts(kept, 1) {
+            return Answer::Refused(Code::NotOwner, None);
+        }
         if m.back != Back::Unchanged {
-            (version, value) = match self.put(m.key, m.value, 0, Expect::Any) {
+            (version, value) = match self.put_until(m.key, m.value, (0, kept), Expect::Any) {
                 Answer::Done(Some(version)) => (version, number(m.value)),
                 refused => return refused,
             };
         }
         self.leases.remove(at);
         if m.back == Back::Kept {
-            return self.lease(m.key, version, value);
+            return self.lease(m.key, (version, value), kept);
         }
         if self.lines.iter().any(|line| line.key == m.key) {
             self.past.entry(m.key.to_vec()).or_default().push((self.now, Some((version, value))));
@@ -151,9 +194,9 @@ impl Twin {
         }
     }
 
-    fn lease(&mut self, key: &[u8], version: Token, value: u64) -> Answer {
+    fn lease(&mut self, key: &[u8], (version, value): (Token, u64), kept: Option<Span>) -> Answer {
         let span = self.span(OWNED_LEASE_MS);
-        self.leases.push(Lease { key: key.to_vec(), version, value, span });
+        self.leases.push(Lease { key: key.to_vec(), version, value, span, kept });
         let written = self.past.get_mut(key).and_then(|past| past.last_mut());
         written.expect("it was just written").1 = Some((version, HIDDEN));
         Answer::Done(Some(version))

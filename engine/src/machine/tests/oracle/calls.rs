@@ -166,7 +166,9 @@ impl Oracle {
         self.versions.push(version);
         self.lines.retain(|line| line.0 != name);
         self.lines.push((name, version, deadline, size));
-        while self.lines.iter().map(|line| cost(line.3)).sum::<u64>() > self.cache_bytes_max {
+        while self.level < crate::level::Level::EVICTION
+            && self.lines.iter().map(|line| cost(line.3)).sum::<u64>() > self.cache_bytes_max
+        {
             self.lines.remove(0);
             self.number_end();
         }

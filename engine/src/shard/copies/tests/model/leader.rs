@@ -417,7 +417,7 @@ impl Leader {
         let ends = |awaited: &Awaited| match awaited {
             Awaited::Copies(0) => self.copies.closed_until.is_some(),
             Awaited::Copies(ticket) => self.copies.lines.values().any(|it| it.awaited == *ticket),
-            Awaited::HandOver => false,
+            Awaited::HandOver | Awaited::Room => false,
         };
         let is_stuck = !self.staged.iter().all(|(awaited, _)| ends(awaited));
         let pair = |seat: usize, line: usize| {
@@ -461,6 +461,7 @@ impl Leader {
             agents,
             lines,
             count: _,
+            hand: _,
             looks: _,
             fresh,
             free,
