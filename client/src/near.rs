@@ -114,7 +114,8 @@ impl NearCache {
     /// Reads a line: from memory if there is a copy of it or it is owned here, else from the cluster. `None` when there is no such line.
     ///
     /// # Errors
-    /// As of [`Cache::get`](crate::Cache::get), and [`Error::Machine`] in the child of a `fork`. Needs feature level 8.
+    /// As of [`Cache::get`](crate::Cache::get), the code `NotOwner` as of [`NearCache::put`], and [`Error::Machine`] in the child of a `fork`.
+    /// Needs feature level 8.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Line>, Error> {
         match self.copy(&key) {
             Some(line) => Ok(Some(line)),

@@ -4,8 +4,9 @@ use crate::common::{servers, three_nodes};
 use crate::near::keep;
 use client::lines::Became;
 use client::namespaces::{Policy, Sharing};
-use client::{Cache, Client, Freshness, NearCache};
-use harness::cluster::Cluster;
+use client::{Cache, Client, Code, Freshness, NearCache};
+use harness::cluster::{Cluster, ClusterConfig};
+use rustix::process::Signal;
 use std::time::{Duration, Instant};
 use wire::limits::WINDOW_WAITS_MAX;
 
@@ -27,6 +28,7 @@ fn lines_stay_coherent_between_owners_followers_and_new_leaders() {
     a_restless_line_gets_no_copy_until_it_is_read_often(&cluster, &cache);
     // That takes two seconds. After them `plain` has long had no copies, and the agents of before are forgotten.
     the_line_of_a_dead_owner_is_lost_and_watchers_are_told(&cluster, &cache);
+    an_update_keeps_the_ttl_and_a_put_replaces_it(&cluster, &cache);
     followers_show_several_lines_as_of_one_moment(&cluster, &client);
     a_new_leader_waits_only_for_dead_agents(&cluster, &cache);
     client.close();
@@ -125,6 +127,47 @@ fn the_line_of_a_dead_owner_is_lost_and_watchers_are_told(cluster: &Cluster, cac
     let mut told = changes.map(|change| change.expect("nothing is forgotten").became);
     assert_eq!(told.find(|became| !became.is_there()), Some(Became::Lost));
     until("it is counted", || counted(cluster, 1, "/machine/lines_lost") == 1);
+}
+
+fn an_update_keeps_the_ttl_and_a_put_replaces_it(cluster: &Cluster, cache: &Cache) {
+    let (_client, near) = agent(cluster);
+    let left_ms = |key| {
+        near.flush().expect("nothing is lost");
+        cache.show(key).wait().expect("it answers").left_ms
+    };
+    for key in ["plain/timed", "back/timed"] {
+        cache.put(key, "0").ttl(Duration::from_secs(600)).wait().expect("it is written");
+        count(&[&near], key, 5);
+        assert!((1..=600_000).contains(&left_ms(key)) && value(cache, key) == "5");
+        count(&[&near], key, 2);
+        near.put(key, "0").expect("it is written");
+        assert_eq!(left_ms(key), 0);
+    }
+}
+
+#[test]
+fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
+    let config = ClusterConfig { nodes: 1, ..three_nodes("lost-counter") };
+    let mut cluster = Cluster::start(config).expect("a node starts");
+    let (client, near) = agent(&cluster);
+    let policy = Policy { sharing: Sharing::WriteBack, ..Policy::DEFAULT };
+    client.cache().namespaces().set("back", policy).wait().expect("it is set");
+    let update = || near.update("back/n", |before| [before.unwrap_or_default(), b"x"].concat());
+    until("the key is lost while its node stands still", || {
+        update().expect("it counts");
+        cluster.signal(1, Signal::STOP).expect("it stands still");
+        std::thread::sleep(Duration::from_millis(2_500));
+        cluster.signal(1, Signal::CONT).expect("it goes on");
+        // A slow machine may have given the key up before the pause.
+        match update() {
+            Ok(value) => assert!(value.len() > 1, "it began again without an error"),
+            Err(error) => return error.code() == Some(Code::NotOwner),
+        }
+        false
+    });
+    update().expect("the loss is reported once");
+    client.close();
+    cluster.stop().expect("the node stops");
 }
 
 fn followers_show_several_lines_as_of_one_moment(cluster: &Cluster, client: &Client) {

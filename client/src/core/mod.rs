@@ -80,7 +80,7 @@ pub use marks::{Freshness, Marks};
 pub use outcome::{
     After, Doubt, End, Event, Failure, Finished, Loss, Obstacle, Outcome, Said, Standing, Trouble,
 };
-pub use owned::{Backed, Lost, Owned, WriteBack, Wrote};
+pub use owned::{Access, Backed, Lost, Owned, WriteBack, Wrote};
 pub use pushes::{Feed, SubscriptionId};
 pub use slab::Key;
 pub use time::Moment;

@@ -8,7 +8,7 @@
 //! - A line is used only while its lease lasts by the agent's own clock, counted from before it was asked for.
 //! - It is not used once it is being given up.
 //! - One write-back of a line is on its way at a time.
-//! - Each line that may be lost is told ([`Owned::take_lost`]).
+//! - Each line that may be lost is told ([`Owned::take_lost`]), and until then fails the next call for its key ([`Owned::take_loss`]).
 
 use super::mesi::{Action, Event, State};
 use super::time::{Moment, surely};
@@ -29,6 +29,8 @@ const LEASE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 /// Lines that are owned, and bytes of their values: all of it has to get to the shards well within a lease.
 const LINES_MAX: usize = 1024;
 const BYTES_MAX: usize = 8 << 20;
+/// With so many losses that no call has met, nothing more is claimed.
+const UNREPORTED_MAX: usize = 64 * LINES_MAX;
 
 /// All lines that one agent owns. `V` is a value.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -38,6 +40,19 @@ pub struct Owned<V> {
     bytes_max: usize,
     sends: Vec<WriteBack<V>>,
     lost: Lost,
+    /// The keys of lost lines, and whether a read has failed for that.
+    unreported: BTreeMap<Arc<[u8]>, bool>,
+}
+
+/// A call of the agent's user for one key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// It reads the value.
+    Get,
+    /// It replaces the value and the TTL.
+    Put,
+    /// It computes the value from the previous one, and keeps the TTL.
+    Update,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -54,6 +69,8 @@ struct OwnedLine<V> {
     is_wanted: bool,
     /// It is not claimed again before then.
     rests_until: Moment,
+    /// It was claimed by an update, so its write-backs keep its TTL.
+    keeps_ttl: bool,
 }
 
 /// What became of a write.
@@ -125,7 +142,8 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
     /// No lines, whose values may take so many bytes.
     pub fn new(bytes_max: usize) -> Owned<V> {
         let (lines, sends, lost) = (BTreeMap::new(), Vec::new(), Lost::default());
-        Owned { lines, bytes: 0, bytes_max: bytes_max.min(BYTES_MAX), sends, lost }
+        let (bytes_max, unreported) = (bytes_max.min(BYTES_MAX), BTreeMap::new());
+        Owned { lines, bytes: 0, bytes_max, sends, lost, unreported }
     }
 
     /// What a line is to this agent.
@@ -139,12 +157,45 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
         Some((line.version, &line.value))
     }
 
+    /// Whether a call has to wait until the line is given up or renewed. Before that it is not known whether the line is lost.
+    /// A put also waits for a line that would keep its TTL. [`Owned::want`] hastens both.
+    pub fn must_wait(&self, now: Moment, key: &[u8], access: Access) -> bool {
+        self.lines.get(key).is_some_and(|line| match line.state {
+            State::Unowned | State::Claimed => false,
+            state if state.is_usable() && now < line.until => {
+                access == Access::Put && line.keeps_ttl
+            }
+            _ => true,
+        })
+    }
+
+    /// Whether a call has to fail because its line was lost: the first one for the key does. The first update does so even after a
+    /// read, which may have been another thread's: it would go on from a value that is gone.
+    pub fn take_loss(&mut self, key: &[u8], access: Access) -> bool {
+        let Some(was_read) = self.unreported.get_mut(key) else { return false };
+        let fails = !core::mem::replace(was_read, true) || access == Access::Update;
+        if access != Access::Get {
+            self.unreported.remove(key);
+        }
+        fails
+    }
+
+    /// As [`Owned::write`], for a write that keeps the TTL: a claim is to be sent as [`CacheUpdate`](wire::message::CacheUpdate).
+    pub fn update(&mut self, now: Moment, key: &[u8], value: &V) -> Wrote {
+        let wrote = self.write(now, key, value);
+        if wrote == Wrote::Claims {
+            self.lines.get_mut(key).expect("it was just claimed").keeps_ttl = true;
+        }
+        wrote
+    }
+
     /// The agent's user writes a line.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> Wrote {
         let before = self.lines.get(key).map_or(0, |line| line.value.as_ref().len());
         let bytes = self.bytes - before + value.as_ref().len();
         let has_room = bytes <= self.bytes_max;
-        if has_room && !self.lines.contains_key(key) && self.lines.len() < LINES_MAX {
+        let may_claim = self.lines.len() < LINES_MAX && self.unreported.len() < UNREPORTED_MAX;
+        if has_room && !self.lines.contains_key(key) && may_claim {
             self.lines.insert(key.into(), OwnedLine::new(now, value.clone()));
         } else if !has_room || self.get(now, key).is_none() {
             // The write waits in its shard until the line is given up.
@@ -224,6 +275,7 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
 
     /// What may have been lost since this was last asked.
     pub fn take_lost(&mut self) -> Option<Lost> {
+        self.unreported.clear();
         (self.lost.lines > 0).then(|| core::mem::take(&mut self.lost))
     }
 
@@ -241,6 +293,7 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
             }
             Action::Mourn => {
                 self.lost.lines += 1;
+                self.unreported.insert(key.into(), false);
                 self.lost.keys.extend((self.lost.keys.len() < LINES_MAX).then(|| key.into()));
             }
         }
@@ -255,7 +308,8 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
 impl<V> OwnedLine<V> {
     fn new(asked: Moment, value: V) -> OwnedLine<V> {
         let (state, until, rests_until) = (State::Unowned, Moment(0), Moment(0));
-        OwnedLine { state, version: 0, value, asked, until, is_wanted: false, rests_until }
+        let (is_wanted, keeps_ttl) = (false, false);
+        OwnedLine { state, version: 0, value, asked, until, is_wanted, rests_until, keeps_ttl }
     }
 
     /// When something happens to it by itself.
@@ -315,6 +369,45 @@ mod tests {
         owned.on_answer(at(5_000), b"k", Backed::Unanswered);
         assert_eq!(owned.take_lost().map(|lost| lost.lines), Some(1));
         assert_eq!((owned.lines.len(), owned.bytes), (0, 0));
+    }
+
+    /// The process stood still for longer than the lease of "k".
+    fn paused() -> Owned<&'static str> {
+        let mut owned = modified();
+        assert!(owned.must_wait(at(2_800), b"k", Access::Update), "it may be lost");
+        assert_eq!(sent(&mut owned, 2_800), Some((Back::Kept, "two")));
+        assert!(owned.must_wait(at(2_800), b"k", Access::Get));
+        owned.on_answer(at(2_801), b"k", Backed::Refused);
+        assert!(!owned.must_wait(at(2_801), b"k", Access::Update));
+        owned
+    }
+
+    #[test]
+    fn a_loss_fails_the_next_call_for_its_key_and_the_next_update() {
+        use Access::{Get, Put, Update};
+        for (calls, fail) in [
+            ([Update, Update, Get], [true, false, false]),
+            ([Get, Get, Update], [true, false, true]),
+            ([Get, Put, Update], [true, false, false]),
+            ([Put, Put, Update], [true, false, false]),
+        ] {
+            let mut owned = paused();
+            assert!(!owned.take_loss(b"other", Update));
+            assert_eq!(calls.map(|access| owned.take_loss(b"k", access)), fail, "{calls:?}");
+            assert!(owned.take_lost().is_some(), "a flush reports it too");
+        }
+        let mut owned = paused();
+        assert!(owned.take_lost().is_some() && !owned.take_loss(b"k", Update));
+    }
+
+    #[test]
+    fn a_put_does_not_stay_in_a_line_whose_write_backs_keep_the_ttl() {
+        let mut owned = Owned::new(10);
+        assert_eq!(owned.update(at(0), b"k", &"one"), Wrote::Claims);
+        owned.on_answer(at(1), b"k", Backed::Done(7));
+        assert!(owned.must_wait(at(2), b"k", Access::Put));
+        assert!(!owned.must_wait(at(2), b"k", Access::Update));
+        assert!(!modified().must_wait(at(301), b"k", Access::Put));
     }
 
     #[test]

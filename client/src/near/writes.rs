@@ -5,7 +5,7 @@ use crate::cache::{Cache, Line};
 use crate::call::{Answer, Expect, Given, Op};
 use crate::clock::Moment;
 use crate::core::mesi::State;
-use crate::core::{Backed, Lost, Owned, Wrote};
+use crate::core::{Access, Backed, Lost, Owned, Wrote};
 use crate::error::Error;
 use crate::pending::Pending;
 use crate::tally::{Counted, Tally};
@@ -13,22 +13,28 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use wire::limits::{OWNED_LEASE_MS, VALUE_BYTES_MAX};
 use wire::lines::read_keys;
-use wire::message::{CacheNews, CacheOwn, CachePut};
+use wire::message::{CacheNews, CacheOwn, CachePut, CacheUpdate};
 use wire::{Call, Code, name};
 
 /// How much longer than other calls a claim or a write-back is tried: to give one up early would lose a line.
 const PATIENCE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
+
+const LOST: &str = "this near cache owned the key and did not write it back in time, so the cluster may have removed it. \
+    This call did nothing. Read the key, and write it again if it is gone";
 
 /// What the threads of a near cache share of the lines that they write.
 pub(super) struct Writes {
     desk: Mutex<Desk>,
     /// A turn ended, or a write-back was answered.
     changed: Condvar,
+    /// The last update found the cluster below the level that keeps TTLs: the next one does not wait for that level.
+    is_cluster_older: AtomicBool,
 }
 
 struct Desk {
@@ -49,22 +55,40 @@ struct Turn<'a> {
     ticket: u64,
 }
 
+/// The desk at a moment at which a line was either usable or not owned. A later moment might find its lease over.
+struct Admitted<'a> {
+    desk: MutexGuard<'a, Desk>,
+    now: Moment,
+}
+
+impl Admitted<'_> {
+    /// Reads the line, if it is owned.
+    fn line(self, key: &[u8], tally: &Tally) -> Option<Line> {
+        let (version, value) = self.desk.owned.get(self.now, key)?;
+        let is_clean = self.desk.owned.state(key) == State::Exclusive;
+        tally.count(if is_clean { Counted::Exclusive } else { Counted::Modified });
+        Some(Line { version, value: value.clone() })
+    }
+}
+
 impl NearCache {
     /// Writes a line. The next read sees it, from any thread and any client.
     ///
     /// It is durable when this comes back, unless its namespace is [write-back](crate::namespaces::Sharing::WriteBack). There the first
     /// write makes this near cache the line's owner, and the next ones stay in memory for up to 0.4 seconds. If this process dies, stands
     /// still or is cut off for two seconds, the cluster removes the lines that it owns: nobody reads an old value.
+    /// The next call here for such a key fails with the code `NotOwner`, and does nothing.
     ///
     /// # Errors
-    /// As of [`Cache::put`], and [`Error::Machine`] in the child of a `fork`. Needs feature level 11.
+    /// That, those of [`Cache::put`], and [`Error::Machine`] in the child of a `fork`. Needs feature level 11.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Result<(), Error> {
         let _turn = self.take_turn(key.as_ref())?;
-        self.write(key.as_ref(), &Bytes::from(value.into()), Expect::Anything)
+        drop(self.admit(key.as_ref(), Access::Put)?);
+        self.write(key.as_ref(), &Bytes::from(value.into()), Expect::Anything, Access::Put)
     }
 
     /// Writes a line with what `next` makes of its value, and gives that. Nobody writes in between. `next` may be called more than
-    /// once, and must not use this near cache. Otherwise as [`NearCache::put`].
+    /// once, and must not use this near cache. From feature level 14 on, a key that exists keeps its TTL. Otherwise as [`NearCache::put`].
     ///
     /// ```no_run
     /// # fn main() -> Result<(), client::Error> {
@@ -84,11 +108,11 @@ impl NearCache {
         key: impl AsRef<[u8]>,
         mut next: impl FnMut(Option<&[u8]>) -> Vec<u8>,
     ) -> Result<Bytes, Error> {
-        let (key, writes) = (key.as_ref(), self.writes()?);
+        let key = key.as_ref();
         let (_turn, until) =
             (self.take_turn(key)?, Moment::now() + self.near.shared.config.deadline);
         loop {
-            let here = writes.desk().line(key, &self.near.shelf.tally);
+            let here = self.admit(key, Access::Update)?.line(key, &self.near.shelf.tally);
             let before = match here.or_else(|| self.copy(key)) {
                 Some(line) => Some(line),
                 // A copy would only have to be dropped again.
@@ -99,7 +123,7 @@ impl NearCache {
             };
             let value = Bytes::from(next(before.as_ref().map(|line| &line.value[..])));
             let expect = before.map_or(Expect::Absent, |line| Expect::Version(line.version));
-            match self.write(key, &value, expect) {
+            match self.write(key, &value, expect, Access::Update) {
                 Err(Error::Refused { code: Code::VersionMismatch | Code::KeyUnknown, .. })
                     if Moment::now() < until => {}
                 done => return done.map(|()| value),
@@ -123,8 +147,34 @@ impl NearCache {
         let writer = writes.desk().writer(key);
         let is_claimed =
             |desk: &Desk| desk.owned.state(key) == State::Claimed && desk.writer(key) == writer;
-        let here = writes.wait_while(Duration::MAX, is_claimed).line(key, &self.near.shelf.tally);
+        drop(writes.wait_while(Duration::MAX, is_claimed));
+        let here = self.admit(key, Access::Get)?.line(key, &self.near.shelf.tally);
         here.map_or_else(|| self.fetch(key).wait(), |line| Ok(Some(line)))
+    }
+
+    /// Waits until it is known whether a line that was owned here is lost, and fails if it is.
+    fn admit(&self, key: &[u8], access: Access) -> Result<Admitted<'_>, Error> {
+        let (writes, waited) = (self.writes()?, self.near.shared.config.deadline);
+        let subject = || format!("{} \"{}\"", crate::words::word(access), key.escape_ascii());
+        let (mut desk, mut now) = (writes.desk(), Moment::now());
+        let until = now + waited;
+        while desk.owned.must_wait(now, key, access) {
+            if now >= until {
+                let last = "the key's write-back is not answered".into();
+                return Err(Error::Deadline { subject: subject(), waited, last });
+            }
+            desk.owned.want(key);
+            drop(desk);
+            self.near.keeper.unpark();
+            let waits = |desk: &Desk| desk.owned.must_wait(Moment::now(), key, access);
+            desk = writes.wait_while(until.since(now), waits);
+            now = Moment::now();
+        }
+        if desk.owned.take_loss(key, access) {
+            let (code, node, text) = (Code::NotOwner, "the near cache".into(), LOST.into());
+            return Err(Error::Refused { code, subject: subject(), node, text, detail: None });
+        }
+        Ok(Admitted { desk, now })
     }
 
     /// Waits until those are done who came to write a line before.
@@ -152,10 +202,16 @@ impl NearCache {
     }
 
     /// Writes a line in its turn. One that is owned is as it is expected: it was owned since the turn began, or nobody had claimed it.
-    fn write(&self, key: &[u8], value: &Bytes, expect: Expect) -> Result<(), Error> {
-        let (near, call, (expect, version)) = (&self.near, Call::NONE, expect.wire());
-        let ask = |op| near.shared.write_near(op, PATIENCE, token).wait();
-        let wrote = near.writes.desk().write(key, value);
+    fn write(
+        &self,
+        key: &[u8],
+        value: &Bytes,
+        expect: Expect,
+        access: Access,
+    ) -> Result<(), Error> {
+        let near = &self.near;
+        let send = |claims| near.send_write((key, value), expect, access, claims);
+        let wrote = near.writes.desk().write(key, value, access);
         near.shelf.tally.count(match wrote {
             Wrote::Here => Counted::InMemory,
             Wrote::Through => Counted::Through,
@@ -165,11 +221,10 @@ impl NearCache {
             Wrote::Here => Ok(()),
             Wrote::Through => {
                 near.keeper.unpark();
-                ask(Op::new(CachePut { call, version, ttl_ms: 0, expect, key, value })).map(drop)
+                send(false).map(drop)
             }
             Wrote::Claims => {
-                let agent = near.shelf.with(|copies| copies.agent());
-                let answer = ask(Op::new(CacheOwn { call, agent, version, expect, key, value }));
+                let answer = send(true);
                 near.on_answer(
                     key,
                     match answer {
@@ -185,6 +240,35 @@ impl NearCache {
 }
 
 impl Near {
+    /// Writes a line in the cluster, and gives the answer's token.
+    fn send_write(
+        &self,
+        (key, value): (&[u8], &[u8]),
+        expect: Expect,
+        access: Access,
+        claims: bool,
+    ) -> Result<u64, Error> {
+        let (call, (expect, version)) = (Call::NONE, expect.wire());
+        let agent = self.shelf.with(|copies| copies.agent());
+        let ask = |op| self.shared.write_near(op, PATIENCE, token).wait();
+        if access == Access::Update {
+            let (claims, is_older) = (claims.into(), &self.writes.is_cluster_older);
+            let op = Op::new(CacheUpdate { call, agent, version, expect, claims, key, value });
+            let answer =
+                ask(if is_older.load(Ordering::Relaxed) { op.at_present_level() } else { op });
+            let code = answer.as_ref().err().and_then(Error::code);
+            let is_unknown = matches!(code, Some(Code::LevelTooLow | Code::UnknownKind));
+            is_older.store(is_unknown, Ordering::Relaxed);
+            if !is_unknown {
+                return answer;
+            }
+        }
+        ask(match claims {
+            true => Op::new(CacheOwn { call, agent, version, expect, key, value }),
+            false => Op::new(CachePut { call, version, ttl_ms: 0, expect, key, value }),
+        })
+    }
+
     pub(super) fn flush(&self) -> Result<(), Lost> {
         // What is owned is the parent's.
         if self.shelf.is_forked() {
@@ -232,7 +316,7 @@ impl Writes {
             waiting: 0,
             is_closing: false,
         };
-        Writes { desk: Mutex::new(desk), changed: Condvar::new() }
+        Writes { desk: Mutex::new(desk), changed: Condvar::new(), is_cluster_older: false.into() }
     }
 
     /// Whatever a shard names of the lines that are owned here is to be given up.
@@ -289,9 +373,10 @@ impl Desk {
     }
 
     /// Writes a line here, if it can be written back.
-    fn write(&mut self, key: &[u8], value: &Bytes) -> Wrote {
+    fn write(&mut self, key: &[u8], value: &Bytes, access: Access) -> Wrote {
         match self.is_closing || value.len() > VALUE_BYTES_MAX {
             true => Wrote::Through,
+            false if access == Access::Update => self.owned.update(Moment::now(), key, value),
             false => self.owned.write(Moment::now(), key, value),
         }
     }
@@ -299,14 +384,6 @@ impl Desk {
     /// Whose turn it is.
     fn writer(&self, key: &[u8]) -> Option<u64> {
         self.turns.get(key)?.front().copied()
-    }
-
-    /// Reads a line that is owned.
-    fn line(&self, key: &[u8], tally: &Tally) -> Option<Line> {
-        let (version, value) = self.owned.get(Moment::now(), key)?;
-        let is_clean = self.owned.state(key) == State::Exclusive;
-        tally.count(if is_clean { Counted::Exclusive } else { Counted::Modified });
-        Some(Line { version, value: value.clone() })
     }
 }
 
