@@ -2,17 +2,18 @@
 
 use crate::cache::invalid;
 use crate::call::{Given, Op};
+use crate::error::Error;
 use crate::handle::Handle;
 use crate::several::Several;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use wire::Call;
 use wire::limits::{LEASE_MS_MAX, LINE_TTL_MS_MAX};
-use wire::message::CacheNamespaces;
-pub use wire::message::{Eviction, Sharing};
+use wire::message::{CacheNamespaces, CacheNeverEvicting};
+pub use wire::message::{Eviction, OnFull, Sharing};
 pub use wire::namespaces::Policy;
 use wire::namespaces::{Row, read_rows};
+use wire::{Call, Code};
 
 /// Sets and lists policies. Made by [`Cache::namespaces`](crate::Cache::namespaces). Needs feature level 11.
 ///
@@ -51,12 +52,40 @@ impl Namespaces {
         Namespaces { handle }
     }
 
-    /// Sets a namespace's policy, in one shard after the other. [`Policy::DEFAULT`] takes it away. It holds for lines as they are
-    /// written from then on. After a failure some shards may have it and others not: set it again.
+    /// Sets a namespace's policy, in one shard after the other. [`Policy::DEFAULT`] takes it away. Its TTL is a default for later
+    /// writes. From feature level 14 on its budget also covers the keys that exist, and its [`OnFull`] stays as it is.
+    /// After a failure some shards may have it and others not: set it again.
     ///
     /// Fails with the code `BudgetUnfit` when the shards can't give its budget, and with `StateFull` beside 128 other namespaces.
     pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Several<()> {
-        let (handle, name) = (Arc::clone(&self.handle), namespace.as_ref().to_vec());
+        self.configure(namespace.as_ref(), policy, None)
+    }
+
+    /// As [`Namespaces::set`], and also sets what the namespace does when its budget is used up. Needs feature level 14.
+    ///
+    /// With [`OnFull::Refuse`] none of its keys is ever evicted, and a write that would grow it past its budget fails with the code
+    /// `StateFull`. That needs a budget.
+    ///
+    /// ```no_run
+    /// use client::namespaces::{OnFull, Policy};
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+    /// let policy = Policy { bytes_max: 4 << 20, ..Policy::DEFAULT };
+    /// client.cache().namespaces().set_with("counters", policy, OnFull::Refuse).wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn set_with(
+        &self,
+        namespace: impl AsRef<[u8]>,
+        policy: Policy,
+        on_full: OnFull,
+    ) -> Several<()> {
+        self.configure(namespace.as_ref(), policy, Some(on_full))
+    }
+
+    fn configure(&self, name: &[u8], policy: Policy, on_full: Option<OnFull>) -> Several<()> {
+        let (handle, name) = (Arc::clone(&self.handle), name.to_vec());
         Several::new(async move {
             if name.contains(&b'/') {
                 let what = "a namespace is what stands before a key's first /: leave that out";
@@ -67,7 +96,10 @@ impl Namespaces {
                 return Err(invalid("configure namespace", &name, what.into()));
             }
             for shard in 0..handle.shards() {
-                let op = Op::new(policy.request(Call::NONE, &name));
+                let op = match on_full {
+                    Some(on_full) => Op::new(policy.request_with(on_full, Call::NONE, &name)),
+                    None => Op::new(policy.request(Call::NONE, &name)),
+                };
                 handle
                     .call_shard(op, shard, Duration::ZERO, |_, outcome| outcome.map(drop))
                     .await?;
@@ -78,24 +110,47 @@ impl Namespaces {
 
     /// All that have a policy, by name.
     pub fn list(&self) -> Several<Vec<Namespace>> {
+        let op = Op::new(CacheNamespaces { reserved: 0 });
+        Several::new(list(Arc::clone(&self.handle), op))
+    }
+
+    /// The same, each with what it does when it is full. [`OnFull::Refuse`] is reported if any shard has it, and the other shards count as
+    /// apart.
+    pub fn list_with_on_full(&self) -> Several<Vec<(Namespace, OnFull)>> {
         let handle = Arc::clone(&self.handle);
         Several::new(async move {
-            let (mut all, shards) = (BTreeMap::new(), handle.shards());
-            for shard in 0..shards {
-                let op = Op::new(CacheNamespaces { reserved: 0 });
-                let given = handle.call_shard(op, shard, Duration::ZERO, |_, it| Ok(it?.given));
-                let Given::Rows { rows, .. } = given.await? else {
-                    unreachable!("a list is answered with rows")
+            let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
+            let never = match list(handle, Op::new(CacheNeverEvicting { reserved: 0 })).await {
+                // A node that does not know the request keeps the cluster below the level.
+                Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
+                never => never?,
+            };
+            let with_on_full =
+                |it: Namespace| match never.iter().find(|never| never.name == it.name) {
+                    Some(never) => {
+                        let shards_apart = it.shards_apart.max(never.shards_apart);
+                        (Namespace { shards_apart, ..it }, OnFull::Refuse)
+                    }
+                    None => (it, OnFull::Evict),
                 };
-                for row in read_rows(&rows).expect("the core has read them") {
-                    all.entry(row.name.to_vec())
-                        .or_insert_with(|| Namespace::of(&row, shards))
-                        .add(&row);
-                }
-            }
-            Ok(all.into_values().collect())
+            Ok(all.into_iter().map(with_on_full).collect())
         })
     }
+}
+
+/// Asks each shard for namespaces, and sums them.
+async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Namespace>, Error> {
+    let (mut all, shards) = (BTreeMap::new(), handle.shards());
+    for shard in 0..shards {
+        let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.given));
+        let Given::Rows { rows, .. } = given.await? else {
+            unreachable!("a list is answered with rows")
+        };
+        for row in read_rows(&rows).expect("the core has read them") {
+            all.entry(row.name.to_vec()).or_insert_with(|| Namespace::of(&row, shards)).add(&row);
+        }
+    }
+    Ok(all.into_values().collect())
 }
 
 impl Namespace {

@@ -2,10 +2,11 @@
 
 use crate::common::{program, servers, three_nodes};
 use crate::near::keep;
-use client::Client;
+use client::{Client, Code};
 use harness::cluster::{Cluster, ClusterConfig};
 use serde_json::Value;
 use std::process::Command;
+use std::time::Instant;
 
 #[test]
 fn the_tool_reads_explains_and_checks_the_cache() {
@@ -19,6 +20,7 @@ fn the_tool_reads_explains_and_checks_the_cache() {
     let rounds = tool.json("check --count 5 --every 50ms");
     assert!(rounds.len() == 5 && rounds.iter().all(|it| it["reads"] == 30), "{rounds:?}");
     assert!(rounds.iter().any(|it| it["copies"] != 0), "{rounds:?}");
+    a_namespace_that_never_evicts_keeps_its_older_keys_and_refuses_new_ones(&tool, &client);
     client.close();
     cluster.stop().expect("the nodes stop");
 }
@@ -31,6 +33,29 @@ fn a_policy_changes_only_in_what_is_named(tool: &Tool) {
     tool.text("namespace set back --ttl 40d", 2);
     tool.text("namespace set back/ --ttl 1m", 2);
     assert!(tool.text("namespace ls", 0).starts_with(set.trim_end()));
+}
+
+fn a_namespace_that_never_evicts_keeps_its_older_keys_and_refuses_new_ones(
+    tool: &Tool,
+    client: &Client,
+) {
+    let cache = client.cache();
+    (0..3).for_each(|it| {
+        assert_eq!(cache.increment(format!("kept/{{k}}{it}"), 1, None).wait(), Ok(1))
+    });
+    tool.text("namespace set kept --eviction never", 1);
+    let set = tool.text("namespace set kept --eviction never --budget 300", 0);
+    assert_eq!(set, "kept: write-through, no eviction within 300 bytes a shard\n");
+    assert_eq!(tool.json("namespace set kept --sharing uncopied")[0]["eviction"], "never");
+    let begun = Instant::now();
+    while tool.json("namespace ls")[1]["bytes"] != 336 {
+        assert!(begun.elapsed().as_secs() < 20, "the budget does not cover the older keys");
+    }
+    let refused = cache.put("kept/{k}3", "1").wait().expect_err("it is full");
+    assert_eq!(refused.code(), Some(Code::StateFull));
+    assert_eq!(cache.increment("kept/{k}0", 1, None).wait(), Ok(2));
+    assert_eq!(tool.json("namespace set kept --eviction lru")[0]["eviction"], "lru");
+    cache.put("kept/{k}3", "1").wait().expect("it evicts again");
 }
 
 fn lines_are_appended_to_and_read_together(tool: &Tool) {

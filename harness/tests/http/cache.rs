@@ -10,6 +10,18 @@ pub fn keeps_its_promises(any: &Balancer) {
     a_node_s_copy_is_never_older_than_a_write_at_another(any);
     a_watch_tells_each_change_in_order(any);
     a_scan_gives_every_line_over_its_pages(any);
+    a_full_namespace_that_never_evicts_refuses_writes(any);
+}
+
+fn a_full_namespace_that_never_evicts_refuses_writes(any: &Balancer) {
+    let set = "PUT /v1/cache/-/namespaces/kept\nContent-Type: application/json";
+    any.fails(422, "budget-unfit", set, r#"{"eviction": "never"}"#);
+    any.is(200, set, r#"{"eviction": "never", "budget_bytes": "200"}"#);
+    assert_eq!(any.is(200, set, r#"{"ttl": "1h"}"#).text("/eviction"), "never");
+    any.is(200, "PUT /v1/cache/kept%2F%7Bk%7D1", "x");
+    any.fails(429, "state-full", "PUT /v1/cache/kept%2F%7Bk%7D2", "x");
+    let all = any.is(200, "GET /v1/cache/-/namespaces", "");
+    assert_eq!(all.text("/namespaces/0/policy/eviction"), "never");
 }
 
 fn a_version_is_an_etag_and_a_stale_one_writes_nothing(any: &Balancer) {

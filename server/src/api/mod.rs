@@ -23,6 +23,7 @@ mod sessions;
 mod locks;
 mod queues;
 mod cache;
+mod namespaces;
 mod cluster;
 pub mod events;
 
@@ -65,6 +66,7 @@ impl Api {
             sessions::routes(),
             queues::routes(),
             cache::routes(),
+            namespaces::routes(),
             cluster::routes(),
         ];
         let (reference, bodies_bytes, events, backups) = Default::default();

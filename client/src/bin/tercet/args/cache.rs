@@ -4,15 +4,15 @@ use super::duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args as Group, Subcommand, value_parser};
 use client::lines::Position;
-use client::namespaces::{Eviction, Sharing};
+use client::namespaces::{Eviction, OnFull, Sharing};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// The words for [`Sharing`], by its numbers.
 pub const SHARINGS: [&str; 3] = ["write-through", "write-back", "uncopied"];
-/// The words for [`Eviction`], by its numbers.
-pub const EVICTIONS: [&str; 2] = ["s3fifo", "lru"];
+/// The words for [`Eviction`], by its numbers, and that for none.
+pub const EVICTIONS: [&str; 3] = ["s3fifo", "lru", "never"];
 
 #[derive(Subcommand, Debug)]
 pub enum Cache {
@@ -170,10 +170,12 @@ pub enum Cache {
 pub enum Namespace {
     /// Change a namespace's policy; what is not named stays as it is
     ///
-    /// It holds for lines as they are written from then on. After a failure some shards may have it and others not: run it again.
+    /// The budget and the eviction policy also cover existing keys; the TTL is a default for later writes.
+    /// After a failure some shards may have it and others not: run it again.
     #[command(
         after_help = "Examples:\n  tercet cache namespace set visits --sharing write-back\n  \
-        tercet cache namespace set pages --ttl 1h --jitter 5m --budget 16MiB --eviction lru"
+        tercet cache namespace set pages --ttl 1h --jitter 5m --budget 16MiB --eviction lru\n  \
+        tercet cache namespace set counters --budget 4MiB --eviction never"
     )]
     Set {
         /// The namespace, without a /
@@ -200,9 +202,9 @@ pub struct PolicyChange {
     /// What its lines may take in each shard, such as 16MiB; a budget can be changed, but not taken away
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub budget: Option<u64>,
-    /// Which lines go when that budget runs out
-    #[arg(long, value_parser = choice(&EVICTIONS, Eviction::from_number))]
-    pub eviction: Option<Eviction>,
+    /// Which keys are evicted when that budget is used up; with never, writes that would grow the namespace are refused
+    #[arg(long, value_parser = choice(&EVICTIONS, eviction))]
+    pub eviction: Option<(Eviction, OnFull)>,
 }
 
 #[derive(Group, Debug)]
@@ -224,6 +226,12 @@ impl Rounds {
             last = Instant::now();
         })
     }
+}
+
+/// The meaning of one of [`EVICTIONS`].
+fn eviction(number: u8) -> Option<(Eviction, OnFull)> {
+    let evicts = Eviction::from_number(number).map(|eviction| (eviction, OnFull::Evict));
+    evicts.or(Some((Eviction::S3Fifo, OnFull::Refuse)))
 }
 
 pub fn choice<T: Clone + Send + Sync + 'static>(

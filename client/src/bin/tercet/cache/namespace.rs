@@ -3,7 +3,7 @@
 use crate::Done;
 use crate::args::{self, Common, EVICTIONS, PolicyChange, SHARINGS};
 use crate::output::{Output, name};
-use client::namespaces::{Namespace, Policy};
+use client::namespaces::{Namespace, OnFull, Policy};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -11,14 +11,22 @@ use std::time::Duration;
 
 pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> Done {
     let client = common.connect()?;
-    let all = client.cache().namespaces().list().wait()?;
+    let namespaces = client.cache().namespaces();
+    let all = namespaces.list_with_on_full().wait()?;
     let rows = match command {
         args::Namespace::Ls => all.iter().map(listed).collect(),
         args::Namespace::Set { name, change } => {
-            let before = all.iter().find(|it| it.name == name.as_bytes());
-            let policy = changed(before.map_or(Policy::DEFAULT, |it| it.policy), &change);
-            client.cache().namespaces().set(name.as_bytes(), policy).wait()?;
-            vec![shown(name.as_bytes(), policy)]
+            let before = all.iter().find(|(it, _)| it.name == name.as_bytes());
+            let (policy, was) =
+                before.map_or((Policy::DEFAULT, OnFull::Evict), |(it, was)| (it.policy, *was));
+            let (policy, on_full) =
+                (changed(policy, &change), change.eviction.map_or(was, |it| it.1));
+            match (was, on_full) {
+                // This works below feature level 14 too.
+                (OnFull::Evict, OnFull::Evict) => namespaces.set(name.as_bytes(), policy).wait()?,
+                _ => namespaces.set_with(name.as_bytes(), policy, on_full).wait()?,
+            }
+            vec![shown(name.as_bytes(), policy, on_full)]
         }
     };
     client.close();
@@ -26,9 +34,9 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(namespace: &Namespace) -> (Value, String) {
+fn listed((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
     let &Namespace { policy, shards_apart, bytes, hits, misses, .. } = namespace;
-    let (mut document, mut text) = shown(&namespace.name, policy);
+    let (mut document, mut text) = shown(&namespace.name, policy, *on_full);
     (document["hits"], document["misses"]) = (json!(hits), json!(misses));
     (document["bytes"], document["shards_apart"]) = (json!(bytes), json!(shards_apart));
     if policy.bytes_max > 0 {
@@ -46,13 +54,17 @@ fn changed(before: Policy, change: &PolicyChange) -> Policy {
         ttl_ms: change.ttl.unwrap_or(before.ttl_ms),
         jitter_ms: change.jitter.unwrap_or(before.jitter_ms),
         sharing: change.sharing.unwrap_or(before.sharing),
-        eviction: change.eviction.unwrap_or(before.eviction),
+        eviction: change.eviction.map_or(before.eviction, |it| it.0),
     }
 }
 
-fn shown(namespace: &[u8], policy: Policy) -> (Value, String) {
+fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
     let sharing = SHARINGS[usize::from(policy.sharing.number())];
-    let eviction = EVICTIONS[usize::from(policy.eviction.number())];
+    let [.., never] = EVICTIONS;
+    let eviction = match on_full {
+        OnFull::Evict => EVICTIONS[usize::from(policy.eviction.number())],
+        OnFull::Refuse => never,
+    };
     let document = json!({
         "namespace": name(namespace),
         "sharing": sharing,
@@ -66,6 +78,7 @@ fn shown(namespace: &[u8], policy: Policy) -> (Value, String) {
         text.extend((ms > 0).then(|| format!(", {what} {:?}", Duration::from_millis(ms.into()))));
     }
     if policy.bytes_max > 0 {
+        let eviction = if on_full == OnFull::Refuse { "no eviction" } else { eviction };
         text += &format!(", {eviction} within {} bytes a shard", policy.bytes_max);
     }
     (document, text)

@@ -1,0 +1,152 @@
+//! The policies of the cache's namespaces.
+
+use super::Problem;
+use super::route::{Ask, Document, Json, Plain, Route};
+use super::values::{Decimal, Name, Prefix, Span, choice, millis};
+use client::namespaces::{self, OnFull};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::time::Duration;
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new(
+            "GET /v1/cache/-/namespaces",
+            "list_namespaces",
+            "Lists the cache namespaces that have a policy. A key's namespace is the part before \
+             its first /.",
+            list,
+        ),
+        Route::new(
+            "PUT /v1/cache/-/namespaces/{namespace}",
+            "configure_namespace",
+            "Changes the policy of a cache namespace. Omitted members keep their values. After a \
+             failure some shards may have the new policy: send it again.",
+            configure,
+        ),
+    ]
+}
+
+choice!(Sharing = namespaces::Sharing { WriteThrough, WriteBack, Uncopied });
+
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum Eviction {
+    S3Fifo,
+    Lru,
+    Never,
+}
+
+/// The policy of a cache namespace.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = json!({ "budget_bytes": "65536", "eviction": "never" }))]
+struct NamespacePolicy {
+    /// What near caches may do: keep copies, also own the keys that they write, or neither.
+    sharing: Option<Sharing>,
+    /// The TTL of a key that is written without one; 0: none.
+    ttl: Option<Span>,
+    /// The most that is added to that TTL at random.
+    jitter: Option<Span>,
+    /// The bytes that its keys may take in each shard; 0: they share the common budget. A budget can be changed, but not removed.
+    budget_bytes: Option<Decimal>,
+    /// Which keys are evicted when the budget is used up. With `never`, writes that would grow the namespace are refused. `lru` and `never` need a budget.
+    eviction: Option<Eviction>,
+}
+
+impl Document for NamespacePolicy {}
+
+impl NamespacePolicy {
+    fn of(policy: namespaces::Policy, on_full: OnFull) -> NamespacePolicy {
+        let span = |ms: u32| Some(Span(Duration::from_millis(ms.into())));
+        NamespacePolicy {
+            sharing: Some(policy.sharing.into()),
+            ttl: span(policy.ttl_ms),
+            jitter: span(policy.jitter_ms),
+            budget_bytes: Some(Decimal(policy.bytes_max)),
+            eviction: Some(match (on_full, policy.eviction) {
+                (OnFull::Refuse, _) => Eviction::Never,
+                (OnFull::Evict, namespaces::Eviction::S3Fifo) => Eviction::S3Fifo,
+                (OnFull::Evict, namespaces::Eviction::Lru) => Eviction::Lru,
+            }),
+        }
+    }
+
+    /// A policy with the members that are given here.
+    fn apply(self, before: namespaces::Policy, was: OnFull) -> (namespaces::Policy, OnFull) {
+        // What does not fit is out of the policy's range too.
+        let ms = |span: Span| u32::try_from(millis(span.0)).unwrap_or(u32::MAX);
+        let (eviction, on_full) = match self.eviction {
+            None => (before.eviction, was),
+            Some(Eviction::S3Fifo) => (namespaces::Eviction::S3Fifo, OnFull::Evict),
+            Some(Eviction::Lru) => (namespaces::Eviction::Lru, OnFull::Evict),
+            Some(Eviction::Never) => (namespaces::Eviction::S3Fifo, OnFull::Refuse),
+        };
+        let policy = namespaces::Policy {
+            bytes_max: self.budget_bytes.map_or(before.bytes_max, |it| it.0),
+            ttl_ms: self.ttl.map_or(before.ttl_ms, ms),
+            jitter_ms: self.jitter.map_or(before.jitter_ms, ms),
+            sharing: self.sharing.map_or(before.sharing, Into::into),
+            eviction,
+        };
+        (policy, on_full)
+    }
+}
+
+/// A cache namespace, summed over the shards.
+#[derive(Serialize, JsonSchema)]
+struct Namespace {
+    namespace: Prefix,
+    policy: NamespacePolicy,
+    /// The bytes in use of its budgets.
+    bytes: u64,
+    /// The number of shards with another policy. If it is not 0, set the policy again.
+    shards_apart: u32,
+}
+
+/// The cache namespaces that have a policy.
+#[derive(Serialize, JsonSchema)]
+struct Namespaces {
+    namespaces: Vec<Namespace>,
+}
+
+impl Document for Namespaces {}
+
+async fn list(ask: Ask, _: Plain, (): ()) -> Result<Namespaces, Problem> {
+    let all = ask.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
+    let listed = all.into_iter().map(|(it, on_full)| Namespace {
+        namespace: Prefix::of(&it.name),
+        policy: NamespacePolicy::of(it.policy, on_full),
+        bytes: it.bytes,
+        shards_apart: it.shards_apart,
+    });
+    Ok(Namespaces { namespaces: listed.collect() })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Which {
+    /// The namespace, without a /.
+    #[schemars(example = &"counters")]
+    namespace: Name,
+}
+
+async fn configure(
+    ask: Ask,
+    Which { namespace }: Which,
+    Json(change): Json<NamespacePolicy>,
+) -> Result<NamespacePolicy, Problem> {
+    let namespaces = ask.gateway.client().await?.cache().namespaces();
+    let all = namespaces.list_with_on_full().await?;
+    let before = all.into_iter().find(|(it, _)| it.name == namespace.0);
+    let (before, was) =
+        before.map_or((namespaces::Policy::DEFAULT, OnFull::Evict), |(it, was)| (it.policy, was));
+    let (policy, on_full) = change.apply(before, was);
+    match (was, on_full) {
+        // This works below feature level 14 too.
+        (OnFull::Evict, OnFull::Evict) => namespaces.set(&namespace.0, policy).await?,
+        _ => namespaces.set_with(&namespace.0, policy, on_full).await?,
+    }
+    Ok(NamespacePolicy::of(policy, on_full))
+}
