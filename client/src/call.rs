@@ -239,6 +239,7 @@ impl Ask for Errand {
             (
                 Request::Lock(
                     LockRequest::LockAcquireFor(LockAcquireFor { name, .. })
+                    | LockRequest::LockAcquire(message::LockAcquire { name, .. })
                     | LockRequest::LockResume(LockResume { name, .. })
                     | LockRequest::LockConvert(LockConvert { name, .. }),
                 ),

@@ -7,9 +7,10 @@ use crate::core::{CallId, Marks, Phase, Resume, SessionId, SessionKey, Settings,
 use crate::error::Error;
 use crate::inner::{Inner, Left, SESSION, SESSIONS, Todo};
 use crate::limits::{DIALS_END_MAX, DROP_LINGER, THREADS_END_MAX};
+use crate::lock::WaitQueues;
 use crate::near::Near;
 use crate::notice::{Held, News};
-use crate::pending::{Outcome, Pending, Slot};
+use crate::pending::{Next, Outcome, Pending, Slot};
 use crate::{Client, connection};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -176,6 +177,7 @@ pub(crate) struct Handle {
     marks: Mutex<Marks>,
     /// What they own is written back before the client closes.
     near_caches: Mutex<Vec<Weak<Near>>>,
+    pub wait_queues: WaitQueues,
 }
 
 impl Drop for Handle {
@@ -223,8 +225,8 @@ impl Shared {
 
 impl Handle {
     fn new(shared: Arc<Shared>, session: SessionKey, host: Option<Arc<Handle>>) -> Arc<Handle> {
-        let (marks, near_caches) = Default::default();
-        Arc::new(Handle { shared, session, host, marks, near_caches })
+        let (marks, near_caches, wait_queues) = Default::default();
+        Arc::new(Handle { shared, session, host, marks, near_caches, wait_queues })
     }
 
     /// One whose calls are made in a session that the core hosts.
@@ -249,7 +251,17 @@ impl Handle {
         bound: Option<SessionId>,
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, None, wait, bound, finish)
+        self.submit(op, None, wait, bound, |handle, came| finish(handle, came).map(Next::Done))
+    }
+
+    /// As [`Handle::call`], but further calls may follow from the outcome.
+    pub fn call_then<T>(
+        self: &Arc<Handle>,
+        op: Op,
+        wait: Duration,
+        finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
+    ) -> Pending<T> {
+        self.submit(op, None, wait, None, finish)
     }
 
     /// Asks something of a shard that no name leads to. `wait` as in [`Handle::call`].
@@ -260,7 +272,7 @@ impl Handle {
         wait: Duration,
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, Some(shard), wait, None, finish)
+        self.submit(op, Some(shard), wait, None, |it, came| finish(it, came).map(Next::Done))
     }
 
     fn submit<T>(
@@ -269,7 +281,7 @@ impl Handle {
         shard: Option<u32>,
         wait: Duration,
         bound: Option<SessionId>,
-        finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
+        finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
     ) -> Pending<T> {
         if let Err(error) = check(&op) {
             return Pending::failed(error);
@@ -394,9 +406,9 @@ fn check(op: &Op) -> Result<(), Error> {
 /// Makes a client.
 pub(crate) fn start(config: Config) -> Pending<Client> {
     match launch(config) {
-        Ok((handle, ready)) => {
-            Pending::new(handle, ready, None, |handle, outcome| outcome.map(|_| Client { handle }))
-        }
+        Ok((handle, ready)) => Pending::new(handle, ready, None, |handle, outcome| {
+            outcome.map(|_| Next::Done(Client { handle }))
+        }),
         Err(error) => Pending::failed(error),
     }
 }

@@ -1,8 +1,10 @@
 //! Locks: shared or exclusive, with a fence.
 
 mod lease;
+mod plain;
 
 pub(crate) use self::lease::Grants;
+pub(crate) use self::plain::WaitQueues;
 
 use crate::call::{Answer, Given, Guard, Op};
 use crate::clock::{Moment, millis};
@@ -204,6 +206,10 @@ impl Lock {
             name: &name,
             note: note.as_bytes(),
         });
+        let is_plain = mode != Mode::Counted && hold_min_ms == 0 && ahead_max == u32::MAX;
+        if is_plain && stands_alone && !handle.is_guest() {
+            return plain::Plain { name, mode, wait, lease }.acquire(&handle, op);
+        }
         handle.call(op, wait, None, move |handle, outcome| {
             Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)).among(grants))
         })
@@ -286,6 +292,8 @@ pub struct LockGuard {
     grants: Option<Arc<Grants>>,
     /// Its conversion that is under way, if other guards can be of the same grant.
     converting: Option<Arc<OnceLock<CallId>>>,
+    /// Below feature level 6: its place in the client's own wait queue. It is dropped after the release was sent.
+    place: Option<Arc<plain::Place>>,
 }
 
 impl LockGuard {
@@ -312,6 +320,7 @@ impl LockGuard {
             back: Some(back),
             grants: None,
             converting: None,
+            place: None,
         }
     }
 
@@ -444,6 +453,9 @@ impl LockGuard {
             return Pending::failed(Error::Invalid { subject, what });
         }
         let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
+        if let Some(place) = &self.place {
+            place.make_exclusive();
+        }
         let op = Op::new(LockConvert { call, fence, wait_ms, mode, name });
         let (handle, bound) = (Arc::clone(&self.handle), Some(self.held.tenure.life.id));
         let converting = (!self.stands_alone).then(Arc::<OnceLock<CallId>>::default);

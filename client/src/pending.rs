@@ -110,7 +110,13 @@ fn take(stage: &mut Stage) -> Outcome {
 }
 
 type FinishNews<T> = Box<dyn FnOnce(Outcome) -> Result<T, Error> + Send>;
-type Finish<T> = Box<dyn FnOnce(Arc<Handle>, Outcome) -> Result<T, Error> + Send>;
+type Finish<T> = Box<dyn FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send>;
+
+/// What follows from a call's outcome: the result, or further calls.
+pub(crate) enum Next<T> {
+    Done(T),
+    Steps(Several<T>),
+}
 
 /// A call that is under way. It was sent, or will be, whether or not anybody looks at this.
 ///
@@ -149,7 +155,7 @@ impl<T> Pending<T> {
         handle: Arc<Handle>,
         slot: Arc<Slot>,
         call: Option<CallId>,
-        finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<T, Error> + Send + 'static,
+        finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
     ) -> Pending<T> {
         Pending { stage: Some(Under::Way { handle, slot, call, finish: Box::new(finish) }) }
     }
@@ -189,7 +195,10 @@ impl<T> Pending<T> {
             Under::Steps(steps) => steps.wait(),
             Under::Way { handle, slot, finish, .. } => {
                 let outcome = slot.wait();
-                finish(handle, outcome)
+                match finish(handle, outcome)? {
+                    Next::Done(result) => Ok(result),
+                    Next::Steps(steps) => steps.wait(),
+                }
             }
             Under::News { slot, finish, .. } => finish(slot.wait()),
         }
@@ -214,9 +223,13 @@ impl<T> Future for Pending<T> {
         };
         match (self.stage.take().expect("it was there a moment ago"), outcome) {
             (Under::Failed(error), _) => Poll::Ready(Err(error)),
-            (Under::Way { handle, finish, .. }, Some(outcome)) => {
-                Poll::Ready(finish(handle, outcome))
-            }
+            (Under::Way { handle, finish, .. }, Some(outcome)) => match finish(handle, outcome)? {
+                Next::Done(result) => Poll::Ready(Ok(result)),
+                Next::Steps(steps) => {
+                    self.stage = Some(Under::Steps(steps));
+                    self.poll(context)
+                }
+            },
             (Under::News { finish, .. }, Some(outcome)) => Poll::Ready(finish(outcome)),
             (Under::Way { .. } | Under::News { .. }, None) | (Under::Steps(_), _) => {
                 unreachable!("a call under way is ready with an outcome")

@@ -4,7 +4,7 @@ import importlib.util
 import socket
 from typing import Any
 
-from compat.tools.nodes import ROOT, Build, wait_for
+from compat.tools.nodes import ROOT, TIMEOUT, Build, wait_for
 
 _spec = importlib.util.spec_from_file_location("raw_client", ROOT / "docs/examples/raw_client.py")
 assert _spec and _spec.loader
@@ -18,15 +18,19 @@ LEVEL_TOO_LOW = 16
 
 
 class Session:
-    """The session named `label`, on a cluster of one node. Its calls are numbered from `sequence` on."""
+    """The session named `label`, on a cluster of one node."""
 
-    def __init__(self, build: Build, label: str, sequence: int = 1) -> None:
+    def __init__(self, build: Build, label: str, sequence: int = 1, version: int = 2) -> None:
+        """Its calls are numbered from `sequence` on, and it speaks `version` of the protocol."""
         self.id = label.encode().ljust(16, b".")
         self.sequence = sequence
         self.client = raw.Client(build.servers[0])
         self.connection = self.client.connect(build.servers[0], 0)
-        self.connection.socket.settimeout(60)
-        build.cleanup.callback(socket.socket.close, self.connection.socket)
+        # The raw client has greeted with its own version, so the connection is made again.
+        peer = self.connection.socket.getpeername()
+        self.connection.socket.close()
+        self.connection.socket = build.cleanup.enter_context(socket.create_connection(peer, TIMEOUT))
+        self.connection.ask("Hello", **self.numbered("Hello", "compat", {"version_min": 1, "version_max": version}))
 
     def shard(self, name: bytes) -> int:
         return int(raw.shard_of(name, self.client.shards))
