@@ -43,7 +43,7 @@ pub mod kind {
     /// Mail of another group, which is taken here: u32 group, u64 number of the first, then each as u32 length and so
     /// many bytes. It takes a client's room: others decide how much of it there is.
     pub const MAIL: Kind = Kind(0x7f00);
-    /// Writes mail: u32 group that it is for, then the mail. No service does it yet; tests do.
+    /// Writes mail: u32 group that it is for, then the mail. Only tests propose it.
     #[cfg(any(test, feature = "simulator"))]
     pub const MAIL_WRITE: Kind = Kind(0x7f01);
     /// Ends a wait of a circle that goes over several shards: [`Deadlock`](crate::machine::Deadlock). It takes a client's
@@ -68,6 +68,8 @@ pub mod kind {
     pub const OUTAGE: Kind = Kind(0x800a);
     /// Removes messages whose page no replica can read: [`PageLoss`](crate::machine::PageLoss).
     pub const PAGE_LOST: Kind = Kind(0x800d);
+    /// Topics write the mail that is due: u32 number of the cluster's shards.
+    pub const TOPICS: Kind = Kind(0x800b);
     /// A node of the cluster, in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
     /// The cluster's birth, in the meta group.

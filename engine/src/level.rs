@@ -192,6 +192,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::MAIL | kind::MAIL_TAKEN => Level::OUTBOX,
         kind::DEADLOCK => Level::LOCKS,
         kind::COPIES => Level::COPIES,
+        kind::TOPICS => Level::INCARNATIONS,
         kind::EVICT => Level::CHOSEN,
         kind::ADOPT => Level::EVICTION,
         kind::QUEUE_ROOM | kind::STRIKE => Level::TOPICS,

@@ -169,8 +169,22 @@ pub const LOCK_BUSY_SHOWN_MAX: usize = 32;
 pub const LOCK_DEADLOCKS_NOTED_MAX: usize = 16;
 /// Locks that were taken away by force, as many as a group notes: the last.
 pub const LOCK_TAKEN_NOTED_MAX: usize = 64;
-/// Queues in one group.
+/// Plain queues in one group. Below feature level 14 each partition counts as three.
 pub const QUEUES_MAX: usize = 100_000;
+/// Partitions of topics in one group.
+pub const SHARD_PARTITIONS_MAX: usize = 200_000;
+/// Creations, growths and deletions of topics that one group coordinates at a time.
+pub const TOPIC_CHANGES_MAX: usize = 256;
+/// How long such a change waits for the next vote or for its caller's retry before it is aborted, in milliseconds.
+pub const TOPIC_CHANGE_MS_MAX: u32 = 3_000;
+/// How often a partition asks whether its topic still has it, in milliseconds.
+pub const TOPIC_INQUIRY_MS: u32 = 1_000;
+/// The same after the answer was no, while it has messages.
+pub const ORPHAN_INQUIRY_MS: u32 = 10_000;
+/// Topics and partitions whose mail one entry writes.
+pub const TOPICS_TENDED_MAX: usize = 256;
+/// Groups with dead letters that a read of a partition looks at. With more, its topic does not settle.
+pub const DEAD_GROUPS_LOOKED_MAX: usize = 4_096;
 /// What the messages of one group may take below [`Level::TOPICS`](crate::level::Level::TOPICS), overhead included, in bytes.
 pub const INLINE_BYTES_MAX: u64 = 2 << 30;
 /// Rows of queues that a group keeps to be used again.
@@ -271,6 +285,11 @@ const _: () = assert!(STAGED_BYTES_MAX > 2 * wire::limits::FRAME_BYTES_MAX);
 const _: () = assert!(LOG_KEPT_BYTES_MAX <= LOG_PINNED_BYTES_MAX);
 const _: () = assert!(VOTERS_MAX < MEMBERS_MAX);
 const _: () = assert!(MAIL_BYTES_MAX <= MAIL_BATCH_BYTES_MAX);
+// Half an outbox takes a mail of under 1 KiB to each partition of a topic.
+const _: () = assert!(wire::limits::PARTITIONS_MAX as usize <= MAIL_MAX / 2);
+const _: () = assert!((wire::limits::PARTITIONS_MAX as usize) << 10 <= MAIL_WAITING_BYTES_MAX / 2);
+// A repeated inquiry commits the change that the one before it started.
+const _: () = assert!(2 * TOPIC_INQUIRY_MS < TOPIC_CHANGE_MS_MAX);
 const _: () = assert!(MAIL_BATCH_BYTES_MAX + MAIL_BYTES_MAX <= ENTRY_PAYLOAD_BYTES_MAX);
 const _: () = assert!(MAIL_BATCH_BYTES_MAX + MAIL_BYTES_MAX <= PARCELS_TURN_BYTES_MAX);
 const _: () = assert!(PROBE_BYTES_MAX <= PARCELS_TURN_BYTES_MAX);

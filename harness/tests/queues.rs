@@ -50,6 +50,7 @@ fn topics_keep_their_promises_through_the_library_and_the_tool() {
             an_overflow_consumer_leaves_a_new_message_to_others_first,
             a_consumer_knows_that_its_session_is_over_before_another_has_its_message,
             a_delete_beside_a_producer_leaves_no_message_without_its_topic,
+            a_topic_leaves_a_queue_with_a_partition_s_name_alone,
             queue_tool::work_kills_all_of_a_command_whose_message_is_gone_and_fails,
             queue_tool::work_lets_its_command_finish_after_a_signal,
             a_replay_goes_on_behind_its_committed_position,
@@ -414,6 +415,26 @@ fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) 
         let left = client.topic("raced#5").stats().wait()?.total.ready;
         assert_eq!(client.topic("raced").stats().wait()?.total.ready, left);
     }
+    Ok(())
+}
+
+fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> Told {
+    let client = on.client();
+    let (topic, third) = (client.topic("build"), client.topic("build#3").as_it_is());
+    third.send("mine").wait()?;
+    let refused = topic.send("x").wait().expect_err("its partition 3 is taken");
+    assert!(refused.to_string().contains("the queue \"build#3\""), "{refused}");
+    assert_eq!(topic.policy().wait()?, None);
+    topic.create(FEW).wait()?;
+    assert_eq!(code(topic.grow(4).wait()), Some(Code::PolicyUnfit));
+    assert!(matches!(client.topic("build#1").delete().wait(), Err(Error::Invalid { .. })));
+    topic.delete().wait()?;
+    assert_eq!(third.stats().wait()?.total.ready, 1);
+    // Only the servers see a schedule.
+    let hourly = Schedule::every(Duration::from_secs(3_600), "x");
+    client.topic("build#1").as_it_is().schedule("tick", hourly).wait()?;
+    assert_eq!(code(topic.create(FEW).wait()), Some(Code::PolicyUnfit));
+    assert_eq!(topic.policy().wait()?, None);
     Ok(())
 }
 

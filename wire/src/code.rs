@@ -100,7 +100,7 @@ codes! {
     /// The queue is full.
     31 QueueFull "queue-full" "the queue is at its limit. Consume messages, then push again",
     /// No such message.
-    32 MessageUnknown "message-unknown" "the queue has no such message: it was acknowledged already",
+    32 MessageUnknown "message-unknown" "the queue no longer has this message: it became a dead letter, expired, was removed, or another delivery of it was acknowledged. Check the dead letters",
     /// Another delivery of the message is under way.
     33 StaleDelivery "stale-delivery" "the visibility timeout ran out and the message was delivered again. Its later delivery must be acknowledged",
     /// The lock was taken away from its holder.
@@ -148,7 +148,7 @@ codes! {
     /// The topic has another policy than the caller knows.
     82 TopicChanged "topic-changed" "the topic's policy was changed meanwhile, and nothing was done. Read it again",
     /// A policy that can't be.
-    83 PolicyUnfit "policy-unfit" "a field of the policy is out of its range, or there would be fewer partitions than before. Nothing was changed",
+    83 PolicyUnfit "policy-unfit" "a field of the policy is out of its range, there would be fewer partitions than before, or the name of a partition (NAME#1, NAME#2, ...) is too long or belongs to another queue. Nothing was changed",
     /// The topic still has something.
     84 TopicInUse "topic-in-use" "the topic still has messages or schedules. Stop its producers, and delete it again",
     /// The namespace is at its quota.

@@ -149,7 +149,7 @@ row::rows! {
         messages_max: u64,
         /// What their bodies take, in bytes.
         bytes_max: u64,
-        /// With so many dead letters nothing is delivered; at least 1.
+        /// With so many failed dead letters nothing is delivered, and only so many expired ones are kept; at least 1.
         dead_max: u64,
         /// Delivery pauses when more than so many in a hundred fail; 0 = never.
         breaker_percent: u8,

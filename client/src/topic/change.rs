@@ -104,6 +104,10 @@ impl Topic {
         let Selection { side, states, ref group, ref tag, id } = which;
         let (call, mut count) = (Call::NONE, 0_u64);
         for (partition, standing) in (0..).zip(self.stats().await?.partitions) {
+            // A topic that was created below level 14 may name a queue that is not its partition.
+            if partition > 0 && standing.partition != partition {
+                continue;
+            }
             let name = &self.partition(partition);
             let (mut from, to) = id.map_or((1, standing.mark), |it| (it.id, it.id));
             while which.reaches(partition) && (1..=to).contains(&from) {

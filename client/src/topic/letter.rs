@@ -199,7 +199,7 @@ impl Received {
         self.settle(Verdict::Reject)
     }
 
-    /// Ends or extends the delivery. After its visibility the code is `StaleDelivery`, or `MessageUnknown` once the message is gone.
+    /// Ends or extends the delivery. After its visibility the code is `StaleDelivery`, or `MessageUnknown` once the message is gone or a dead letter.
     pub fn settle(&self, verdict: Verdict) -> Pending<()> {
         self.topic.settle(self.id, self.delivery, verdict)
     }

@@ -1,15 +1,15 @@
 //! Topics: queues with a policy and partitions. docs/queues.md says what they promise, and shows how they are used.
 //!
 //! # How it works
-//! A shard knows partitions only. The client makes a topic of them: it picks a message's partition, receives from all, and carries
-//! the policy from partition 0 to the others. No thread does that. A [`Several`] goes on while it is waited for or awaited.
+//! The client picks a message's partition, and receives from all. Below feature level 14 it also carries the policy from partition 0
+//! to the others. No thread does that. A [`Several`] goes on while it is waited for or awaited.
 //!
 //! # Invariants
 //! - A partition adopts only a policy that was just read from partition 0, never one that was kept.
 //! - A message goes to another partition only after one said that it did not take it.
 //!
 //! # Left out
-//! - What is done to all partitions is not done at one moment. After any failure a part may be done: do it again.
+//! - Messages are not purged or changed in all partitions at one moment. After any failure a part may be done: do it again.
 
 mod policy;
 mod outgoing;

@@ -1,18 +1,22 @@
 //! A topic's policy: how it is read, remembered, changed, and spread over the partitions.
+//!
+//! The requests are the same at every feature level. Below level 14 they carry the policy to each partition and delete it there.
+//! From level 14 on the servers do that, and the same requests wait until they have.
 
-use super::{Page, Policy, Selection, Side, Standing, Topic, all, partly};
+use super::{Page, Policy, Quota, Selection, Side, Standing, Topic, all, partly};
 use crate::call::Op;
 use crate::clock::Moment;
 use crate::error::Error;
 use crate::limits::{POLICY_CHANGES_MAX, POLICY_READ_EVERY};
 use crate::pending::Pending;
 use crate::several::Several;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::{MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use wire::message::{QueueConfigure, QueueShow};
-use wire::queues::{Configuring, Row, Shown};
+use wire::queues::{Configuring, Row, Shown, partition};
 use wire::{Call, Code};
 
 /// A policy as it was read.
@@ -65,9 +69,13 @@ impl Topic {
     }
 
     /// Makes the topic. A plain queue of its name becomes its partition 0. If the topic is there with another policy, the code is `TopicChanged`.
+    /// If another queue has the name of a partition, such as `NAME#3`, the code is `PolicyUnfit`.
     pub fn create(&self, policy: Policy) -> Several<()> {
         let policy = Policy { settled: policy.partitions, ..policy };
         self.steps(|topic| async move {
+            if topic.read().await?.version == 0 {
+                topic.vet_names(1..policy.partitions).await?;
+            }
             let set = topic.set(Known { version: 0, policy }).await;
             if !is_outdated(&set) {
                 set.clone()?;
@@ -89,6 +97,7 @@ impl Topic {
                 let mut after = before;
                 change(&mut after.policy);
                 after.policy.settled = before.policy.settled;
+                topic.vet_names(before.policy.partitions..after.policy.partitions).await?;
                 let set = if after == before { Ok(()) } else { topic.set(after).await };
                 if !is_outdated(&set) {
                     set?;
@@ -99,7 +108,7 @@ impl Topic {
         })
     }
 
-    /// It has so many partitions from now on. With fewer than before the code is `PolicyUnfit`.
+    /// It has so many partitions from now on. With fewer than before, or if another queue has the name of a new one, the code is `PolicyUnfit`.
     pub fn grow(&self, partitions: u32) -> Several<Policy> {
         self.configure(move |policy| policy.partitions = partitions)
     }
@@ -118,6 +127,7 @@ impl Topic {
     /// After any failure messages and schedules may be gone.
     pub fn delete(&self) -> Several<()> {
         self.steps(|topic| async move {
+            topic.vet_no_partition().await?;
             for schedule in topic.schedules().await? {
                 topic.unschedule(schedule.label).await?;
             }
@@ -126,16 +136,66 @@ impl Topic {
             }
             let known = topic.read().await?;
             let delete = |partition| topic.order(partition, Configuring::Delete, known);
-            all((1..known.policy.partitions).map(delete)).await?;
+            let standings = topic.standings(known.policy.partitions).await?;
+            // Another topic may have the name of a partition.
+            let own =
+                (0..).zip(&standings).filter(|(at, it)| it.version == 0 || it.partition == *at);
+            let later: Vec<u32> = own.map(|(at, _)| at).filter(|at| *at > 0).collect();
+            all(later.iter().copied().map(delete)).await?;
             delete(0).await?;
             topic.memory().known = None;
-            // A producer may have made a partition again until now. What it sent there needs its topic.
-            let swept = all((1..known.policy.partitions).map(delete)).await;
+            // Below level 14 a producer may have made a partition again until now. What it sent there needs its topic.
+            let swept = all(later.iter().copied().map(delete)).await;
             if swept.is_err() {
                 topic.revive(known.policy).await?;
             }
             swept.map(drop)
         })
+    }
+
+    /// Refuses new partitions whose names are too long or belong to other queues. From level 14 on the servers check that too,
+    /// atomically, but do not say which name it is.
+    async fn vet_names(&self, added: Range<u32>) -> Result<(), Error> {
+        if added.is_empty() || added.end > wire::limits::PARTITIONS_MAX {
+            return Ok(());
+        }
+        if !wire::name::is_valid(&self.partition(added.end - 1)) {
+            let what = "its name leaves no room for a partition's number. Use a shorter name, or fewer partitions";
+            return Err(self.invalid("configure topic", what));
+        }
+        let pages = all(added.clone().map(|it| self.show(it, Shown::Standing, 0))).await?;
+        for (at, page) in added.zip(&pages) {
+            let Standing { version, partition, bytes, name, .. } = page.only()?;
+            if if version == 0 { bytes > 0 } else { partition != at } {
+                let (subject, node) = (self.subject("configure topic"), format!("partition {at}"));
+                let text = format!(
+                    "the queue \"{}\" has the name of this partition. Empty or delete that queue, or choose another name for the topic",
+                    name.escape_ascii()
+                );
+                return Err(Error::Refused {
+                    code: Code::PolicyUnfit,
+                    subject,
+                    node,
+                    text,
+                    detail: None,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to delete a partition of another topic by its own name.
+    async fn vet_no_partition(&self) -> Result<(), Error> {
+        let at = self.show(0, Shown::Standing, 0).await?.only::<Standing<'_>>()?.partition;
+        let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
+        if at > 0 && at < owner.read().await?.policy.partitions {
+            let owner = owner.name.escape_ascii();
+            let what = format!(
+                "it is partition {at} of the topic \"{owner}\". Delete that topic, or purge this partition"
+            );
+            return Err(self.invalid("delete topic", what));
+        }
+        Ok(())
     }
 
     /// Whether a plain queue has neither messages nor consumers that wait.
@@ -205,6 +265,10 @@ impl Topic {
         if known.version > 0 || !self.creates {
             return Ok(known);
         }
+        let quota: Quota = self.show(0, Shown::Quota, 0).await?.only()?;
+        if quota.creates {
+            self.vet_names(1..quota.policy.partitions).await?;
+        }
         self.order(0, Configuring::Open, known).await?;
         self.spread().await
     }
@@ -256,11 +320,6 @@ impl Topic {
     }
 
     async fn set(&self, known: Known) -> Result<(), Error> {
-        if !wire::name::is_valid(&self.partition(known.policy.partitions.saturating_sub(1))) {
-            return Err(
-                self.invalid("configure topic", "its name leaves no room for a partition's number")
-            );
-        }
         self.order(0, Configuring::Set, known).await
     }
 

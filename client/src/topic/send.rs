@@ -3,8 +3,9 @@
 use super::policy::Known;
 use super::{Fate, MessageId, Outgoing, Page, Topic, unreadable};
 use crate::call::Op;
+use crate::clock::Moment;
 use crate::error::Error;
-use crate::limits::POLICY_CHANGES_MAX;
+use crate::limits::{BACKOFF_MAX, POLICY_CHANGES_MAX};
 use crate::pending::Pending;
 use crate::several::Several;
 use std::collections::BTreeMap;
@@ -99,7 +100,7 @@ impl Topic {
 impl Sending {
     async fn run(&mut self, mut known: Known) -> Result<(), Error> {
         let turn = self.topic.next_turn();
-        for _ in 0..POLICY_CHANGES_MAX {
+        for tried in 0..POLICY_CHANGES_MAX {
             let (mut round, mut behind) = (Round::new(), Vec::new());
             for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
                 round.entry(self.messages[at].first(&known.policy, turn)).or_default().push(at);
@@ -109,6 +110,10 @@ impl Sending {
             }
             if self.results.iter().all(Option::is_some) {
                 return Ok(());
+            }
+            if tried > 1 {
+                // After a restore the servers may still be creating a partition.
+                self.topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
             }
             known = self.topic.repair(&behind).await?;
         }

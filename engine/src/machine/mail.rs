@@ -1,9 +1,12 @@
-//! What entries say about mail from group to group: some of it is taken, or was taken elsewhere. See
+//! What entries say about mail from group to group: some of it is written, is taken, or was taken elsewhere. See
 //! [`outbox`](super::outbox).
 
-use super::Machine;
+use super::queues::control::Control;
+use super::{Machine, Turn};
 use crate::ids::GroupId;
-use crate::limits::MAIL_BATCH_MAX;
+use crate::level::Level;
+use crate::limits::{MAIL_BATCH_MAX, TOPICS_TENDED_MAX};
+use crate::time::Elapsed;
 use wire::bytes::Reader;
 
 /// Mail that a machine took, for the simulator to look at.
@@ -22,7 +25,7 @@ pub struct Took {
 
 impl Machine {
     /// Takes the mail that an entry brings, as far as it is the next. Bytes that are no mail bring none.
-    pub(super) fn take_mail(&mut self, payload: &[u8]) {
+    pub(super) fn take_mail(&mut self, payload: &[u8], turn: &mut Turn<'_>) {
         let mut from = Reader::new(payload);
         let (Ok(group), Ok(first)) = (from.u32().map(GroupId), from.u64()) else { return };
         for nth in 0..MAIL_BATCH_MAX as u64 {
@@ -34,12 +37,41 @@ impl Machine {
             if !self.mails.take(group, number) {
                 continue;
             }
-            // What a kind of mail does comes with the service that writes it.
             #[cfg(any(test, feature = "simulator"))]
-            self.took.push(Took { from: group, number, before, mail: mail.into() });
-            #[cfg(not(any(test, feature = "simulator")))]
-            let _ = mail;
+            self.note_took(Took { from: group, number, before, mail: mail.into() });
+            if self.ledger.level() >= Level::INCARNATIONS
+                && let Some(message) = Control::decode(mail)
+                && let Some(reply) = self.queues.on_control(&mut self.ledger, message, turn)
+            {
+                // A full outbox drops the reply. Then the change times out and is retried, or the inquiry is repeated.
+                self.mails.write(group, &reply.encode()).ok();
+            }
         }
+    }
+
+    /// Writes the mail of topics that is due. The other half of the outbox is left for replies.
+    pub(super) fn tend_topics(&mut self, payload: &[u8], turn: &mut Turn<'_>) {
+        let Ok(shards @ 1..) = Reader::new(payload).u32() else { return };
+        for _ in 0..TOPICS_TENDED_MAX {
+            if !self.mails.is_half_free() {
+                return;
+            }
+            let send = &mut |message: Control<'_>| {
+                let to = GroupId::of_shard(message.shard(shards));
+                self.mails.write(to, &message.encode()).expect("half an outbox fits any topic");
+            };
+            if !self.queues.tend_next(&mut self.ledger, send, turn) {
+                return;
+            }
+        }
+    }
+
+    /// When a [`TOPICS`](crate::entry::kind::TOPICS) entry is to be proposed. It may lie in the past.
+    #[inline]
+    pub fn topics_due(&self) -> Option<Elapsed> {
+        let due = self.queues.topics_due();
+        let can = || self.ledger.level() >= Level::INCARNATIONS && self.mails.is_half_free();
+        (due != Elapsed::MAX && can()).then_some(due)
     }
 
     /// Another group took mail of this one.
@@ -81,6 +113,19 @@ impl Machine {
             Ok(()) => super::Outcome::Done { token: 0 },
             Err(super::outbox::OutboxFull) => super::Outcome::refused(wire::Code::Busy),
         }
+    }
+
+    /// Whether a queue takes no message until a change of its topic has ended.
+    pub fn is_queue_held(&self, name: &[u8]) -> bool {
+        self.queues.is_held(name)
+    }
+
+    /// A node that is built together with the simulator has this feature too, and nobody drains the list there.
+    fn note_took(&mut self, took: Took) {
+        if self.took.len() >= 4 * MAIL_BATCH_MAX {
+            self.took.drain(..MAIL_BATCH_MAX);
+        }
+        self.took.push(took);
     }
 
     /// What was taken since this was asked last.

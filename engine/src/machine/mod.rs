@@ -87,6 +87,7 @@ pub use circles::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
 pub use mail::Took;
 pub use queues::bodies::lost::{LossCursor, LostMessages, PageLoss};
 pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageNews, PageUse};
+pub use queues::control::is_topic_mail;
 pub use queues::receipts::Receipts;
 pub use queues::room::QueueRoom;
 pub use queues::schedules::Strike;
@@ -362,7 +363,7 @@ impl Machine {
                 Applied::Nothing
             }
             kind::MAIL if self.ledger.level() >= Level::OUTBOX => {
-                self.take_mail(payload);
+                self.take_mail(payload, turn);
                 Applied::Nothing
             }
             kind::MAIL_TAKEN if self.ledger.level() >= Level::OUTBOX => {
@@ -403,6 +404,10 @@ impl Machine {
             }
             kind::PAGE_LOST if self.ledger.level() >= Level::SALVAGE => {
                 self.queues.lose(&mut self.ledger, payload, turn);
+                Applied::Nothing
+            }
+            kind::TOPICS if self.ledger.level() >= Level::INCARNATIONS => {
+                self.tend_topics(payload, turn);
                 Applied::Nothing
             }
             kind::DEADLOCK if self.ledger.level() >= Level::LOCKS => {

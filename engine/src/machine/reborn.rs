@@ -68,6 +68,7 @@ impl Machine {
         machine.end_sessions(&mut Turn { now, steps: u32::MAX, taken: 0, wakes: &mut wakes });
         let issued = machine.ledger.issued();
         machine.ledger.skip_to(goes_on_above(issued, times).ok_or(Corrupt::Malformed)?);
+        machine.queues.reconcile_topics(&mut machine.ledger);
         assert!(machine.ledger.living() == 0, "no session is left");
         assert!(!machine.ledger.has_unfinished(), "all was given back");
         assert!(!machine.ledger.has_waiters() && machine.locks.is_free(), "nobody holds anything");

@@ -13,24 +13,30 @@
 //! states ([`outbox`](crate::machine)), and what is here is thrown away with the leadership. One batch to a group is on
 //! its way at a time.
 //!
+//! Topics write their mail in entries of their own, which the leader proposes when some is due.
+//!
 //! A *probe* is a message to another group's leader that nobody keeps. It comes once, or twice, or not at all.
 //!
 //! # Invariants
 //!
 //! - Only what is applied is sent, and only what is applied is called taken.
 //! - Nothing is sent below [`Level::OUTBOX`]: an older build never gets a parcel.
+//! - The mail of topics is not taken below [`Level::INCARNATIONS`], where it would do nothing.
 
+use super::state::State;
 use super::{Shard, Step};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
 use crate::level::Level;
 use crate::limits::{MAIL_BATCH_BYTES_MAX, MAIL_BATCH_MAX, MAIL_BYTES_MAX, PARCELS_TURN_BYTES_MAX};
+use crate::machine::is_topic_mail;
 use crate::mutant::{self, Mutant};
-use crate::time::{Duration, Time};
+use crate::time::{Duration, Elapsed, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use wire::bytes::{Put, Reader};
+use wire::bytes::{Put, Reader, u32_bytes};
 use wire::peer::{Mail, MailTaken, Probe};
+use wire::queues::Row;
 use wire::{Header, Kind};
 
 /// How long a leader waits before it sends mail again.
@@ -80,14 +86,19 @@ pub struct Carrier {
     forgets: BTreeMap<GroupId, Index>,
     /// Groups that asked for what is taken already.
     asked: Vec<GroupId>,
+    /// The entry that writes the mail of topics: one at a time.
+    tends: Option<Index>,
+    /// When the next one is due.
+    tend_at: Option<Time>,
 }
 
 impl Carrier {
-    /// When mail is sent again.
+    /// When mail is written, or sent again.
     #[inline]
     pub fn wake_at(&self) -> Time {
         // Mostly none waits.
-        if self.sent.is_empty() { Time::MAX } else { self.first_again() }
+        let again = if self.sent.is_empty() { Time::MAX } else { self.first_again() };
+        self.tend_at.map_or(again, |at| at.min(again))
     }
 
     #[cold]
@@ -115,6 +126,27 @@ impl Shard {
         if !idle || self.state.has_mail() {
             self.carry_mail(step);
         }
+        self.carrier.tend_at = match &self.state {
+            State::Data(machine) => {
+                machine.topics_due().and_then(|due| self.tend_topics(step, due))
+            }
+            State::Meta(..) => None,
+        };
+    }
+
+    /// Proposes that topics write their mail, if it is due. Returns when to look again.
+    #[cold]
+    fn tend_topics(&mut self, step: &mut Step<'_>, due: Elapsed) -> Option<Time> {
+        if self.leads.is_none() || !self.raft.is_leader() || self.carrier.tends > Some(self.applied)
+        {
+            return None;
+        }
+        if self.raft.clock(step.now) < due {
+            return Some(self.raft.clock_moment(due));
+        }
+        self.carrier.tends = self.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.shards));
+        // The next turn sends the entry.
+        Some(if self.carrier.tends.is_some() { step.now } else { step.now + SEND_LATER })
     }
 
     #[cold]
@@ -184,7 +216,9 @@ impl Shard {
     pub fn on_mail(&mut self, step: &mut Step<'_>, mail: &Mail<'_>) {
         self.note_leader(step);
         let from = GroupId(mail.from);
-        if !self.takes_parcels() {
+        let is_early = !self.is_at(Level::INCARNATIONS)
+            && <&[u8]>::each(mail.mails).flatten().any(is_topic_mail);
+        if !self.takes_parcels() || is_early {
             return;
         }
         let Some((count, _)) = first_mails(mail.mails, |_| true) else { return };

@@ -129,6 +129,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("a message", &["Buried", "Redriven", "Removed", "Changed"]),
     ("a partition's halt", &["No", "Paused", "Breaker", "DeadFull"]),
     ("a topic", &["ticks", "ticks by cron", "pushes back", "has grown and settled"]),
+    ("a topic", &["is deleted with several partitions"]),
     ("page", &["saved", "read", "unreadable", "damaged", "backed up"]),
     ("a page that rots", &["loses its messages", "waits for a replica"]),
     ("a recovery", &["borrows bodies", "names lost messages", "meets other bodies"]),

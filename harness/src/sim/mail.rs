@@ -1,9 +1,10 @@
-//! Mail from group to group: what one group's log writes, the other's takes, each once and in order, and none is lost.
+//! Mail from group to group: what one group writes, the other's takes, each once and in order, and none is lost.
 //! And probes: none comes that was not sent.
 //!
-//! In every other seed somebody writes mail to some group, and sends probes, at whoever leads. The logs say what was
-//! written, taken and forgotten, and each replica says what its state took:
+//! In every other seed somebody writes mail to some group, and sends probes, at whoever leads. Topics write mail too. The
+//! outboxes say what was written, the logs what was taken and forgotten, and each replica what its state took:
 //!
+//! - Replicas agree on what was written, and it is a topic's or what an entry said.
 //! - A state takes the next number of those that it did not take, and what was written under it.
 //! - Nothing is forgotten that was not taken.
 //! - In the end everything is taken, and everything is forgotten.
@@ -11,8 +12,8 @@
 use super::{Event, Incoming, Shape, World};
 use engine::entry::{Entry, kind};
 use engine::ids::GroupId;
-use engine::limits::{MAIL_BYTES_MAX, MAIL_MAX, MAIL_WAITING_BYTES_MAX};
-use engine::machine::Took;
+use engine::machine::{Took, is_topic_mail};
+use engine::shard::Shard;
 use engine::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::bytes::{Put, Reader};
@@ -35,6 +36,8 @@ pub(super) struct Letter {
 /// What was written from one group to another.
 #[derive(Default)]
 struct Line {
+    /// What entries asked to write and no outbox has shown. A full outbox refuses some.
+    asked: BTreeSet<Vec<u8>>,
     written: Vec<Vec<u8>>,
     taken: u64,
     forgotten: u64,
@@ -62,10 +65,7 @@ impl Mail {
         match entry.header.kind {
             kind::MAIL_WRITE => {
                 let to = GroupId(rest.u32().map_err(wrong)?);
-                if self.takes(group, rest.rest().len()) {
-                    let line = self.lines.entry((group, to)).or_default();
-                    line.written.push(rest.rest().to_vec());
-                }
+                self.lines.entry((group, to)).or_default().asked.insert(rest.rest().to_vec());
                 Ok(())
             }
             kind::MAIL => {
@@ -99,12 +99,30 @@ impl Mail {
         }
     }
 
-    /// Whether a group's outbox has room for one more.
-    fn takes(&self, group: GroupId, bytes: usize) -> bool {
-        let lines = self.lines.iter().filter(|((from, _), _)| *from == group);
-        let waiting = lines.flat_map(|(_, line)| line.written.iter().skip(line.forgotten as usize));
-        let (count, all) = waiting.fold((0, 0), |(n, b), mail| (n + 1, b + mail.len()));
-        count < MAIL_MAX && all + bytes <= MAIL_WAITING_BYTES_MAX && bytes <= MAIL_BYTES_MAX
+    /// Learns what was written from a replica's outbox. Mail lies there for at least a turn before another group can take it.
+    pub(super) fn on_outbox(&mut self, shard: &Shard) -> Result<(), String> {
+        let (from, state) = (shard.group(), shard.state());
+        for (to, first) in state.mail_waiting() {
+            let line = self.lines.entry((from, to)).or_default();
+            for (number, mail) in (first as usize..).zip(state.mail_for(to)) {
+                if number == line.written.len() + 1
+                    && (is_topic_mail(mail) || line.asked.remove(mail))
+                {
+                    line.written.push(mail.to_vec());
+                }
+                // Mail of one length differs in its first bytes, or is short.
+                let brief = |mail: &[u8]| mail.len().min(256);
+                let known = line.written.get(number - 1);
+                if known.is_none_or(|it| {
+                    it.len() != mail.len() || it[..brief(it)] != mail[..brief(mail)]
+                }) {
+                    return Err(format!(
+                        "group {from} keeps as {number} for group {to} what nobody wrote"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// A replica's state took mail.
@@ -149,7 +167,7 @@ impl Mail {
     /// What was not.
     pub(super) fn undelivered(&self) -> String {
         let lines = self.lines.iter().map(|((from, to), line)| {
-            let Line { written, taken, forgotten } = line;
+            let Line { written, taken, forgotten, .. } = line;
             let written = written.len();
             format!("\n  mail of {from} for {to}: {written} written, {taken} taken, {forgotten} forgotten")
         });

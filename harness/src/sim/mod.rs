@@ -384,6 +384,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.plan_floods();
     world.plan_outage();
     let faulty_until = Time(0) + options.faulty;
+    world.run_topic_scenarios().map_err(Failure::Safety)?;
     world.until(faulty_until)?;
     world.calm_down();
     let deadline = faulty_until + options.calm;

@@ -395,6 +395,8 @@ impl Client {
         };
         if let Some((queue, id, delivery)) = past {
             let delay_ms = self.upto(50..700);
+            // Now and then under the name of another queue.
+            let queue = if id % 4 == 0 { (queue + 1) % QUEUES } else { queue };
             return match self.chance.u32(..3) {
                 0 => Did::Nack { queue, id, delivery, delay_ms },
                 _ => Did::Ack { queue, id, delivery },

@@ -297,6 +297,7 @@ impl Watch {
 
     /// What groups of an engine got of others, once what is committed was seen.
     pub(super) fn on_mail(&mut self, node: u32, engine: &mut Engine) -> Result<(), String> {
+        engine.shards().iter().try_for_each(|shard| self.mail.on_outbox(shard))?;
         for (group, took, probes) in engine.drain_mail() {
             for took in &took {
                 self.mail.on_took(group, node, took)?;
@@ -441,7 +442,7 @@ impl Watch {
             twin.step(time, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
             self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
         }
-        super::topics::no_group_is_split(&self.twins)
+        super::topics::topics_are_whole(&self.twins)
     }
 
     /// The clock follows from what was applied alone: whoever restarts or gets a snapshot has that of its index.

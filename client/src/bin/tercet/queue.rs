@@ -203,7 +203,9 @@ fn hand_over(
         print(with_payload(document, payload), MessageId { partition: 0, id }, payload)?;
         (after == After::Ack).then(|| message.ack())
     } else {
-        let message = topic.pop(how, wait).wait()?.ok_or_else(empty)?;
+        let message = topic.pop(how, wait).wait()?;
+        let message =
+            message.ok_or_else(|| steer::halted(&topic, how.side).unwrap_or_else(empty))?;
         // If it can't be given back either, the session's end does that.
         print(shown::letter(&message).0, message.id, &message.payload)
             .inspect_err(|_| drop(message.give_back().wait()))?;

@@ -22,6 +22,7 @@ mod unfinished;
 mod inspect;
 mod waiters;
 mod window;
+mod deliveries;
 
 pub(super) use self::holdings::Owned;
 #[cfg(any(test, feature = "simulator"))]

@@ -13,20 +13,19 @@
 //!
 //! - What waits for a group has numbers without a gap, up to the last that was given.
 //! - Mail that was taken is never taken again, and none is taken before the one in front of it.
-//! - At most [`MAIL_MAX`](crate::limits::MAIL_MAX) mails of
-//!   [`MAIL_WAITING_BYTES_MAX`](crate::limits::MAIL_WAITING_BYTES_MAX) bytes wait. Past it the entry that would write one
+//! - At most [`MAIL_MAX`] mails of
+//!   [`MAIL_WAITING_BYTES_MAX`] bytes wait. Past it the entry that would write one
 //!   is refused as `Busy`.
 //! - Below [`Level::OUTBOX`](crate::level::Level::OUTBOX) nothing is here.
 //!
-//! # Left out
-//!
-//! No service writes mail yet. A kind of mail comes with the service that writes it.
+//! Topics write mail (`queues/control.rs`). A kind of mail comes with the service that writes it.
 
 mod codec;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 
 use crate::ids::GroupId;
+use crate::limits::{MAIL_BYTES_MAX, MAIL_MAX, MAIL_WAITING_BYTES_MAX};
 use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -57,15 +56,12 @@ struct Sent {
 }
 
 /// No mail can be written now.
-#[cfg(any(test, feature = "simulator"))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct OutboxFull;
 
 impl Mails {
     /// Writes mail to a group.
-    #[cfg(any(test, feature = "simulator"))]
     pub(super) fn write(&mut self, to: GroupId, mail: &[u8]) -> Result<(), OutboxFull> {
-        use crate::limits::{MAIL_BYTES_MAX, MAIL_MAX, MAIL_WAITING_BYTES_MAX};
         let fits =
             self.bytes + mail.len() <= MAIL_WAITING_BYTES_MAX && mail.len() <= MAIL_BYTES_MAX;
         if self.count >= MAIL_MAX || !fits {
@@ -78,6 +74,11 @@ impl Mails {
         self.count += 1;
         self.bytes += mail.len();
         Ok(())
+    }
+
+    /// Whether at least half of the outbox is free.
+    pub(super) fn is_half_free(&self) -> bool {
+        self.count <= MAIL_MAX / 2 && self.bytes <= MAIL_WAITING_BYTES_MAX / 2
     }
 
     /// The group that it is for has taken all mail up to a number.

@@ -154,10 +154,16 @@ impl Queues {
         let live = self.queues[message.queue].side(Side::Live).expect("it is a partition's");
         assert!(live != message.queue, "it is a dead letter");
         self.unlink(ledger, message);
-        let Rare { tag, group: name, inline, .. } = *self.take(message).unwrap_or_default();
-        // A group that has moved away is another partition's.
-        let joins = !name.is_empty() && (!self.is_stray(live, &name) || self.holds(live, &name));
-        let group = if joins { self.group(ledger, live, &name) } else { NIL };
+        let Rare { tag, group: name, keeps_group, inline, .. } =
+            *self.take(message).unwrap_or_default();
+        // Only a message that was dead-lettered below level 14 can find that its group has moved away.
+        let joins = !name.is_empty()
+            && (keeps_group || !self.is_stray(live, &name) || self.holds(live, &name));
+        let mut group = NIL;
+        if joins || (!name.is_empty() && self.partition(live).is_managed) {
+            group = self.group(ledger, live, &name);
+            self.pace(group).is_detached = !joins;
+        }
         let expires = expires(ledger.expiry_clock(), self.queues[live].policy().ttl_ms);
         let is_rare = expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
         let rare = is_rare.then(|| Box::new(Rare { expires, tag, inline, ..Rare::default() }));

@@ -1,10 +1,12 @@
 //! The queues' rows in a snapshot. All but queues and messages, and what stands in brackets, is there from version 10 on.
 //!
 //! ```text
-//! common:    room | sealed pages u64 | lost messages u64, from version 12 on | the open page | ( namespace | `Quota` )...
-//! queue:     name [| side u8 | count u32 | count x ( priority u8 | turn u64 ) | partition, if it is one]
+//! common:    room | sealed pages u64 {| lost messages u64} | the open page {| count u32 | count x change} | ( namespace | `Quota` )...
+//! change:    topic | attempt u64 | deletes u8 | first place u32 | end u32 | phase u8 | missing votes or code u32 | due u64
+//! phase:     0 = unsent, 1 = voting, 2 = refused, 3 = ended
+//! queue:     name [| side u8 | count u32 | count x ( priority u8 | turn u64 ) {| held u8 | voided u64} | partition, if it is one]
 //! partition: number u64 | version u64 | place u32 | `Policy` | breaker: until u64, open u8, ended u64, failed u64
-//!              | strays: id u64, until u64 | longest dedup ms u32
+//!              | strays: id u64, until u64 | longest dedup ms u32 {| incarnation u64 | managed u8 | due u64}
 //! group:     number u64 | queue u32 | name | turn u64 | weight u8 | served u8 | flights u32 | unique u8 | last u64 | doomed u64
 //!              | rests until u64
 //! message:   id u64 | queue u32 | priority u8 [| body u64 | its size u32 | pushed u64 | group; most end here]
@@ -16,15 +18,17 @@
 //! ```
 //!
 //! A row names its queue by its place among the queues. Sealed pages are named, and not carried.
-//! From version 11 on most messages stand in runs (`runs.rs`).
+//! From version 11 on most messages stand in runs (`runs.rs`). Version 12 adds the fields in braces, and a second bit to two bytes:
+//! to a group's `unique` that it is detached, and to a message's `suspect` that it keeps its group.
 
 use super::bodies::BodyAt;
+use super::coordinator::{Change, Phase};
 use super::groups::{MessageGroup, Pace};
 use super::memos::Memo;
 use super::messages::{MessageHandle, MessageState, QueueMessage, Rare};
 use super::room::{QueueRoom, QuotaRow};
 use super::schedules::Scheduled;
-use super::topics::{Breaker, Partition};
+use super::topics::{Breaker, Partition, PolicyId};
 use super::{Counts, LabelKey, Queue, Queues};
 use crate::level::Level;
 use crate::machine::codec::{
@@ -33,13 +37,14 @@ use crate::machine::codec::{
 use crate::machine::ledger::{Ledger, Resource, Wait};
 use crate::machine::restore::{Corrupt, Part, shed_bytes, shed_map};
 use crate::machine::slab::NIL;
-use crate::machine::snapshot::{Slice, SliceProgress, VERSION_TOPICS, walk};
+use crate::machine::snapshot::{Slice, SliceProgress, VERSION_OUTAGES, VERSION_TOPICS, walk};
 use crate::machine::table::{self, Table};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use wire::Code;
 use wire::bytes::{Put, put_u32_at, u32_at};
 use wire::queues::{Body, Row, Side};
 
@@ -278,6 +283,10 @@ impl Queues {
             out.put_u64(self.bodies.lost);
         }
         put_bytes(&mut out, &self.bodies.open.bytes);
+        if ledger.level() >= Level::INCARNATIONS {
+            put_count(&mut out, self.changes.len());
+            self.changes.iter().for_each(|(topic, change)| put_change(&mut out, topic, change));
+        }
         for row in &self.quotas {
             put_bytes(&mut out, &row.name);
             row.quota.write(&mut out);
@@ -320,7 +329,7 @@ impl Queues {
         if is_new {
             out.put_u64(dossier.expires().0);
             out.put_u32(rare.failures);
-            out.put_u8(rare.is_suspect.into());
+            out.put_u8(two_flags(rare.is_suspect, rare.keeps_group));
             [&rare.history[..], &rare.tag, &rare.group]
                 .into_iter()
                 .for_each(|it| put_bytes(out, it));
@@ -339,6 +348,10 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
         out.put_u8(*priority);
         out.put_u64(*turn);
     }
+    if level >= Level::INCARNATIONS {
+        out.put_u8(queue.is_held.into());
+        out.put_u64(queue.voided);
+    }
     let Some(it) = &queue.partition else { return };
     out.put_u64(it.number);
     out.put_u64(it.version);
@@ -350,18 +363,43 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
         .into_iter()
         .for_each(|it| out.put_u64(it));
     out.put_u32(it.dedup_ms_max);
+    if level >= Level::INCARNATIONS {
+        out.put_u64(it.incarnation);
+        out.put_u8(it.is_managed.into());
+        out.put_u64(it.due.0);
+    }
+}
+
+fn put_change(out: &mut Vec<u8>, topic: &[u8], change: &Change) {
+    put_bytes(out, topic);
+    out.put_u64(change.attempt);
+    out.put_u8(change.deletes.into());
+    out.put_u32(change.places.start);
+    out.put_u32(change.places.end);
+    let (phase, number) = match change.phase {
+        Phase::Unsent => (0, 0),
+        Phase::Voting { missing } => (1, missing),
+        Phase::Refused(code) => (2, code.number().into()),
+        Phase::Ended => (3, 0),
+    };
+    out.put_u8(phase);
+    out.put_u32(number);
+    out.put_u64(change.due.0);
+}
+
+fn two_flags(first: bool, second: bool) -> u8 {
+    u8::from(first) | u8::from(second) << 1
 }
 
 pub(super) fn put_group(out: &mut Vec<u8>, group: &MessageGroup) {
-    let Pace { number, turn, weight, served, flights, is_unique, last, doomed, rests_until } =
-        group.pace;
+    let Pace { number, turn, weight, served, flights, last, doomed, rests_until, .. } = group.pace;
     out.put_u64(number);
     out.put_u32(group.queue);
     put_bytes(out, group.name());
     out.put_u64(turn);
     out.put(&[weight, served]);
     out.put_u32(flights);
-    out.put_u8(is_unique.into());
+    out.put_u8(two_flags(group.pace.is_unique, group.pace.is_detached));
     [last, doomed, rests_until.0].into_iter().for_each(|it| out.put_u64(it));
 }
 
@@ -436,6 +474,9 @@ impl Queues {
         for body in Body::each(from.bytes()?) {
             self.bodies.open.push(&body.map_err(|_| Corrupt::Malformed)?);
         }
+        for _ in 0..if from.version >= VERSION_OUTAGES { from.u32()? } else { 0 } {
+            self.changes.insert(from.bytes()?.into(), read_change(from)?);
+        }
         while from.left() > 0 {
             self.quotas.push(QuotaRow {
                 name: from.bytes()?.into(),
@@ -456,31 +497,12 @@ impl Queues {
         for _ in 0..turns {
             self.queues.row_mut(queue).loose_turns.insert(from.u8()?, from.u64()?);
         }
+        if from.version >= VERSION_OUTAGES {
+            let row = self.queues.row_mut(queue);
+            (row.is_held, row.voided) = (from.row()?, from.u64()?);
+        }
         if from.left() > 0 {
-            let (number, version, place, policy) =
-                (from.u64()?, from.u64()?, from.u32()?, from.row()?);
-            let breaker = Breaker {
-                until: from.time()?,
-                is_open: from.row()?,
-                ended: from.u64()?,
-                failed: from.u64()?,
-            };
-            let (strays, dedup_ms_max, armed) =
-                ((from.u64()?, from.time()?), from.u32()?, Elapsed::MAX);
-            self.make_partition(
-                queue,
-                Partition {
-                    number,
-                    version,
-                    place,
-                    policy,
-                    breaker,
-                    strays,
-                    dedup_ms_max,
-                    armed,
-                    is_halted: false,
-                },
-            );
+            self.make_partition(queue, read_partition(from)?);
             self.review_partition(ledger, queue);
         }
         Ok(())
@@ -489,13 +511,24 @@ impl Queues {
     fn read_group(&mut self, ledger: &mut Ledger, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
         let ((number, queue), name) = (self.read_head(from)?, from.bytes()?);
         let (turn, weight, served, flights) = (from.u64()?, from.u8()?, from.u8()?, from.u32()?);
-        let (is_unique, last, doomed, rests_until) =
-            (from.row()?, from.u64()?, from.u64()?, from.time()?);
+        let ((is_unique, is_detached), last, doomed, rests_until) =
+            (read_two_flags(from)?, from.u64()?, from.u64()?, from.time()?);
         self.make_group(
             ledger,
             queue,
             name,
-            Pace { number, turn, weight, served, flights, is_unique, last, doomed, rests_until },
+            Pace {
+                number,
+                turn,
+                weight,
+                served,
+                flights,
+                is_unique,
+                is_detached,
+                last,
+                doomed,
+                rests_until,
+            },
         );
         Ok(())
     }
@@ -540,6 +573,7 @@ impl Queues {
         let inline = || Some(MessageHandle::inline(id, priority, &rare.as_ref()?.inline));
         let mut message = self.insert(queue, handle.or_else(inline).ok_or(Corrupt::Malformed)?);
         if let Some((delivery, state)) = stood {
+            rare.iter().for_each(|rare| self.count_dead(queue, rare, 1));
             let dossier = self.dossier(&mut message);
             (dossier.delivery, dossier.state, dossier.rare) = (delivery, state, rare);
         }
@@ -566,9 +600,14 @@ impl Queues {
     /// Frees some of a table. True: little is left.
     pub(in crate::machine) fn shed(&mut self, table: QueueTable, slice: &mut Slice) -> bool {
         match table {
-            QueueTable::Common => shed_map(&mut self.walk.kept, slice),
+            QueueTable::Common => {
+                shed_map(&mut self.walk.kept, slice) && shed_map(&mut self.agenda, slice)
+            }
             QueueTable::Queues => self.queues.shed(slice, |row, slice| {
-                row.backlog.shed(slice) && row.loose.shed(slice) && shed_map(&mut row.turns, slice)
+                row.backlog.shed(slice)
+                    && row.loose.shed(slice)
+                    && shed_map(&mut row.turns, slice)
+                    && row.partition.as_mut().is_none_or(|it| shed_map(&mut it.dead.groups, slice))
             }),
             QueueTable::Groups => self.groups.shed(slice, |row, slice| row.line.shed(slice)),
             QueueTable::Messages => {
@@ -578,6 +617,41 @@ impl Queues {
             QueueTable::Schedules => self.schedules.table.shed(slice, |_, _| true),
         }
     }
+}
+
+fn read_partition(from: &mut RowReader<'_>) -> Result<Partition, Corrupt> {
+    let (number, version, place) = (from.u64()?, from.u64()?, from.u32()?);
+    let mut it = Partition::new(number, PolicyId { incarnation: 0, version, place }, from.row()?);
+    it.breaker = Breaker {
+        until: from.time()?,
+        is_open: from.row()?,
+        ended: from.u64()?,
+        failed: from.u64()?,
+    };
+    (it.strays, it.dedup_ms_max) = ((from.u64()?, from.time()?), from.u32()?);
+    if from.version >= VERSION_OUTAGES {
+        (it.incarnation, it.is_managed, it.due) = (from.u64()?, from.row()?, from.time()?);
+    }
+    Ok(it)
+}
+
+fn read_change(from: &mut RowReader<'_>) -> Result<Change, Corrupt> {
+    let (attempt, deletes, places) = (from.u64()?, from.row()?, from.u32()?..from.u32()?);
+    let phase = match (from.u8()?, from.u32()?) {
+        (0, _) => Phase::Unsent,
+        (1, missing) => Phase::Voting { missing },
+        (2, code) => {
+            let code = u16::try_from(code).ok().and_then(Code::from_number);
+            Phase::Refused(code.ok_or(Corrupt::Malformed)?)
+        }
+        (3, _) => Phase::Ended,
+        _ => return Err(Corrupt::Malformed),
+    };
+    Ok(Change { attempt, deletes, places, phase, due: from.time()? })
+}
+
+fn read_two_flags(from: &mut RowReader<'_>) -> Result<(bool, bool), Corrupt> {
+    from.u8().map(|bits| (bits & 1 > 0, bits & 2 > 0))
 }
 
 fn read_state(ledger: &Ledger, from: &mut RowReader<'_>) -> Result<MessageState, Corrupt> {
@@ -600,7 +674,7 @@ fn read_rare(from: &mut RowReader<'_>) -> Result<Box<Rare>, Corrupt> {
     let mut rare = Rare::of_inline(from.bytes()?.into());
     if from.version >= VERSION_TOPICS {
         rare.expires = Some(from.time()?).filter(|at| *at != Elapsed::MAX);
-        (rare.failures, rare.is_suspect) = (from.u32()?, from.row()?);
+        (rare.failures, (rare.is_suspect, rare.keeps_group)) = (from.u32()?, read_two_flags(from)?);
         (rare.history, rare.tag, rare.group) =
             (from.bytes()?.into(), from.bytes()?.into(), from.bytes()?.into());
     }

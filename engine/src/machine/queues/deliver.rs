@@ -14,7 +14,7 @@ use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::queues::{Event, Fill, Halt, Receipt};
+use wire::queues::{Event, Fill, Halt, Receipt, Stage};
 
 /// What a message's label takes in an answer at most, in bytes.
 const LABEL_ROW_BYTES_MAX: usize = 320;
@@ -59,7 +59,7 @@ impl Queues {
         let found = self.find_called(name, want.side).ok();
         // What is ready beside who waits is for those.
         let serves = |row: &Queue| {
-            row.waitlist.is_empty()
+            is_first_in_line(row)
                 && self.serves(row, want)
                 && (!want.is_overflow || row.overflow.is_empty())
         };
@@ -313,6 +313,12 @@ impl Queues {
             || ledger.level() < Level::BACKLOGS
     }
 
+    /// Whether this delivery of a message is in flight.
+    pub(super) fn is_in_flight(&self, Receipt { id, number }: Receipt) -> bool {
+        let dossier = self.dossiers.find(&id).map(|slot| &self.dossiers[slot]);
+        dossier.is_some_and(|it| it.delivery == number && it.state.stage() == Stage::InFlight)
+    }
+
     /// A message that was lost with a consumer is delivered alone.
     fn is_suspect(&self, message: &QueueMessage) -> bool {
         self.rare(message).is_some_and(|it| it.is_suspect) && !mutant::on(Mutant::SuspectInCompany)
@@ -338,6 +344,12 @@ impl Queues {
         self.note_dwell(ledger, &message, delivery);
         Receipt { id: message.handle.id, number: delivery }
     }
+}
+
+/// A new call is not served before those that wait.
+#[inline(always)]
+fn is_first_in_line(row: &Queue) -> bool {
+    row.waitlist.is_empty() || mutant::on(Mutant::PopOvertakes)
 }
 
 /// The first of the loose is delivered first.

@@ -47,6 +47,8 @@ pub(super) struct Pace {
     pub(super) served: u8,
     pub(super) flights: u32,
     pub(super) is_unique: bool,
+    /// It has only redriven dead letters of a group that moved to another partition. They keep their order, and attract no others.
+    pub(super) is_detached: bool,
     /// The id of the message that came last.
     pub(super) last: u64,
     /// Its messages up to this id follow a dead letter.
@@ -89,6 +91,7 @@ impl Queues {
                 served: 0,
                 flights,
                 is_unique: false,
+                is_detached: false,
                 last: 0,
                 doomed: 0,
                 rests_until: Elapsed::MAX,
@@ -121,7 +124,7 @@ impl Queues {
         slot
     }
 
-    fn pace(&mut self, group: u32) -> &mut Pace {
+    pub(super) fn pace(&mut self, group: u32) -> &mut Pace {
         self.keep_group(group);
         &mut self.groups.row_mut(group).pace
     }
@@ -133,6 +136,7 @@ impl Queues {
         assert!(pace.last < id, "ids rise");
         (pace.last, pace.weight, pace.is_unique) = (id, draft.weight, draft.unique != Unique::No);
         pace.flights = if pace.is_unique { 1 } else { flights };
+        pace.is_detached = false;
     }
 
     /// A group's first message, if it is ready and the group does not rest.

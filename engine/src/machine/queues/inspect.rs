@@ -2,6 +2,7 @@
 
 use super::bodies::BodyAt;
 use super::codec::{Places, QueueTable, put_group, put_memo, put_queue, put_schedule};
+use super::dead::DeadLetters;
 use super::messages::MessageState;
 use super::room::{DOSSIER_BYTES, GROUP_BYTES, HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
 use super::{Counts, Queue, Queues};
@@ -10,7 +11,9 @@ use crate::machine::inspect::{put_sorted, row};
 use crate::machine::ledger::{Census, Ledger, Owned, Resource};
 use crate::machine::slab::NIL;
 use crate::time::Elapsed;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use wire::queues::Side;
 
 impl Queues {
     /// Looks at every row.
@@ -20,7 +23,7 @@ impl Queues {
     pub(in crate::machine) fn verify(&self, ledger: &Ledger, census: &mut Census) {
         for (slot, queue) in self.queues.iter() {
             assert!(
-                queue.memory > 0 || queue.sides.is_some() || queue.is_awaited(),
+                queue.memory > 0 || queue.sides.is_some() || queue.is_awaited() || queue.is_held,
                 "a queue is for something"
             );
             let next = self.servable(ledger, queue).map_or(0, |waiter| waiter.ticket);
@@ -34,6 +37,7 @@ impl Queues {
             census.timers += usize::from(due.is_some_and(|due| due != Elapsed::MAX));
             self.verify_queue(slot, queue);
         }
+        self.verify_topics();
         for (_, it) in self.dossiers.iter() {
             assert_eq!(self.queues[it.queue].backlog.get(it.handle.id), Some(it.handle));
             census.timers += usize::from(it.due() != Elapsed::MAX);
@@ -78,6 +82,26 @@ impl Queues {
             self.queues.iter().map(|(_, it)| it.memory).sum::<u64>(),
             "each for its queue"
         );
+    }
+
+    fn verify_topics(&self) {
+        let (mut agenda, mut managed, mut memos) = (BTreeMap::new(), 0, BTreeMap::new());
+        for (_, it) in self.memos.iter().filter(|(_, it)| it.number > self.queues[it.queue].voided)
+        {
+            *memos.entry(it.queue).or_insert(0) += 1;
+        }
+        for (slot, row) in self.queues.iter() {
+            assert_eq!(row.memos, memos.get(&slot).copied().unwrap_or(0), "memos are counted");
+            let (Some(it), Some(side)) = (&row.partition, row.side(Side::Dead)) else { continue };
+            let mut dead = DeadLetters::default();
+            for handle in self.queues[side].backlog.from(0) {
+                dead.count(self.rare(&self.message_of(side, handle)).expect("it says why"), 1);
+            }
+            assert_eq!(dead, it.dead, "dead letters are counted");
+            agenda.extend((it.due != Elapsed::MAX).then_some(((it.due, it.number), slot)));
+            managed += usize::from(it.is_managed);
+        }
+        assert_eq!((&agenda, managed), (&self.agenda, self.managed), "partitions are listed");
     }
 
     /// What all sides of a queue take: the bytes of their rows, and of their bodies.

@@ -50,7 +50,17 @@ impl Queues {
             return None;
         }
         let memo = &self.memos[self.memos.find(LabelKey::new(queue, kind as u8, label).get())?];
-        (now < memo.until).then_some(memo.id)
+        (now < memo.until && memo.number > self.queues[queue].voided).then_some(memo.id)
+    }
+
+    /// A queue's memos end with its topic. They may be millions, so their rows stay until their timers fire.
+    pub(super) fn void_memos(&mut self, ledger: &Ledger, queue: u32) {
+        if self.queues[queue].memos > 0 && ends_with_topic() {
+            self.keep_queue(queue);
+            let row = self.queues.row_mut(queue);
+            assert!(row.voided < ledger.issued(), "its memos are newer than its last topic");
+            (row.voided, row.memos) = (ledger.issued(), 0);
+        }
     }
 
     /// A message came with this deduplication id, or with none.
@@ -98,6 +108,8 @@ impl Queues {
         let Memo { queue, number, until, .. } = memo;
         ledger.arm(until, number, Timer::Queue(QueueTimer::Memo, self.memos.insert(memo)));
         self.charge(queue, MEMO_BYTES);
+        let row = &mut self.queues.rows_mut()[queue];
+        row.memos += u64::from(number > row.voided);
     }
 
     /// Forgets one. Names its queue.
@@ -106,6 +118,13 @@ impl Queues {
         let memo = self.memos.remove(slot);
         ledger.disarm(memo.until, memo.number);
         self.charge(memo.queue, -MEMO_BYTES);
+        let row = &mut self.queues.rows_mut()[memo.queue];
+        row.memos -= u64::from(memo.number > row.voided);
         memo.queue
     }
+}
+
+/// A new topic knows no deduplication id of an earlier one.
+fn ends_with_topic() -> bool {
+    !mutant::on(Mutant::DedupOutlivesTopic)
 }

@@ -83,6 +83,8 @@ pub(super) struct Rare {
     pub(super) tag: Box<[u8]>,
     /// Of a dead letter: the group that it was in.
     pub(super) group: Box<[u8]>,
+    /// Of a dead letter: its group stays in this partition for it.
+    pub(super) keeps_group: bool,
     /// Its payload, where that is in no page.
     pub(super) inline: Box<[u8]>,
 }
@@ -224,7 +226,7 @@ impl Queues {
         }
         let dossier = self.dossiers.remove(dossier?);
         self.charge(queue, -DOSSIER_BYTES);
-        dossier.rare
+        dossier.rare.inspect(|rare| self.count_dead(queue, rare, -1))
     }
 
     /// A message that is not linked is gone for good.
@@ -245,8 +247,9 @@ impl Queues {
         assert!(self.queues[queue].sides.is_some(), "messages move within a partition");
         let handle = MessageHandle { id: ledger.issue(), pushed: ledger.clock(), ..was };
         let mut message = self.insert(queue, handle);
-        if rare.is_some() {
-            self.dossier(&mut message).rare = rare;
+        if let Some(rare) = rare {
+            self.count_dead(queue, &rare, 1);
+            self.dossier(&mut message).rare = Some(rare);
         }
         self.link(ledger, &message);
         handle.id

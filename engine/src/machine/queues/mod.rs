@@ -7,7 +7,7 @@
 //! - It comes (`produce.rs`), goes to a consumer (`deliver.rs`), and is acknowledged or fails (`settle.rs`).
 //!   (id, delivery) proves a delivery, as long as that one is in flight.
 //! - A queue with a policy is a partition of a topic (`topics.rs`). Its dead letters and what it keeps are two more queues of the
-//!   same name: its *sides*.
+//!   same name: its *sides*. Partition 0 coordinates the others by mail (`coordinator.rs`, `participant.rs`).
 //!
 //! # Invariants
 //!
@@ -35,6 +35,10 @@ mod deliver;
 mod settle;
 mod groups;
 mod topics;
+pub(super) mod control;
+mod coordinator;
+mod participant;
+mod dead;
 pub(super) mod room;
 mod memos;
 pub(super) mod schedules;
@@ -55,6 +59,7 @@ pub(super) use self::room::Pushed;
 
 use self::bodies::{Bodies, PageNews};
 use self::codec::QueuesWalk;
+use self::coordinator::Change;
 use self::groups::MessageGroup;
 use self::memos::Memo;
 use self::messages::{Dossier, MessageHandle};
@@ -64,7 +69,7 @@ use self::sorted::Sorted;
 use self::topics::Partition;
 use self::trace::Transitions;
 use crate::level::Level;
-use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX};
+use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX, SHARD_PARTITIONS_MAX};
 use crate::machine::ledger::{Ask, Ledger, QueueTimer, Waitlist, Want};
 use crate::machine::request::SessionCall;
 use crate::machine::sessions::Verdict;
@@ -73,6 +78,7 @@ use crate::machine::small::SmallBytes;
 use crate::machine::table::{Probe, Row, Table};
 use crate::machine::{Outcome, Turn};
 use crate::secret::Secret;
+use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -102,6 +108,12 @@ pub(super) struct Queues {
     /// How many queues are partitions, and how many of them deliver nothing for their breaker or their dead letters.
     partitions: usize,
     halted: u64,
+    /// How many partitions are managed ([`Partition::is_managed`]).
+    managed: usize,
+    /// The creations, growths and deletions that this shard coordinates, by topic.
+    changes: BTreeMap<Box<[u8]>, Change>,
+    /// The slots of partitions that have mail to send, by [`Partition::due`] and number.
+    agenda: BTreeMap<(Elapsed, u64), u32>,
     /// Of all queues that there were: no state.
     totals: Totals,
     transitions: Transitions,
@@ -160,6 +172,12 @@ struct Queue {
     sides: Option<[u32; 3]>,
     /// Its place among the quotas.
     quota: Option<usize>,
+    /// It takes no message and no schedule until a change of its topic has ended.
+    is_held: bool,
+    /// Its memos up to this number belong to a topic that was deleted.
+    voided: u64,
+    /// How many of its memos are not void.
+    memos: u64,
     /// No state.
     totals: Totals,
 }
@@ -192,6 +210,9 @@ impl Queue {
             partition: None,
             sides: None,
             quota: None,
+            is_held: false,
+            voided: 0,
+            memos: 0,
             totals: Totals::NONE,
         })
     }
@@ -253,6 +274,9 @@ impl Queues {
             counts: Default::default(),
             partitions: 0,
             halted: 0,
+            managed: 0,
+            changes: BTreeMap::new(),
+            agenda: BTreeMap::new(),
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_batch: false,
@@ -297,6 +321,9 @@ impl Queues {
             QueueRequest::QueueNack(it) => self.nack(ledger, it, turn).map(|()| done(0)),
             _ if ledger.level() < Level::TOPICS => Err(Code::UnknownKind),
             QueueRequest::QueueReceive(it) => {
+                if ledger.level() >= Level::INCARNATIONS {
+                    ledger.forget_ended_deliveries(asked.session, |it| self.is_in_flight(it));
+                }
                 return self.receive(
                     ledger,
                     asked,
@@ -309,6 +336,7 @@ impl Queues {
             QueueRequest::QueueSettle(it) => self.settle(ledger, asked.session, it, turn),
             QueueRequest::QueueChange(it) => self.change(ledger, it, turn),
             QueueRequest::QueueConfigure(it) => self.configure(ledger, it, turn).map(done),
+            QueueRequest::QueueSchedule(it) if self.is_held(it.name) => Err(Code::Busy),
             QueueRequest::QueueSchedule(it) => self.schedule(ledger, it).map(|()| done(0)),
             QueueRequest::QueueMark(it) => self.mark(ledger, it).map(|()| done(0)),
             QueueRequest::QueueQuota(it) => self.set_quota(it).map(|()| done(0)),
@@ -405,10 +433,16 @@ impl Queues {
         Ok(self.last)
     }
 
-    /// Whether there is room for so many more queues.
+    /// Whether there is room for so many more queues. Managed partitions have a limit of their own.
     #[inline]
     fn vet_queues(&self, more: usize) -> Result<(), Code> {
-        if self.queues.len() + more <= QUEUES_MAX { Ok(()) } else { Err(Code::StateFull) }
+        let others = self.queues.len() - Side::ALL.len() * self.managed;
+        if others + more <= QUEUES_MAX { Ok(()) } else { Err(Code::StateFull) }
+    }
+
+    /// Whether there is room for another partition. Changes in progress may pass the limit by what they reserved.
+    fn vet_partition(&self) -> Result<(), Code> {
+        if self.partitions < SHARD_PARTITIONS_MAX { Ok(()) } else { Err(Code::StateFull) }
     }
 
     /// The queue of a name, made if need be. Whoever makes one puts something in.
@@ -428,12 +462,12 @@ impl Queues {
     #[inline]
     fn prune_queue(&mut self, queue: u32) {
         let row = &self.queues[queue];
-        if row.memory == 0 && row.sides.is_none() && !row.is_awaited() {
+        if row.memory == 0 && row.sides.is_none() && !row.is_awaited() && !row.is_held {
             assert!(row.backlog.is_empty(), "a message takes memory");
             let probe = row.probe;
             self.keep_queue(queue);
             let mut row = self.queues.remove_at(probe, queue);
-            row.totals = Totals::NONE;
+            (row.totals, row.voided) = (Totals::NONE, 0);
             if self.spare.len() < QUEUES_SPARE_MAX {
                 self.spare.push(row);
             }

@@ -99,7 +99,11 @@ impl Queues {
         if count == 0 {
             return Err(Code::BadMessage);
         }
-        if send.version > self.version(queue) {
+        let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
+        // The sender chose the partition by a policy that this one lacks, or by that of a deleted topic.
+        if send.version > partition.map_or(0, |it| it.version)
+            || partition.is_some_and(|it| it.is_newer_than(send.version))
+        {
             return Err(Code::TopicBehind);
         }
         self.vet_room(send.name, queue, pushed).map(|()| count).or_else(|full| {
@@ -156,9 +160,12 @@ impl Queues {
         }
     }
 
-    /// A partition keeps a group as long as it has something of it.
+    /// A partition keeps a group as long as it has messages or dead letters of it.
     pub(super) fn holds(&self, queue: u32, group: &[u8]) -> bool {
-        let has = self.find_group(queue, group).is_some_and(|it| self.groups[it].messages > 0);
+        let row = self.find_group(queue, group).map(|slot| &self.groups[slot]);
+        let partition = self.queues[queue].partition.as_ref();
+        let has = row.is_some_and(|it| it.messages > 0 && !it.pace.is_detached)
+            || partition.is_some_and(|it| it.dead.groups.contains_key(group));
         has && !mutant::on(Mutant::GroupLeftBehind)
     }
 

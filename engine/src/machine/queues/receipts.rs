@@ -28,6 +28,12 @@ impl From<&[Receipt]> for Receipts {
 }
 
 impl Receipts {
+    /// Whether they take memory of their own.
+    #[inline]
+    pub(in crate::machine) fn is_listed(&self) -> bool {
+        matches!(self.0, Packed::Listed(_))
+    }
+
     /// Each of them, in their order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Receipt> {
@@ -73,7 +79,7 @@ mod tests {
             let all: Vec<_> = rows.iter().map(|&(id, number)| Receipt { id, number }).collect();
             let kept = Receipts::from(&all[..]);
             assert!(kept.iter().eq(all), "{rows:?}");
-            assert_eq!(matches!(kept.0, Packed::Listed(_)), listed.contains(&rows), "{rows:?}");
+            assert_eq!(kept.is_listed(), listed.contains(&rows), "{rows:?}");
         }
     }
 }

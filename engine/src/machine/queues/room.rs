@@ -125,6 +125,9 @@ impl Queues {
         }
         let (row, count) = (queue.map(|queue| &self.queues[queue]), pushed.count as u64);
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
+        if row.is_some_and(|row| row.is_held) {
+            return Err(Code::Busy);
+        }
         let full = |code| Err(if policy.when_full == WhenFull::Wait { Code::Busy } else { code });
         if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];

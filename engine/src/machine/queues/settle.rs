@@ -127,7 +127,7 @@ impl Queues {
             return Err(waits.map_or(Code::MessageUnknown, |_| Code::StaleDelivery));
         };
         let (dossier, message) = (&self.dossiers[slot], self.message_at(slot));
-        if *self.queues[message.queue].name != *name {
+        if !is_named(&self.queues[message.queue].name, name) {
             return Err(Code::MessageUnknown);
         }
         let MessageState::InFlight { session, deadline, .. } = dossier.state else {
@@ -281,7 +281,9 @@ impl Queues {
         self.unlink(ledger, &message);
         self.note(ledger, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
-        if self.queues[message.queue].partition.is_none() {
+        // Expired messages halt nothing, so only this limit bounds them.
+        let partition = self.queues[message.queue].partition.as_ref();
+        if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
         }
         self.record(ledger, &mut message, Event::Expired);
@@ -314,9 +316,13 @@ impl Queues {
             self.queues[message.queue].side(Side::Dead).expect("a partition has dead letters");
         assert!(dead != message.queue, "a dead letter does not fail");
         let group = self.group_name(message).into();
+        let is_grouped =
+            message.handle.group != NIL && !self.groups[message.handle.group].pace.is_detached;
+        let keeps_group = is_grouped && self.partition(message.queue).is_managed;
         let mut rare = self.take(message).expect("its history says why");
         (rare.group, rare.expires, rare.is_suspect) = (group, None, false);
         rare.failures = counted(rare.failures);
+        rare.keeps_group = keeps_group && groups_wait_for_redrive();
         let id =
             self.append(ledger, dead, MessageHandle { group: NIL, ..message.handle }, Some(rare));
         self.note(ledger, message, Event::Buried, id);
@@ -324,6 +330,17 @@ impl Queues {
 }
 
 // ---- The rules, each of which a bug may be planted in ----
+
+/// A delivery is settled only under the name of its own queue.
+#[inline(always)]
+fn is_named(queue: &[u8], named: &[u8]) -> bool {
+    queue == named || mutant::on(Mutant::AckUnderAnyName)
+}
+
+/// A group does not move to a new partition while it has dead letters.
+fn groups_wait_for_redrive() -> bool {
+    !mutant::on(Mutant::GroupLeavesDeadLetters)
+}
 
 /// An acknowledged message is gone.
 fn ack_ends_message() -> bool {

@@ -1,9 +1,11 @@
 //! A queue that has a policy is a partition of a topic: it has dead letters, a breaker, and may keep what was acknowledged.
 //!
-//! Partitions know nothing of each other. A *stray* is a key that belongs to a later partition by this one's policy
-//! ([`wire::queues::partition`]).
+//! From level 14 on partition 0 coordinates the others (`coordinator.rs`). Below it partitions know nothing of each other, and clients
+//! carry the policy. A *stray* is a key that belongs to a later partition by this one's policy ([`wire::queues::partition`]).
 
+use super::dead::DeadLetters;
 use super::{Queue, Queues};
+use crate::level::Level;
 use crate::limits::{KEPT_ENDED_STEP_MAX, KEPT_LATE_MS_MAX};
 use crate::machine::Turn;
 use crate::machine::ledger::{Ledger, QueueTimer, Timer};
@@ -17,7 +19,13 @@ use wire::queues::{Configuring, Event, Halt, Policy, Row, Side, partition};
 /// What a queue has that is a partition.
 pub(super) struct Partition {
     pub(super) number: u64,
+    /// The first version of its topic: a topic that is created again has a higher one. 0 = created below level 14.
+    pub(super) incarnation: u64,
     pub(super) version: u64,
+    /// Its policy was set at level 14 or later. From then on expired messages do not halt it, and dead letters keep their groups here.
+    pub(super) is_managed: bool,
+    /// When partition 0 announces its policy, or another partition inquires; [`Elapsed::MAX`] = never.
+    pub(super) due: Elapsed,
     /// Which one of its topic's.
     pub(super) place: u32,
     pub(super) policy: Policy,
@@ -29,6 +37,49 @@ pub(super) struct Partition {
     /// Its timer, and whether it is counted as halted: both follow from the rest.
     pub(super) armed: Elapsed,
     pub(super) is_halted: bool,
+    pub(super) dead: DeadLetters,
+}
+
+/// Identifies a policy, and the partition that gets it.
+#[derive(Clone, Copy)]
+pub(super) struct PolicyId {
+    pub(super) incarnation: u64,
+    pub(super) version: u64,
+    pub(super) place: u32,
+}
+
+impl Partition {
+    /// A partition that is not managed yet. It is due at once, when the shard reaches level 14.
+    pub(super) fn new(number: u64, id: PolicyId, policy: Policy) -> Partition {
+        Partition {
+            number,
+            incarnation: id.incarnation,
+            version: id.version,
+            is_managed: false,
+            due: Elapsed::ZERO,
+            place: id.place,
+            policy,
+            breaker: Breaker::SHUT,
+            strays: (0, Elapsed::ZERO),
+            dedup_ms_max: 0,
+            armed: Elapsed::MAX,
+            is_halted: false,
+            dead: DeadLetters::default(),
+        }
+    }
+
+    /// Whether a version belongs to an earlier topic of this name.
+    pub(super) fn is_newer_than(&self, version: u64) -> bool {
+        (1..self.incarnation).contains(&version) && !mutant::on(Mutant::IncarnationIgnored)
+    }
+
+    /// Whether a policy belongs to another topic of this name. A partition that a client created knows only its version.
+    pub(super) fn is_replaced_by(&self, id: PolicyId) -> bool {
+        match self.is_managed {
+            true => self.incarnation != id.incarnation,
+            false => self.version < id.incarnation,
+        }
+    }
 }
 
 /// What came of deliveries lately.
@@ -67,7 +118,13 @@ impl Queues {
         let found = self.queues.find(it.name);
         let (known, row) = (self.version(found), found.map(|queue| &self.queues[queue]));
         let said = || Policy::only(it.policy).ok().filter(Policy::is_fit).ok_or(Code::PolicyUnfit);
+        let is_coordinated = ledger.level() >= Level::INCARNATIONS;
         let mut policy = match it.how {
+            Configuring::Adopt if is_coordinated => return self.await_policy(it),
+            Configuring::Delete if is_coordinated && it.partition > 0 => {
+                return self.await_deletion(it);
+            }
+            Configuring::Delete if is_coordinated => return self.delete_topic(ledger, it, turn),
             Configuring::Delete => {
                 return found.map_or(Ok(0), |queue| self.delete(ledger, queue, turn));
             }
@@ -92,50 +149,58 @@ impl Queues {
             return Err(Code::PolicyUnfit);
         }
         // Keys have not moved before there were partitions to move to.
-        if let Some(row) = row.filter(|row| !adopts && (known > 0 || row.memory > 0)) {
-            policy.settled = policy.settled.min(row.policy().partitions);
+        if let Some(queue) = found.filter(|queue| !adopts && (known > 0 || self.has_rows(*queue))) {
+            policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
         }
         policy.settled = policy.settled.min(policy.partitions);
+        if is_coordinated {
+            return self.decide(ledger, (it.name, policy), None, turn);
+        }
         if known == 0 {
             self.vet_queues(Side::ALL.len())?;
         }
         let (queue, version) =
             (self.queue(it.name, Side::Live), if adopts { it.version } else { ledger.issue() });
-        self.set_policy(ledger, queue, (version, place), policy);
+        self.set_policy(ledger, queue, PolicyId { incarnation: 0, version, place }, policy);
         self.advance(ledger, queue, turn);
         Ok(version)
     }
 
-    fn set_policy(
+    /// Whether a queue has messages, groups, schedules, or memos that are not void.
+    pub(super) fn has_rows(&self, queue: u32) -> bool {
+        let row = &self.queues[queue];
+        !row.backlog.is_empty() || row.groups > 0 || row.memos > 0 || self.has_schedules(queue)
+    }
+
+    fn has_schedules(&self, queue: u32) -> bool {
+        self.schedules.of(queue, 0).next().is_some()
+    }
+
+    /// Whether a queue has a schedule, or a message on any side.
+    pub(super) fn is_in_use(&self, queue: u32) -> bool {
+        self.of_sides(Some(queue), |side| keeps_topic(side).into()) > 0 || self.has_schedules(queue)
+    }
+
+    pub(super) fn set_policy(
         &mut self,
         ledger: &mut Ledger,
         queue: u32,
-        (version, place): (u64, u32),
+        id: PolicyId,
         policy: Policy,
     ) {
-        let (before, has_rows) = (*self.queues[queue].policy(), self.queues[queue].memory > 0);
+        let (before, has_rows) = (*self.queues[queue].policy(), self.has_rows(queue));
         if self.queues[queue].partition.is_none() {
-            let (number, strays) = (ledger.issue(), (0, Elapsed::ZERO));
             let dedup_ms_max = if has_rows { before.dedup_ms } else { 0 };
-            let (breaker, armed) = (Breaker::SHUT, Elapsed::MAX);
-            self.make_partition(
-                queue,
-                Partition {
-                    number,
-                    version,
-                    place,
-                    policy,
-                    breaker,
-                    strays,
-                    dedup_ms_max,
-                    armed,
-                    is_halted: false,
-                },
-            );
+            let new = Partition::new(ledger.issue(), id, policy);
+            self.make_partition(queue, Partition { dedup_ms_max, ..new });
         }
+        let is_managed = ledger.level() >= Level::INCARNATIONS;
+        self.managed += usize::from(is_managed && !self.partition(queue).is_managed);
         let it = self.partition_mut(queue);
-        assert!(it.version <= version, "versions rise");
-        (it.version, it.policy) = (version, policy);
+        assert!(it.version <= id.version, "versions rise");
+        assert!(it.place == id.place, "a partition keeps its place");
+        (it.incarnation, it.version) = (id.incarnation, id.version);
+        (it.is_managed, it.policy) = (is_managed, policy);
         it.dedup_ms_max = it.dedup_ms_max.max(policy.dedup_ms);
         if policy.breaker_percent == 0 {
             it.breaker = Breaker::SHUT;
@@ -149,29 +214,46 @@ impl Queues {
         let name = self.queues[queue].name.clone();
         let sides = [queue, self.queue(&name, Side::Dead), self.queue(&name, Side::Kept)];
         sides.into_iter().for_each(|side| self.queues.rows_mut()[side].sides = Some(sides));
+        self.managed += usize::from(partition.is_managed);
+        if partition.due != Elapsed::MAX {
+            self.agenda.insert((partition.due, partition.number), queue);
+        }
         self.keep_queue(queue);
         let before = self.queues.row_mut(queue).partition.replace(Box::new(partition));
         assert!(before.is_none(), "it was a plain queue");
         self.partitions += 1;
     }
 
+    /// Sets when a partition next sends mail.
+    pub(super) fn set_due(&mut self, queue: u32, due: Elapsed) {
+        let it = self.partition_mut(queue);
+        let (before, number) = (core::mem::replace(&mut it.due, due), it.number);
+        let listed = self.agenda.remove(&(before, number));
+        assert!(listed == (before != Elapsed::MAX).then_some(queue), "what is due is listed");
+        if due != Elapsed::MAX {
+            self.agenda.insert((due, number), queue);
+        }
+    }
+
     /// An empty partition is a plain queue again.
-    fn delete(
+    pub(super) fn delete(
         &mut self,
         ledger: &mut Ledger,
         queue: u32,
         turn: &mut Turn<'_>,
     ) -> Result<u64, Code> {
         let Some(sides) = self.queues[queue].sides else { return Ok(0) };
-        if sides.iter().any(|side| keeps_topic(&self.queues[*side]))
-            || self.schedules.of(queue, 0).next().is_some()
-        {
+        if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
-        self.keep_queue(queue);
+        if ledger.level() >= Level::INCARNATIONS {
+            self.void_memos(ledger, queue);
+        }
+        self.set_due(queue, Elapsed::MAX);
         let was = self.queues.row_mut(queue).partition.take().expect("it has sides");
         ledger.disarm(was.armed, was.number);
         self.halted -= u64::from(was.is_halted);
+        self.managed -= usize::from(was.is_managed);
         self.partitions -= 1;
         for side in sides {
             self.queues.rows_mut()[side].sides = None;
@@ -180,7 +262,11 @@ impl Queues {
         Ok(0)
     }
 
-    fn partition_mut(&mut self, queue: u32) -> &mut Partition {
+    pub(super) fn partition(&self, queue: u32) -> &Partition {
+        self.queues[queue].partition.as_ref().expect("it is a partition")
+    }
+
+    pub(super) fn partition_mut(&mut self, queue: u32) -> &mut Partition {
         self.keep_queue(queue);
         self.queues.row_mut(queue).partition.as_mut().expect("it is a partition")
     }
@@ -191,7 +277,7 @@ impl Queues {
         match (&row.partition, row.side(Side::Dead)) {
             (Some(it), _) if it.policy.paused => Halt::Paused,
             (Some(it), _) if it.breaker.is_open => Halt::Breaker,
-            (Some(it), Some(dead)) if is_full(&self.queues[dead], &it.policy) => Halt::DeadFull,
+            (Some(it), Some(dead)) if is_full(&self.queues[dead], it) => Halt::DeadFull,
             _ => Halt::No,
         }
     }
@@ -290,16 +376,20 @@ impl Queues {
 impl Queue {
     /// Whether it may have a stray.
     pub(super) fn has_strays(&self, now: Elapsed) -> bool {
-        let Some((upto, until)) = self.partition.as_ref().map(|it| it.strays) else { return false };
+        let Some(it) = &self.partition else { return false };
+        let ((upto, until), Policy { partitions, settled, .. }) = (it.strays, it.policy);
         let has = (now < until && self.memory > 0)
-            || self.backlog.first().is_some_and(|first| first.id <= upto);
+            || self.backlog.first().is_some_and(|first| first.id <= upto)
+            || (settled < partitions && it.dead.has_strays(it.place, partitions));
         has && !mutant::on(Mutant::StraysUntold)
     }
 }
 
-/// Dead letters that are at their limit stop delivery.
-fn is_full(dead: &Queue, policy: &Policy) -> bool {
-    dead.counts.messages() >= policy.dead_max && !mutant::on(Mutant::DeadOverflow)
+/// Dead letters that are at their limit stop delivery. Expired messages do not count: they are no sign of failing consumers.
+fn is_full(dead: &Queue, it: &Partition) -> bool {
+    let spares_expired = it.is_managed && !mutant::on(Mutant::ExpiredHaltTopic);
+    let failed = dead.counts.messages() - if spares_expired { it.dead.expired } else { 0 };
+    failed >= it.policy.dead_max && !mutant::on(Mutant::DeadOverflow)
 }
 
 /// A topic is not deleted while any of its sides has a message.

@@ -1,5 +1,6 @@
 //! Topics: what `docs/queues.md` claims of one partition.
 
+mod lifecycle;
 mod random;
 
 use super::kit::*;
@@ -62,10 +63,17 @@ fn rows(applied: Applied) -> Vec<Receipt> {
 }
 
 impl Kit {
-    fn topic(policy: Policy, messages: &str) -> Kit {
-        let mut kit = Kit::open_to(4);
-        kit.raise(Level::BACKLOGS);
+    /// A machine at a level, with four sessions.
+    fn for_topics(level: Level) -> Kit {
+        let mut kit = Kit { machine: Machine::new(CONFIG), ..Kit::new() };
+        kit.raise(level);
+        (1..=4).for_each(|n| assert_eq!(kit.open(n), done(0)));
         kit.pass(1);
+        kit
+    }
+
+    fn topic(policy: Policy, messages: &str) -> Kit {
+        let mut kit = Kit::for_topics(Level::NEWEST);
         token(kit.set(policy));
         messages.split_whitespace().for_each(|text| _ = kit.sent(draft(text)));
         kit
@@ -80,23 +88,16 @@ impl Kit {
     }
 
     fn set(&mut self, policy: Policy) -> Applied {
-        let (version, policy) = (self.standing().version, &policy.to_bytes());
-        self.asks(
-            1,
-            QueueConfigure {
-                call: Call::NONE,
-                version,
-                partition: 0,
-                how: Configuring::Set,
-                name: NAME,
-                policy,
-            },
-        )
+        self.configures(NAME, Configuring::Set, policy)
     }
 
     fn standing(&self) -> Standing<'static> {
+        self.standing_of(NAME)
+    }
+
+    fn standing_of(&self, name: &[u8]) -> Standing<'static> {
         let (kind, ask) = body(QueueShow::KIND, |out| {
-            QueueShow { cursor: 0, shown: Shown::Standing, name: NAME }.encode(out)
+            QueueShow { cursor: 0, shown: Shown::Standing, name }.encode(out)
         });
         let View::Answer { body, .. } = self.machine.ask(kind, &ask) else { panic!("it is shown") };
         Standing::only(QueueRows::decode(body.leak()).unwrap().rows).unwrap()

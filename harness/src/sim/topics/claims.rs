@@ -72,7 +72,12 @@ impl Partition {
                 self.messages.remove(at);
             }
             (Event::Expired, _) if it.expires <= now && !it.is_in_flight() => {
-                self.bury(at, claims)?
+                if self.is_dead_full(true) {
+                    self.messages.remove(at);
+                } else {
+                    self.messages[at].has_expired = true;
+                    self.bury(at, claims)?;
+                }
             }
             (Event::Followed, _) if is_doomed && it.is_in_line() => self.bury(at, claims)?,
             _ => return Err("that is not due".into()),

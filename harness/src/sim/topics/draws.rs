@@ -26,7 +26,7 @@ pub(super) struct Habits {
     pub failing_percent: u32,
     /// Consumers rest for so long, then all work, then producers rest: so there are backlogs, and consumers that wait.
     pub tide_millis: u64,
-    /// The topic that is deleted now and then. It does not grow and has no schedule: a plain queue tells no transitions.
+    /// The topic that is deleted now and then. It has no schedule: a plain queue tells no transitions.
     pub fleeting: Option<usize>,
 }
 
@@ -42,7 +42,7 @@ impl Habits {
             padding_bytes_max: one_of(chance, &[20, 100, 400]),
             failing_percent: one_of(chance, &[20, 40, 60]),
             tide_millis: one_of(chance, &[200, 500, 900]),
-            fleeting: one_of(chance, &[None, None, Some(1)]),
+            fleeting: one_of(chance, &[None, None, Some(0), Some(1)]),
         }
     }
 }

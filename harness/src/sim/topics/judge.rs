@@ -5,10 +5,11 @@
 //! Replicas are compared with the shadow, and so are the answers that the band gets (`answers.rs`).
 
 use super::claims::{Claims, is_asked_for};
+use super::orders::Order;
 use super::partition::{Partition, Receive, State, millis};
 use super::roles::Place;
 use super::room::Room;
-use crate::sim::twin::{Id, Twin};
+use crate::sim::twin::Id;
 use engine::entry::{Entry, kind};
 use engine::ids::{Index, SessionId};
 use engine::machine::{Applied, Machine, MachineConfig, Outcome, Strike, View, Wake};
@@ -43,6 +44,8 @@ pub struct Judge {
 struct Step<'a> {
     /// What a call of the band asks of partitions, the first time that it is done.
     writes: Vec<(Place, QueueRequest<'a>)>,
+    /// What mail tells partitions.
+    orders: Vec<(Place, Order)>,
     strike: Option<Strike>,
     applied: Applied,
     /// The number that it made.
@@ -70,7 +73,8 @@ impl Judge {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.partitions.values().all(Partition::is_empty)
+        let is_idle = self.shadow.topics_due().is_none() && !self.shadow.has_mail();
+        is_idle && self.partitions.values().all(|it| it.is_empty() && !it.is_held)
     }
 
     /// Has the timers of the next entry fire, and looks how things stand for its call. `sessions`: those that lived before it.
@@ -86,7 +90,7 @@ impl Judge {
         for (place, it) in &mut self.partitions {
             it.room = Room::of(&self.shadow, &place.name());
             // A deletion takes them along.
-            if entry.header.kind == QueueConfigure::KIND {
+            if matches!(entry.header.kind, QueueConfigure::KIND | kind::MAIL) {
                 read_transitions(&self.shadow, it);
             }
         }
@@ -119,6 +123,8 @@ impl Judge {
             is_refused |= step.judge(it, Claims { rest, served, ended }).map_err(named)?;
             let (_, standing) = show(&self.shadow, &name, Shown::Standing, 0);
             it.compare(&Standing::only(&standing).map_err(|e| e.to_string())?).map_err(named)?;
+            let is_held = self.shadow.is_queue_held(&name);
+            hold!(is_held == it.is_held, "{}", named(format!("it is held: {is_held}")));
             if !rest.is_empty() {
                 compare_labels(&self.shadow, it).map_err(named)?;
                 self.cells
@@ -177,7 +183,15 @@ impl Judge {
         } else {
             self.shadow.mark()
         };
-        let mut step = Step { writes: Vec::new(), strike, applied, made };
+        let orders: Vec<_> =
+            self.shadow.drain_took().filter_map(|it| Order::read(&it.mail)).collect();
+        for &(place, order) in &orders {
+            let it = self.partitions.entry(place).or_insert_with(|| Partition::new(place));
+            if matches!(order, Order::Release) && it.version > 0 {
+                self.cells.insert(("a topic", "is deleted with several partitions".into()));
+            }
+        }
+        let mut step = Step { writes: Vec::new(), orders, strike, applied, made };
         let request =
             Request::decode(entry.header.kind, entry.payload).ok().filter(super::is_of_band);
         let Some((request, call)) = request.and_then(|it| Some((it, it.call()?))) else {
@@ -188,6 +202,7 @@ impl Judge {
             _ if self.outcomes.contains_key(&by) => return step,
             Some(Code::SessionUnknown | Code::SequenceStale) => return step,
             // It was not done, and comes again.
+            Some(Code::Busy) if entry.header.kind == QueueConfigure::KIND => {}
             Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
             _ => drop(self.outcomes.insert(by, step.applied.clone())),
         }
@@ -279,7 +294,9 @@ impl Step<'_> {
             (event, _) => is_asked_for(event),
         };
         let timers = claims.rest.iter().position(is_own).unwrap_or(claims.rest.len());
-        if let [(_, QueueRequest::QueueConfigure(_))] = self.writes[..] {
+        if matches!(self.writes[..], [(_, QueueRequest::QueueConfigure(_))])
+            || !self.orders.is_empty()
+        {
             // A new policy makes no claim: it may have come before any of them.
             let fits = (0..=timers)
                 .rev()
@@ -300,6 +317,12 @@ impl Step<'_> {
         let (claims, place) = (&mut Claims { rest: &claims.rest[timers..], ..claims }, it.place);
         let writes = self.writes.iter().filter(|(to, _)| *to == place).map(|(_, write)| write);
         let refusal = writes.clone().find_map(|write| it.refusal(write));
+        let orders = self.orders.iter().filter(|(to, _)| *to == place).map(|(_, order)| *order);
+        if let orders @ [_, ..] = &orders.collect::<Vec<_>>()[..] {
+            return obey(it, orders, *claims).map(|()| false);
+        }
+        let may_refuse = |code| writes.clone().any(|write| it.may_refuse(write, code));
+        let refusal = refusal.or(self.refused().filter(|code| may_refuse(*code)));
         if self.refused().is_none() {
             hold!(refusal.is_none(), "a call is taken that is to be refused: {refusal:?}");
             for write in writes {
@@ -314,6 +337,28 @@ impl Step<'_> {
         it.end_entry(claims)?;
         Ok(refusal.is_some() && refusal == self.refused())
     }
+}
+
+/// Follows the orders of one entry, each with the claims that it brought about. Which those are is not said: any split will do.
+fn obey(it: &mut Partition, orders: &[Order], mut claims: Claims<'_>) -> Result<(), String> {
+    let (first, later) = orders.split_first().expect("there is an order");
+    it.obey(*first)?;
+    if later.is_empty() {
+        return it.end_entry(&mut claims);
+    }
+    let mut why = String::new();
+    for split in 0..=claims.rest.len() {
+        let (mut tried, (now, rest)) = (it.clone(), claims.rest.split_at(split));
+        let followed = tried.follow(&mut Claims { rest: now, ..claims });
+        match followed.and_then(|()| obey(&mut tried, later, Claims { rest, ..claims })) {
+            Ok(()) => {
+                *it = tried;
+                return Ok(());
+            }
+            Err(error) => why = error,
+        }
+    }
+    Err(why)
 }
 
 /// What a request asks of the band's partitions.
@@ -338,7 +383,7 @@ fn read_transitions(machine: &Machine, it: &mut Partition) {
 }
 
 /// The cursor and the rows of what a machine shows.
-fn show(machine: &Machine, name: &[u8], shown: Shown, cursor: u64) -> (u64, Vec<u8>) {
+pub(super) fn show(machine: &Machine, name: &[u8], shown: Shown, cursor: u64) -> (u64, Vec<u8>) {
     let mut body = Vec::new();
     QueueShow { cursor, shown, name }.encode(&mut body);
     let View::Answer { body, .. } = machine.ask(QueueShow::KIND, &body) else {
@@ -391,21 +436,6 @@ fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String
             "dead letter {} does not say why",
             it.id
         );
-    }
-    Ok(())
-}
-
-/// Holds that no two partitions of a topic have one group.
-pub fn no_group_is_split(twins: &[Twin]) -> Result<(), String> {
-    let mut found = BTreeSet::new();
-    for it in super::partitions(twins) {
-        for name in it.groups.keys().filter(|name| it.of_group(name).next().is_some()) {
-            hold!(
-                found.insert((it.place.0, name)),
-                "two partitions have group {}",
-                name.escape_ascii()
-            );
-        }
     }
     Ok(())
 }

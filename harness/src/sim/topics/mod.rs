@@ -1,6 +1,7 @@
 //! Topics: a band of producers, consumers and an operator works on them, and a [`Judge`] for each shard holds docs/queues.md.
 //!
 //! The band has sessions, names and chance of its own. Once the faults are over it drains what is left, and falls silent.
+//! The same seeds run two scenarios on state machines alone: `lifecycle.rs` and `crowd.rs`.
 
 /// Fails with some words unless something is so.
 macro_rules! hold {
@@ -13,17 +14,22 @@ macro_rules! hold {
 
 mod answers;
 mod claims;
+mod crowd;
 mod draws;
 mod encoded;
 mod hand;
 mod judge;
+mod lifecycle;
 mod order;
+mod orders;
 mod partition;
 mod requests;
 mod roles;
 mod room;
+mod shards;
 
-pub(super) use judge::{Judge, no_group_is_split};
+pub(super) use judge::Judge;
+pub(super) use orders::topics_are_whole;
 pub(super) use room::Room;
 
 use super::client::{Send, Sent};
@@ -98,6 +104,17 @@ impl World {
         for id in (BAND..).take(self.band.hands.len()) {
             self.plan(super::FIRST_LOOK, Event::Hand { id });
         }
+    }
+
+    /// Runs the scenarios that need no consensus, in the seeds that have topics.
+    pub(super) fn run_topic_scenarios(&self) -> Result<(), String> {
+        if !are_used(&self.options) {
+            return Ok(());
+        }
+        let config = self.rebirth(super::nodes::CLUSTER).machine();
+        let mut chance = Random::new(self.options.seed ^ 0x6c69_6665_0000_0000);
+        crowd::run(config, chance.fork())?;
+        lifecycle::run(config, chance).map_err(|why| format!("a topic's lifecycle: {why}"))
     }
 
     /// A hand looks what there is to do.

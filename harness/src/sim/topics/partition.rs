@@ -33,6 +33,8 @@ pub(super) struct Message {
     pub delivery: u32,
     pub failures: u32,
     pub is_suspect: bool,
+    /// It is a dead letter because its time to live ran out.
+    pub has_expired: bool,
     pub group: Vec<u8>,
     pub tag: Vec<u8>,
     /// The bytes of its `Body`.
@@ -78,7 +80,10 @@ pub(super) type Receive = ((Id, u64), QueueReceive<'static>);
 pub(super) struct Partition {
     pub place: Place,
     pub now: u64,
+    pub incarnation: u64,
     pub version: u64,
+    /// It takes no message until a change of its topic has ended.
+    pub is_held: bool,
     pub policy: Policy,
     /// Those of all sides, by id.
     pub messages: Vec<Message>,
@@ -134,7 +139,9 @@ impl Partition {
         Partition {
             place,
             now: 0,
+            incarnation: 0,
             version: 0,
+            is_held: false,
             policy: Policy::PLAIN,
             messages: Vec::new(),
             last_id: 0,
@@ -182,14 +189,25 @@ impl Partition {
     }
 
     pub fn has_moved(&self, key: &[u8]) -> bool {
-        self.is_stray(key) && self.of_group(key).next().is_none()
+        self.is_stray(key) && !self.groups_kept().any(|group| group == key)
+    }
+
+    /// A group stays while it has live messages or dead letters.
+    fn groups_kept(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.messages.iter().filter(|it| it.side != Side::Kept).map(|it| &it.group)
+    }
+
+    /// Whether the dead letters that expired, or the others, are at their limit.
+    pub fn is_dead_full(&self, expired: bool) -> bool {
+        let dead = self.on(Side::Dead).filter(|it| it.has_expired == expired);
+        dead.count() as u64 >= self.policy.dead_max
     }
 
     pub fn halt(&self) -> Halt {
         match () {
             () if self.policy.paused => Halt::Paused,
             () if self.breaker.is_open => Halt::Breaker,
-            () if self.on(Side::Dead).count() as u64 >= self.policy.dead_max => Halt::DeadFull,
+            () if self.is_dead_full(false) => Halt::DeadFull,
             () => Halt::No,
         }
     }
@@ -252,8 +270,7 @@ impl Partition {
         match side {
             Side::Dead => {}
             Side::Kept => (was.failures, was.group, was.tag) = (0, Vec::new(), Vec::new()),
-            Side::Live if self.has_moved(&was.group) => (was.failures, was.group) = (0, Vec::new()),
-            Side::Live => was.failures = 0,
+            Side::Live => (was.failures, was.has_expired) = (0, false),
         }
         self.append(Message {
             id,
@@ -285,10 +302,7 @@ impl Partition {
             "ready, in flight, delayed, dead, kept, bytes, waiters and halt are {theirs:?}, not {ours:?}"
         );
         hold!((it.version, it.policy) == (self.version, self.policy), "it has another policy");
-        let mut keys = self
-            .on(Side::Live)
-            .map(|it| &it.group)
-            .chain(self.seen.values().map(|(_, key, _)| key));
+        let mut keys = self.groups_kept().chain(self.seen.values().map(|(_, key, _)| key));
         hold!(
             it.has_strays || !keys.any(|key| self.is_stray(key)),
             "it has a stray, and does not say so"

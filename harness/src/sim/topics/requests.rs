@@ -2,7 +2,7 @@
 
 use super::claims::Claims;
 use super::draws::TICKS;
-use super::partition::{Breaker, Message, NEVER, Partition, Schedule, State, millis};
+use super::partition::{Message, NEVER, Partition, Schedule, State, millis};
 use super::room::Room;
 use engine::machine::{Outcome, Strike};
 use wire::Code;
@@ -22,12 +22,19 @@ impl Partition {
     /// Why a request must be refused.
     pub fn refusal(&self, request: &QueueRequest<'_>) -> Option<Code> {
         match request {
-            QueueRequest::QueueSend(it) if it.version > self.version => Some(Code::TopicBehind),
+            QueueRequest::QueueSend(it)
+                if it.version > self.version || self.is_newer_than(it.version) =>
+            {
+                Some(Code::TopicBehind)
+            }
             QueueRequest::QueueSend(it) => {
                 let drafts: Vec<_> = Draft::each(it.drafts)
                     .flatten()
                     .filter(|it| self.fate(it).0 == Fate::Queued)
                     .collect();
+                if self.is_held && !drafts.is_empty() {
+                    return Some(Code::Busy);
+                }
                 let waits = self.policy.when_full == WhenFull::Wait;
                 self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
             }
@@ -41,7 +48,11 @@ impl Partition {
                 Some(Code::TopicChanged)
             }
             QueueRequest::QueueConfigure(it) if it.how == Configuring::Delete => {
-                (!self.is_empty()).then_some(Code::TopicInUse)
+                (!self.is_empty() && !self.is_newer_than(it.version)).then_some(Code::TopicInUse)
+            }
+            QueueRequest::QueueConfigure(it) if it.how == Configuring::Adopt => {
+                let exists = self.version > 0 || self.is_held;
+                (exists && self.version < it.version).then_some(Code::Busy)
             }
             QueueRequest::QueueSchedule(it) if it.when.is_empty() => {
                 self.schedule.is_none().then_some(Code::ScheduleUnknown)
@@ -58,6 +69,25 @@ impl Partition {
             }
             _ => None,
         }
+    }
+
+    /// Whether a request may be refused for what happens in other partitions. `topics_are_whole` holds that it is when it must be.
+    pub fn may_refuse(&self, request: &QueueRequest<'_>, code: Code) -> bool {
+        let QueueRequest::QueueConfigure(it) = request else { return false };
+        let partitions = self.policy.partitions;
+        match it.how {
+            Configuring::Set => {
+                code == Code::Busy
+                    && Policy::only(it.policy).is_ok_and(|it| it.partitions > partitions)
+            }
+            Configuring::Delete => partitions > 1 && matches!(code, Code::Busy | Code::TopicInUse),
+            Configuring::Open | Configuring::Adopt => false,
+        }
+    }
+
+    /// Whether a version is that of a topic that was deleted before this one was created.
+    fn is_newer_than(&self, version: u64) -> bool {
+        0 < version && version < self.incarnation
     }
 
     /// Does a request that is not refused, and gives its outcome; none of a receive. `made`: the number that it made, if any.
@@ -89,7 +119,7 @@ impl Partition {
     /// A plain queue that has nothing is not there. What asks to change it does nothing, and needs no room (seed 8880).
     fn is_there(&self) -> bool {
         let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == Side::Live);
-        self.version > 0 || is_awaited || self.room.has_rows()
+        self.version > 0 || self.is_held || is_awaited || self.room.has_rows()
     }
 
     fn has_position(&self) -> bool {
@@ -159,6 +189,7 @@ impl Partition {
             delivery: 0,
             failures: 0,
             is_suspect: false,
+            has_expired: false,
             group: draft.group.into(),
             tag: draft.tag.into(),
             body: draft.body(id).to_bytes().into(),
@@ -283,18 +314,17 @@ impl Partition {
     }
 
     fn configure(&mut self, it: &QueueConfigure<'_>, made: u64) -> Result<Outcome, String> {
-        if it.how == Configuring::Delete {
-            (self.version, self.policy, self.breaker) = (0, Policy::PLAIN, Breaker::default());
-            return Ok(DONE);
-        }
-        let version = if it.how == Configuring::Set { made } else { it.version };
-        hold!(it.how == Configuring::Adopt || version > self.version, "a version does not rise");
-        if version > self.version {
-            (self.version, self.policy) =
-                (version, Policy::only(it.policy).expect("the band wrote it"));
-            if self.policy.breaker_percent == 0 {
-                self.breaker = Breaker::default();
+        match it.how {
+            Configuring::Delete if self.is_newer_than(it.version) => return Ok(DONE),
+            Configuring::Delete => self.end_topic(),
+            Configuring::Set => {
+                hold!(made > self.version, "a version does not rise");
+                let incarnation = if self.version == 0 { made } else { self.incarnation };
+                let policy = Policy::only(it.policy).expect("the band wrote it");
+                self.take_policy(incarnation, made, policy);
             }
+            // Only mail brings a policy to another partition.
+            Configuring::Open | Configuring::Adopt => {}
         }
         Ok(Outcome::Done { token: self.version })
     }

@@ -197,6 +197,10 @@ impl Hand {
                 }
             }
             (false, 0, [only]) => self.pass_on(place, *only),
+            (false, 1, [_]) => {
+                self.settle_as(Ack, 0, Place(place.0, (place.1 + 1) % PARTITIONS_MAX), &receipts);
+                self.hold(place, receipts);
+            }
             (false, ..) => self.settle_as(Ack, 0, place, &receipts),
         }
     }
@@ -227,7 +231,9 @@ impl Hand {
             }
             0..30 if paused => Policy { paused: false, ..policy },
             0 => Policy { paused: true, ..policy },
-            1..5 if self.habits.fleeting == Some(place.0) => return self.delete(place),
+            1..5 if self.habits.fleeting == Some(place.0) => {
+                return self.delete(place.0, version, partitions);
+            }
             1..3 => Policy { partitions: PARTITIONS_MAX.min(partitions + 1), ..policy },
             3..5 => draws::policy(&mut self.chance, &policy),
             5..8 if self.habits.fleeting != Some(place.0) => {
@@ -241,19 +247,21 @@ impl Hand {
         self.set(place.0, version, changed);
     }
 
-    /// Deletes a topic of one partition, mostly after a purge. Whoever sees that it is gone makes it again.
-    fn delete(&mut self, place: Place) {
-        let (name, action, states) = (&place.name(), Action::Remove, Stage::ANY);
+    /// Deletes a topic, mostly after a purge. Whoever sees that it is gone makes it again.
+    fn delete(&mut self, topic: usize, version: u64, partitions: u32) {
+        let (action, states) = (Action::Remove, Stage::ANY);
         let (from, to, most, amount, group, tag) = (0, u64::MAX, PURGED_MAX, 0, b"", b"");
-        for &side in Side::ALL {
-            if self.chance.u32(..6) > 0 {
-                #[rustfmt::skip]
-                self.ask(QueueChange { call: CALL, from, to, most, amount, action, side, states, group, tag, name });
+        for name in &(0..partitions).map(|it| Place(topic, it).name()).collect::<Vec<_>>() {
+            for &side in Side::ALL {
+                if self.chance.u32(..12) > 0 {
+                    #[rustfmt::skip]
+                    self.ask(QueueChange { call: CALL, from, to, most, amount, action, side, states, group, tag, name });
+                }
             }
         }
-        let how = Configuring::Delete;
-        self.ask(QueueConfigure { call: CALL, version: 0, partition: 0, how, name, policy: b"" });
-        self.mind.known[place.0] = None;
+        let (how, name) = (Configuring::Delete, TOPICS[topic]);
+        self.ask(QueueConfigure { call: CALL, version, partition: 0, how, name, policy: b"" });
+        self.mind.known[topic] = None;
     }
 
     /// Gives the band's namespace a quota in some shard, or takes it away.
@@ -358,7 +366,7 @@ impl Hand {
             _ => return,
         };
         match request {
-            QueueRequest::QueueSend(it) => self.follow_moved(place, it.drafts, rows),
+            QueueRequest::QueueSend(it) => self.follow_moved(place, &it, rows),
             QueueRequest::QueueShow(_) => {
                 Standing::each(rows).flatten().for_each(|it| self.on_standing(place, &it))
             }
@@ -384,9 +392,11 @@ impl Hand {
         }
     }
 
-    fn follow_moved(&mut self, Place(topic, from): Place, drafts: &[u8], receipts: &[u8]) {
-        let Some((version, policy)) = self.mind.known[topic] else { return };
-        let all = Draft::each(drafts).flatten().zip(Receipt::each(receipts).flatten());
+    fn follow_moved(&mut self, Place(topic, from): Place, send: &QueueSend<'_>, receipts: &[u8]) {
+        // Another version may be another topic's, where the way of a key begins anew.
+        let known = self.mind.known[topic].filter(|(version, _)| *version == send.version);
+        let Some((version, policy)) = known else { return };
+        let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
         for (draft, _) in all.filter(|(_, receipt)| receipt.fate() == Some(Fate::Moved)) {
             let Some(to) = partition::next(draft.key(), &policy, from) else {
                 return self.show(Place(topic, 0));
@@ -406,11 +416,13 @@ impl Hand {
         }
         match (place.1, self.mind.known[place.0]) {
             (0, _) if it.version == 0 => {
-                let policy = draws::policy(&mut self.chance, &Policy::PLAIN);
+                let partitions = self.one_of(&[1, 1, 2, 3]);
+                let policy =
+                    draws::policy(&mut self.chance, &Policy { partitions, ..Policy::PLAIN });
                 self.set(place.0, 0, policy);
             }
             (0, _) => self.mind.known[place.0] = Some((it.version, it.policy)),
-            // No topic of several partitions is deleted here, so a policy that was read earlier may be adopted.
+            // As released clients do. It only waits for the servers.
             (_, Some((version, policy))) if it.version < version && place.1 < policy.partitions => {
                 self.configure(place, version, policy)
             }

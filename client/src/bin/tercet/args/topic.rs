@@ -315,7 +315,7 @@ pub struct PolicyChange {
     /// The most bytes of a partition
     #[arg(long, value_parser = bytes, value_name = "SIZE")]
     bytes_max: Option<u64>,
-    /// With so many dead letters a partition delivers nothing
+    /// With so many failed dead letters a partition halts; it keeps as many expired ones
     #[arg(long, value_name = "N")]
     dead_max: Option<u64>,
     /// The breaker opens when more than so many in 100 fail; 0: never

@@ -5,7 +5,7 @@ use super::{payload_of, topic};
 use crate::args::topic::{self as args, Change, Filter, Manage};
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
-use client::topic::{Policy, Quota, Schedule, Selection, Side};
+use client::topic::{Halt, Policy, Quota, Schedule, Selection, Side, Topic};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -126,6 +126,18 @@ pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Re
     };
     output
         .result(&about(&name, json!({ "label": label, what: true })), &format!("{label} is {what}"))
+}
+
+/// Why a pop got nothing although messages are ready, if the topic is halted.
+pub fn halted(topic: &Topic, side: Side) -> Option<Failure> {
+    let partitions = (side == Side::Live).then(|| topic.stats().wait().ok())??.partitions;
+    let why = partitions.iter().filter(|it| it.ready > 0).find_map(|it| match it.halt {
+        Halt::No => None,
+        Halt::Paused => Some("it is paused. Run `tercet queue resume`"),
+        Halt::Breaker => Some("its circuit breaker is open. Try again later"),
+        Halt::DeadFull => Some("its dead letters are at their limit. Redrive or purge them"),
+    })?;
+    Some(Failure::Other(exit::NOT_THERE, format!("the topic has messages, but {why}")))
 }
 
 /// Live messages, but not all of them by an oversight.

@@ -134,6 +134,7 @@ fn a_replica_that_is_restored_does_the_same_and_slices_show_one_moment() {
                 (0, Level::OWNED, roomy),
                 (40, Level::TOPICS, roomy),
                 (120, Level::BACKLOGS, tight),
+                (180, Level::INCARNATIONS, tight),
             ];
             if let Some((_, level, room)) = raises.into_iter().find(|it| it.0 == nth) {
                 for kit in &mut kits {
