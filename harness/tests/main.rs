@@ -25,6 +25,7 @@ mod readme;
 mod recipes;
 mod recover;
 mod restarts;
+mod schedules;
 mod sim;
 mod spans;
 mod top;

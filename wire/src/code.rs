@@ -160,7 +160,7 @@ codes! {
     /// The session has too much in flight.
     88 CreditExceeded "credit-exceeded" "the session has as many messages in flight as it may. Settle some before asking for more",
     /// A schedule that can't be read.
-    89 BadSchedule "bad-schedule" "the schedule or its time zone can't be read, or it never ticks. Write five fields of cron, such as 30 6 * * mon-fri",
+    89 BadSchedule "bad-schedule" "the schedule or its time zone can't be read, or it never ticks. Write five fields of cron, such as 30 6 * * mon-fri, or @daily, or @every 5m, and a zone such as Europe/Berlin",
     /// No such schedule.
     90 ScheduleUnknown "schedule-unknown" "the queue has no schedule of this label. List its schedules",
     /// A unique message is queued already.

@@ -1,25 +1,30 @@
 //! Schedules: the cluster sends a message at each tick. They live in partition 0.
 
 use super::{Missed, Topic};
+use crate::error::Error;
 use crate::pending::Pending;
 use crate::queue::PRIORITY;
 use crate::several::Several;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
-use wire::Call;
+use std::time::{Duration, Instant, SystemTime};
 use wire::message::QueueSchedule;
 use wire::queues::{self, Shown};
+use wire::{Call, Code};
 
 /// Where the system keeps its time zones, unless `TZDIR` says otherwise.
 const ZONES: &str = "/usr/share/zoneinfo";
+/// How long [`Topic::wait_for_next_tick`] waits at most.
+const NEXT_TICK_WITHIN: Duration = Duration::from_secs(2);
+/// How long it pauses between two reads.
+const NEXT_TICK_PAUSE: Duration = Duration::from_millis(10);
 
 /// When a message is sent, and which.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {
-    /// Five fields of cron, or `@every` and milliseconds.
+    /// Five fields of cron, a nickname such as `@daily`, or `@every` and an interval such as `5m`. A number alone is milliseconds.
     pub when: String,
-    /// A name such as `Europe/Berlin`, or the rule of a POSIX `TZ`; nothing = UTC. A name becomes the rule that this machine has for it:
-    /// when the law changes, set the schedule again.
+    /// A name such as `Europe/Berlin`, or the rule of a POSIX `TZ`; nothing = UTC. The nodes know all transitions of a named zone.
+    /// Below feature level 14 a name becomes the last rule that this machine has for it.
     pub zone: String,
     /// What is sent for ticks that were missed.
     pub missed: Missed,
@@ -55,21 +60,72 @@ impl Schedule {
     pub fn every(interval: Duration, payload: impl Into<Vec<u8>>) -> Schedule {
         Schedule::cron(format!("@every {}", interval.as_millis()), payload)
     }
+
+    /// Warnings about spellings that are valid but often meant otherwise, for a program that takes schedules from people.
+    pub fn warnings(&self) -> Vec<String> {
+        [bare_interval(&self.when), inverted_offset(&self.zone)].into_iter().flatten().collect()
+    }
+}
+
+/// Warns of `@every 60`.
+fn bare_interval(when: &str) -> Option<String> {
+    let ms: u64 = when.trim().strip_prefix("@every")?.trim().parse().ok()?;
+    Some(format!(
+        "@every {ms} means every {ms} milliseconds. Write a unit: @every {ms}ms or @every {ms}s"
+    ))
+}
+
+/// Warns of `UTC+2`, `GMT-5` and `Etc/GMT+2`, whose sign is that of POSIX.
+fn inverted_offset(zone: &str) -> Option<String> {
+    let upper = zone.to_ascii_uppercase();
+    let offset = ["UTC", "GMT", "ETC/GMT"].iter().find_map(|name| upper.strip_prefix(name))?;
+    let is_offset = offset.chars().all(|c| c.is_ascii_digit() || "+-:".contains(c));
+    if !is_offset || !offset.contains(|c| ('1'..='9').contains(&c)) {
+        return None;
+    }
+    let (side, sign) = if offset.starts_with('-') { ("east", '+') } else { ("west", '-') };
+    let (hours, name) = (offset.trim_start_matches(['+', '-']), &zone[..zone.len() - offset.len()]);
+    Some(format!(
+        "the zone {zone} is {hours} h {side} of Greenwich, since POSIX inverts the sign. For the other side write {name}{sign}{hours}, or a name such as Europe/Berlin"
+    ))
 }
 
 impl Topic {
     /// Sets a schedule, in place of one of the same label. If it can't be read the code is `BadSchedule`.
     pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Several<()> {
         let label = label.into();
-        let schedule =
-            Schedule { zone: rule_of(&schedule.zone).unwrap_or(schedule.zone), ..schedule };
+        let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
+        let (rule, schedule) = (rule_of(&zone), Schedule { zone, ..schedule });
         self.steps(|topic| async move {
             if schedule.when.is_empty() {
                 return Err(topic.invalid("schedule in queue", "say when it ticks"));
             }
             topic.known().await?;
-            topic.set_schedule(&label, &schedule).await
+            match (topic.set_schedule(&label, &schedule).await, rule) {
+                // The cluster is below the feature level of zone names, or only this machine knows the name.
+                (Err(Error::Refused { code: Code::BadSchedule, .. }), Some(zone)) => {
+                    topic.set_schedule(&label, &Schedule { zone, ..schedule }).await
+                }
+                (outcome, _) => outcome,
+            }
         })
+    }
+
+    /// Blocks until the leader has computed a schedule's next tick, which it does right after the schedule is set. None: there is no
+    /// such schedule, or two seconds have passed.
+    ///
+    /// # Errors
+    /// As [`Topic::schedules`].
+    pub fn wait_for_next_tick(&self, label: impl AsRef<[u8]>) -> Result<Option<SystemTime>, Error> {
+        let begun = Instant::now();
+        loop {
+            match self.schedules().wait()?.into_iter().find(|it| it.label == label.as_ref()) {
+                Some(Scheduled { next: None, .. }) if begun.elapsed() < NEXT_TICK_WITHIN => {
+                    std::thread::sleep(NEXT_TICK_PAUSE);
+                }
+                found => return Ok(found.and_then(|it| it.next)),
+            }
+        }
     }
 
     /// Ends a schedule. If there is none the code is `ScheduleUnknown`.
@@ -109,10 +165,7 @@ fn scheduled(row: queues::Schedule<'_>) -> Scheduled {
 
 /// The rule of a zone that the system knows by this name: the last line of its file (RFC 8536, section 3.3).
 fn rule_of(zone: &str) -> Option<String> {
-    if zone == "UTC" {
-        return Some(String::new());
-    }
-    if zone.starts_with('/') || zone.contains('.') {
+    if zone.is_empty() || zone.starts_with('/') || zone.contains('.') {
         return None;
     }
     let zones = std::env::var_os("TZDIR").map_or(PathBuf::from(ZONES), PathBuf::from);
@@ -120,4 +173,29 @@ fn rule_of(zone: &str) -> Option<String> {
     let rule =
         file.strip_prefix(b"TZif")?.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n').next()?;
     String::from_utf8(rule.to_vec()).ok().filter(|rule| !rule.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn warnings(when: &str, zone: &str) -> String {
+        Schedule { zone: zone.into(), ..Schedule::cron(when, "") }.warnings().join("\n")
+    }
+
+    #[test]
+    fn a_bare_interval_and_an_offset_from_utc_are_warned_of_and_nothing_else() {
+        assert!(warnings("@every 60", "").contains("60 milliseconds"));
+        for (zone, side, other) in [
+            ("UTC+2", "2 h west", "UTC-2"),
+            ("gmt-5:30", "5:30 h east", "gmt+5:30"),
+            ("Etc/GMT+2", "west", "Etc/GMT-2"),
+        ] {
+            let warning = warnings("@daily", zone);
+            assert!(warning.contains(side) && warning.contains(other), "{warning}");
+        }
+        for zone in ["", "UTC", "GMT+0", "Europe/Berlin", "JST-9", "GMT0BST,M3.5.0/1,M10.5.0"] {
+            assert_eq!(warnings("@every 60s", zone), "", "{zone}");
+        }
+    }
 }

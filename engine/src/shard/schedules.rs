@@ -47,7 +47,7 @@ impl Shard {
     #[inline]
     pub(super) fn refuses_for_queues(&self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
         let (code, hint) = match proposal.kind {
-            QueueSchedule::KIND if !is_readable(proposal.body) => (Code::BadSchedule, Hint::NONE),
+            QueueSchedule::KIND => return self.refuses_schedule(step, proposal),
             QueuePush::KIND | QueueSend::KIND | CacheBatch::KIND | LockGuarded::KIND
                 if self.is_swamped(step.shared.queue_share.pages_bytes) =>
             {
@@ -56,6 +56,25 @@ impl Shard {
             _ => return false,
         };
         step.desk().error(proposal.caller, code, hint);
+        true
+    }
+
+    /// Refuses a schedule that never ticks, or can't be read at the group's level. A zone's name below its level is a bad schedule, as
+    /// it is to older builds: the client then sends the zone's rule.
+    #[cold]
+    fn refuses_schedule(&self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
+        let it = QueueSchedule::decode(proposal.body).expect("it was vetted when it came");
+        let ticks_at =
+            |level| Ticks::read(it.when, it.zone, level).and_then(|it| it.after(0)).is_some();
+        let level = self.state.level();
+        if it.when.is_empty() || ticks_at(level) {
+            return false;
+        }
+        if ticks_at(Level::SALVAGE) && cron::read_zone(it.zone, level).is_some() {
+            self.refuse_above(step, proposal.caller, Level::SALVAGE);
+        } else {
+            step.desk().error(proposal.caller, Code::BadSchedule, Hint::NONE);
+        }
         true
     }
 
@@ -138,14 +157,6 @@ fn room_to_say(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
     is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }
 
-/// Whether a request ends a schedule, or has one that ticks some day.
-#[cold]
-fn is_readable(body: &[u8]) -> bool {
-    let it = QueueSchedule::decode(body).expect("it was vetted when it came");
-    it.when.is_empty()
-        || Ticks::read(it.when, it.zone).is_some_and(|ticks| ticks.after(0).is_some())
-}
-
 /// What comes of a schedule whose tick is due, or that has none yet.
 fn strike(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> Strike {
     let tick_ms = schedule.next_ms;
@@ -156,7 +167,8 @@ fn strike(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> Strike {
         Missed::Skip | Missed::Once if is_missed => (schedule.missed == Missed::Once, now_ms),
         _ => (true, tick_ms),
     };
-    let next_ms = Ticks::read(schedule.when, schedule.zone).and_then(|ticks| ticks.after(from_ms));
+    let ticks = Ticks::read(schedule.when, schedule.zone, Level::NEWEST);
+    let next_ms = ticks.and_then(|ticks| ticks.after(from_ms));
     Strike { schedule: number, tick_ms, next_ms: next_ms.unwrap_or(u64::MAX), pushes }
 }
 

@@ -4,6 +4,7 @@
 //! any node settles it.
 
 mod metrics;
+mod schedule;
 mod steer;
 
 use super::Problem;

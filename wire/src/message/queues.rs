@@ -209,9 +209,10 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             name: name = b"mail",
             /// What the schedule is called.
             label: bytes in (0..=LABEL_BYTES_MAX) = b"digest",
-            /// Five fields of cron, or `@every` and milliseconds; none = the schedule ends.
+            /// Five fields of cron, or `@every` and milliseconds; none = the schedule ends. From level 14 on also a nickname such as
+            /// `@daily`, and `@every` with a unit.
             when: bytes in (0..=LABEL_BYTES_MAX) = b"30 6 * * mon-fri",
-            /// The time zone, as the rule of a POSIX `TZ`; none = UTC.
+            /// The time zone, as the rule of a POSIX `TZ`, or from level 14 on its IANA name; none = UTC.
             zone: bytes in (0..=LABEL_BYTES_MAX) = b"CET-1CEST,M3.5.0,M10.5.0/3",
             /// The payload of the messages.
             payload: bytes in (0..=SCHEDULE_BYTES_MAX) = b"hello",

@@ -3,6 +3,7 @@
 mod work;
 mod steer;
 mod look;
+mod schedule;
 mod shown;
 
 use crate::Done;

@@ -444,7 +444,7 @@ struct WhichSchedule {
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "when": "30 6 * * mon-fri", "payload": "digest" }))]
 struct NewSchedule {
-    /// Five fields of cron, or `@every` and milliseconds.
+    /// Five fields of cron, a nickname such as `@daily`, or `@every` and an interval such as `5m`. A number alone is milliseconds.
     when: String,
     /// Such as Europe/Berlin. UTC by default.
     zone: Option<String>,
@@ -510,14 +510,14 @@ async fn schedule(
     ask: Ask,
     it: WhichSchedule,
     Json(new): Json<NewSchedule>,
-) -> Result<(), Problem> {
+) -> Result<super::schedule::ScheduleSet, Problem> {
     let mut schedule = topic::Schedule::cron(new.when, Encoding::read(new.encoding, new.payload)?);
     schedule.zone = new.zone.unwrap_or_default();
     schedule.missed = new.missed.map_or(schedule.missed, Into::into);
     schedule.priority = new.priority.map_or(schedule.priority, |it| it.0 as u8);
     let topic = ask.gateway.topic(&it.topic.0).await?;
     // A zone's name is looked up in a file.
-    Ok(ask.gateway.blocking(move || topic.schedule(it.label.0, schedule).wait()).await??)
+    Ok(ask.gateway.blocking(move || super::schedule::set(&topic, &it.label.0, schedule)).await??)
 }
 
 async fn unschedule(ask: Ask, it: WhichSchedule, (): ()) -> Result<(), Problem> {

@@ -225,7 +225,7 @@ pub enum Schedule {
         /// At each multiple of this time
         #[arg(long, required_unless_present = "cron", conflicts_with = "cron", value_parser = duration)]
         every: Option<Duration>,
-        /// Minute, hour, day, month and day of the week
+        /// Minute, hour, day, month and day of the week; or @hourly, @daily, @weekly, @monthly or @yearly
         #[arg(long)]
         cron: Option<String>,
         /// The name of a time zone, or the rule of a POSIX TZ

@@ -112,8 +112,13 @@ pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Re
                 (None, payload) => Schedule::cron(cron.unwrap_or_default(), payload),
             };
             let schedule = Schedule { zone, missed, priority, ..schedule };
-            topic(client, &name).schedule(label.clone(), schedule).wait()?;
-            (name, label, "set")
+            return super::schedule::set(
+                &topic(client, &name),
+                &label,
+                schedule,
+                every.is_some(),
+                output,
+            );
         }
         args::Schedule::Rm { name, label } => {
             topic(client, &name).unschedule(&label).wait()?;

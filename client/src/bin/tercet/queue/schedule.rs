@@ -1,0 +1,35 @@
+//! `tercet queue schedule set`.
+
+use crate::output::{Failure, Output, name};
+use client::topic::{Schedule, Topic};
+use jiff::Timestamp;
+use serde_json::json;
+
+/// Sets a schedule, and prints its next tick. Warnings go to the standard error, or into the document.
+pub fn set(
+    topic: &Topic,
+    label: &str,
+    schedule: Schedule,
+    is_interval: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    // `--every` had a unit, and no zone applies to it.
+    let warnings = if is_interval { Vec::new() } else { schedule.warnings() };
+    topic.schedule(label, schedule).wait()?;
+    // The schedule is set, whether or not its tick can be read.
+    let next = topic.wait_for_next_tick(label).ok().flatten();
+    let since = next.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+    let next = since.and_then(|it| Timestamp::UNIX_EPOCH.checked_add(it).ok());
+    for warning in &warnings {
+        output.note(&format!("warning: {warning}"))?;
+    }
+    let document = json!({
+        "queue": name(topic.name()),
+        "label": label,
+        "set": true,
+        "next_ms": next.map(Timestamp::as_millisecond),
+        "warnings": warnings,
+    });
+    let next = next.map_or(String::new(), |next| format!("; its next tick is at {next}"));
+    output.result(&document, &format!("{label} is set{next}"))
+}

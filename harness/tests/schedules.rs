@@ -1,0 +1,63 @@
+//! Zone names and newer spellings of schedules on real nodes, at the newest feature level and below it.
+
+use crate::common::{program, servers, three_nodes};
+use client::topic::Schedule;
+use client::{Client, Code};
+use harness::cluster::{Cluster, ClusterConfig};
+use serde_json::Value;
+use std::io::{Read, Write};
+use std::process::Command;
+
+fn one_node(test: &str, flags: &[&str]) -> Cluster {
+    let flags = flags.iter().map(ToString::to_string).collect();
+    Cluster::start(ClusterConfig { nodes: 1, flags, ..three_nodes(test) }).expect("a node starts")
+}
+
+/// Sets a schedule with a tool that has no zone files.
+fn set(cluster: &Cluster, cron: &str, zone: &str) -> Value {
+    let mut command = Command::new(program("tercet"));
+    command.env("TZDIR", cluster.data_dir()).args(["--json", "--servers", &servers(cluster)[0]]);
+    command.args(["queue", "schedule", "set", "jobs", "s", "x", "--cron", cron, "--zone", zone]);
+    let output = command.output().expect("tercet starts");
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).expect("it prints a document")
+}
+
+#[test]
+fn a_zone_name_needs_no_files_and_setting_a_schedule_shows_its_next_tick_and_warnings() {
+    let mut cluster = one_node("schedules", &[]);
+    let hour = |set: &Value| set["next_ms"].as_u64().map(|ms| ms / 3_600_000 % 24);
+    let tokyo = set(&cluster, "@daily", "Asia/Tokyo");
+    assert_eq!((hour(&tokyo), tokyo["warnings"].as_array().map(Vec::len)), (Some(15), Some(0)));
+    let west = set(&cluster, "0 12 * * mon-sun", "UTC+2");
+    assert_eq!(hour(&west), Some(14));
+    assert!(west["warnings"][0].as_str().is_some_and(|it| it.contains("west")), "{west}");
+
+    let body = r#"{"when": "@every 600000", "payload": "x"}"#;
+    let head = "PUT /v1/queues/jobs/schedules/s HTTP/1.1\r\nHost: localhost\r\nConnection: close";
+    let mut http = std::net::TcpStream::connect(cluster.nodes()[0].http).expect("it accepts");
+    write!(http, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).expect("it is sent");
+    let mut answer = String::new();
+    http.read_to_string(&mut answer).expect("it is answered");
+    let answer = answer.to_lowercase();
+    assert!(answer.starts_with("http/1.1 204") && answer.contains("tercet-next-ms: "), "{answer}");
+    assert!(answer.contains("tercet-warning: @every 600000 means"), "{answer}");
+    cluster.stop().expect("it stops");
+}
+
+#[test]
+fn below_their_level_no_schedule_is_stored_that_an_older_leader_could_not_read() {
+    let mut cluster = one_node("schedules-held", &["--level-max", "13"]);
+    let topic = Client::connect(servers(&cluster)).expect("it answers").topic("jobs");
+    let daily = topic.schedule("s", Schedule::cron("@daily", "x")).wait();
+    assert_eq!(daily.err().and_then(|error| error.code()), Some(Code::LevelTooLow));
+    let named = Schedule { zone: "Asia/Tokyo".into(), ..Schedule::cron("0 0 * * *", "x") };
+    match topic.schedule("s", named).wait() {
+        Ok(()) => {
+            assert_eq!(topic.schedules().wait().expect("they are listed")[0].schedule.zone, "JST-9")
+        }
+        // This machine has no zone files.
+        Err(error) => assert_eq!(error.code(), Some(Code::BadSchedule)),
+    }
+    cluster.stop().expect("it stops");
+}

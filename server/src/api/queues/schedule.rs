@@ -1,0 +1,51 @@
+//! The answer to a schedule that was set: no body, with its next tick and its warnings in headers.
+
+use crate::api::route::{self, Reply};
+use client::topic::{Schedule, Topic};
+use engine::edge::http::Answer;
+use schemars::SchemaGenerator;
+use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
+
+const NEXT_TICK: &str = "Tercet-Next-Ms";
+const WARNING: &str = "Tercet-Warning";
+
+/// A schedule was set.
+pub struct ScheduleSet {
+    /// Since 1970.
+    next: Option<Duration>,
+    /// ASCII: they quote nothing but a number, or the name of UTC and an offset.
+    warnings: Vec<String>,
+}
+
+/// Sets a schedule. It blocks.
+pub fn set(topic: &Topic, label: &[u8], schedule: Schedule) -> Result<ScheduleSet, client::Error> {
+    let warnings = schedule.warnings();
+    topic.schedule(label, schedule).wait()?;
+    // The schedule is set, whether or not its tick can be read.
+    let next = topic.wait_for_next_tick(label).ok().flatten();
+    Ok(ScheduleSet { next: next.and_then(|it| it.duration_since(UNIX_EPOCH).ok()), warnings })
+}
+
+impl Reply for ScheduleSet {
+    fn describe(schemas: &mut SchemaGenerator) -> Value {
+        let header = |what: &str| json!({ "description": what, "schema": { "type": "string" } });
+        let mut replies = <()>::describe(schemas);
+        replies["204"]["headers"] = json!({
+            NEXT_TICK: header("The schedule's next tick, in milliseconds since 1970."),
+            WARNING: header("Present if the interval or the zone is often meant otherwise."),
+        });
+        replies
+    }
+
+    fn answer(self) -> Answer {
+        let mut answer = ().answer();
+        if let Some(next) = self.next {
+            route::set(&mut answer, NEXT_TICK, next.as_millis().to_string());
+        }
+        if !self.warnings.is_empty() {
+            route::set(&mut answer, WARNING, self.warnings.join("; "));
+        }
+        answer
+    }
+}
