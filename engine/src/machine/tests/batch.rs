@@ -16,9 +16,7 @@ use wire::{Call, Code, Detail, Request, batch};
 const CALL: Call = Call::NONE;
 
 pub fn kit() -> Kit {
-    let mut kit = Kit::open_to(1);
-    kit.raise(Level::NEWEST);
-    kit
+    Kit::open_to(1)
 }
 
 pub fn together<'a>(
@@ -106,10 +104,9 @@ fn a_batch_is_of_one_tag_and_names_each_line_once() {
 #[test]
 fn lines_that_are_written_together_evict_others_and_never_each_other() {
     let line = LINE_OVERHEAD_BYTES + 5;
-    let mut kit =
-        Kit::with(MachineConfig { cluster: 1, cache_bytes_max: 3 * line, secret: SECRET });
+    let config = MachineConfig { cluster: 1, cache_bytes_max: 3 * line, secret: SECRET };
+    let mut kit = Kit::at(Level::BACKLOGS, config);
     kit.open(1);
-    kit.raise(Level::BACKLOGS);
     for key in ["{t}a", "{t}b", "{t}c"] {
         token(kit.put(1, key, b"1"));
     }

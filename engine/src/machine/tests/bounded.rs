@@ -18,7 +18,6 @@ const TICK: u32 = STEPS_PER_TICK_MAX + 2 * WINDOW_REPLIES_MAX as u32;
 
 fn bounded(sessions: u8) -> Kit {
     let mut kit = Kit::open_to(sessions);
-    kit.raise(Level::BOUNDED);
     kit.verify = Verify::Never;
     kit
 }
@@ -169,7 +168,7 @@ fn who_comes_to_a_lock_does_not_pay_for_its_holders_that_are_due() {
     kit.pass(1_250);
     kit.machine.most_steps = 0;
     token(kit.acquire(1, "l", SHARED, 0, 0));
-    assert_eq!(kit.acquire(1, "l", EXCLUSIVE, 0, 0), refused(Code::LockHeld));
+    assert_eq!(refusal_code(kit.acquire(1, "l", EXCLUSIVE, 0, 0)), Code::LockHeld);
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
     settle(&mut kit);
     assert_eq!(kit.machine.sessions(), 5_001);
@@ -244,7 +243,7 @@ fn an_ended_id_is_refused_for_its_time_however_many_end_after_it() {
 
 #[test]
 fn ids_that_ended_before_the_level_are_remembered_by_time_after_it() {
-    let mut kit = Kit::open_to(1);
+    let mut kit = Kit::open_at(Level::OLDEST, 1);
     kit.close(1);
     kit.raise(Level::BOUNDED);
     assert_eq!(kit.open(1), refused(Code::SessionUnknown));
@@ -270,7 +269,7 @@ fn a_line_whose_end_is_in_the_log_reads_missing_without_another_tick() {
 
 #[test]
 fn a_snapshot_that_was_begun_below_the_level_stays_one_that_older_builds_read() {
-    let mut kit = Kit::open_to(3);
+    let mut kit = Kit::open_at(Level::OLDEST, 3);
     kit.raise(Level(2));
     kit.close(3);
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
@@ -309,7 +308,6 @@ fn an_ended_session_from_which_others_took_the_last_lock_is_finished() {
     // some of these numbers one is left, and whoever acquires that one takes it away.
     for locks in 170..190 {
         let mut kit = Kit::open_to(4);
-        kit.raise(Level::NEWEST);
         kit.verify = Verify::Never;
         for (n, locks) in [(1, locks), (2, 1_000_u32), (3, 1_000)] {
             for lock in 0..locks {
@@ -333,7 +331,6 @@ fn an_ended_session_from_which_others_took_the_last_lock_is_finished() {
 #[test]
 fn a_permit_that_is_as_good_as_given_back_is_free_for_who_tries() {
     let mut kit = Kit::open_to(3);
-    kit.raise(Level::NEWEST);
     kit.verify = Verify::Never;
     let try_permit = |kit: &mut Kit, n| {
         kit.call(n, |call| {
@@ -359,7 +356,6 @@ fn a_permit_that_is_as_good_as_given_back_is_free_for_who_tries() {
 #[test]
 fn nobody_is_refused_as_a_deadlock_for_a_lock_whose_line_moves() {
     let mut kit = Kit::open_to(1);
-    kit.raise(Level::NEWEST);
     kit.verify = Verify::Never;
     let (last, sharers) = (600, 600);
     (0..=last).for_each(|n| assert_eq!(open(&mut kit, n, 60_000), done(0)));

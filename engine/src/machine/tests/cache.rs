@@ -27,10 +27,10 @@ fn a_put_may_expect_a_version_or_nothing() {
     let mut kit = Kit::open_to(1);
     assert_eq!(kit.put_if(1, "k", b"v", 0, (2, 9)), refused(Code::KeyUnknown));
     let version = token(kit.put_if(1, "k", b"v", 0, (1, 0)));
-    assert_eq!(kit.put_if(1, "k", b"w", 0, (1, 0)), refused(Code::VersionMismatch));
-    assert_eq!(kit.put_if(1, "k", b"w", 0, (2, version + 1)), refused(Code::VersionMismatch));
+    assert_eq!(refusal_code(kit.put_if(1, "k", b"w", 0, (1, 0))), Code::VersionMismatch);
+    assert_eq!(refusal_code(kit.put_if(1, "k", b"w", 0, (2, version + 1))), Code::VersionMismatch);
     token(kit.put_if(1, "k", b"w", 0, (2, version)));
-    assert_eq!(kit.delete(1, "k", (2, version)), refused(Code::VersionMismatch));
+    assert_eq!(refusal_code(kit.delete(1, "k", (2, version))), Code::VersionMismatch);
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn what_is_no_number_is_not_counted_up_and_stays_as_it_is() {
 
 #[test]
 fn what_changed_before_changes_had_numbers_is_forgotten_and_not_left_out() {
-    let mut kit = Kit::open_to(1);
+    let mut kit = Kit::open_at(Level::OLDEST, 1);
     let version = token(kit.put(1, "k", b"one"));
     token(kit.put(1, "k", b"two"));
     kit.raise(Level::NEWEST);
@@ -240,7 +240,6 @@ fn changes(kit: &Kit, cursor: u64, prefix: &[u8]) -> Result<Option<(u64, Vec<u8>
 #[test]
 fn whoever_watches_lines_is_told_of_each_change_in_order_and_once() {
     let mut kit = Kit::open_to(1);
-    kit.raise(Level::NEWEST);
     let (begin, rows) = changes(&kit, 0, b"").unwrap().expect("it says where to begin");
     assert!(rows.is_empty());
     assert_eq!(changes(&kit, begin, b"a/"), Ok(None), "nothing changed yet");
@@ -272,7 +271,6 @@ fn whoever_watches_lines_is_told_of_each_change_in_order_and_once() {
 #[test]
 fn changes_that_are_much_together_are_told_piece_by_piece() {
     let mut kit = Kit::open_to(1);
-    kit.raise(Level::NEWEST);
     let value = vec![7; LINES_TOLD_BYTES_MAX / 2];
     let (mut cursor, _) = changes(&kit, 0, b"").unwrap().expect("it says where to begin");
     for key in ["a", "b", "c"] {

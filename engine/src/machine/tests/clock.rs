@@ -2,19 +2,25 @@
 
 use super::kit::*;
 use crate::entry::kind;
-use crate::limits::TIMERS_PER_ENTRY_MAX;
+use crate::limits::{STEPS_PER_ENTRY_MAX, STEPS_PER_TICK_MAX};
 use crate::machine::{Applied, Outcome, View};
 use wire::Code;
 
 /// A machine with so many lines that end at 1 ms that their timers keep one entry busy.
 fn crowded(sessions: u8) -> Kit {
+    crowded_by(STEPS_PER_ENTRY_MAX, sessions)
+}
+
+fn crowded_by(lines: u32, sessions: u8) -> Kit {
     let mut kit = Kit::open_to(sessions);
     kit.open(99);
-    for n in 0..TIMERS_PER_ENTRY_MAX {
+    kit.verify = Verify::Never;
+    for n in 0..lines {
         token(kit.put_if(99, &format!("line-{n}"), b"", 1, (0, 0)));
         kit.answered_below += 1;
     }
     kit.answered_below = 0;
+    kit.verify = Verify::Always;
     kit
 }
 
@@ -31,7 +37,7 @@ fn the_clock_never_goes_back() {
 
 #[test]
 fn what_one_entry_does_not_fire_stays_due() {
-    let mut kit = crowded(1);
+    let mut kit = crowded_by(STEPS_PER_TICK_MAX, 1);
     token(kit.put_if(1, "one-more", b"", 2, (0, 0)));
     kit.pass(2);
     kit.apply(kind::TICK, &[]);
@@ -82,7 +88,7 @@ fn a_waiter_that_is_due_but_did_not_fire_holds_nobody_up() {
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 2, 0), Applied::Waiting);
     kit.pass(2);
     token(kit.acquire(3, "l", SHARED, 0, 0));
-    assert_eq!(kit.wakes(), [(2, 1, Outcome::refused(Code::LockTimeout))]);
+    assert!(matches!(kit.wakes()[..], [(2, 1, Outcome::Refused { code: Code::LockTimeout, .. })]));
 }
 
 #[test]
@@ -91,7 +97,7 @@ fn a_session_that_is_due_but_did_not_fire_has_ended() {
     kit.open(2);
     kit.open_for(1, 1_000);
     kit.open(99);
-    for n in 0..TIMERS_PER_ENTRY_MAX {
+    for n in 0..STEPS_PER_ENTRY_MAX {
         token(kit.put_if(99, &format!("line-{n}"), b"", 1_000, (0, 0)));
         kit.answered_below += 1;
     }
@@ -102,7 +108,7 @@ fn a_session_that_is_due_but_did_not_fire_has_ended() {
     let before = kit.snapshot();
     kit.pass(1_250);
     token(kit.acquire(2, "l", EXCLUSIVE, 0, 0));
-    assert!(kit.machine.session_ttl(id(1)).is_none());
+    assert_eq!(kit.put(1, "k", b"v"), refused(Code::SessionUnknown));
     for call in [
         |kit: &mut Kit, _| kit.put(1, "k", b"v"),
         |kit: &mut Kit, _| {

@@ -61,9 +61,8 @@ impl Witness {
     /// So many lines are due after a millisecond.
     fn new(crowd: u64, level: Level) -> Witness {
         let mut kit =
-            Kit::with(MachineConfig { cluster: 5, cache_bytes_max: 1 << 30, secret: SECRET });
+            Kit::at(level, MachineConfig { cluster: 5, cache_bytes_max: 1 << 30, secret: SECRET });
         kit.verify = Verify::Never;
-        kit.raise(level);
         kit.open_for(CROWD, 600_000);
         for n in 0..crowd {
             kit.answered_below = n;

@@ -2,7 +2,6 @@
 
 use super::kit::*;
 use crate::entry::kind;
-use crate::level::Level;
 use crate::machine::{Applied, Deadlock, Outcome, TransactionId, WaitHere, WaitId};
 use std::borrow::Cow;
 use wire::detail::Member;
@@ -61,7 +60,6 @@ fn break_circle(kit: &mut Kit, sequence: u64, holder: u8) -> Vec<(u8, u64, Outco
 /// Session 1 holds the lock, and 2 waits for it by call 5, and 3 behind it.
 fn waiting() -> Kit {
     let mut kit = Kit::open_to(3);
-    kit.raise(Level::NEWEST);
     token(acquire(&mut kit, 1, 1, "lock"));
     assert_eq!(acquire(&mut kit, 2, 5, "lock"), Applied::Waiting);
     assert_eq!(acquire(&mut kit, 3, 1, "lock"), Applied::Waiting);
@@ -117,7 +115,6 @@ fn a_shard_names_who_waits_and_who_keeps_them_waiting() {
 #[test]
 fn who_waits_for_permits_is_kept_waiting_by_nobody_in_particular() {
     let mut kit = Kit::open_to(3);
-    kit.raise(Level::NEWEST);
     token(acquire_as(&mut kit, (1, 1), "pool", LockMode::Counted));
     assert_eq!(acquire_as(&mut kit, (2, 5), "pool", LockMode::Counted), Applied::Waiting);
     assert_eq!(acquire_as(&mut kit, (3, 1), "pool", EXCLUSIVE), Applied::Waiting);
@@ -134,7 +131,6 @@ fn who_waits_for_permits_is_kept_waiting_by_nobody_in_particular() {
 #[test]
 fn the_holders_of_a_crowded_lock_are_named_in_turns() {
     let mut kit = Kit::open_to(40);
-    kit.raise(Level::NEWEST);
     for session in 1..=39 {
         token(acquire_as(&mut kit, (session, 1), "lock", SHARED));
     }

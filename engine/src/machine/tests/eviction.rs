@@ -21,10 +21,8 @@ const SMALL: u64 = 112;
 /// A machine with room for so many small keys, at a level.
 pub fn kit_for(keys: u64, level: Level) -> Kit {
     let config = MachineConfig { cache_bytes_max: keys * SMALL, ..CONFIG };
-    // At the oldest level, from which any other can be reached.
-    let mut kit = Kit { machine: Machine::new(config), ..Kit::with(config) };
+    let mut kit = Kit::at(level, config);
     kit.open(1);
-    kit.raise(level);
     kit
 }
 

@@ -49,6 +49,14 @@ pub fn refused(code: Code) -> Applied {
     Applied::Done(Outcome::refused(code))
 }
 
+/// The code of a refusal, whatever its detail.
+pub fn refusal_code(applied: Applied) -> Code {
+    match applied {
+        Applied::Done(Outcome::Refused { code, .. }) => code,
+        other => panic!("not refused: {other:?}"),
+    }
+}
+
 pub fn token(applied: Applied) -> u64 {
     match applied {
         Applied::Done(Outcome::Done { token }) => token,
@@ -71,19 +79,32 @@ pub fn body(kind: Kind, encode: impl FnOnce(&mut Vec<u8>)) -> (Kind, Vec<u8>) {
 }
 
 impl Kit {
+    /// An empty machine at the newest feature level.
     pub fn new() -> Kit {
         Kit::with(CONFIG)
     }
 
     pub fn with(config: MachineConfig) -> Kit {
+        Kit::at(Level::NEWEST, config)
+    }
+
+    /// An empty machine at an earlier level, for a test of that level or of raising it.
+    pub fn at(level: Level, config: MachineConfig) -> Kit {
         let (now, wakes, sequences) = (Elapsed::ZERO, Vec::new(), BTreeMap::new());
         let (machine, verify) = (Machine::new(config), Verify::Always);
-        Kit { verify, machine, now, wakes, sequences, answered_below: 0 }
+        let mut kit = Kit { verify, machine, now, wakes, sequences, answered_below: 0 };
+        kit.raise(level);
+        kit
     }
 
     /// A machine in which sessions 1 to `sessions` are open.
     pub fn open_to(sessions: u8) -> Kit {
-        let mut kit = Kit::new();
+        Kit::open_at(Level::NEWEST, sessions)
+    }
+
+    /// The same at an earlier level.
+    pub fn open_at(level: Level, sessions: u8) -> Kit {
+        let mut kit = Kit::at(level, CONFIG);
         for n in 1..=sessions {
             assert_eq!(kit.open(n), done(0));
         }
@@ -92,6 +113,8 @@ impl Kit {
 
     /// Raises the feature level.
     pub fn raise(&mut self, level: Level) {
+        let present = self.machine.level();
+        assert!(level >= present, "the level is {present} already: begin with Kit::at or open_at");
         assert_eq!(self.apply(kind::LEVEL, &level.encode()), Applied::Nothing);
     }
 

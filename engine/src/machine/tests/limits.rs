@@ -91,8 +91,7 @@ fn sessions_that_ended_are_remembered_up_to_a_limit_and_none_is_opened_past_it()
 #[test]
 fn grants_and_calls_that_wait_for_one_are_limited_together() {
     for (level, full) in [(Level::BOUNDED, true), (Level(Level::BOUNDED.0 - 1), false)] {
-        let mut kit = Kit::open_to(2);
-        kit.raise(level);
+        let mut kit = Kit::open_at(level, 2);
         kit.verify = Verify::Never;
         let fence = token(kit.acquire(1, "held", EXCLUSIVE, 0, 0));
         // So many wait, as far as the sum of them knows: the calls themselves would take gigabytes.

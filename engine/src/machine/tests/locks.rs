@@ -3,7 +3,7 @@
 use super::kit::*;
 use crate::level::Level;
 use crate::limits::{GRANTS_TAKEN_REMEMBERED_MAX, LOCK_PARTIES_SHOWN_MAX};
-use crate::machine::{Applied, Machine, Outcome};
+use crate::machine::{Applied, Outcome};
 use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX};
 use wire::message::{LockAcquireFor, LockHandOver, LockResume, LockTake};
 use wire::{Call, Code, Request};
@@ -12,8 +12,8 @@ use wire::{Call, Code, Request};
 fn an_exclusive_lock_has_one_holder() {
     let mut kit = Kit::open_to(2);
     let first = token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
-    assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 0, 0), refused(Code::LockHeld));
-    assert_eq!(kit.acquire(2, "l", SHARED, 0, 0), refused(Code::LockHeld));
+    assert_eq!(refusal_code(kit.acquire(2, "l", EXCLUSIVE, 0, 0)), Code::LockHeld);
+    assert_eq!(refusal_code(kit.acquire(2, "l", SHARED, 0, 0)), Code::LockHeld);
     assert_eq!(kit.release(1, "l", first), done(0));
     let second = token(kit.acquire(2, "l", EXCLUSIVE, 0, 0));
     assert!(second > first, "fences rise");
@@ -24,7 +24,7 @@ fn shared_holders_stand_beside_each_other() {
     let mut kit = Kit::open_to(3);
     token(kit.acquire(1, "l", SHARED, 0, 0));
     token(kit.acquire(2, "l", SHARED, 0, 0));
-    assert_eq!(kit.acquire(3, "l", EXCLUSIVE, 0, 0), refused(Code::LockHeld));
+    assert_eq!(refusal_code(kit.acquire(3, "l", EXCLUSIVE, 0, 0)), Code::LockHeld);
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_shared_acquire_behind_a_waiting_exclusive_one_waits() {
     let one = token(kit.acquire(1, "l", SHARED, 0, 0));
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
     assert_eq!(kit.acquire(3, "l", SHARED, 9_000, 0), Applied::Waiting);
-    assert_eq!(kit.acquire(4, "l", SHARED, 0, 0), refused(Code::LockHeld));
+    assert_eq!(refusal_code(kit.acquire(4, "l", SHARED, 0, 0)), Code::LockHeld);
     kit.release(1, "l", one);
     let [(2, 1, Outcome::Done { token: two })] = kit.wakes()[..] else { panic!("2 is next") };
     kit.release(2, "l", two);
@@ -60,7 +60,7 @@ fn a_wait_ends_with_its_timeout_and_those_behind_move_up() {
     assert_eq!(kit.acquire(3, "l", SHARED, 9_000, 0), Applied::Waiting);
     kit.tick(1_000);
     let wakes = kit.wakes();
-    assert_eq!(wakes[0], (2, 1, Outcome::refused(Code::LockTimeout)));
+    assert!(matches!(wakes[0], (2, 1, Outcome::Refused { code: Code::LockTimeout, .. })));
     assert!(matches!(wakes[1..], [(3, 1, Outcome::Done { .. })]));
 }
 
@@ -84,7 +84,7 @@ fn a_session_gets_again_what_it_holds_and_releases_it_as_often() {
 fn a_shared_holder_that_asks_for_exclusive_is_refused() {
     let mut kit = Kit::open_to(1);
     token(kit.acquire(1, "l", SHARED, 0, 0));
-    assert_eq!(kit.acquire(1, "l", EXCLUSIVE, 9_000, 0), refused(Code::LockHeld));
+    assert_eq!(refusal_code(kit.acquire(1, "l", EXCLUSIVE, 9_000, 0)), Code::LockHeld);
 }
 
 #[test]
@@ -164,7 +164,6 @@ fn no_record_remains_of_a_free_lock() {
 #[test]
 fn a_session_remembers_the_last_locks_that_were_taken_from_it() {
     let mut kit = Kit::open_to(2);
-    kit.raise(Level::NEWEST);
     let take = LockTake { call: Call::NONE, fence: 0, name: b"l", reason: b"why" };
     let lose = |kit: &mut Kit| {
         let fence = token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
@@ -187,7 +186,6 @@ fn a_session_remembers_the_last_locks_that_were_taken_from_it() {
 fn who_resumes_its_part_of_a_crowd_holds_that_and_nothing_else() {
     const CROWD: u8 = 20;
     let mut kit = Kit::open_to(CROWD + 1);
-    kit.raise(Level::NEWEST);
     let fences: Vec<u64> = (1..=CROWD).map(|n| token(kit.acquire(n, "l", SHARED, 0, 0))).collect();
     let resume = |kit: &mut Kit, by: u8, from: u8| {
         let (fence, from, transaction) = (fences[usize::from(from) - 1], id(from).0, 1);
@@ -207,7 +205,6 @@ fn who_resumes_its_part_of_a_crowd_holds_that_and_nothing_else() {
 fn a_lock_is_handed_over_to_one_of_the_first_who_wait_and_to_none_behind_them() {
     const LINE: u8 = 70;
     let mut kit = Kit::open_to(LINE + 1);
-    kit.raise(Level::NEWEST);
     let fence = token(kit.acquire(LINE + 1, "l", EXCLUSIVE, 0, 0));
     for n in 1..=LINE {
         assert_eq!(kit.acquire(n, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
@@ -243,9 +240,7 @@ fn a_minimum_hold_of_over_twelve_hours_needs_its_level() {
 
 #[test]
 fn below_its_level_breaking_a_lock_leaves_its_minimum_hold() {
-    let mut kit = Kit::new();
-    kit.machine = Machine::new(CONFIG);
-    kit.raise(Level::BACKLOGS);
+    let mut kit = Kit::at(Level::BACKLOGS, CONFIG);
     kit.open(1);
     let take = |kit: &mut Kit| {
         let (fence, name, reason) = (0, &b"l"[..], &b"why"[..]);
@@ -258,7 +253,7 @@ fn below_its_level_breaking_a_lock_leaves_its_minimum_hold() {
     assert_eq!(take(&mut kit), done(fence));
     assert_eq!(take(&mut kit), refused(Code::NotHolder));
     kit.raise(Level::MINIMUM_HOLDS);
-    assert_eq!(kit.acquire(1, "l", EXCLUSIVE, 0, 0), refused(Code::LockHeld));
+    assert_eq!(refusal_code(kit.acquire(1, "l", EXCLUSIVE, 0, 0)), Code::LockHeld);
     assert_eq!(take(&mut kit), done(fence));
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
 }

@@ -13,9 +13,7 @@ const HERE: GroupId = GroupId(1);
 const THERE: GroupId = GroupId(2);
 
 fn kit() -> Kit {
-    let mut kit = Kit::new();
-    kit.raise(Level::OUTBOX);
-    kit
+    Kit::new()
 }
 
 fn write(kit: &mut Kit, to: GroupId, mail: &[u8]) -> Applied {
@@ -119,7 +117,7 @@ fn a_snapshot_has_the_mail_of_its_moment() {
 
 #[test]
 fn below_its_level_there_is_no_mail_and_snapshots_are_as_before() {
-    let mut kit = Kit::new();
+    let mut kit = Kit::at(Level::OLDEST, CONFIG);
     kit.raise(Level(3));
     assert_eq!(write(&mut kit, THERE, b"mail"), refused(Code::UnknownKind));
     assert!(!kit.machine.has_mail());

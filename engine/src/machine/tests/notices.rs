@@ -1,7 +1,6 @@
 //! Claims about what the holder of a lock is to be told.
 
 use super::kit::*;
-use crate::level::Level;
 use crate::machine::{Applied, ReadAsk, ReadAt, View};
 use wire::message::{LockConvert, LockMode, LockNotice, LockTake, LockWatch};
 use wire::{Code, Detail};
@@ -39,7 +38,6 @@ fn waiters(kit: &Kit, n: u8, held: (&str, u64)) -> Result<u32, Code> {
 #[test]
 fn a_holder_is_told_how_many_others_wait_and_how_the_next_one_wants_the_lock() {
     let mut kit = Kit::open_to(4);
-    kit.raise(Level::NEWEST);
     kit.pass(10);
     let held = ("l", token(kit.acquire(1, "l", EXCLUSIVE, 0, 0)));
     assert_eq!(waiters(&kit, 1, held), Ok(0));
@@ -63,7 +61,6 @@ fn a_holder_is_told_how_many_others_wait_and_how_the_next_one_wants_the_lock() {
 #[test]
 fn who_waits_to_have_alone_what_it_shares_is_not_told_of_itself_and_the_others_are() {
     let mut kit = Kit::open_to(3);
-    kit.raise(Level::NEWEST);
     let one = token(kit.acquire(1, "l", SHARED, 0, 0));
     let two = token(kit.acquire(2, "l", SHARED, 0, 0));
     let (wait_ms, mode, name) = (9_000, EXCLUSIVE, &b"l"[..]);
@@ -81,7 +78,6 @@ fn who_waits_to_have_alone_what_it_shares_is_not_told_of_itself_and_the_others_a
 #[test]
 fn from_whom_a_lock_was_taken_is_told_why_also_while_somebody_else_holds_it() {
     let mut kit = Kit::open_to(3);
-    kit.raise(Level::NEWEST);
     let fence = token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
     let (name, reason) = (&b"l"[..], &b"why"[..]);

@@ -2,7 +2,6 @@
 
 use super::kit::*;
 use crate::entry::kind;
-use crate::level::Level;
 use crate::machine::{Machine, View};
 use crate::time::Duration;
 use wire::Code;
@@ -12,7 +11,6 @@ use wire::message::LockMode;
 /// A machine at the newest level with two sessions, ten seconds old.
 fn kit() -> Kit {
     let mut kit = Kit::new();
-    kit.raise(Level::NEWEST);
     kit.tick(10_000);
     kit.open_for(1, 60_000);
     kit.open_for(2, 60_000);

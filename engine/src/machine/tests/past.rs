@@ -1,7 +1,6 @@
 //! Claims about what a machine tells of what happened to locks.
 
 use super::kit::*;
-use crate::level::Level;
 use crate::limits::{LOCK_BUSY_SHOWN_MAX, LOCK_PAST_RINGS, LOCK_PAST_ROWS, LOCK_TAKEN_NOTED_MAX};
 use crate::machine::{Applied, Outcome, ReadAsk, ReadAt, View};
 use wire::Detail;
@@ -40,7 +39,6 @@ fn take(kit: &mut Kit, n: u8, name: &str, reason: &str) -> Applied {
 #[test]
 fn a_journal_tells_who_held_a_lock_or_waited_for_it_and_how_that_ended() {
     let mut kit = Kit::open_to(3);
-    kit.raise(Level::NEWEST);
     assert!(stays(&kit, "l").is_empty());
     kit.tick(1);
     let first = token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
@@ -77,7 +75,6 @@ fn a_journal_tells_who_held_a_lock_or_waited_for_it_and_how_that_ended() {
 #[test]
 fn a_busy_lock_pushes_out_nothing_of_another_ring_and_nothing_of_what_was_forced() {
     let mut kit = Kit::open_to(2);
-    kit.raise(Level::NEWEST);
     kit.verify = Verify::Never;
     let names: Vec<String> = (0..LOCK_PAST_RINGS).map(|n| format!("quiet/{n}")).collect();
     let pass = |kit: &mut Kit, name: &str| {
@@ -112,7 +109,6 @@ fn a_busy_lock_pushes_out_nothing_of_another_ring_and_nothing_of_what_was_forced
 #[test]
 fn of_deadlocks_and_of_locks_that_were_taken_the_last_are_told() {
     let mut kit = Kit::open_to(2);
-    kit.raise(Level::NEWEST);
     let acquire = |kit: &mut Kit, n: u8, name: &str, wait_ms| {
         let (transaction, begun_ms, lease_ms) = (1, u64::from(n), 0);
         let (ahead_max, mode, name) = (u32::MAX, EXCLUSIVE, name.as_bytes());
@@ -148,7 +144,6 @@ fn of_deadlocks_and_of_locks_that_were_taken_the_last_are_told() {
 #[test]
 fn a_second_upgrade_is_in_the_history_of_deadlocks() {
     let mut kit = Kit::open_to(2);
-    kit.raise(Level::NEWEST);
     let fences = [1, 2].map(|n| (n, token(kit.acquire(n, "l", SHARED, 0, 0))));
     for (n, fence) in fences {
         let with = |call| LockConvert { call, fence, wait_ms: 9_000, mode: EXCLUSIVE, name: b"l" };

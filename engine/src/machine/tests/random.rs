@@ -107,9 +107,7 @@ pub struct Trio {
 impl Trio {
     pub fn new(level: Level) -> Trio {
         let oracle = Oracle::new(level, SMALL.cache_bytes_max);
-        let (mut kit, mut steady) = (Kit::with(SMALL), Kit::with(SMALL));
-        kit.raise(level);
-        steady.raise(level);
+        let (kit, steady) = (Kit::at(level, SMALL), Kit::at(level, SMALL));
         Trio { kit, steady, oracle, deadlocks: 0, sliced: None }
     }
 

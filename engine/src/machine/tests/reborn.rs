@@ -155,8 +155,7 @@ fn equal_bytes_give_equal_machines_and_another_cluster_s_are_refused() {
 
 #[test]
 fn a_message_on_its_last_delivery_is_ready_again_and_has_not_failed() {
-    let mut kit = Kit::open_to(1);
-    kit.raise(Level::BACKLOGS);
+    let mut kit = Kit::open_at(Level::BACKLOGS, 1);
     let policy = Policy { partitions: 1, settled: 1, deliveries_max: 1, ..Policy::DEFAULT };
     let (name, policy, how) = (b"jobs", &policy.to_bytes(), Configuring::Set);
     token(kit.ask(QueueConfigure {

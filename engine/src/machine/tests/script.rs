@@ -6,7 +6,6 @@
 //! anew; read the difference.
 
 use super::kit::*;
-use crate::level::Level;
 use crate::machine::{Applied, Machine, MachineConfig, Outcome, ReadAsk, ReadAt, View};
 use crate::secret::Secret;
 use crate::time::millis;
@@ -181,9 +180,7 @@ impl Play {
 
 /// A machine at the newest level, whose lines may take so many bytes.
 fn machine(cache_bytes_max: u64) -> Kit {
-    let mut kit = Kit::with(MachineConfig { cache_bytes_max, ..CONFIG });
-    kit.raise(Level::NEWEST);
-    kit
+    Kit::with(MachineConfig { cache_bytes_max, ..CONFIG })
 }
 
 /// Appends what a command asks for.

@@ -1,7 +1,6 @@
 //! Claims about sessions: their life, the window of remembered outcomes, vetting.
 
 use super::kit::*;
-use crate::level::Level;
 use crate::machine::{Applied, Outcome, Slice, SliceProgress};
 use crate::time::Duration;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
@@ -51,8 +50,8 @@ fn a_call_sent_again_is_answered_again_and_done_once() {
     assert_eq!(kit.sequences[&1], 1);
     assert_eq!(missing, first, "sequence 1 is remembered whatever is asked under it");
     kit.sequences.insert(1, 1);
-    assert_eq!(kit.put_if(1, "k", b"w", 0, (1, 0)), refused(Code::VersionMismatch));
-    assert_eq!(kit.put_as(1, 2, "k", b"w", 0, (0, 0)), refused(Code::VersionMismatch));
+    assert_eq!(refusal_code(kit.put_if(1, "k", b"w", 0, (1, 0))), Code::VersionMismatch);
+    assert_eq!(refusal_code(kit.put_as(1, 2, "k", b"w", 0, (0, 0))), Code::VersionMismatch);
 }
 
 #[test]
@@ -212,7 +211,6 @@ fn a_wait_that_is_numbered_apart_is_cancelled_by_a_call_of_its_own() {
 fn a_session_that_waits_a_thousand_times_ends_over_several_entries_and_none_of_its_waits_is_served()
 {
     let mut kit = Kit::open_to(3);
-    kit.raise(Level::LOCKS);
     let fence = token(kit.acquire(3, "l", EXCLUSIVE, 0, 0));
     for number in 1..=1_000 {
         assert_eq!(acquire_apart(&mut kit, 1, number, "l"), Applied::Waiting);
@@ -259,7 +257,6 @@ fn whoever_says_that_a_wait_was_answered_cancels_it_and_goes_on() {
 #[test]
 fn a_snapshot_may_begin_while_a_lock_loses_those_who_waited_for_it() {
     let mut kit = Kit::open_to(1);
-    kit.raise(Level::LOCKS);
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
     for number in 1..=1_000 {
         assert_eq!(acquire_apart(&mut kit, 1, number, "l"), Applied::Waiting);

@@ -1,7 +1,6 @@
 //! Claims about what reads show of locks.
 
 use super::kit::*;
-use crate::level::Level;
 use crate::limits::{LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
 use crate::machine::{Applied, Outcome, ReadAsk, ReadAt, View};
 use std::collections::BTreeMap;
@@ -113,7 +112,6 @@ fn permits_notes_a_value_and_a_closed_lock_are_shown() {
             |call| body(LockAcquireFor::KIND, |b| LockAcquireFor { call, ..all }.encode(b));
         token(kit.call(n, request))
     };
-    kit.raise(Level::LOCKS);
     kit.pass(10);
     let (mode, permits) = (LockMode::Counted, 5);
     acquire(&mut kit, 1, LockAcquireFor { name: b"pool", mode, permits, weight: 2, ..FOR });

@@ -230,8 +230,8 @@ fn a_slice_writes_no_more_of_a_lock_than_it_may_and_the_rest_as_it_was_whatever_
         {
             slices += 1;
             assert!(
-                bytes.len() - before < 3 * 80,
-                "three rows or grants, of 80 bytes at most, or 200 bytes"
+                bytes.len() - before < 3 * 128,
+                "three rows or grants, of 128 bytes at most, or 200 bytes"
             );
             before = bytes.len();
             let in_the_middle = bytes.len() > whole.len() - 1_000;

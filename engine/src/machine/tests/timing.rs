@@ -1,7 +1,6 @@
 //! What applying costs. Not a test: `cargo test --release -p engine --lib timing -- --ignored --nocapture`.
 
 use super::kit::*;
-use crate::level::Level;
 use crate::machine::{Applied, Machine, MachineConfig, Outcome};
 use crate::time::Elapsed;
 use std::time::Duration;
@@ -283,7 +282,6 @@ fn what_a_held_lock_takes_in_memory() {
     let mut kits = Vec::new();
     for note in [&b""[..], b"build-17 31045"] {
         let mut kit = Kit::open_to(200);
-        kit.raise(Level::LOCKS);
         kit.verify = Verify::Never;
         let before = resident();
         for number in 0..LOCKS {

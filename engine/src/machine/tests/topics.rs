@@ -65,9 +65,7 @@ fn rows(applied: Applied) -> Vec<Receipt> {
 impl Kit {
     /// A machine at a level, with four sessions.
     fn for_topics(level: Level) -> Kit {
-        let mut kit = Kit { machine: Machine::new(CONFIG), ..Kit::new() };
-        kit.raise(level);
-        (1..=4).for_each(|n| assert_eq!(kit.open(n), done(0)));
+        let mut kit = Kit::open_at(level, 4);
         kit.pass(1);
         kit
     }

@@ -124,7 +124,7 @@ fn step(kit: &mut Kit, seed: u64) -> Applied {
 fn a_replica_that_is_restored_does_the_same_and_slices_show_one_moment() {
     let seeds = std::env::var("SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
-        let mut kits = [Kit::open_to(8), Kit::open_to(8)];
+        let mut kits = [Kit::open_at(Level::OLDEST, 8), Kit::open_at(Level::OLDEST, 8)];
         let (mut moment, mut sliced) = (Vec::new(), Vec::new());
         for nth in 0..300 {
             let roomy = QueueRoom { page_bytes: 2_000, ..QueueRoom::UNSAID };
