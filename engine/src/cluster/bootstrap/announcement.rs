@@ -19,8 +19,9 @@ use wire::bytes::{Put, array_at, u32_at};
 use wire::peer::{Birth, Nodes};
 
 impl Bootstrap {
-    /// Takes an announcement. `nodes` is the content of the [`Nodes`] frame before it, or empty.
-    pub fn on_announcement(&mut self, birth: &Birth<'_>, nodes: &[u8]) {
+    /// Takes an announcement. `nodes` is the content of the [`Nodes`] frame before it, or empty. `engines` is the engine
+    /// count in the sender's greeting.
+    pub fn on_announcement(&mut self, birth: &Birth<'_>, nodes: &[u8], engines: u32) {
         if self.is_finished {
             return;
         }
@@ -48,6 +49,10 @@ impl Bootstrap {
         };
         if !self.is_this_directory(listed) {
             return self.ask_for_admission(&format!("cluster {cluster}"));
+        }
+        // This node restarted with its own count since it was listed. The next round adopts the cluster's again.
+        if engines != self.record.engines {
+            return;
         }
         let founders = match self.with_addresses(rows, members.as_ref()) {
             Ok(founders) => founders,

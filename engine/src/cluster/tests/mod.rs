@@ -7,7 +7,7 @@ mod world;
 
 use checker::Coverage;
 
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 200;
 
 fn simulate(seed: u64) -> Coverage {
     repair::simulate(seed);

@@ -94,7 +94,7 @@ fn admit(world: &mut World, cluster: ClusterId) {
 
 fn strike(world: &mut World, cluster: ClusterId, first_founder: usize) {
     let host = if world.random.bool() { first_founder } else { world.random.usize(..HOSTS) };
-    match world.random.below(20) {
+    match world.random.below(22) {
         0..=3 => world.kill(host),
         4..=7 => world.wipe(host),
         8 => [first_founder, host].into_iter().for_each(|host| world.wipe(host)),
@@ -107,6 +107,8 @@ fn strike(world: &mut World, cluster: ClusterId, first_founder: usize) {
             world.hosts[host].flags = Some(Flags { node, peers: [].into(), engines: 1 });
         }
         18 => restore(world, host, cluster),
+        // Announcements that were meant for an earlier process at each address.
+        19 | 20 => (0..HOSTS).for_each(|to| world.send_announcement(host, to)),
         _ => {
             (0..HOSTS).for_each(|host| world.kill(host));
             restore(world, host, cluster);
@@ -138,14 +140,20 @@ fn heal(world: &mut World) {
     let everybody = Vec::from_iter(0..HOSTS);
     let is_regular = |host: &usize| world.member(*host).is_some_and(|it| it.node == node_of(*host));
     let kept = everybody.iter().copied().find(is_regular);
+    let founders =
+        kept.and_then(|host| world.member(host)).map_or(vec![], |it| it.founders.clone());
     for host in (0..HOSTS).filter(|host| Some(*host) != kept) {
-        let is_reusable =
-            |disk: &NodeDisk| !disk.record.has_cluster() && disk.record.node == node_of(host);
+        // A founder must keep the `--peers` that it founded with until it has served.
+        let is_reusable = |NodeDisk { record, .. }: &NodeDisk| {
+            let is_founder = founders.iter().any(|it| it.incarnation == record.incarnation);
+            !record.has_cluster() && record.node == node_of(host) && !is_founder
+        };
         if !world.hosts[host].disk.as_ref().is_some_and(is_reusable) {
             world.wipe(host);
         }
         configure(world, host, &everybody);
     }
+    world.drop_packets();
     run_until(world, "the hosts do not end as one cluster", |world| {
         let cluster = world.member(kept.unwrap_or(0))?.cluster;
         admit(world, cluster);

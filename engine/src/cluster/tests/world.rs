@@ -56,7 +56,7 @@ pub struct Host {
 enum Packet {
     Question { asker: usize, starts: u64, question: PeerQuestion },
     Answer { starts: u64, node: NodeId, response: Response },
-    Announcement(Vec<u8>),
+    Announcement { frames: Vec<u8>, engines: u32 },
     Call(RollCall),
 }
 
@@ -236,7 +236,10 @@ impl World {
             BootstrapAction::Announce { address, hello, frames } => {
                 self.assert_durable(host, &hello);
                 if self.reaches(host, host_at(&address)) {
-                    self.send(host_at(&address), Packet::Announcement(frames));
+                    self.send(
+                        host_at(&address),
+                        Packet::Announcement { frames, engines: hello.engines },
+                    );
                 }
             }
             BootstrapAction::Info(_) | BootstrapAction::Warn(_) | BootstrapAction::Status(_) => {}
@@ -320,7 +323,7 @@ impl World {
     fn update_links(&mut self, host: usize) -> BTreeSet<NodeId> {
         let dials = self.random.below(10) == 0;
         let own = self.member(host).unwrap();
-        let (mut linked, mut announcements) = (BTreeSet::new(), Vec::new());
+        let (mut linked, mut unaware) = (BTreeSet::new(), Vec::new());
         for (peer, at) in own.addresses().map(|(peer, at)| (peer, host_at(at))) {
             let Some(disk) = self.hosts[at].disk.as_ref().filter(|_| self.reaches(host, at)) else {
                 continue;
@@ -333,17 +336,27 @@ impl World {
                 Process::Starting(_)
                     if dials && peer < own.node && own.judge(&hello) == Admission::Unborn(peer) =>
                 {
-                    let mut frames = Vec::new();
-                    own.write_birth(&mut frames);
-                    announcements.push((at, frames));
+                    unaware.push(at);
                 }
                 _ => {}
             }
         }
-        for (to, frames) in announcements {
-            self.send(to, Packet::Announcement(frames));
+        for to in unaware {
+            self.send_announcement(host, to);
         }
         linked
+    }
+
+    /// Has a host announce its cluster, if it serves one.
+    pub fn send_announcement(&mut self, from: usize, to: usize) {
+        let Some(member) = self.member(from) else { return };
+        let (mut frames, engines) = (Vec::new(), member.engines);
+        member.write_birth(&mut frames);
+        self.send(to, Packet::Announcement { frames, engines });
+    }
+
+    pub fn drop_packets(&mut self) {
+        self.packets.clear();
     }
 
     fn send(&mut self, to: usize, packet: Packet) {
@@ -368,11 +381,13 @@ impl World {
                 if let (Some(reply), Process::Starting(_)) = (&reply, &self.hosts[to].process) {
                     self.checker.on_reply(to, by, reply);
                 }
-                self.announce(to, &announcement);
+                if let PeerAnswer::Hello(hello) = answer {
+                    self.announce(to, &announcement, hello.engines);
+                }
                 self.feed(to, |it, now| it.on_answer(now, node, answer, reply));
             }
             Packet::Answer { .. } => {}
-            Packet::Announcement(frames) => self.announce(to, &frames),
+            Packet::Announcement { frames, engines } => self.announce(to, &frames, engines),
             Packet::Call(call) => _ = self.call(to, &call),
         }
     }
@@ -412,7 +427,7 @@ impl World {
         reply.ok()
     }
 
-    fn announce(&mut self, host: usize, mut frames: &[u8]) {
+    fn announce(&mut self, host: usize, mut frames: &[u8], engines: u32) {
         let mut nodes: &[u8] = &[];
         while let Some(frame) = wire::split(frames, usize::MAX).unwrap() {
             frames = &frames[frame.used..];
@@ -420,7 +435,7 @@ impl World {
                 nodes = Nodes::view(frame.body).unwrap().nodes;
             } else {
                 let birth = Birth::view(frame.body).unwrap();
-                self.feed(host, |it, _| it.on_announcement(&birth, nodes));
+                self.feed(host, |it, _| it.on_announcement(&birth, nodes, engines));
             }
         }
     }

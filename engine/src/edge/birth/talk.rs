@@ -56,6 +56,7 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         let mut talk = Talk::open(address, time)?;
         let answer = talk.hello(hello)?;
         if !has_cluster && answer.cluster != ClusterId::NONE.0 {
+            talk.engines = answer.engines;
             // An announcement that is missing or cut off comes again in the next round.
             let _ = talk.hear_news(driver);
         }
@@ -152,6 +153,8 @@ pub struct Talk {
     until: Instant,
     /// The cluster's nodes, if they were heard: the last [`Nodes`].
     nodes: Vec<u8>,
+    /// The engine count in the other side's greeting, or zero.
+    engines: u32,
 }
 
 impl Talk {
@@ -179,7 +182,7 @@ impl Talk {
         stream.set_nonblocking(false)?;
         stream.set_write_timeout(Some(time))?;
         let until = Instant::now() + time;
-        Ok(Talk { stream, bytes: Vec::new(), used: 0, until, nodes: Vec::new() })
+        Ok(Talk { stream, bytes: Vec::new(), used: 0, until, nodes: Vec::new(), engines: 0 })
     }
 
     fn hello(&mut self, hello: &PeerHello) -> Result<PeerHello, Silence> {
