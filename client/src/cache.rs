@@ -23,6 +23,7 @@ use wire::message::{
     CacheAppend, CacheDelete, CacheGet, CacheIncrement, CachePut, CacheRead, CacheShow, CacheState,
     CacheTouch,
 };
+use wire::text::Readable;
 use wire::{Call, Code, name};
 
 /// The cache. Made by [`Client::cache`](crate::Client::cache).
@@ -265,7 +266,7 @@ pub(crate) fn lives(ttl: Option<Duration>) -> Result<u32, String> {
 }
 
 pub(crate) fn invalid(does: &str, key: &[u8], what: String) -> Error {
-    Error::Invalid { subject: format!("{does} \"{}\"", key.escape_ascii()), what }
+    Error::Invalid { subject: format!("{does} \"{}\"", key.readable()), what }
 }
 
 /// An answer, or nothing where there is no such line.

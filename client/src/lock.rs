@@ -23,6 +23,7 @@ use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX, LOCK_VALUE_BYTES_MAX, NOTE_BYTES_M
 use wire::message::{
     LockAcquireFor, LockConvert, LockHandOver, LockReleaseWith, LockResume, LockValue,
 };
+use wire::text::Readable;
 use wire::{Call, Code};
 
 /// A lock that may be acquired. Made by [`Client::lock`](crate::Client::lock).
@@ -176,7 +177,7 @@ impl Lock {
         let Lock { hold_min, permits, weight, .. } = self;
         let (wait_ms, lease_ms) = (millis(wait), lease.map_or(0, millis));
         let note = full_note(&handle.shared().whoami, &self.note);
-        let subject = || format!("acquire lock \"{}\"", name.escape_ascii());
+        let subject = || format!("acquire lock \"{}\"", name.readable());
         if wait_ms > WAIT_MS_MAX {
             let what = format!("the wait is at most {WAIT_MS_MAX} ms, not {wait_ms}");
             return Pending::failed(Error::Invalid { subject: subject(), what });
@@ -224,7 +225,7 @@ impl Lock {
     /// released to who is next. Of what was said of the lock only the lease, the note and the transaction count.
     pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, lease, .. } = self;
-        let subject = || format!("resume lock \"{}\"", name.escape_ascii());
+        let subject = || format!("resume lock \"{}\"", name.readable());
         let Some(Token { session: from, fence, mode }) = Token::read(token.as_ref()) else {
             let what = String::from("this is no token that a guard gave");
             return Pending::failed(Error::Invalid { subject: subject(), what });
@@ -448,7 +449,7 @@ impl LockGuard {
     fn convert(mut self, mode: Mode, wait: Duration) -> Pending<LockGuard> {
         let wait_ms = millis(wait);
         if wait_ms > WAIT_MS_MAX {
-            let subject = format!("convert lock \"{}\"", self.held.name.escape_ascii());
+            let subject = format!("convert lock \"{}\"", self.held.name.readable());
             let what = format!("the wait is at most {WAIT_MS_MAX} ms, not {wait_ms}");
             return Pending::failed(Error::Invalid { subject, what });
         }
@@ -507,7 +508,7 @@ impl LockGuard {
     pub fn hand_over(self, to: u64) -> Pending<Option<LockGuard>> {
         let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
         if !self.stands_alone {
-            let subject = format!("hand lock \"{}\" over", name.escape_ascii());
+            let subject = format!("hand lock \"{}\" over", name.readable());
             let what = String::from("what a transaction holds is released, not handed over");
             return Pending::failed(Error::Invalid { subject, what });
         }
@@ -542,8 +543,7 @@ impl LockGuard {
     pub fn release_with(mut self, value: impl AsRef<[u8]>) -> Pending<()> {
         let (call, fence, value) = (Call::NONE, self.held.fence, value.as_ref());
         if value.len() > LOCK_VALUE_BYTES_MAX {
-            let subject =
-                format!("release lock \"{}\" with a value", self.held.name.escape_ascii());
+            let subject = format!("release lock \"{}\" with a value", self.held.name.readable());
             let what = format!("it has at most {LOCK_VALUE_BYTES_MAX} bytes, not {}", value.len());
             return Pending::failed(Error::Invalid { subject, what });
         }
@@ -608,7 +608,7 @@ impl Drop for LockGuard {
 
 impl std::fmt::Debug for LockGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let name = self.held.name.escape_ascii().to_string();
+        let name = self.held.name.readable();
         f.debug_struct("LockGuard").field("name", &name).field("fence", &self.held.fence).finish()
     }
 }

@@ -36,6 +36,7 @@ use std::time::Duration;
 use wire::limits::{LOCK_ROWS_MAX, NOTE_BYTES_MAX};
 use wire::locks::{read_parties, read_rows};
 use wire::message::{self, LockList, LockMode, LockRows, LockShow, LockState, LockTake};
+use wire::text::Readable;
 use wire::{Call, Code};
 
 /// Looks at locks. Made by [`Client::locks`](crate::Client::locks).
@@ -167,7 +168,7 @@ impl Locks {
     ) -> Pending<u64> {
         let (name, reason) = (name.as_ref(), reason.as_ref().as_bytes());
         if reason.is_empty() || reason.len() > NOTE_BYTES_MAX {
-            let subject = format!("take away lock \"{}\"", name.escape_ascii());
+            let subject = format!("take away lock \"{}\"", name.readable());
             let what = format!("a reason has 1 to {NOTE_BYTES_MAX} bytes, not {}", reason.len());
             return Pending::failed(Error::Invalid { subject, what });
         }

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use wire::Code;
 use wire::message::{LockMode, LockNotice, LockWatch};
+use wire::text::Readable;
 
 /// Others wait for what a guard holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +79,7 @@ impl Held {
         }
         let run_out = (now >= self.until()).then(|| String::from("the lease ran out"));
         let why = self.tenure.lost(now).or(run_out)?;
-        let subject = format!("lock \"{}\"", self.name.escape_ascii());
+        let subject = format!("lock \"{}\"", self.name.readable());
         Some(Error::SessionLost { subject, why })
     }
 
@@ -161,7 +162,7 @@ impl Notices {
             return watch.slots.push(slot);
         }
         if self.watches.len() >= NOTICES_MAX {
-            let subject = format!("watch lock \"{}\"", held.name.escape_ascii());
+            let subject = format!("watch lock \"{}\"", held.name.readable());
             let what = format!("{NOTICES_MAX} waits for news of locks");
             return ways.done.push((slot, Err(Error::TooManyCalls { subject, what })));
         }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::{LEASE_MS_MAX, WAIT_MS_MAX};
 use wire::message::{QueueAck, QueueNack, QueuePop, QueuePush};
+use wire::text::Readable;
 use wire::{Call, Code};
 
 /// The priority of a message for which none was named: 0 is delivered first, 255 last.
@@ -81,7 +82,7 @@ impl Queue {
     pub fn pop(&self, visibility: Duration, wait: Duration) -> Pending<Option<Message>> {
         let (wait_ms, visibility_ms) = (millis(wait), millis(visibility));
         let (name, guard) = (self.name.clone(), self.guard.clone());
-        let subject = || format!("pop from queue \"{}\"", self.name.escape_ascii());
+        let subject = || format!("pop from queue \"{}\"", self.name.readable());
         if wait_ms > WAIT_MS_MAX {
             let what = format!("the wait is at most {WAIT_MS_MAX} ms, not {wait_ms}");
             return Pending::failed(Error::Invalid { subject: subject(), what });
@@ -119,7 +120,7 @@ impl Queue {
     pub fn nack(&self, id: u64, delivery: u32, delay: Duration) -> Pending<()> {
         let delay_ms = millis(delay);
         if delay_ms > LEASE_MS_MAX {
-            let subject = format!("give back to queue \"{}\"", self.name.escape_ascii());
+            let subject = format!("give back to queue \"{}\"", self.name.readable());
             let what = format!("the delay is at most {LEASE_MS_MAX} ms, not {delay_ms}");
             return Pending::failed(Error::Invalid { subject, what });
         }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
+use wire::text::Readable;
 
 /// How long locks are tried one after the other. Then the rest are asked for at once.
 const TRIES_TIMEOUT: Duration = Duration::from_millis(250);
@@ -193,7 +194,7 @@ fn check(locks: &[Lock]) -> Result<(), Error> {
     let mut names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => invalid(format!("\"{}\" is named twice", pair[0].escape_ascii())),
+        Some(pair) => invalid(format!("\"{}\" is named twice", pair[0].readable())),
         None => Ok(()),
     }
 }

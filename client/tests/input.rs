@@ -1,11 +1,11 @@
 //! What the tool reads from its arguments, its environment and its standard input, and what it writes to a terminal.
 
 use crate::fake::Fake;
-use crate::tool::{code, run, tercet};
+use crate::tool::{code, json, run, tercet};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 /// A pseudo-terminal: the screen's end, and the program's.
 fn terminal() -> (File, File) {
@@ -74,5 +74,29 @@ fn a_grace_time_that_is_cut_says_so() {
             run(&fake, &[&["lock", "run", "l", "--ttl", "1m"], options, &["--", "true"]].concat());
         let said = String::from_utf8_lossy(&ran.stderr);
         assert!(said.contains(says) && said.is_empty() == says.is_empty(), "{said}");
+    }
+}
+
+#[test]
+fn a_name_is_one_line_of_readable_text_in_results_and_errors() {
+    let (fake, name) = (Fake::new(1, 1), "größe\x1b[31m\nb");
+    for command in [["cache", "get"], ["cache", "del"], ["queue", "pop"], ["lock", "acquire"]] {
+        let ended = run(&fake, &[&command[..], &[name]].concat());
+        let said = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
+        assert!(said.contains(r"größe\x1b[31m\nb") && !said.contains('\x1b'), "{said}");
+    }
+}
+
+#[test]
+fn the_suggested_release_works_when_pasted() {
+    let fake = Fake::new(1, 1);
+    for name in ["monthly report", "it's $HOME; exit 9", "-n", "a\nb"] {
+        let said = String::from_utf8(run(&fake, &["lock", "acquire", "--", name]).stdout).unwrap();
+        let (_, arguments) = said.trim_end().split_once("release it with: tercet").unwrap();
+        let script = format!("\"$0\" --json{arguments}");
+        let mut shell = Command::new("bash");
+        shell.args(["-c", &script, env!("CARGO_BIN_EXE_tercet")]);
+        let released = shell.env("TERCET_SERVERS", &fake.addresses()[0]).output().unwrap();
+        assert_eq!(json(&released)["lock"], name);
     }
 }

@@ -20,6 +20,7 @@ use wire::Call;
 use wire::limits::OWNED_LEASE_MS;
 use wire::message::{Back, CacheWriteBack};
 use wire::mutant::{self, Mutant};
+use wire::text::Readable;
 
 /// How long after its last write to the shard a line is written back, or given up.
 const RENEW: Duration = Duration::from_millis(400);
@@ -119,7 +120,7 @@ pub struct Lost {
 
 impl core::fmt::Display for Lost {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let first = self.keys.first().map_or(&[][..], |key| key).escape_ascii();
+        let first = self.keys.first().map_or(&[][..], |key| key).readable();
         write!(f, "{} owned line(s) may be lost, first \"{first}\": ", self.lines)?;
         f.write_str(
             "the cluster did not take them back in time. Read them, and make anew what is gone",

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::lines::read_changes;
 use wire::message::CacheWatch;
+use wire::text::Readable;
 
 /// How long a question for changes waits at a time. Only its answer says how far a quiet watch has come, and a new leader may have
 /// forgotten what is much older.
@@ -78,7 +79,7 @@ impl Watch {
 
     pub(crate) fn resume(handle: &Arc<Handle>, prefix: &[u8], from: &Position) -> Several<Watch> {
         let (first, last) = shards_of(handle, prefix);
-        let subject = format!("resume the watch of \"{}\"", prefix.escape_ascii());
+        let subject = format!("resume the watch of \"{}\"", prefix.readable());
         let error = if from.cluster != cluster_of(handle) {
             let text =
                 "the position is of another cluster. Read the keys again, and watch from now on";

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use wire::message::LockAcquire;
+use wire::text::Readable;
 use wire::{Call, Code};
 
 /// How often an acquire that waits behind a guard of the same client checks whether it is next.
@@ -105,7 +106,7 @@ impl Plain {
         while ahead.iter().filter_map(Weak::upgrade).any(|it| it.blocks(mode)) {
             if Moment::now() >= until {
                 let code = if wait.is_zero() { Code::LockHeld } else { Code::LockTimeout };
-                let subject = format!("acquire lock \"{}\"", name.escape_ascii());
+                let subject = format!("acquire lock \"{}\"", name.readable());
                 let (node, text) = (String::from("this client"), String::from(code.advice()));
                 return Err(Error::Refused { code, subject, node, text, detail: None });
             }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use wire::limits::{OWNED_LEASE_MS, VALUE_BYTES_MAX};
 use wire::lines::read_keys;
 use wire::message::{CacheNews, CacheOwn, CachePut, CacheUpdate};
+use wire::text::Readable;
 use wire::{Call, Code, name};
 
 /// How much longer than other calls a claim or a write-back is tried: to give one up early would lose a line.
@@ -155,7 +156,7 @@ impl NearCache {
     /// Waits until it is known whether a line that was owned here is lost, and fails if it is.
     fn admit(&self, key: &[u8], access: Access) -> Result<Admitted<'_>, Error> {
         let (writes, waited) = (self.writes()?, self.near.shared.config.deadline);
-        let subject = || format!("{} \"{}\"", crate::words::word(access), key.escape_ascii());
+        let subject = || format!("{} \"{}\"", crate::words::word(access), key.readable());
         let (mut desk, mut now) = (writes.desk(), Moment::now());
         let until = now + waited;
         while desk.owned.must_wait(now, key, access) {
@@ -184,7 +185,7 @@ impl NearCache {
         let (turn, waits) =
             (Turn { writes, key, ticket }, |desk: &Desk| desk.writer(key) != Some(ticket));
         if waits(&writes.wait_while(waited, waits)) {
-            let subject = format!("put \"{}\"", key.escape_ascii());
+            let subject = format!("put \"{}\"", key.readable());
             return Err(Error::Deadline {
                 subject,
                 waited,

@@ -48,6 +48,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wire::message::QueueShow;
 use wire::queues::{Row, Shown, partition};
+use wire::text::Readable;
 use wire::{Code, Request};
 
 /// A topic. Made by [`Client::topic`](crate::Client::topic). Keep it: it and its clones remember the policy.
@@ -109,7 +110,7 @@ impl Topic {
     }
 
     fn subject(&self, verb: &str) -> String {
-        format!("{verb} \"{}\"", self.name.escape_ascii())
+        format!("{verb} \"{}\"", self.name.readable())
     }
 
     fn invalid(&self, verb: &str, what: impl Into<String>) -> Error {

@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use wire::message::{QueueConfigure, QueueShow};
 use wire::queues::{Configuring, Row, Shown, partition};
+use wire::text::Readable;
 use wire::{Call, Code};
 
 /// A policy as it was read.
@@ -170,7 +171,7 @@ impl Topic {
                 let (subject, node) = (self.subject("configure topic"), format!("partition {at}"));
                 let text = format!(
                     "the queue \"{}\" has the name of this partition. Empty or delete that queue, or choose another name for the topic",
-                    name.escape_ascii()
+                    name.readable()
                 );
                 return Err(Error::Refused {
                     code: Code::PolicyUnfit,
@@ -189,7 +190,7 @@ impl Topic {
         let at = self.show(0, Shown::Standing, 0).await?.only::<Standing<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
         if at > 0 && at < owner.read().await?.policy.partitions {
-            let owner = owner.name.escape_ascii();
+            let owner = owner.name.readable();
             let what = format!(
                 "it is partition {at} of the topic \"{owner}\". Delete that topic, or purge this partition"
             );

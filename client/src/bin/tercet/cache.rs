@@ -15,6 +15,7 @@ use serde_json::{Map, json};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
+use wire::text::Readable;
 
 pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
     match command {
@@ -109,7 +110,7 @@ fn list(common: &Common, prefix: &OsStr, output: &Output) -> Done {
             });
             let left = line.left.map_or_else(|| String::from("-"), |left| format!("{left:.0?}"));
             let Listed { key, version, value_bytes, .. } = line;
-            let key = String::from_utf8_lossy(key);
+            let key = key.readable();
             (document, format!("{version:>10} {value_bytes:>8} {left:>8}  {key}"))
         }))?;
         rest = page.rest;
@@ -132,8 +133,8 @@ fn watch(common: &Common, watched: (&OsStr, watch::Resume), output: &Output) -> 
         if became == Became::Written {
             add_bytes(&mut document, "value", &value);
         }
-        let key = String::from_utf8_lossy(&key);
-        let text = format!("{word:<8} {key}  {}", value.escape_ascii());
+        let key = key.readable();
+        let text = format!("{word:<8} {key}  {}", value.readable());
         output.rows([(document.into(), String::from(text.trim_end()))].into_iter())
     })
 }
@@ -154,7 +155,7 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
         if keys.len() == 1 {
             output.bytes(&document.into(), value, "")?;
         } else {
-            let text = format!("{version:>10} {}  {}", key.display(), value.escape_ascii());
+            let text = format!("{version:>10} {}  {}", key.as_bytes().readable(), value.readable());
             output.result(&document.into(), &text)?;
         }
     }
@@ -163,6 +164,6 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
 }
 
 fn absent(key: &OsStr) -> Failure {
-    let what = format!("the cache has no line \"{}\"", key.to_string_lossy());
+    let what = format!("the cache has no line \"{}\"", key.as_bytes().readable());
     Failure::Other(exit::NOT_THERE, what)
 }

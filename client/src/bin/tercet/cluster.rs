@@ -167,7 +167,8 @@ impl Tool<'_> {
         let added = admin::node_add(&self.servers, &joiner, joins).map_err(|error| match error {
             Error::Refused { code: Code::NodeKnown, subject, node: from, text, detail } => {
                 let advice = format!(
-                    "{text}. If its data directory was lost: tercet cluster replace-node {node} {address}"
+                    "{text}. If its data directory was lost: tercet cluster replace-node {node} {}",
+                    wire::text::shell_word(address.as_bytes())
                 );
                 let text = advice;
                 Error::Refused { code: Code::NodeKnown, subject, node: from, text, detail }

@@ -15,6 +15,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
+use wire::text::{Readable, shell_word};
 
 pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
     match command {
@@ -116,10 +117,14 @@ fn take_and_tell(
         "ttl_ms": ttl_ms,
         "shared": share == Share::Shared,
     });
-    let shown = lock.to_string_lossy();
+    let (shown, word) = (lock.as_bytes().readable(), shell_word(lock.as_bytes()));
+    let release = match lock.as_bytes() {
+        [b'-', ..] => format!("--session {session} --fence {fence} -- {word}"),
+        _ => format!("{word} --session {session} --fence {fence}"),
+    };
     let text = format!(
         "{shown} is held for {ttl:?}, fence {fence}\n\
-         release it with: tercet lock release {shown} --session {session} --fence {fence}"
+         release it with: tercet lock release {release}"
     );
     output.result(&document, &text)?;
     guard.leave();
@@ -145,6 +150,6 @@ fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: 
         }
     }
     let document = json!({ "lock": name(lock.as_bytes()), "fence": fence, "released": true });
-    output.result(&document, &format!("{} is released", lock.to_string_lossy()))?;
+    output.result(&document, &format!("{} is released", lock.as_bytes().readable()))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -29,6 +29,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
+use wire::text::Readable;
 
 /// How often the lock is looked at while nothing happens.
 const LOOK: Duration = Duration::from_millis(50);
@@ -321,7 +322,7 @@ fn cannot_run(command: &OsString, error: i32) -> Failure {
     let not_found = error == rustix::io::Errno::NOENT.raw_os_error();
     let status = if not_found { exit::NOT_FOUND } else { exit::CANNOT_RUN };
     let why = std::io::Error::from_raw_os_error(error);
-    Failure::Other(status, format!("{}: {why}", command.to_string_lossy()))
+    Failure::Other(status, format!("{}: {why}", command.as_bytes().readable()))
 }
 
 fn ended_by(signal: i32) -> ExitCode {

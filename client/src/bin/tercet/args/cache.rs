@@ -16,7 +16,7 @@ pub const EVICTIONS: [&str; 3] = ["s3fifo", "lru", "never"];
 
 #[derive(Subcommand, Debug)]
 pub enum Cache {
-    /// Print a line's value, byte for byte; or several lines as they were at one moment
+    /// Print a line's value, byte for byte except to a terminal; or several lines as they were at one moment
     ///
     /// Up to 64 keys of one {tag} give a row each: version, key and value. The exit status is 3 if a line is not there.
     #[command(after_help = "Examples:\n  tercet cache get config/colour\n  \

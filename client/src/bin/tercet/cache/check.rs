@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use wire::text::Readable;
 
 /// By how much a line outlives its round.
 const OUTLIVES: Duration = Duration::from_secs(60);
@@ -169,7 +170,7 @@ impl Judge {
 }
 
 fn shown(line: &Line) -> String {
-    format!("version {} (\"{}\")", line.version, line.value.escape_ascii())
+    format!("version {} (\"{}\")", line.version, line.value.readable())
 }
 
 /// Tells what happened to a line that was read stale, and how things stand with it.

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
+use wire::text::Readable;
 
 pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> Done {
     let client = common.connect()?;
@@ -73,7 +74,7 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
         "budget_bytes": policy.bytes_max,
         "eviction": eviction,
     });
-    let mut text = format!("{}: {sharing}", namespace.escape_ascii());
+    let mut text = format!("{}: {sharing}", namespace.readable());
     for (what, ms) in [("ttl", policy.ttl_ms), ("jitter", policy.jitter_ms)] {
         text.extend((ms > 0).then(|| format!(", {what} {:?}", Duration::from_millis(ms.into()))));
     }

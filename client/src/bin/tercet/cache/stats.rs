@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
+use wire::text::Readable;
 
 /// What `stats` shows: a table of lines, one of copies, and one of writes.
 const TABLES: [&[&str]; 3] = [
@@ -173,7 +174,7 @@ fn table(first: &str, columns: &[&str], rows: &[Value]) -> String {
         let mut cells = vec![String::from(column)];
         cells.extend(rows.iter().map(|row| match &row[column] {
             Value::Null => String::from("-"),
-            Value::String(text) => text.escape_debug().to_string(),
+            Value::String(text) => text.readable(),
             other => other.to_string(),
         }));
         let width = cells.iter().map(String::len).max().unwrap_or_default();

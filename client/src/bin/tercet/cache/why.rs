@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
 use wire::message::CacheState;
+use wire::text::Readable;
 
 pub fn why(common: &Common, key: &OsStr, output: &Output) -> Done {
     let line = common.connect()?.cache().show(key.as_bytes()).wait()?;
@@ -46,7 +47,7 @@ pub fn explain(key: &[u8], line: &CacheState) -> (Value, String) {
         "restless": line.restless > 0,
         "sharing": SHARINGS[usize::from(line.sharing.number())],
     });
-    let (key, copy, write) = (key.escape_ascii(), of_a_copy(line), of_a_write(line));
+    let (key, copy, write) = (key.readable(), of_a_copy(line), of_a_write(line));
     (document, format!("\"{key}\" {is}.\nIt is {who}.\n{copy}.\nA write {write}."))
 }
 

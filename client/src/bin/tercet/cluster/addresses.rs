@@ -32,7 +32,8 @@ impl Tool<'_> {
         }
         if !candidate.belongs {
             return refuse(format!(
-                "node {id} at {address} has another data directory. If its own is lost: tercet cluster replace-node {id} {address}"
+                "node {id} at {address} has another data directory. If its own is lost: tercet cluster replace-node {id} {}",
+                wire::text::shell_word(address.as_bytes())
             ));
         }
         self.servers.push(address.to_owned());

@@ -12,6 +12,7 @@ use std::ffi::OsStr;
 use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
+use wire::text::Readable;
 
 /// Takes the lock from those who hold it now, or from the one with this fence. Whoever gets it meanwhile keeps it.
 pub fn take(
@@ -40,7 +41,7 @@ pub fn take(
         "left": left,
         "reopened": reopened,
     });
-    let shown = lock.as_bytes().escape_ascii();
+    let shown = lock.as_bytes().readable();
     let mut text = match taken[..] {
         [] if reopened => format!("{shown} is reopened, {} early", span(seen.closed)),
         [] if is_closed => format!(

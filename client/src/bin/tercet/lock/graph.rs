@@ -11,6 +11,7 @@ use client::words::{span, state, who};
 use serde_json::json;
 use std::fmt::Write;
 use std::process::ExitCode;
+use wire::text::Readable;
 
 /// How the graph is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +54,7 @@ fn text(graph: &Graph, output: &Output) -> String {
     }
     let mut text = String::new();
     for (name, lock) in &graph.locks {
-        let _ = writeln!(text, "{} is {}", name.escape_ascii(), state(lock));
+        let _ = writeln!(text, "{} is {}", name.readable(), state(lock));
         for holds in &lock.held {
             let _ = writeln!(text, "  {}", holder(holds, output));
         }
@@ -79,7 +80,7 @@ fn dot(graph: &Graph) -> String {
     for (waits, holds, name) in graph.waits() {
         let colour = if graph.is_caught(waits, holds) { ", color=red" } else { "" };
         let since = waits.since.map_or(String::new(), |since| format!(" {}", span(since)));
-        let label = quoted(&format!("{}{since}", name.escape_ascii()));
+        let label = quoted(&format!("{}{since}", name.readable()));
         let (from, to) = (quoted(&who(waits)), quoted(&who(holds)));
         let _ = writeln!(text, "  {from} -> {to} [label={label}{colour}];");
     }
@@ -100,7 +101,7 @@ fn document_of_graph(graph: &Graph) -> serde_json::Value {
 
 /// What a picture says of somebody, line by line.
 fn label(party: &Party) -> Vec<String> {
-    let note = String::from_utf8_lossy(&party.note).escape_debug().to_string();
+    let note = party.note.readable();
     let all = [format!("{:016x}", party.owner), note];
     all.into_iter().filter(|line| !line.is_empty()).collect()
 }

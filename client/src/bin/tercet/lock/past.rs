@@ -13,6 +13,7 @@ use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
+use wire::text::Readable;
 
 /// What happened to a lock, and how it is now.
 pub fn journal(common: &Common, lock: &OsStr, output: &Output) -> Done {
@@ -27,7 +28,7 @@ pub fn journal(common: &Common, lock: &OsStr, output: &Output) -> Done {
         "reaches_ms": past.reaches.map(millis),
         "past": past.stays.iter().map(document).collect::<Vec<_>>(),
     });
-    let mut text = format!("{} is {}", lock.as_bytes().escape_ascii(), state(&seen));
+    let mut text = format!("{} is {}", lock.as_bytes().readable(), state(&seen));
     for stay in &past.stays {
         let _ = write!(text, "\n  {:>7} ago  {}", span(stay.ended), line(stay, output));
     }
@@ -47,7 +48,7 @@ fn line(stay: &Stay, output: &Output) -> String {
         true => String::new(),
         false => format!(" under fence {}", stay.number),
     };
-    let note = String::from_utf8_lossy(&stay.note).escape_debug().to_string();
+    let note = stay.note.readable();
     format!("{who} {did}{lasted}{fence}: {how}  {}", output.paint(&note, GREY))
 }
 
@@ -81,14 +82,13 @@ pub fn taken(common: &Common, output: &Output) -> Done {
             "by": format!("{:016x}", it.by),
             "reason": String::from_utf8_lossy(&it.reason),
         });
-        let (lock, reason) = (it.name.escape_ascii(), String::from_utf8_lossy(&it.reason));
+        let (lock, reason) = (it.name.readable(), it.reason.readable());
         let text = format!(
-            "{:>7} ago  {lock}, fence {}, from {:016x} by {:016x}: {}",
+            "{:>7} ago  {lock}, fence {}, from {:016x} by {:016x}: {reason}",
             span(it.ended),
             it.fence,
             it.owner,
-            it.by,
-            reason.escape_debug()
+            it.by
         );
         (document, text)
     };
@@ -140,7 +140,7 @@ pub fn top(common: &Common, count: usize, output: &Output) -> Done {
             "within_ms": millis(it.within),
         });
         let wait = it.wait().map_or(String::from("-"), span);
-        let (lock, more) = (it.name.escape_ascii(), if it.is_cut { "..." } else { "" });
+        let (lock, more) = (it.name.readable(), if it.is_cut { "..." } else { "" });
         (document, format!("{:>9.1} {:>7} {wait:>8}  {lock}{more}", it.rate(), it.waits))
     };
     output.rows(busy.iter().map(row))?;

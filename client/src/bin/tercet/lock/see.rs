@@ -12,6 +12,7 @@ use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
+use wire::text::Readable;
 
 /// The colours of what is wrong, what is well, and what matters less, by their ANSI numbers.
 pub const RED: u8 = 31;
@@ -53,7 +54,7 @@ fn line(lock: &Listed, output: &Output) -> String {
     let since = party.since.map_or(String::from("-"), span);
     let waiting = format!("{waiters:>7}");
     let waiting = if *waiters > 0 { output.paint(&waiting, YELLOW) } else { waiting };
-    let shown = lock.name.escape_ascii();
+    let shown = lock.name.readable();
     let note = output.paint(&note(party), GREY);
     format!("{held:<11} {since:>7} {waiting}  {by:<16}  {shown}{note}")
 }
@@ -101,9 +102,9 @@ pub fn shown(lock: &[u8], seen: &Seen) -> Value {
 
 /// `pace`: after how long one of those who wait may be next.
 fn text(lock: &[u8], seen: &Seen, pace: Option<Duration>, output: &Output) -> String {
-    let mut text = format!("{} is {}", lock.escape_ascii(), state(seen));
+    let mut text = format!("{} is {}", lock.readable(), state(seen));
     if !seen.value.is_empty() {
-        let _ = write!(text, "\n  and keeps the value {}", seen.value.escape_ascii());
+        let _ = write!(text, "\n  and keeps the value {}", seen.value.readable());
     }
     for party in &seen.held {
         let _ = write!(text, "\n  {}", holder(party, output));
@@ -179,7 +180,7 @@ pub fn mode(mode: LockMode) -> &'static str {
 fn note(party: &Party) -> String {
     match party.note.is_empty() {
         true => String::new(),
-        false => format!("  {}", String::from_utf8_lossy(&party.note).escape_debug()),
+        false => format!("  {}", party.note.readable()),
     }
 }
 

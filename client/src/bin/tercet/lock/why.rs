@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
+use wire::text::Readable;
 
 pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
@@ -33,9 +34,9 @@ fn told(found: &Found, output: &Output) -> String {
     let since =
         |hop: &Hop| hop.wait.party.since.map_or(String::new(), |it| format!(", for {}", span(it)));
     match found {
-        Found::Lock(lock, seen) if seen.is_free() => format!("{} is free", lock.escape_ascii()),
+        Found::Lock(lock, seen) if seen.is_free() => format!("{} is free", lock.readable()),
         Found::Lock(lock, seen) => {
-            format!("{} is {}, and {}", lock.escape_ascii(), state(seen), line(seen))
+            format!("{} is {}, and {}", lock.readable(), state(seen), line(seen))
         }
         Found::Holder(party) => format!("by {}", holder(party, output)),
         Found::OtherHolders(others) => format!("and by {others} others"),
@@ -45,11 +46,11 @@ fn told(found: &Found, output: &Output) -> String {
         Found::Upgrade(hop) => format!("  which waits to have it alone{}", since(hop)),
         Found::Wait(hop) => {
             let who = if hop.is_one() { "which" } else { "whose client" };
-            format!("  {who} waits for {}{}", hop.wait.name.escape_ascii(), since(hop))
+            format!("  {who} waits for {}{}", hop.wait.name.readable(), since(hop))
         }
-        Found::Earlier(lock) => format!("{} is told of above", lock.escape_ascii()),
+        Found::Earlier(lock) => format!("{} is told of above", lock.readable()),
         Found::TooFar(lock) => {
-            format!("{} is not looked at: the way is too long", lock.escape_ascii())
+            format!("{} is not looked at: the way is too long", lock.readable())
         }
         Found::Circle(circle) => {
             let members: Vec<String> = circle.hops.iter().map(|hop| who(&hop.holder)).collect();

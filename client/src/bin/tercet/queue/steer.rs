@@ -9,10 +9,14 @@ use client::topic::{Halt, Policy, Quota, Schedule, Selection, Side, Topic};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use wire::text::Readable;
 
 pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), Failure> {
     let tell = |name: &OsStr, policy: Policy, text: &str| {
-        output.result(&about(name, shown::policy(&policy)), &format!("{}{text}", name.display()))
+        output.result(
+            &about(name, shown::policy(&policy)),
+            &format!("{}{text}", name.as_bytes().readable()),
+        )
     };
     match command {
         Manage::Create { name, policy } => {
@@ -34,7 +38,7 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
             topic(client, &name).delete().wait()?;
             output.result(
                 &about(&name, json!({ "deleted": true })),
-                &format!("{} is gone", name.display()),
+                &format!("{} is gone", name.as_bytes().readable()),
             )
         }
         Manage::Quota { namespace, messages, bytes, creates, reset, policy } => {
@@ -129,8 +133,10 @@ pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Re
             return output.rows(all.iter().map(shown::scheduled));
         }
     };
-    output
-        .result(&about(&name, json!({ "label": label, what: true })), &format!("{label} is {what}"))
+    output.result(
+        &about(&name, json!({ "label": label, what: true })),
+        &format!("{} is {what}", label.readable()),
+    )
 }
 
 /// Why a pop got nothing although messages are ready, if the topic is halted.

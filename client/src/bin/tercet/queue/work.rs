@@ -21,6 +21,7 @@ use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+use wire::text::Readable;
 
 /// How long a signal or a command's end may go unnoticed.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -124,7 +125,7 @@ fn cannot_run(work: &Work, message: &Received, why: &io::Error) -> Failure {
         return error.into();
     }
     let status = if why.kind() == ErrorKind::NotFound { exit::NOT_FOUND } else { exit::CANNOT_RUN };
-    Failure::Other(status, format!("{}: {why}", work.command[0].display()))
+    Failure::Other(status, format!("{}: {why}", work.command[0].as_encoded_bytes().readable()))
 }
 
 fn start(work: &Work, message: &Received) -> io::Result<Supervisor> {

@@ -4,6 +4,7 @@ use super::label;
 use client::locks::Graph;
 use client::words::span;
 use std::fmt::Write;
+use wire::text::Readable;
 
 /// The size of a box, and the room from one to the next, in pixels.
 const BOX: (usize, usize) = (190, 44);
@@ -37,7 +38,7 @@ pub fn svg(graph: &Graph) -> String {
             to_x as i64 - bend as i64,
         );
         let since = waits.since.map_or(String::new(), |since| format!(" {}", span(since)));
-        let said = escaped(&format!("{}{since}", lock.escape_ascii()));
+        let said = escaped(&format!("{}{since}", lock.readable()));
         let _ = writeln!(text, "<text x=\"{}\" y=\"{}\">{said}</text>", x + 6, y - 4);
     }
     for (node, party) in nodes {
