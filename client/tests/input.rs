@@ -67,9 +67,13 @@ fn a_value_is_escaped_for_a_terminal_and_raw_for_a_pipe() {
 }
 
 #[test]
-fn a_grace_time_that_is_cut_says_so() {
-    let fake = Fake::new(1, 1);
-    for (options, says) in [(&["--grace", "1m30s"][..], "is cut to 20.0s"), (&[], "")] {
+fn an_argument_that_is_cut_says_so() {
+    let (fake, long) = (Fake::new(1, 1), "x".repeat(128));
+    for (options, says) in [
+        (&["--grace", "1m30s"][..], "is cut to 20.0s"),
+        (&["--note", long.as_str()], "--note has 128 bytes"),
+        (&[], ""),
+    ] {
         let ran =
             run(&fake, &[&["lock", "run", "l", "--ttl", "1m"], options, &["--", "true"]].concat());
         let said = String::from_utf8_lossy(&ran.stderr);

@@ -168,7 +168,8 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     if let Some(Command::Recover(arguments)) = &arguments.command {
         let make = |manifest: &Manifest| make_config(&config, manifest);
         return Ok(recover::recover(&config.data_dir, arguments, make, &mut |text| {
-            print!("{text}")
+            // A report that nobody reads must not abort the recovery.
+            let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
         })?);
     }
     match join(config, started)? {

@@ -47,9 +47,9 @@ pub struct Args {
     pub common: Common,
     #[command(subcommand)]
     pub command: Command,
-    /// A notice about an argument that is not used as given.
+    /// Notices about arguments that are not used as given.
     #[arg(skip)]
-    pub warning: Option<String>,
+    pub warnings: Vec<String>,
 }
 
 /// What every command takes.

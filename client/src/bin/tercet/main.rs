@@ -24,7 +24,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let args = Args::of_process();
     let output = Output::new(args.common.json);
-    if let Some(warning) = &args.warning {
+    for warning in &args.warnings {
         // A warning that cannot be printed stops no command.
         let _unread = output.note(&format!("tercet: warning: {warning}"));
     }

@@ -5,6 +5,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use std::ffi::OsStr;
+use wire::limits::NOTE_BYTES_MAX;
 use wire::text::items;
 
 impl Args {
@@ -16,7 +17,8 @@ impl Args {
             .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg });
         let matches = command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit());
         let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        args.warning = cut_grace(&args.command, &matches);
+        args.warnings.extend(cut_grace(&args.command, &matches));
+        args.warnings.extend(cut_note(&args.command));
         let lists = args.common.servers.iter();
         args.common.servers = lists.flat_map(|list| items(list)).map(String::from).collect();
         args
@@ -31,6 +33,15 @@ fn cut_grace(command: &Command, matches: &ArgMatches) -> Option<String> {
     (source == Some(ValueSource::CommandLine) && *grace > most).then(|| {
         format!("--grace {grace:?} is cut to {most:.1?}, a third of --ttl. Raise --ttl to get more")
     })
+}
+
+/// A warning if `--note` does not fit behind the host's name and the process id, which the library puts first.
+fn cut_note(command: &Command) -> Option<String> {
+    let Command::Lock(Lock::Run { note: Some(note), .. }) = command else { return None };
+    let prefix =
+        format!("{} {} ", rustix::system::uname().nodename().to_string_lossy(), std::process::id());
+    let most = NOTE_BYTES_MAX.saturating_sub(prefix.len());
+    (note.len() > most).then(|| format!("--note has {} bytes and is cut to {most}", note.len()))
 }
 
 /// clap names the flag even when the bad value came from its variable.
