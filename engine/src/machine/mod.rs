@@ -500,6 +500,11 @@ impl Machine {
         self.cache.view(&self.ledger, probe, key, at.max(self.ledger.clock()))
     }
 
+    /// The fence of the shared grant that waits to hold a lock exclusively, if there is one.
+    pub fn upgrading_fence(&self, name: &[u8]) -> Option<u64> {
+        self.locks.upgrading_fence(&self.ledger, name)
+    }
+
     /// The number of the last change of a line; 0 = none is known.
     pub fn last_change(&self) -> u64 {
         self.cache.last_change()

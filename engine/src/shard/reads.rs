@@ -241,7 +241,8 @@ impl Shard {
     fn keep_first(&mut self, step: &mut Step<'_>, served: Served, caller: Caller, deadline: Time) {
         let Some((_, ask)) = self.reads.first() else { return };
         if served == Served::Quiet {
-            return self.watches.begin(step, caller, ask, deadline);
+            self.watches.begin(step, caller, ask, deadline);
+            return self.watches.note_upgrade(&self.state, ask);
         }
         let item = Item::Read { caller, deadline, kind: ask.kind, body: ask.body.into() };
         self.aside.put(item, &mut step.shared.conns);

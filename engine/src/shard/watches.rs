@@ -23,6 +23,7 @@ use super::aside::Item;
 use super::calls::Caller;
 use super::desk::Hint;
 use super::reads::{Served, read};
+use super::state::State;
 use super::{Shard, Step};
 use crate::ids::ConnId;
 use crate::limits::{WATCHES_CLIENT_MAX, WATCHES_MAX, WATCHES_TURN_MAX};
@@ -138,6 +139,17 @@ impl Watches {
         self.conns.entry(conn).or_default().insert(number);
         self.all.insert(number, Watch { caller, place, ends_at, deadline, kind, body });
         assert!(self.places.len() == self.all.len(), "each lies at its place");
+    }
+
+    /// A watch began. If its grant already waits for an upgrade, no entry will say so again.
+    pub fn note_upgrade(&mut self, state: &State, ask: ReadAsk<'_>) {
+        if ask.kind == LockWatch::KIND
+            && let Ok(LockWatch { name, fence, .. }) = LockWatch::decode(ask.body)
+            && state.lines().upgrading_fence(name) == Some(fence)
+            && self.lies_at((self.secret.hash(name), fence))
+        {
+            self.upgrading.insert(self.secret.hash(name), fence);
+        }
     }
 
     /// What a request is about, and how long it waits.

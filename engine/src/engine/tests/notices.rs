@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::WATCHES_CLIENT_MAX;
-use wire::message::{LockNotice, LockRelease, LockWatch};
+use wire::message::{LockConvert, LockNotice, LockRelease, LockWatch};
 
 /// Who else wants the lock.
 const OTHER: [u8; 16] = [6; 16];
@@ -88,6 +88,30 @@ fn whoever_waits_is_told_when_the_lock_is_released_and_forgotten_when_it_is_gone
     assert!(waits(&node));
     node.engine.on(node.now, Input::Closed { conn: CONN }, &mut node.effects);
     assert!(!waits(&node));
+}
+
+#[test]
+fn a_holder_that_begins_to_watch_while_its_upgrade_waits_is_told_when_its_fence_ends() {
+    let (mut node, _) = Node::with_a_lock();
+    let call = |session, sequence| Call { session, sequence, answered_below: sequence };
+    let (name, wait_ms) = (&b"shared"[..], 60_000);
+    let [fence, other] = [SESSION, OTHER].map(|session| {
+        let (call, mode) = (call(session, 2), LockMode::Shared);
+        let acquire = LockAcquire { call, wait_ms, lease_ms: 0, mode, name };
+        node.send(LockAcquire::KIND, 0, |b| acquire.encode(b));
+        Done::decode(&node.answers().pop().expect("it is granted").body).unwrap().token
+    });
+    let mode = LockMode::Exclusive;
+    let upgrade = LockConvert { call: call(SESSION, 3), fence, wait_ms, mode, name };
+    node.send(LockConvert::KIND, 0, |b| upgrade.encode(b));
+    assert_eq!(node.codes(), []);
+    let watch = LockWatch { session: SESSION, fence, waiters_min: u32::MAX, wait_ms, name };
+    node.send(LockWatch::KIND, 0, |b| watch.encode(b));
+    assert_eq!(node.codes(), []);
+    // The release grants the upgrade under a new fence. No later entry names the watched one.
+    let release = LockRelease { call: call(OTHER, 3), fence: other, name };
+    node.send(LockRelease::KIND, 0, |b| release.encode(b));
+    assert_eq!(node.codes(), [None, None, Some(Code::NotHolder)]);
 }
 
 #[test]

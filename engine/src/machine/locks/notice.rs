@@ -3,8 +3,8 @@
 //! It follows from the state as the last entry left it, and from no clock: so it changes only with an entry. What ends by
 //! itself (a lease, a session) its holder knows by a clock of its own.
 
-use super::Locks;
 use super::show::{count, since_ms};
+use super::{Locks, owner_of};
 use crate::ids::SessionId;
 use crate::machine::ledger::{Ask, Ledger, Waiter};
 use crate::machine::{Outcome, ReadAsk, ReadAt, View};
@@ -60,6 +60,14 @@ impl Locks {
             }
             _ => View::Quiet,
         }
+    }
+
+    /// The fence of the shared grant that waits to hold a lock exclusively, if there is one.
+    pub(in crate::machine) fn upgrading_fence(&self, ledger: &Ledger, name: &[u8]) -> Option<u64> {
+        let lock = self.locks.find(name)?;
+        let owner = owner_of(ledger.first_in(&self.locks[lock].waitlist)?);
+        let grant = self.grant_of(lock, owner).filter(|_| self.upgrades(ledger, lock, owner))?;
+        Some(self.grants[grant].fence())
     }
 }
 
