@@ -212,7 +212,7 @@ model: ## Visit every state of consensus in a few small scopes (SCOPE="2 0 1 0 s
 		no_state_of_a_large -- --ignored --nocapture
 
 .PHONY: model-mutants
-model-mutants: ## Plant known bugs in consensus, one by one, and see the model's shortest way to each
+model-mutants: ## Plant known bugs in consensus, one by one, and see the model's way to each
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
 		$(CARGO) test --release -p engine --no-default-features --lib planted_bugs -- --nocapture
 

@@ -50,6 +50,7 @@ mutants! {
     CutKeepsMembers "A cut leaves the members as the cut entry had them.",
     RestartForgetsMembers "A restart goes back to the members that founded the group.",
     InstallKeepsMembers "An installed snapshot leaves the members as they were.",
+    LearnerNeverCampaigns "A learner does not campaign, although its newer log keeps every voter from being elected.",
     LeaveBeforeCommit "A replica is told to leave before its removal is committed.",
     LivesAreReused "A replica that is added again has the life of the one before.",
     MetaStaysNarrow "The meta group has as many voters as a shard, however many nodes there are.",

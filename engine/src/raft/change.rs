@@ -323,8 +323,8 @@ impl Raft {
         self.has_committed_in_term(leader) && self.change_in_flight().is_none()
     }
 
-    /// A leader whose own removal is committed steps down, and asks the voter that has most to campaign: this
-    /// leader's lease ends with its leadership.
+    /// A leader that does not vote by what is committed, a removed one or a learner, steps down and asks the voter that
+    /// has most to campaign: this leader's lease ends with its leadership.
     pub(super) fn leave_if_removed(&mut self, out: &mut Output) {
         let Role::Leader(leader) = &self.role else { return };
         if self.is_voter() || self.change_in_flight().is_some() {

@@ -22,7 +22,7 @@ impl Raft {
     /// Asks first whether this node would be elected.
     pub(super) fn campaign_first(&mut self, out: &mut Output) {
         assert!(self.installing.is_none(), "what is being installed is not interrupted");
-        assert!(self.may_campaign(), "only who may be elected asks");
+        assert!(self.may_campaign() || self.is_learner(), "only who may be elected asks");
         assert!(!self.is_leader(), "a leader does not campaign");
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
@@ -66,16 +66,14 @@ impl Raft {
         // Whoever is not known, or only by another life, may have been added while this replica lagged, and may
         // be the only one left who has all. Who is counted is the candidate's affair; a vote only promises that
         // no other is given. It names a node, though: another life of that one does not get it a second time, as
-        // far as this replica knows of it. It need not know: a life campaigns only once it is a voter by its own
-        // log, that is after the removal of the one before it was committed, so that one's log is behind.
+        // far as this replica knows of it. It need not know: a life campaigns only once the entry that added it is
+        // committed, so the log of the one before it is behind.
         let known = self.configuration().member(from);
         let other_life =
             known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
         let term = Term(m.term);
-        if other_life && term == self.term && self.vote.is_some() {
-            return;
-        }
-        if term < self.term {
+        // The refusal carries the term. Without it a candidate that is one term behind would ask for this term for ever.
+        if term < self.term || other_life && term == self.term && self.vote.is_some() {
             self.refuse_vote(from, m.pre, out);
             return;
         }
@@ -92,6 +90,9 @@ impl Raft {
                 out.send(from, Hold::Now, Body::VoteReply(body));
             } else {
                 self.refuse_vote(from, 1, out);
+            }
+            if !up_to_date && self.must_campaign_as_learner(m) {
+                self.campaign_first(out);
             }
             return;
         }
@@ -120,6 +121,39 @@ impl Raft {
         let theirs = (Term(m.last_term), m.last_index);
         let ours = (self.log.last_term(), self.log.last_index().0);
         theirs >= ours || mutant::on(Mutant::AnyLogWins)
+    }
+
+    /// Whether this replica is a learner that has to campaign, after it refused a pre-vote to the older log of `m`.
+    /// Only voters are asked for votes, so the candidate has a promotion that this replica lacks:
+    ///
+    /// 1. Nodes 1, 2 and 3 vote. Node 2 leads term 1 and appends the promotion of node 4. Nobody else gets it.
+    /// 2. Node 3 leads term 2. Only node 4 gets its first entry. Then node 3 is lost for good.
+    /// 3. Node 2 needs node 4's vote, and node 1 needs node 2's. Each is refused by a newer log.
+    /// 4. Node 4 is elected by nodes 1 and 2. It commits an entry, which cuts the promotion, and steps down.
+    ///
+    /// This is safe like any election: it takes a majority of the voters in the candidate's own log, and the learner
+    /// does not count itself. A voter needs no knowledge of this rule.
+    fn must_campaign_as_learner(&self, m: &peer::Vote) -> bool {
+        let idle = matches!(self.role, Role::Follower(_)) && self.installing.is_none();
+        let allowed = !mutant::on(Mutant::LearnerNeverCampaigns);
+        idle && allowed && self.is_learner() && self.is_admission_committed(m)
+    }
+
+    /// Whether the entry that added this learner is committed. Before that, an earlier incarnation on this node may have
+    /// won the next term, and a vote names only the node: both could be elected in one term.
+    ///
+    /// A configuration is appended only after the one before it is committed. So a later one in this log is proof, and
+    /// so is the promotion in the log of `m`, if that log goes past this replica's admission.
+    fn is_admission_committed(&self, m: &peer::Vote) -> bool {
+        let at = self.log.configuration_index();
+        let is_passed = |term| (Term(m.last_term), m.last_index) > (term, at.0);
+        at <= self.commit
+            || self.log.configuration_before().has_replica(self.node, self.incarnation)
+            || self.log.term_at(at).is_some_and(is_passed)
+    }
+
+    pub(super) fn is_learner(&self) -> bool {
+        self.configuration().has_replica(self.node, self.incarnation) && !self.is_voter()
     }
 
     /// One vote a term.
@@ -267,6 +301,8 @@ impl Raft {
     /// 1. Nodes 1 and 2 vote. Node 1 leads, appends that it is removed, and falls before node 2 hears of it.
     /// 2. Node 2 asks node 1 for a vote, and does not get it: node 1's log is longer.
     /// 3. So node 1 must ask node 2, whose vote alone counts by now.
+    ///
+    /// A learner never asks after a timeout of its own: see [`Raft::must_campaign_as_learner`].
     pub(super) fn may_campaign(&self) -> bool {
         let open = self.log.configuration_index() > self.commit;
         let (node, incarnation) = (self.node, self.incarnation);

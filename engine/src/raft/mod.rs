@@ -29,7 +29,8 @@
 //! *Membership.* Who belongs to the group is an entry of the log and holds from its append on, see
 //! [`configuration`]; one replica a change, see [`change`]. A learner gets everything and counts for
 //! nothing. Any replica answers a candidate, since it may lag behind the change that added it: what is counted is
-//! decided by the candidate, by node and incarnation.
+//! decided by the candidate, by node and incarnation. A learner campaigns only when its newer log blocks a candidate that
+//! takes it for a voter, and leads only until its first entry is committed.
 //!
 //! *Reads.* Every message of a leader carries a stamp of its own clock, every answer echoes the newest.
 //! The stamp that a majority has echoed is the last moment at which it still led:
@@ -392,8 +393,10 @@ impl Raft {
             _ if now < self.campaigns_at() => {}
             _ if !self.may_campaign() => {
                 self.campaign_at = now + self.timeout;
-                if let Role::Follower(follower) = &mut self.role {
-                    follower.leader = None;
+                match &mut self.role {
+                    Role::Follower(follower) => follower.leader = None,
+                    // A learner's campaign failed. It tries again when it is next asked for a vote.
+                    _ => self.become_follower(self.term, None),
                 }
             }
             // What is being installed can't be interrupted by leading.

@@ -11,13 +11,17 @@ use crate::sim::Event;
 use engine::engine::{Engine, OpenError};
 use engine::ids::{ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::meta::Standing as Place;
-use engine::raft::{Configuration, Member, MemberChange, Raft, Suffrage};
+use engine::raft::{Configuration, Member, MemberChange, Suffrage};
 use engine::time::Duration;
 use wire::Header;
 use wire::message::{NodeAdd, NodeDrain, NodeForget};
 
 /// The operator's connections: an index that no client has.
 const OPERATOR: u32 = 900;
+/// A leader is cut off just as it promotes a learner, one time in so many.
+const PROMOTIONS_CUT_ONE_IN: u32 = 4;
+/// How long it stays cut off: long enough for another to be elected.
+const CUT_OFF: Duration = Duration::from_millis(500);
 
 impl World {
     pub(super) fn move_one(&mut self) {
@@ -115,6 +119,10 @@ impl World {
             None if chance < 6 && well => remove(any),
             None => return,
         };
+        let promotes = matches!(change, MemberChange::Promote { .. });
+        if promotes && self.movers.u32(..PROMOTIONS_CUT_ONE_IN) == 0 {
+            self.cut_off(leader, None);
+        }
         self.deliver(self.layout.seat(leader, group), Incoming::Change(group, change));
     }
 
@@ -173,12 +181,8 @@ impl World {
 impl World {
     /// Whether a group can do without a node's replica: by what is committed and by what any replica has in its log,
     /// one voter at most is lost with it, and the others are a majority. One only, since a leader may be about to
-    /// remove somebody else before it knows. And somebody who stays can be elected (docs/findings/open.md: a learner may
-    /// have what no voter has).
+    /// remove somebody else before it knows.
     fn bears(&self, group: GroupId, id: u32) -> bool {
-        if !self.someone_can_be_elected(group, id) {
-            return false;
-        }
         let Some(committed) = self.watch.members(group) else { return false };
         let appended = self.replicas(group).map(|(_, shard)| shard.raft().configuration());
         appended.chain([committed]).filter(|all| **all != Configuration::UNKNOWN).all(|members| {
@@ -189,26 +193,28 @@ impl World {
         })
     }
 
-    /// Whether of a group's other replicas one votes by its own log, and gets the votes of a majority of those who
-    /// vote by that log: theirs are no newer.
-    fn someone_can_be_elected(&self, group: GroupId, lost: u32) -> bool {
-        let stay: Vec<&Raft> = self
-            .replicas(group)
-            .filter(|(other, shard)| {
-                *other != lost && !self.dead.contains(&(group, shard.raft().incarnation()))
-            })
-            .map(|(_, shard)| shard.raft())
-            .collect();
-        let end = |raft: &Raft| (raft.log().last_term(), raft.log().last_index());
-        stay.iter().any(|candidate| {
-            let members = candidate.configuration();
-            let votes = |voter: &Member| {
-                let of_it = |raft: &&&Raft| raft.incarnation() == voter.incarnation;
-                stay.iter().find(of_it).is_some_and(|raft| end(raft) <= end(candidate))
-            };
-            let itself = members.voters().any(|m| m.incarnation == candidate.incarnation());
-            itself && members.voters().filter(|voter| votes(voter)).count() >= members.majority()
-        })
+    /// Cuts every link of a node but that to `spared`, for a while.
+    fn cut_off(&mut self, alone: u32, spared: Option<u32>) {
+        let others = self.all().filter(|other| *other != alone && Some(*other) != spared);
+        let blocked = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
+        self.plan(Duration::ZERO, Event::Cut { blocked, stands: false });
+        self.plan(CUT_OFF, Event::Cut { blocked: Vec::new(), stands: false });
+    }
+
+    /// A node was elected. If it lacks a promotion that another replica has, only the learner gets its first entry, and
+    /// then it loses its disk. The learner's log may then block every voter.
+    pub(super) fn aim_at_promotion(&mut self, group: GroupId, elected: u32) {
+        let configurations =
+            || self.replicas(group).map(|(id, it)| (id, it.raft().configuration()));
+        let Some((_, own)) = configurations().find(|(id, _)| *id == elected) else { return };
+        let is_promoted = |it: &&Member| {
+            let votes = |(_, other): (u32, &Configuration)| other.is_voter(it.node, it.incarnation);
+            it.suffrage == Suffrage::Learner && configurations().any(votes)
+        };
+        let Some(learner) = own.members().iter().find(is_promoted).copied() else { return };
+        self.cut_off(elected, Some(learner.node.0 - 1));
+        let after = Duration::from_millis(self.movers.u64(1..100));
+        self.plan(after, Event::Lose { node: elected });
     }
 
     /// An engine gets an empty disk.

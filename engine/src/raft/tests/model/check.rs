@@ -1,18 +1,17 @@
 //! What must hold in every state, and what is remembered of the past to tell.
 
-use super::node::NODES;
+use super::node::{SEATS, VOTERS};
 use super::space::View;
 
-const SEATS: usize = NODES as usize;
 pub const TERMS_MAX: usize = 4;
 pub const LEDGER_MAX: usize = 6;
-const MAJORITY: usize = SEATS / 2 + 1;
 
 /// What a state remembers of how it came about.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Past {
     pub proposed: u8,
     pub crashes: u8,
+    pub changes: u8,
     /// Who was elected in each term: the seat, from 1.
     pub elected: [u8; TERMS_MAX],
     /// What leaders have committed, in order: term and payload.
@@ -53,7 +52,9 @@ impl Past {
                 ));
             }
         }
-        if after.leads() && after.commit > self.committed {
+        // A leader that does not vote steps down in the step in which it commits.
+        let led = after.leads() || before.leads() && before.term == after.term;
+        if led && after.commit > self.committed {
             self.commit(name, after)?;
         }
         let known = after.commit.min(self.committed);
@@ -91,11 +92,13 @@ pub fn holds(past: &Past, nodes: [&View; SEATS]) -> Result<(), String> {
     Ok(())
 }
 
+/// Every majority, with the fourth node or without it, has a majority of the three founding voters.
 fn durable_on_majority(past: &Past, nodes: [&View; SEATS]) -> Result<(), String> {
     let ledger = past.ledger();
     for upto in 1..=ledger.len() {
-        let there = nodes.iter().filter(|n| n.durable.starts_with(&ledger[..upto])).count();
-        if there < MAJORITY {
+        let has = |node: &&&View| node.durable.starts_with(&ledger[..upto]);
+        let there = nodes[..VOTERS].iter().filter(has).count();
+        if there <= VOTERS / 2 {
             return Err(format!("{upto} is committed, and durable on {there} node(s)"));
         }
     }
@@ -114,14 +117,15 @@ fn logs_match(a: usize, b: usize, nodes: [&View; SEATS]) -> Result<(), String> {
     }
 }
 
-/// A node that lacks what is committed finds no majority whose logs are not ahead of its own.
+/// A node that lacks what is committed finds no majority of its voters whose logs are not ahead of its own.
 fn cannot_win(past: &Past, seat: usize, nodes: [&View; SEATS]) -> Result<(), String> {
     if nodes[seat].log.starts_with(past.ledger()) {
         return Ok(());
     }
     let rank = |n: &View| (n.log.last().map_or(0, |e| e.0), n.log.len());
-    let would = nodes.iter().filter(|n| rank(n) <= rank(nodes[seat])).count();
-    if would < MAJORITY {
+    let voters = &nodes[..usize::from(nodes[seat].voters)];
+    let would = voters.iter().filter(|n| rank(n) <= rank(nodes[seat])).count();
+    if would <= voters.len() / 2 {
         return Ok(());
     }
     Err(format!("{} lacks what is committed, and {would} nodes would vote for it", seat + 1))

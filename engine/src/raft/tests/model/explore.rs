@@ -1,18 +1,25 @@
-//! Breadth first through all states: what is found first has no shorter way to it.
+//! The search through all states.
+//!
+//! A message may never arrive. So a state *covers* every state with the same nodes, the same past and fewer messages:
+//! it can do all that those can. Only states that no other covers are expanded. To find those early, states are taken
+//! in the order of their progress, the one with the most messages first. A scope with a step limit goes breadth first.
 
 use super::check::{self, Past};
-use super::key::{Quick, RENAMINGS, mix};
-use super::node::{Input, NODES};
-use super::space::{Hashes, Outcome, Space};
+use super::key::{MEMBERS, RENAMINGS, mix};
+use super::node::{Input, SEATS, VOTERS};
+use super::space::{Hashes, Outcome, QuickMap, Space};
+use super::survivors::Survivors;
 use super::{Beats, Scope};
-use std::collections::HashSet;
-use std::hash::BuildHasherDefault;
+use std::collections::BTreeMap;
 
-const SEATS: usize = NODES as usize;
+/// More than the progress of all nodes that a crash can take back.
+const CRASH_PROGRESS: u32 = 1 << 12;
 
 /// A state of the whole.
 struct State {
     number: u32,
+    /// How many steps led to it.
+    depth: u32,
     nodes: [u32; SEATS],
     /// All that was ever sent and can still do something, in order: each message may arrive at any
     /// moment, again, or never.
@@ -42,6 +49,12 @@ pub struct Seen {
     pub losses: u64,
     /// Two nodes lead, in different terms.
     pub two_leaders: u64,
+    /// A change of members is committed.
+    pub changes: u64,
+    /// The learner is elected.
+    pub learner_elections: u64,
+    /// After the loss of a node, the others elect the learner before they can elect a voter.
+    pub learner_rescues: u64,
 }
 
 impl Seen {
@@ -55,6 +68,9 @@ impl Seen {
             overwrites: self.overwrites + other.overwrites,
             losses: self.losses + other.losses,
             two_leaders: self.two_leaders + other.two_leaders,
+            changes: self.changes + other.changes,
+            learner_elections: self.learner_elections + other.learner_elections,
+            learner_rescues: self.learner_rescues + other.learner_rescues,
         }
     }
 }
@@ -73,19 +89,27 @@ pub struct Report {
     pub space: Space,
 }
 
-/// Something that must not be, and the shortest way to it.
+/// Something that must not be, and a way to it.
 pub struct Violation {
     pub what: String,
     pub play: Vec<Action>,
 }
 
+/// The number of a state, and its messages in order, renamed.
+type Net = (u32, Box<[u16]>);
+
 pub struct Explorer {
     scope: Scope,
     space: Space,
-    visited: HashSet<u64, BuildHasherDefault<Quick>>,
+    /// The states that no other covers, by the fingerprint of their nodes and their past.
+    visited: QuickMap<u64, Vec<Net>>,
     /// How each state was reached, by its number.
     reached: Vec<(u32, Action)>,
-    next: Vec<State>,
+    /// Whether a later state covers it, by its number.
+    covered: Vec<bool>,
+    /// States to expand, by their rank and then by their number of messages, descending.
+    next: BTreeMap<(u32, usize), Vec<State>>,
+    survivors: Survivors,
     steps: u64,
     seen: Seen,
 }
@@ -95,9 +119,11 @@ impl Explorer {
         Explorer {
             scope,
             space: Space::new(scope),
-            visited: HashSet::default(),
+            visited: QuickMap::default(),
             reached: Vec::new(),
-            next: Vec::new(),
+            covered: Vec::new(),
+            next: BTreeMap::new(),
+            survivors: Survivors::default(),
             steps: 0,
             seen: Seen::default(),
         }
@@ -105,39 +131,63 @@ impl Explorer {
 
     /// Visits every state of the scope, or `states_max` of them.
     pub fn run(mut self, states_max: usize) -> Report {
-        let nodes = self.space.birth();
-        let birth = State { number: 0, nodes, net: Box::new([]), past: Past::default() };
-        let nobody = Action { seat: 0, input: Input::Sync };
-        self.visited.insert(self.fingerprint(&birth));
-        self.reached.push((0, nobody));
-        self.next.push(birth);
-        let (mut depth, mut violation) = (0, None);
-        'levels: while !self.next.is_empty() && depth < self.scope.depth {
-            if self.reached.len() > states_max {
-                break;
+        let (nodes, past) = self.space.birth();
+        let birth = State { number: 0, depth: 0, nodes, net: Box::new([]), past };
+        self.visit(&birth);
+        self.enqueue(birth, (0, Action { seat: 0, input: Input::Sync }));
+        let (mut depth, mut cut, mut violation) = (0, false, None);
+        while violation.is_none()
+            && self.reached.len() <= states_max
+            && let Some(state) = self.dequeue()
+        {
+            depth = depth.max(state.depth);
+            if state.depth == self.scope.depth {
+                cut = true;
+            } else {
+                violation = self.expand(&state).err();
             }
-            for state in core::mem::take(&mut self.next) {
-                if let Err(found) = self.expand(&state) {
-                    violation = Some(found);
-                    break 'levels;
-                }
-            }
-            depth += 1;
         }
         Report {
             states: self.reached.len() as u64,
             steps: self.steps,
             depth,
-            complete: violation.is_none() && (self.next.is_empty() || depth == self.scope.depth),
-            cut: !self.next.is_empty(),
-            seen: self.seen,
+            complete: violation.is_none() && self.next.is_empty(),
+            cut,
+            seen: Seen { learner_rescues: self.survivors.by_learner, ..self.seen },
             violation,
             space: self.space,
         }
     }
 
+    fn enqueue(&mut self, state: State, reached: (u32, Action)) {
+        self.reached.push(reached);
+        self.covered.push(false);
+        let progress = state.nodes.iter().map(|node| self.space.view(*node).progress).sum::<u32>();
+        let progress = progress + CRASH_PROGRESS * u32::from(state.past.crashes);
+        let rank = if self.scope.is_limited() { state.depth } else { progress };
+        self.next.entry((rank, usize::MAX - state.net.len())).or_default().push(state);
+    }
+
+    fn dequeue(&mut self) -> Option<State> {
+        let mut first = self.next.first_entry()?;
+        let state = first.get_mut().pop();
+        if first.get().is_empty() {
+            first.remove();
+        }
+        state
+    }
+
     fn expand(&mut self, state: &State) -> Result<(), Violation> {
+        // Under a step limit the state that covers this one may have fewer steps left.
+        let is_covered =
+            |it: &Explorer| it.covered[state.number as usize] && !it.scope.is_limited();
+        if is_covered(self) {
+            return Ok(());
+        }
         for action in self.actions(state) {
+            if is_covered(self) {
+                break;
+            }
             self.steps += 1;
             if let Err(what) = self.take(state, action) {
                 let mut play = vec![action];
@@ -154,10 +204,10 @@ impl Explorer {
         Ok(())
     }
 
-    /// All that may happen next.
-    fn actions(&self, state: &State) -> Vec<Action> {
+    /// All that may happen next. First comes what changes no node: it leads to a state that covers this one.
+    fn actions(&mut self, state: &State) -> Vec<Action> {
         let mut actions = Vec::with_capacity(state.net.len() + 12);
-        for (seat, node) in state.nodes.iter().enumerate() {
+        for (seat, node) in state.nodes.iter().enumerate().take(self.scope.nodes()) {
             let view = self.space.view(*node);
             let mut may = |when: bool, input| {
                 actions.extend(when.then_some(Action { seat: seat as u8, input }));
@@ -168,12 +218,19 @@ impl Explorer {
             may(view.leads() && self.scope.beats == Beats::Any, Input::Beat);
             let proposes = view.leads() && proposed < self.scope.commands;
             may(proposes, Input::Propose(proposed + 1));
+            let changes = view.leads() && state.past.changes < self.scope.changes;
+            may(changes, Input::Promote);
+            may(changes, Input::Remove);
             may(state.past.crashes < self.scope.crashes, Input::Crash);
         }
         actions.extend(state.net.iter().map(|letter| {
             let to = self.space.letter(*letter).to;
             Action { seat: to.0 as u8 - 1, input: Input::Deliver(*letter) }
         }));
+        actions.sort_by_cached_key(|action| {
+            let node = state.nodes[usize::from(action.seat)];
+            self.space.step(node, action.input).is_ok_and(|outcome| outcome.node != node)
+        });
         actions
     }
 
@@ -190,6 +247,7 @@ impl Explorer {
         }
         let mut next = State {
             number: u32::try_from(self.reached.len()).expect("few enough to be numbered"),
+            depth: state.depth + 1,
             nodes: state.nodes,
             net: Box::new([]),
             past: state.past,
@@ -197,18 +255,38 @@ impl Explorer {
         next.nodes[seat] = outcome.node;
         next.past.proposed += u8::from(matches!(action.input, Input::Propose(_)));
         next.past.crashes += u8::from(action.input == Input::Crash);
+        next.past.changes += u8::from(matches!(action.input, Input::Promote | Input::Remove));
         let (old, new) = (self.space.view(before), self.space.view(outcome.node));
         next.past.on_step(seat, old, new)?;
         next.net = self.net(state, seat, &next.nodes, &outcome);
-        if !self.visited.insert(self.fingerprint(&next)) {
+        if !self.visit(&next) {
             return Ok(());
         }
-        let views = next.nodes.map(|n| self.space.view(n));
-        check::holds(&next.past, views)?;
+        check::holds(&next.past, next.nodes.map(|n| self.space.view(n)))?;
+        if self.scope.learner {
+            self.survivors.recover(&self.space, next.nodes)?;
+        }
         self.see(state, &next, action);
-        self.reached.push((state.number, action));
-        self.next.push(next);
+        self.enqueue(next, (state.number, action));
         Ok(())
+    }
+
+    /// Notes a state, and which earlier ones it covers. False: an earlier one covers it.
+    fn visit(&mut self, state: &State) -> bool {
+        let (fingerprint, renaming) = self.fingerprint(state);
+        let mut net: Box<[u16]> =
+            state.net.iter().map(|letter| self.space.renamed(*letter, renaming)).collect();
+        net.sort_unstable();
+        let known = self.visited.entry(fingerprint).or_default();
+        if known.iter().any(|(_, other)| is_subset(&net, other)) {
+            return false;
+        }
+        for (number, _) in known.extract_if(.., |(_, other)| is_subset(other, &net)) {
+            self.covered[number as usize] = true;
+        }
+        known.reserve_exact(1);
+        known.push((state.number, net));
+        true
     }
 
     /// What is on its way after a step of the node on `seat`.
@@ -229,17 +307,16 @@ impl Explorer {
         net.into_boxed_slice()
     }
 
-    /// The same for states that differ only in the nodes' names.
-    fn fingerprint(&self, state: &State) -> u64 {
+    /// A hash of the nodes and the past that does not depend on the nodes' names, and the renaming that gives it.
+    fn fingerprint(&self, state: &State) -> (u64, usize) {
         let mut all: Hashes = [0; RENAMINGS.len()];
-        let nodes = state.nodes.iter().map(|n| self.space.hashes(*n));
-        for hashes in nodes.chain(state.net.iter().map(|l| self.space.letter_hashes(*l))) {
-            for (sum, hash) in all.iter_mut().zip(hashes) {
+        for node in state.nodes {
+            for (sum, hash) in all.iter_mut().zip(self.space.hashes(node)) {
                 *sum ^= hash;
             }
         }
         let past = &state.past;
-        let counts = mix(u64::from(past.proposed), u64::from(past.crashes));
+        let counts = u32::from_be_bytes([0, past.proposed, past.crashes, past.changes]).into();
         let ledger = past.ledger().iter().zip(past.counted());
         let common = ledger.fold(counts, |sum, ((term, payload), counted)| {
             mix(sum, u64::from(u32::from_be_bytes([0, *term, *payload, *counted])))
@@ -249,7 +326,7 @@ impl Explorer {
                 mix(sum, seat.checked_sub(1).map_or(9, |seat| u64::from(to[usize::from(seat)])))
             })
         });
-        named.min().expect("there is a renaming")
+        named.zip(0..).min().expect("there is a renaming")
     }
 
     fn see(&mut self, before: &State, after: &State, action: Action) {
@@ -260,11 +337,21 @@ impl Explorer {
         let (seen, crash) = (&mut self.seen, action.input == Input::Crash);
         count(&mut seen.elections, after.past.elected != before.past.elected);
         count(&mut seen.commits, !committed.is_empty());
-        count(&mut seen.command_commits, committed.iter().any(|e| e.1 != 0));
+        count(&mut seen.command_commits, committed.iter().any(|e| (1..MEMBERS).contains(&e.1)));
+        let founded = !before.past.ledger().is_empty();
+        count(&mut seen.changes, founded && committed.iter().any(|e| e.1 >= MEMBERS));
+        let learns = seat >= VOTERS && usize::from(new.voters) == VOTERS;
+        count(&mut seen.learner_elections, learns && after.past.elected != before.past.elected);
         count(&mut seen.older_commits, committed.iter().any(|e| e.0 < new.term));
         count(&mut seen.overwrites, !crash && !new.log.starts_with(&old.log));
         count(&mut seen.losses, crash && old.pending > 0);
         let leaders = after.nodes.iter().filter(|n| self.space.view(**n).leads()).count();
         count(&mut seen.two_leaders, leaders > 1);
     }
+}
+
+/// Whether `all` has each of `some`. Both are in ascending order.
+fn is_subset(some: &[u16], all: &[u16]) -> bool {
+    let mut rest = all.iter();
+    some.len() <= all.len() && some.iter().all(|one| rest.find(|other| *other >= one) == Some(one))
 }

@@ -1,23 +1,25 @@
 //! What makes two nodes, or two messages, the same: all that their future depends on, written down.
 //!
-//! The nodes of a group are alike, so that a state and the same state with the nodes renamed have the
+//! The founding voters are alike, so that a state and the same state with those nodes renamed have the
 //! same future: each is written under all [`RENAMINGS`], and the explorer takes the smallest.
 
-use super::node::{Letter, NODES, Node, Unit};
+use super::node::{COMMAND, Letter, Node, SEATS, Unit};
 use crate::ids::{Index, NodeId};
 use crate::raft::configuration::Seats;
 use crate::raft::role::{Answer, Candidate, Follower, Leader, Role};
 use crate::raft::tests::disk::Record;
 use crate::raft::tests::words::Packet;
-use crate::raft::{PersistentState, Raft};
+use crate::raft::{Configuration, PersistentState, Raft};
 use std::fmt::Write as _;
 use std::hash::Hasher;
 use wire::peer;
 
 /// Where each node goes, by seat.
-pub type Renaming = [u8; NODES as usize];
+pub type Renaming = [u8; SEATS];
 pub const RENAMINGS: [Renaming; 6] =
-    [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+    [[0, 1, 2, 3], [0, 2, 1, 3], [1, 0, 2, 3], [1, 2, 0, 3], [2, 0, 1, 3], [2, 1, 0, 3]];
+/// The payload that stands for an entry with the members: this, plus 8 for each member and 1 for each voter.
+pub const MEMBERS: u8 = 0x80;
 
 /// A node, under a renaming. What is left out is constant, put back after each input
 /// ([`Node::forget_time`]), or only told to people.
@@ -163,9 +165,9 @@ fn option(id: Option<NodeId>, to: &Renaming) -> u8 {
     id.map_or(9, |id| renamed(id, to))
 }
 
-pub fn seats(seats: Seats, to: &Renaming) -> [bool; NODES as usize] {
-    let mut all = [false; NODES as usize];
-    for seat in 0..NODES as usize {
+pub fn seats(seats: Seats, to: &Renaming) -> [bool; SEATS] {
+    let mut all = [false; SEATS];
+    for seat in 0..SEATS {
         let mut one = Seats::default();
         one.insert(seat);
         all[to[seat] as usize] = seats.contains_all(one);
@@ -173,12 +175,17 @@ pub fn seats(seats: Seats, to: &Renaming) -> [bool; NODES as usize] {
     all
 }
 
-/// The entries of a log: term and payload (zero for an entry that opens a term).
+/// The entries of a log: term and payload (a command's number, [`MEMBERS`] and more, or zero).
 pub fn entries(restored: &crate::raft::Log) -> Vec<(u8, u8)> {
     let mut entries = Vec::new();
     let mut index = Index::ZERO.next();
     while let Some(e) = restored.entry(index) {
-        entries.push((e.header.term.0 as u8, e.payload.first().copied().unwrap_or(0)));
+        let payload = match Configuration::decode(e.payload) {
+            Some(all) => MEMBERS + (8 * all.members().len() + all.voters().count()) as u8,
+            None if e.header.kind == COMMAND => e.payload[0],
+            None => 0,
+        };
+        entries.push((e.header.term.0 as u8, payload));
         index = index.next();
     }
     entries

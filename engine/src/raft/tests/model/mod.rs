@@ -1,10 +1,10 @@
-//! Model checking: every state that three replicas can reach within a small scope, by the production code.
+//! Model checking: every state that three voters, and a learner, can reach within a small scope, by the production code.
 //!
 //! # How it works
 //!
-//! *A state* is three nodes (the replica, what its disk holds, what waits for a sync), the messages that
+//! *A state* is the nodes (the replica, what its disk holds, what waits for a sync), the messages that
 //! were ever sent, and what the past must be remembered for (who was elected, what was committed).
-//! [`explore`] visits all of them breadth first, so that the way to a violation is a shortest one.
+//! [`explore`] visits all of them, except those that another covers: the same nodes with more messages.
 //!
 //! *The network* forgets nothing: each message may arrive at any later moment, any number of times, or
 //! never. That is loss, doubling and reordering in one.
@@ -17,6 +17,10 @@
 //! and a pre-vote is always granted. This is more than can happen; so elections must be safe without
 //! any clock. What rests on clocks, the lease, is not checked here.
 //!
+//! *Membership.* A scope with a learner begins with a settled leader. Any leader may promote the learner or remove
+//! it. The learner may campaign whenever its log is not empty. In every state the others must elect a leader after
+//! the loss of any one node ([`survivors`]).
+//!
 //! *Smaller.* Each node's state and each message is kept once, and each step of the replica computed once
 //! ([`space`]). States that differ only in the nodes' names are one ([`key`]). An answer that its
 //! receiver can never heed again is dropped from the network: a term that is durable is not left for
@@ -27,7 +31,7 @@
 //! # Left out
 //!
 //! Telling a deposed leader of the newer term in answer to its own message (it still hears of it from
-//! others), snapshots, leadership transfer, membership, reads, links that break, several messages in one turn.
+//! others), snapshots, leadership transfer, adding a node, removing a founder, reads, links that break, several messages in one turn.
 //! The simulations cover these.
 //!
 //! # Why not a library
@@ -42,6 +46,7 @@ mod key;
 mod node;
 mod play;
 mod space;
+mod survivors;
 
 use explore::{Explorer, Report};
 
@@ -74,6 +79,10 @@ pub struct Scope {
     pub terms: u8,
     pub commands: u8,
     pub crashes: u8,
+    /// Whether a fourth node is a learner, and the others must recover from the loss of any node.
+    pub learner: bool,
+    /// How often that node is promoted or removed, at most.
+    pub changes: u8,
     pub batch: Batch,
     pub disks: Disks,
     pub beats: Beats,
@@ -83,13 +92,16 @@ pub struct Scope {
 
 impl Scope {
     /// "terms commands crashes steps" (0: as many as there are), and any of: one (entry a message), slow
-    /// (disks), beats.
+    /// (disks), beats, learner, and "change" once for each change of members.
     fn parse(text: &str) -> Scope {
         let words: Vec<&str> = text.split_whitespace().collect();
         let number = |at: usize| words[at].parse::<u32>().expect("a number");
         let depth = number(3);
         let says = |word: &str| words.contains(&word);
+        assert!(!(says("learner") && says("slow")), "a scope with a learner has immediate disks");
         Scope {
+            learner: says("learner"),
+            changes: words.iter().filter(|word| **word == "change").count() as u8,
             terms: number(0) as u8,
             commands: number(1) as u8,
             crashes: number(2) as u8,
@@ -99,12 +111,25 @@ impl Scope {
             beats: if says("beats") { Beats::Any } else { Beats::First },
         }
     }
+
+    /// How many nodes take part.
+    fn nodes(&self) -> usize {
+        node::VOTERS + usize::from(self.learner)
+    }
+
+    /// Whether it ends after a number of steps.
+    fn is_limited(&self) -> bool {
+        self.depth < u32::MAX
+    }
 }
 
 impl core::fmt::Display for Scope {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let Scope { terms, commands, crashes, batch, disks, beats, depth: _ } = self;
-        write!(f, "3 nodes, {terms} terms, {commands} commands, {crashes} crashes, ")?;
+        let Scope { terms, commands, crashes, learner, changes, batch, disks, beats, .. } = self;
+        write!(f, "3 voters, {terms} terms, {commands} commands, {crashes} crashes, ")?;
+        if *learner {
+            write!(f, "a learner, {changes} changes of members, ")?;
+        }
         f.write_str(if *batch == Batch::One { "one entry a message, " } else { "" })?;
         f.write_str(if *disks == Disks::Slow { "slow disks, " } else { "immediate disks, " })?;
         f.write_str(if *beats == Beats::Any { "heartbeats" } else { "no heartbeats" })
@@ -132,9 +157,17 @@ fn prove(scopes: &[&str], states_max: usize) -> explore::Seen {
 }
 
 /// Enough for the debug build within seconds.
-const SMALL: &[&str] = &["1 0 1 0 slow", "1 1 1 13", "2 0 0 0", "2 1 1 11 slow beats"];
+const SMALL: &[&str] =
+    &["1 0 1 0 slow", "1 1 1 13", "2 0 0 0", "2 1 1 11 slow beats", "2 0 0 8 learner change"];
 /// What `make model` covers.
-const LARGE: &[&str] = &["1 0 1 0 slow", "2 0 1 0", "3 0 0 0", "1 1 0 0", "2 1 1 11 slow beats"];
+const LARGE: &[&str] = &[
+    "1 1 1 0 slow",
+    "2 0 1 0",
+    "3 0 0 0",
+    "2 1 0 0",
+    "2 0 0 0 learner change",
+    "2 1 1 11 slow beats",
+];
 
 #[test]
 #[cfg(not(tercet_mutants))]
@@ -143,6 +176,7 @@ fn no_state_of_a_small_scope_breaks_a_promise() {
     assert!(seen.elections > 0 && seen.commits > 0, "the model says nothing");
     assert!(seen.command_commits > 0 && seen.losses > 0 && seen.two_leaders > 0);
     assert!(seen.overwrites > 0, "no leader cuts another's entry");
+    assert!(seen.changes > 0 && seen.learner_elections > 0 && seen.learner_rescues > 0);
 }
 
 /// `make model`. `SCOPE="2 1 1 12 slow"` explores that scope alone.
@@ -165,7 +199,7 @@ fn no_state_of_a_large_scope_breaks_a_promise() {
 }
 
 /// `make model-mutants`: each planted bug that consensus can have without clocks, snapshots and the journal
-/// is found, with the shortest way to it.
+/// is found, with a way to it.
 #[test]
 #[cfg(tercet_mutants)]
 fn planted_bugs_are_found() {
@@ -182,11 +216,13 @@ fn planted_bugs_are_found() {
         Mutant::AppendUnchecked,
         Mutant::CutWithoutConflict,
         Mutant::LateSyncVouches,
+        Mutant::LearnerNeverCampaigns,
     ];
     const SCOPES: &[&str] = &[
         "1 0 1 0 slow",
         "1 1 1 13",
         "2 0 0 0",
+        "2 0 0 8 learner change",
         "2 0 1 0",
         "2 0 1 18 slow",
         "2 1 0 20",

@@ -14,16 +14,20 @@ use crate::raft::clock::Clock;
 use crate::raft::progress::ProgressState;
 use crate::raft::role::Role;
 use crate::raft::{
-    Configuration, Hold, LIMITS, Limits, Message, Output, Persist, PersistentState, Raft,
-    RaftConfig,
+    Body, Configuration, Hold, LIMITS, Limits, Member, MemberChange, Message, Output, Persist,
+    PersistentState, Raft, RaftConfig, Suffrage,
 };
 use crate::time::{Elapsed, Time};
 use std::collections::VecDeque;
 use wire::{Kind, peer};
 
-pub const NODES: u32 = 3;
+/// The voters that found the group: nodes 1 to 3.
+pub const VOTERS: usize = 3;
+/// Those, and the learner. It takes part only in a scope that has one.
+pub const SEATS: usize = VOTERS + 1;
+const LEARNER: NodeId = NodeId(SEATS as u32);
 const GROUP: GroupId = GroupId(1);
-const COMMAND: Kind = Kind(0x30);
+pub const COMMAND: Kind = Kind(0x30);
 /// When every lease, loyalty and patience has ended.
 const LATER: Time = Time(1_000_000_000_000);
 /// When only a heartbeat is due.
@@ -37,8 +41,14 @@ pub enum Input {
     /// The oldest unit that is not durable becomes so.
     Sync,
     /// The node loses patience and campaigns, and steps down before if it leads. A pre-vote is granted
-    /// whenever it is asked for.
+    /// whenever it is asked for. A learner is first asked for a pre-vote by the oldest possible log.
     Campaign,
+    /// The node's election timeout passes, and it asks for pre-votes as in production.
+    Timeout,
+    /// A leader promotes the learner, if it may.
+    Promote,
+    /// A leader removes that node, promoted or not, if it may.
+    Remove,
     /// A heartbeat is due.
     Beat,
     /// A client's command.
@@ -75,7 +85,7 @@ pub struct Node {
 
 impl Node {
     pub fn new(id: NodeId, scope: Scope) -> Node {
-        let raft = start(id, scope.batch, PersistentState::default());
+        let raft = start(id, scope, PersistentState::default());
         let mut node = Node { id, raft, durable: Vec::new(), units: VecDeque::new(), scope };
         node.forget_time();
         node
@@ -95,6 +105,8 @@ impl Node {
             Input::Deliver(_) => self.deliver(letter.expect("a message"), &mut unit, sent),
             Input::Sync => self.sync(&mut unit, sent),
             Input::Campaign => self.campaign(&mut unit, sent),
+            Input::Timeout => self.time_out(&mut unit, sent),
+            Input::Promote | Input::Remove => self.change(input, &mut unit, sent),
             Input::Beat => self.call(&mut unit, sent, |raft, out| raft.on_tick(SOON, out)),
             Input::Propose(payload) => self.call(&mut unit, sent, |raft, _| {
                 let done = raft.propose(COMMAND, 0, Elapsed::ZERO, &[payload]);
@@ -119,22 +131,46 @@ impl Node {
         self.call(unit, sent, |raft, out| raft.on_message(LATER, from, message, out));
     }
 
-    /// Pre-votes only spare others a campaign: that they are granted is more than can happen.
-    fn campaign(&mut self, unit: &mut Unit, sent: &mut Vec<Letter>) {
-        let mut asked = Vec::new();
+    fn time_out(&mut self, unit: &mut Unit, sent: &mut Vec<Letter>) {
         if self.raft.is_leader() {
             self.call(unit, sent, |raft, out| raft.on_tick(LATER, out));
             assert!(!self.raft.is_leader(), "a leader that hears no majority steps down");
         }
-        self.call(unit, &mut asked, |raft, out| raft.on_tick(LATER, out));
-        let other = NodeId(self.id.0 % NODES + 1);
-        let granted = Message::VoteReply(peer::VoteReply {
-            term: self.raft.term().next().0,
-            incarnation: incarnation(other).0,
-            pre: 1,
-            granted: 1,
+        self.call(unit, sent, |raft, out| raft.on_tick(LATER, out));
+    }
+
+    /// Pre-votes only spare others a campaign: that they are granted is more than can happen.
+    fn campaign(&mut self, unit: &mut Unit, sent: &mut Vec<Letter>) {
+        let (mut pre_votes, term) = (Vec::new(), self.raft.term().next().0);
+        self.time_out(unit, &mut pre_votes);
+        if self.id == LEARNER {
+            let (from, last_index, last_term) = (NodeId(1), 0, 0);
+            let incarnation = incarnation(from).0;
+            let vote = peer::Vote { term, last_index, last_term, incarnation, pre: 1, transfer: 0 };
+            let vote = Message::Vote(vote);
+            self.call(unit, &mut pre_votes, |raft, out| raft.on_message(LATER, from, vote, out));
+        }
+        for other in pre_votes.iter().map(|letter| letter.to) {
+            let incarnation = incarnation(other).0;
+            let granted = peer::VoteReply { term, incarnation, pre: 1, granted: 1 };
+            let granted = Message::VoteReply(granted);
+            self.call(unit, sent, |raft, out| raft.on_message(LATER, other, granted, out));
+        }
+    }
+
+    /// A change that the leader refuses leaves it as it was.
+    fn change(&mut self, input: Input, unit: &mut Unit, sent: &mut Vec<Letter>) {
+        let (node, incarnation) = (LEARNER, incarnation(LEARNER));
+        let change = match input {
+            Input::Promote => MemberChange::Promote { node, incarnation },
+            _ => MemberChange::Remove { node, incarnation },
+        };
+        self.call(unit, sent, |raft, _| {
+            if let Role::Leader(leader) = &mut raft.role {
+                leader.followers.iter_mut().for_each(|it| it.heard_at = Some(Time::ZERO));
+            }
+            let _ = raft.change(change);
         });
-        self.call(unit, sent, |raft, out| raft.on_message(LATER, other, granted, out));
     }
 
     fn sync(&mut self, unit: &mut Unit, sent: &mut Vec<Letter>) {
@@ -149,7 +185,7 @@ impl Node {
 
     fn crash(&mut self) {
         self.units.clear();
-        self.raft = start(self.id, self.scope.batch, replay(self.durable.iter()));
+        self.raft = start(self.id, self.scope, replay(self.durable.iter()));
         self.forget_time();
     }
 
@@ -169,7 +205,9 @@ impl Node {
         if !out.persist.is_empty() {
             self.raft.on_appended(Position(self.units.len() as u64 + 1));
         }
-        for message in &out.messages {
+        // The engine ends a replica, not consensus. And any voter may campaign at any moment already.
+        let matters = |body: &Body| !matches!(body, Body::Leave(_) | Body::TimeoutNow(_));
+        for message in out.messages.iter().filter(|message| matters(&message.body)) {
             let packet = Packet::encode(&message.body, self.raft.log(), &[]);
             let letter = Letter { from: self.id, to: message.to, packet };
             let last =
@@ -233,16 +271,19 @@ fn incarnation(id: NodeId) -> Incarnation {
     Incarnation([id.0 as u8; 16])
 }
 
-fn start(id: NodeId, batch: Batch, restored: PersistentState) -> Raft {
-    let founders =
-        Configuration::of_voters((1..=NODES).map(|n| (NodeId(n), incarnation(NodeId(n)))));
+fn start(id: NodeId, scope: Scope, restored: PersistentState) -> Raft {
+    let member = |node| {
+        let suffrage = if node == LEARNER { Suffrage::Learner } else { Suffrage::Voter };
+        Member { node, incarnation: incarnation(node), suffrage }
+    };
+    let founders = Configuration::new((1..=scope.nodes() as u32).map(NodeId).map(member).collect());
     let config = RaftConfig {
         reads: ReadMode::ReadIndex,
         seed: 7,
         ..config(GROUP, (id, incarnation(id)), founders)
     };
     let mut raft = Raft::new(config, restored, Time::ZERO);
-    let append = if batch == Batch::One { 1 } else { LIMITS.append };
+    let append = if scope.batch == Batch::One { 1 } else { LIMITS.append };
     raft.limits = Limits { append, ..LIMITS };
     raft
 }

@@ -1,8 +1,8 @@
 //! A way through the model, told line by line.
 
 use super::Scope;
-use super::check::Past;
 use super::explore::{Action, Report};
+use super::key::MEMBERS;
 use super::node::Input;
 use super::space::{Space, View};
 use std::fmt::Write as _;
@@ -24,15 +24,14 @@ pub fn tell(scope: &Scope, report: &mut Report) -> String {
     if let Some(violation) = &report.violation {
         writeln!(text, "FOUND after {} steps: {}", violation.play.len(), violation.what)
             .expect("a string takes it");
-        text.push_str(&lines(&mut report.space, &violation.play));
+        text.push_str(&lines(scope, &mut report.space, &violation.play));
     }
     text
 }
 
-fn lines(space: &mut Space, play: &[Action]) -> String {
+fn lines(scope: &Scope, space: &mut Space, play: &[Action]) -> String {
     let mut text = String::new();
-    let mut nodes = space.birth();
-    let mut past = Past::default();
+    let (mut nodes, mut past) = space.birth();
     for (at, action) in play.iter().enumerate() {
         let seat = usize::from(action.seat);
         let what = describe(space, action.input);
@@ -53,7 +52,7 @@ fn lines(space: &mut Space, play: &[Action]) -> String {
         }
     }
     writeln!(text, "committed: {}", log(past.ledger())).expect("a string takes it");
-    for (seat, node) in nodes.iter().enumerate() {
+    for (seat, node) in nodes.iter().enumerate().take(scope.nodes()) {
         writeln!(text, "node {}: {}", seat + 1, state(space.view(*node)))
             .expect("a string takes it");
     }
@@ -67,7 +66,9 @@ fn describe(space: &Space, input: Input) -> String {
             format!("hears {}: {}", letter.from, letter.packet.describe())
         }
         Input::Sync => "syncs its oldest unit".into(),
-        Input::Campaign => "loses patience".into(),
+        Input::Campaign | Input::Timeout => "loses patience".into(),
+        Input::Promote => "promotes node 4".into(),
+        Input::Remove => "removes node 4".into(),
         Input::Beat => "beats".into(),
         Input::Propose(payload) => format!("takes command {payload}"),
         Input::Crash => "loses power, and starts again".into(),
@@ -80,12 +81,13 @@ fn state(view: &View) -> String {
     format!("{role} term {term} log {here} durable {durable} commit {commit}")
 }
 
-/// Each entry's term, and its command.
+/// Each entry's term, and its command or its voters/members.
 fn log(entries: &[(u8, u8)]) -> String {
     let words: Vec<String> = entries
         .iter()
         .map(|(term, payload)| match payload {
             0 => format!("{term}"),
+            MEMBERS.. => format!("{term}:{}/{}", payload % 8, (payload - MEMBERS) / 8),
             _ => format!("{term}:{payload}"),
         })
         .collect();

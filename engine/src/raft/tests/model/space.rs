@@ -3,8 +3,10 @@
 //! runs only where something new is asked of it.
 
 use super::Scope;
+use super::check::Past;
 use super::key::{self, Quick, RENAMINGS};
-use super::node::{Input, Letter, NODES, Node};
+use super::node::{Input, Letter, Node, SEATS};
+use super::survivors;
 use crate::ids::{Index, NodeId};
 use crate::raft::role::Role;
 use crate::raft::{Message, RoleName};
@@ -30,8 +32,12 @@ pub struct View {
     pub durable_term: u8,
     /// Units that are not durable yet.
     pub pending: u8,
-    granted: [bool; NODES as usize],
-    matched: [u64; NODES as usize],
+    /// How many nodes vote by its log: those on the first seats.
+    pub voters: u8,
+    /// A measure that hardly any step lowers, but a crash. It orders the search, and no result depends on it.
+    pub progress: u32,
+    granted: [bool; SEATS],
+    matched: [u64; SEATS],
 }
 
 impl View {
@@ -61,7 +67,9 @@ pub struct Space {
     nodes: Vec<Known>,
     by_hash: QuickMap<u64, u32>,
     letters: Vec<Letter>,
-    letter_hashes: Vec<Hashes>,
+    /// A number for each message under each renaming.
+    renamed: Vec<[u16; RENAMINGS.len()]>,
+    by_key: HashMap<String, u16>,
     by_letter: HashMap<Letter, u16>,
     done: QuickMap<(u32, Input), Done>,
     dead: QuickMap<(u32, u16), bool>,
@@ -74,17 +82,30 @@ impl Space {
             nodes: Vec::new(),
             by_hash: QuickMap::default(),
             letters: Vec::new(),
-            letter_hashes: Vec::new(),
+            renamed: Vec::new(),
+            by_key: HashMap::new(),
             by_letter: HashMap::new(),
             done: QuickMap::default(),
             dead: QuickMap::default(),
         }
     }
 
-    /// The nodes at birth.
-    pub fn birth(&mut self) -> [u32; NODES as usize] {
-        let scope = self.scope;
-        core::array::from_fn(|seat| self.intern(Node::new(NodeId(seat as u32 + 1), scope)))
+    /// The first state. In a scope with a learner node 1 leads term 1, and all know that its first entry is committed.
+    pub fn birth(&mut self) -> ([u32; SEATS], Past) {
+        let mut nodes: [Node; SEATS] =
+            core::array::from_fn(|seat| Node::new(NodeId(seat as u32 + 1), self.scope));
+        let empty = look(&nodes[0]);
+        if self.scope.learner {
+            survivors::run(&mut nodes, 0, Input::Timeout);
+            survivors::run(&mut nodes, 0, Input::Beat);
+        }
+        let (nodes, mut past) = (nodes.map(|node| self.intern(node)), Past::default());
+        past.on_step(0, &empty, self.view(nodes[0])).expect("a first election breaks nothing");
+        (nodes, past)
+    }
+
+    pub fn node(&self, node: u32) -> &Node {
+        &self.nodes[node as usize].node
     }
 
     pub fn view(&self, node: u32) -> &View {
@@ -99,8 +120,9 @@ impl Space {
         &self.letters[letter as usize]
     }
 
-    pub fn letter_hashes(&self, letter: u16) -> &Hashes {
-        &self.letter_hashes[letter as usize]
+    /// A number that equal messages have in common, once the nodes are renamed.
+    pub fn renamed(&self, letter: u16, renaming: usize) -> u16 {
+        self.renamed[letter as usize][renaming]
     }
 
     /// How many states of a node there are, how many messages, and how often the replica was run.
@@ -176,7 +198,10 @@ impl Space {
             return *known;
         }
         let number = u16::try_from(self.letters.len()).expect("few enough to be numbered");
-        self.letter_hashes.push(RENAMINGS.map(|to| key::hash(&key::letter(&letter, &to))));
+        self.renamed.push(RENAMINGS.map(|to| {
+            let next = u16::try_from(self.by_key.len()).expect("few enough to be numbered");
+            *self.by_key.entry(key::letter(&letter, &to)).or_insert(next)
+        }));
         self.letters.push(letter.clone());
         self.by_letter.insert(letter, number);
         number
@@ -200,8 +225,10 @@ fn look(node: &Node) -> View {
         durable,
         durable_term,
         pending: node.units.len() as u8,
-        granted: [false; NODES as usize],
-        matched: [0; NODES as usize],
+        voters: raft.configuration().voters().count() as u8,
+        progress: 0,
+        granted: [false; SEATS],
+        matched: [0; SEATS],
     };
     if let Role::Candidate(candidate) = &raft.role {
         view.granted = key::seats(candidate.tally.granted, &RENAMINGS[0]);
@@ -210,7 +237,21 @@ fn look(node: &Node) -> View {
         let Index(matched) = follower.matched;
         view.matched[follower.node.0 as usize - 1] = matched;
     }
+    view.progress = progress(node, &view);
     view
+}
+
+fn progress(node: &Node, view: &View) -> u32 {
+    let role = match &node.raft.role {
+        Role::Follower(it) if it.leader.is_some() => 8 + it.agreed.0 + it.acknowledged.0,
+        Role::Follower(_) | Role::PreCandidate(_) => 0,
+        Role::Candidate(_) => view.granted.iter().filter(|granted| **granted).count() as u64,
+        Role::Leader(_) => 8 + view.matched.iter().sum::<u64>(),
+    };
+    let of_log = |log: &[(u8, u8)]| log.last().map_or(0, |e| 8 * u32::from(e.0)) + log.len() as u32;
+    let terms = 64 * u32::from(view.term) + u32::from(view.durable_term);
+    let rest = u32::from(view.commit) + u32::from(node.raft.vote.is_some()) + role as u32;
+    terms + of_log(&view.log) + of_log(&view.durable) + rest
 }
 
 /// A term that is durable is never left for a lower one, and a node campaigns once in a term.

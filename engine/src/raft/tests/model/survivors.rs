@@ -1,0 +1,80 @@
+//! Liveness: after the loss of any one node, the others elect a leader that commits.
+//!
+//! The survivors run on a network that loses nothing, with real pre-votes. Their election timeouts pass one after the
+//! other. States in which they have the same roles, terms, votes and logs are tried once.
+
+use super::key::{self, Quick, mix};
+use super::node::{Input, Node, SEATS};
+use super::space::Space;
+use std::collections::{HashSet, VecDeque};
+use std::hash::BuildHasherDefault;
+
+/// Rounds of timeouts: one to learn the highest term, one to elect a learner, one to elect a voter.
+const ROUNDS: usize = 3;
+
+/// The survivors that are known to recover.
+#[derive(Default)]
+pub struct Survivors {
+    tried: HashSet<u64, BuildHasherDefault<Quick>>,
+    /// A hash of what is compared, by the number of a node's state.
+    keys: Vec<u64>,
+    /// How many of them elected the learner first.
+    pub by_learner: u64,
+}
+
+impl Survivors {
+    /// Loses each node of a state in turn.
+    pub fn recover(&mut self, space: &Space, nodes: [u32; SEATS]) -> Result<(), String> {
+        for number in self.keys.len()..space.counts().0 {
+            self.keys.push(key_of(space.node(number as u32)));
+        }
+        for lost in 0..SEATS {
+            let others = || (0..SEATS).filter(move |seat| *seat != lost).map(|seat| nodes[seat]);
+            if self.tried.insert(others().fold(0, |sum, node| mix(sum, self.keys[node as usize]))) {
+                let mut others: Vec<Node> = others().map(|node| space.node(node).clone()).collect();
+                if !self.elect(&mut others) {
+                    return Err(format!("without node {} nobody can be elected", lost + 1));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn elect(&mut self, nodes: &mut [Node]) -> bool {
+        for at in (0..ROUNDS).flat_map(|_| 0..SEATS - 1) {
+            let commits: Vec<_> = nodes.iter().map(|node| node.raft.commit()).collect();
+            run(nodes, at, Input::Timeout);
+            let raft = &nodes[at].raft;
+            if raft.is_leader() && raft.is_voter() && raft.commit() == raft.last_index() {
+                return true;
+            }
+            let led = |(node, before): (&Node, _)| {
+                node.raft.vote == Some(node.id)
+                    && node.raft.is_learner()
+                    && node.raft.commit() > before
+            };
+            self.by_learner += u64::from(nodes.iter().zip(commits).any(led));
+        }
+        false
+    }
+}
+
+fn key_of(node: &Node) -> u64 {
+    let raft = &node.raft;
+    let (log, role) = (key::entries(raft.log()), raft.role());
+    key::hash(&format!("{:?}", (node.id, role, raft.term(), raft.vote, raft.commit(), log)))
+}
+
+/// Gives one of `nodes` an input, and delivers in order all messages between them that follow from it.
+pub fn run(nodes: &mut [Node], at: usize, input: Input) {
+    let mut sent = Vec::new();
+    nodes[at].step(input, None, &mut sent);
+    let mut net = VecDeque::new();
+    loop {
+        net.extend(sent.drain(..));
+        let Some(letter) = net.pop_front() else { return };
+        if let Some(node) = nodes.iter_mut().find(|node| node.id == letter.to) {
+            node.step(Input::Deliver(0), Some(&letter), &mut sent);
+        }
+    }
+}
