@@ -2,14 +2,19 @@
 
 use clap::Parser;
 use harness::sim::{self, Cells, Failure, Options, Report};
+use std::cell::Cell;
+use std::io::Write;
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
+use std::sync::Mutex;
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// The same as `tercetd`'s.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs whole clusters in one thread on virtual time, each decided by its seed alone.
+/// Runs whole clusters on virtual time, each in one thread and decided by its seed alone.
 ///
 /// One seed replays everything: the same seed prints the same trace hash. Exit codes: 0 all seeds
 /// passed, 1 a liveness failure, 2 wrong usage, 3 a safety failure; a crash of the engine itself
@@ -23,6 +28,9 @@ struct Args {
     /// How many seeds to run.
     #[arg(long, default_value_t = 200)]
     count: u64,
+    /// How many seeds to run at once [default: one on each core]. With more than one, they are printed as they end.
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
     /// Run three nodes whose members stay, for 60 faulty seconds a seed with about 100 calls a second, and
     /// say how much faster than real time that is.
     #[arg(long)]
@@ -57,6 +65,46 @@ struct Args {
 /// After so many seeds, each cell of the table of requests, options and outcomes was reached.
 const CELLS_AFTER: u64 = 1_000;
 
+thread_local! {
+    /// The seed that this thread runs.
+    static SEED: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// The results of the seeds that have ended.
+#[derive(Default)]
+struct Totals {
+    failed: Vec<u64>,
+    exit_code: u8,
+    simulated: Duration,
+    on_cpu: Duration,
+    operations: u64,
+    cells: Cells,
+}
+
+impl Totals {
+    /// Prints a seed's result and adds it.
+    fn add(&mut self, seed: u64, result: Result<Report, Failure>) {
+        let _together = std::io::stdout().lock();
+        println!("seed {seed}");
+        match result {
+            Ok(report) => {
+                self.simulated += report.elapsed;
+                self.operations += report.operations;
+                self.cells.join(&report.cells);
+                say_passed(&report);
+            }
+            Err(failure) => {
+                println!("  FAILED, {failure}");
+                self.failed.push(seed);
+                self.exit_code = self.exit_code.max(match failure {
+                    Failure::Liveness(_) => 1,
+                    Failure::Safety(_) => 3,
+                });
+            }
+        }
+    }
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
     #[cfg(tercet_mutants)]
@@ -70,55 +118,80 @@ fn main() -> ExitCode {
     };
     #[cfg(not(tercet_mutants))]
     let stops = false;
-    let (first, count) = args.seed.map_or((args.from, args.count), |seed| (seed, 1));
-    let seeds = (first..)
-        .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
-        .take(count as usize);
-    let (mut failed, mut worst) = (0, 0);
-    let (began, mut simulated, mut operations) = (Instant::now(), Duration::ZERO, 0);
-    let mut cells = Cells::default();
-    let options = if args.speed { Options::steady } else { Options::small };
-    for seed in seeds {
-        println!("seed {seed}");
-        match sim::run(Options { clocks_off_millionths: args.clocks_off, ..options(seed) }) {
-            Ok(report) => {
-                simulated += report.elapsed;
-                operations += report.operations;
-                cells.join(&report.cells);
-                say_passed(&report);
-            }
-            Err(failure) => {
-                println!("  FAILED, {failure}");
-                failed += 1;
-                worst = worst.max(match failure {
-                    Failure::Liveness(_) => 1,
-                    Failure::Safety(_) => 3,
-                });
-                if stops {
-                    break;
-                }
-            }
-        }
-    }
+    name_seed_on_panic();
+    let began = Instant::now();
+    let Totals { mut failed, exit_code, simulated, on_cpu, operations, cells } = run(&args, stops);
     // Not part of what a second run must print too.
     let simulated = simulated.as_secs_f64();
     eprintln!(
         "{operations} operations in {simulated:.0} simulated seconds, {:.0} a second: {:.0} times as fast as real time, {:.0} times by the time on the CPU",
         operations as f64 / simulated,
         simulated / began.elapsed().as_secs_f64(),
-        simulated / on_cpu().as_secs_f64()
+        simulated / on_cpu.as_secs_f64()
     );
     if args.cells {
         cells.table().iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
     }
-    if args.seed.is_none() && !args.speed && !args.topics && !stops && args.count >= CELLS_AFTER {
-        let missing = cells.missing();
-        missing.iter().for_each(|cell| println!("no client ever saw: {cell}"));
-        failed += missing.len();
-        worst = worst.max(u8::from(!missing.is_empty()));
+    let is_full = args.seed.is_none() && !args.speed && !args.topics && !stops;
+    let missing = if is_full && args.count >= CELLS_AFTER { cells.missing() } else { Vec::new() };
+    missing.iter().for_each(|cell| println!("no client ever saw: {cell}"));
+    if !failed.is_empty() {
+        failed.sort_unstable();
+        println!("failed seeds: {failed:?}");
     }
-    println!("{failed} failed");
-    ExitCode::from(worst)
+    println!("{} failed", failed.len() + missing.len());
+    ExitCode::from(exit_code.max(u8::from(!missing.is_empty())))
+}
+
+/// Runs the seeds on as many threads as are asked for. `stops`: no seed begins after one has failed.
+fn run(args: &Args, stops: bool) -> Totals {
+    let (first, count) = args.seed.map_or((args.from, args.count), |seed| (seed, 1));
+    let seeds = (first..)
+        .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
+        .take(count as usize);
+    let options = if args.speed { Options::steady } else { Options::small };
+    let shared = Mutex::new((seeds, Totals::default()));
+    let lock = || shared.lock().expect("a panic ends the process");
+    let next = || {
+        let (seeds, totals) = &mut *lock();
+        seeds.next().filter(|_| !stops || totals.failed.is_empty())
+    };
+    let work = || {
+        while let Some(seed) = next() {
+            SEED.set(Some(seed));
+            let result =
+                sim::run(Options { clocks_off_millionths: args.clocks_off, ..options(seed) });
+            lock().1.add(seed, result);
+        }
+        lock().1.on_cpu += on_cpu();
+    };
+    // The speed is that of one core.
+    let jobs = args.jobs.map_or_else(|| if args.speed { 1 } else { cores() }, usize::from);
+    thread::scope(|scope| {
+        for _ in 1..jobs {
+            scope.spawn(work);
+        }
+        work();
+    });
+    std::mem::take(&mut lock().1)
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// A failed assertion ends the process in every profile, and the last line names its seed.
+fn name_seed_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let mut out = std::io::stdout().lock();
+        report(panic);
+        if let Some(seed) = SEED.get() {
+            // Standard output may be closed: that may be the panic.
+            let _ = writeln!(out, "seed {seed}");
+        }
+        std::process::abort();
+    }));
 }
 
 /// Says what a run came to.
@@ -148,9 +221,9 @@ fn say_passed(report: &Report) {
     );
 }
 
-/// How long this process was on a CPU: others may use the machine too. Zero where the kernel doesn't say.
+/// How long this thread was on a CPU: others may use the machine too. Zero where the kernel doesn't say.
 fn on_cpu() -> Duration {
-    let said = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
+    let said = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = said.split(' ').next().and_then(|nanos| nanos.parse().ok());
     Duration::from_nanos(nanos.unwrap_or(0))
 }
@@ -188,8 +261,7 @@ mod mutants {
         let (tell, told) = mpsc::channel();
         let mut missed = 0;
         thread::scope(|scope| {
-            let cores = thread::available_parallelism().map_or(1, usize::from);
-            for tell in vec![tell; cores] {
+            for tell in vec![tell; super::cores()] {
                 scope.spawn(move || {
                     while let Some((_, name, what)) = next() {
                         tell.send((name, hunt(name, what, from, count)))
@@ -214,7 +286,7 @@ mod mutants {
         let program = std::env::current_exe().expect("this program has a path");
         let (from, count) = (from.to_string(), count.to_string());
         let run = Command::new(program)
-            .args(["--mutant", name, "--from", &from, "--count", &count])
+            .args(["--mutant", name, "--from", &from, "--count", &count, "--jobs", "1"])
             .output()
             .expect("this program starts again");
         let seeds = String::from_utf8_lossy(&run.stdout);
