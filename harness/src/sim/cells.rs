@@ -24,7 +24,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("follow copies", &["some", "none"]),
     ("touch", &["done", "key-unknown"]),
     ("touch for a time", &["done", "key-unknown"]),
-    ("count", &["done"]),
+    ("count", &["done", "not-a-number"]),
     ("write two lines", &["done", "version-mismatch", "key-unknown"]),
     ("write a line and delete one", &["done", "version-mismatch", "key-unknown"]),
     ("write a line and check one", &["done", "version-mismatch", "key-unknown"]),

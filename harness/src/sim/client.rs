@@ -156,6 +156,8 @@ pub(super) struct Client {
     pub(super) island_until: Time,
     /// What it wrote to the new one of two leaders, and was told.
     pub(super) wrote: Option<u8>,
+    /// A key that it reads right after its time to live, while the entry that expires it may be uncommitted.
+    expires: Option<(Time, u8)>,
     pub(super) chance: Random,
 }
 
@@ -211,6 +213,7 @@ impl Client {
             asleep_until: Time(0),
             island_until: Time(0),
             wrote: None,
+            expires: None,
             chance,
         }
     }
@@ -247,12 +250,16 @@ impl Client {
                 self.ask_again(now, at);
             }
         }
+        if let Some((_, key)) = self.expires.take_if(|(at, _)| *at <= now) {
+            self.submit(now, self.want(Did::Get { key }));
+        }
     }
 
     /// When it has to look: something is due, or somebody has to lose patience.
     pub(super) fn wake_at(&self) -> Time {
         let again = self.open.iter().map(|open| open.again_at).min().unwrap_or(Time::MAX);
-        Time(self.core.wake_at().0).min(again).min(self.lines.wake_at())
+        let expires = self.expires.map_or(Time::MAX, |(at, _)| at);
+        Time(self.core.wake_at().0).min(again).min(expires).min(self.lines.wake_at())
     }
 
     /// Nobody answered: perhaps another node does, and perhaps both do.
@@ -557,8 +564,10 @@ impl Client {
             self.note_unknown(&open.did);
         }
         match (&open.did, saw) {
-            (Did::Put { key, .. }, Saw::Done { .. }) => {
+            (Did::Put { key, ttl_ms, .. }, Saw::Done { .. }) => {
                 self.wrote = Some(*key);
+                let expires = (now + Duration::from_millis(u64::from(*ttl_ms)), *key);
+                self.expires = self.expires.or((*ttl_ms > 0).then_some(expires));
                 self.read_back(now, *key);
             }
             (Did::Convert { exclusive, .. }, Saw::Done { token, .. }) => {

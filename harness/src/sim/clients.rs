@@ -10,6 +10,7 @@ use super::seats::{Layout, SHARDS_MAX, SeatId};
 use super::together;
 use super::twin::{OwnedUse, Twin};
 use super::witness::Answered;
+use client::core::Ask;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use wire::frames::Frame;
@@ -29,6 +30,9 @@ pub struct Load {
     pub hold_millis_max: u64,
     /// So many calls in a hundred push a message; in 25, one pushes or pops.
     pub push_percent: u32,
+    /// Their waits for locks and messages are shorter by this factor. They sleep and lose their connections as much more
+    /// rarely for each call.
+    pub haste: u32,
     /// The most calls that one has open at a time.
     pub window_max: usize,
     /// They mostly want locks, and several at once.
@@ -236,15 +240,16 @@ impl Clients {
             return Ok(());
         }
         let may_sleep = self.phase == Phase::Work && !client.load.knots;
-        if may_sleep && client.chance.u32(..SLEEPS_ONE_IN) == 0 {
+        let one_in = |client: &mut Client, n: u32| client.chance.u32(..n * client.load.haste) == 0;
+        if may_sleep && one_in(client, SLEEPS_ONE_IN) {
             client.asleep_until = now + Duration::from_millis(client.chance.u64(500..4_500));
             return Ok(());
         }
         let is_keeper = client.copies.is_some() && self.phase == Phase::Work;
-        if is_keeper && now >= client.island_until && client.chance.u32(..ISLANDS_ONE_IN) == 0 {
+        if is_keeper && now >= client.island_until && one_in(client, ISLANDS_ONE_IN) {
             client.island_until = now + Duration::from_millis(client.chance.u64(300..2_000));
         }
-        if self.phase == Phase::Work && client.chance.u32(..BREAKS_ONE_IN) == 0 {
+        if self.phase == Phase::Work && one_in(client, BREAKS_ONE_IN) {
             client.disconnect(now);
         }
         client.use_copies(now, &mut self.history);
@@ -292,7 +297,10 @@ impl Clients {
         match did {
             Some(did) => {
                 client.show_wait(&mut self.lent, &did);
-                let want = client.want(did);
+                let mut want = client.want(did);
+                if works {
+                    want.set_wait_ms(want.wait_ms().div_ceil(client.load.haste));
+                }
                 client.call(now, want);
             }
             None => client.close(now),
@@ -399,6 +407,7 @@ impl Clients {
             body,
         };
         let explained = twins[*shard as usize].explain(&answered);
+        let explained = explained.and_then(|()| twins[*shard as usize].none_is_expired(&answered));
         let explained = explained.and_then(|()| together::vet_circle(answered.stood.as_ref()));
         explained.map_err(|why| {
             format!("client {id}, shard {shard}: {why}, by {did:?} seen as {saw:?}")

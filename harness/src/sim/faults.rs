@@ -95,6 +95,8 @@ const COPIED_ONE_IN: u64 = 6;
 const WATCHED_ONE_IN: u64 = 5;
 /// Clients own lines in one seed of so many.
 const OWNED_ONE_IN: u64 = 11;
+/// Clients are busy in one seed of so many, unless it is one of those that give topics time.
+const BUSY_ONE_IN: u64 = 23;
 /// Members change in one seed of so many.
 pub(super) const MEMBERS_CHANGE_ONE_IN: u64 = 3;
 
@@ -114,6 +116,7 @@ impl Temper {
                 segment_bytes: 256 << 10,
                 ..drawn
             },
+            Shape::Drawn if options.seed % BUSY_ONE_IN == BUSY_ONE_IN - 1 => drawn.busy(),
             Shape::Drawn => drawn,
             // So that clients find an able cluster most of the time, and as many calls are made as are promised.
             Shape::Steady => Temper {
@@ -134,6 +137,7 @@ impl Temper {
                     hold_millis_max: 20,
                     // More are popped, so that what is left to be drained is little.
                     push_percent: 9,
+                    haste: 1,
                     window_max: 1,
                     tangles: false,
                     knots: false,
@@ -144,6 +148,21 @@ impl Temper {
                 },
                 ..drawn
             },
+        }
+    }
+
+    /// Clients hardly pause or wait, and the cluster is fast enough for them. Faults are not aimed: that would hit
+    /// nearly every moment.
+    fn busy(self) -> Temper {
+        let (pause_millis_max, hold_millis_max, push_percent, haste) = (8, 30, 9, 20);
+        Temper {
+            sync_micros_max: self.sync_micros_max.min(5_000),
+            late_micros_max: self.late_micros_max.min(20_000),
+            fault_every_millis_max: 3_000,
+            aims: false,
+            value_bytes_max: self.value_bytes_max.min(512),
+            load: Load { pause_millis_max, hold_millis_max, push_percent, haste, ..self.load },
+            ..self
         }
     }
 
@@ -185,6 +204,7 @@ impl Temper {
                 pause_millis_max: 25,
                 hold_millis_max: 400,
                 push_percent: 13,
+                haste: 1,
                 window_max: 4,
                 tangles: seed % TANGLED_ONE_IN == 2,
                 knots: seed % KNOTTED_ONE_IN == 11,
@@ -304,6 +324,9 @@ impl World {
     /// Aims faults at what a turn did: the power fails while a vote is on its way to the disk, or right
     /// after a commit, on one node or on all, and is back within milliseconds.
     pub(super) fn aim(&mut self, id: u32, did: Did) {
+        if let Some(group) = did.elected.filter(|_| self.is_faulty()) {
+            self.aim_at_promotion(group, id);
+        }
         if !self.temper.aims || !self.is_faulty() {
             return;
         }

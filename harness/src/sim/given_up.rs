@@ -147,6 +147,7 @@ mod tests {
             pause_millis_max: 25,
             hold_millis_max: 400,
             push_percent: 13,
+            haste: 1,
             window_max: 4,
             tangles: false,
             knots: false,

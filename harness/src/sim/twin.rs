@@ -11,6 +11,7 @@
 //! told first, and holds that later entries make higher ones.
 
 mod changes;
+mod deadlines;
 mod lines;
 mod locks;
 mod looks;
@@ -290,6 +291,7 @@ pub struct Twin {
     ownerships: Vec<Ownership>,
     /// All that became of lines, in order.
     changes: Vec<Changed>,
+    deadlines: deadlines::Deadlines,
     /// The lines that were evicted last: when, and what they were.
     pub evicted: BTreeMap<Vec<u8>, (Time, u64)>,
     /// When somebody was first told that one of them is gone.
@@ -355,6 +357,7 @@ impl Twin {
             leases: Vec::new(),
             ownerships: Vec::new(),
             changes: Vec::new(),
+            deadlines: Default::default(),
             evicted: BTreeMap::new(),
             gone: BTreeMap::new(),
             lines_bytes_max,
@@ -394,6 +397,7 @@ impl Twin {
         self.entry(entry)?;
         self.break_circles();
         self.note_locks();
+        self.note_deadlines(entry);
         let Some(judge) = &mut self.judge else { return Ok(()) };
         judge.step(entry, |id| !self.ended.contains_key(&id))
     }

@@ -249,7 +249,12 @@ impl Client {
         match self.chance.u32(..12) {
             0 => Some(Did::Touch { key, ttl_ms }),
             1 => {
-                let (count, by) = (self.chance.u8(..COUNTS), i64::from(self.chance.u32(..9)) - 4);
+                let (count, small) = (self.chance.u8(..COUNTS), self.chance.u32(..9));
+                let by = match self.chance.u32(..4) {
+                    0 => i64::MAX - i64::from(small),
+                    1 => i64::MIN + i64::from(small),
+                    _ => i64::from(small) - 4,
+                };
                 Some(Did::Count { count, by, ttl_ms })
             }
             2 => self.read_on(true),

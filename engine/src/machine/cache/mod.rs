@@ -260,7 +260,7 @@ impl Cache {
         if line.deadline <= ledger.expiry_clock() {
             return View::Refused(Code::KeyUnknown);
         }
-        if line.deadline <= ledger.expiry_time(at) {
+        if is_due(line.deadline, ledger.expiry_time(at)) {
             return View::Due;
         }
         self.count_read(key, |reads| &reads.hits);
@@ -487,7 +487,7 @@ impl Cache {
     /// What a line comes to when it is counted up.
     fn sum(&self, found: Option<u32>, by: i64) -> Option<i64> {
         let before = found.filter(|_| counts_on()).map_or(Some(0), |slot| self.number_at(slot));
-        before?.checked_add(by)
+        add_unless_overflow(before?, by)
     }
 
     /// The number that a line has, if it has one.
@@ -622,6 +622,20 @@ fn is_touched() -> bool {
 /// A number is counted up from what it was.
 fn counts_on() -> bool {
     !mutant::on(Mutant::CountFromNothing)
+}
+
+/// An increment that overflows is refused.
+fn add_unless_overflow(count: i64, by: i64) -> Option<i64> {
+    if mutant::on(Mutant::CounterWraps) {
+        Some(count.wrapping_add(by))
+    } else {
+        count.checked_add(by)
+    }
+}
+
+/// A key is not returned after its deadline by the reader's clock, even if no entry has expired it yet.
+fn is_due(deadline: Elapsed, at: Elapsed) -> bool {
+    deadline <= at && !mutant::on(Mutant::ReadAfterDeadline)
 }
 
 /// A line that is counted up keeps its time to live.

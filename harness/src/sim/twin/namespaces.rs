@@ -129,3 +129,21 @@ impl Twin {
         Answer::Done(None)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::calls::Did;
+    use crate::sim::witness::tests::{Log, SESSION};
+
+    #[test]
+    fn a_namespace_that_is_set_to_the_default_policy_is_not_listed() {
+        let mut log = Log::new();
+        let set = Policy { ttl_ms: 100, ..Policy::DEFAULT };
+        for (sequence, policy, listed) in [(1, set, 1), (2, Policy::DEFAULT, 0)] {
+            log.call_of(SESSION, sequence, &Did::Configure { policy, on_full: None });
+            let (_, policies) = log.twin.policies_past.last().unwrap();
+            assert_eq!(policies.len(), listed);
+        }
+    }
+}
