@@ -25,7 +25,7 @@
 //! | 11 | policies of namespaces, lines that agents own, reads from any replica, the roll of agents, snapshots of version 9 |
 //! | 12 | topics, groups, dead letters, schedules; pages of bodies; snapshots of version 10 |
 //! | 13 | queues are held to a share of the disk, and deliveries to the memory; snapshots of version 11 |
-//! | 14 | outages count for TTLs and delays; topic incarnations; the no-eviction policy; snapshots of version 12 |
+//! | 14 | outages count for TTLs and delays; servers coordinate topics; only leaders evict, and a namespace may forbid it; minimum holds can be broken; lost pages are given up; snapshots of version 12 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
