@@ -181,6 +181,12 @@ MESSAGES = {
     "CacheConfigure": (0x70, CALL + "bytes_max:u64 ttl_ms:u32 jitter_ms:u32 sharing:u8 eviction:u8 namespace:bytes"),
     "CacheNamespaces": (0x71, "reserved:u32"),
     "CacheShow": (0x72, "key:bytes"),
+    "CacheSetPolicy": (
+        0x74,
+        CALL + "bytes_max:u64 ttl_ms:u32 jitter_ms:u32 sharing:u8 eviction:u8 on_full:u8 namespace:bytes",
+    ),
+    "CacheNeverEvicting": (0x75, "reserved:u32"),
+    "CacheUpdate": (0x76, CALL + "agent:id version:u64 expect:u8 claims:u8 key:bytes value:bytes"),
     "Status": (0x04, "reserved:u32"),
     "NodeAdd": (0x50, "incarnation:id node:u32 engines:u32 replaces:u8 address:bytes"),
     "NodeDrain": (0x51, "node:u32"),
