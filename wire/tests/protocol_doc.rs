@@ -92,7 +92,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 31] = [
+    let expected: [(&str, u64); 33] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -102,6 +102,8 @@ fn the_limits_are_the_documents() {
         ("SESSION_ENDED_MS", limits::SESSION_ENDED_MS.into()),
         ("WINDOW_REPLIES_MAX", limits::WINDOW_REPLIES_MAX),
         ("WINDOW_WAITS_MAX", limits::WINDOW_WAITS_MAX),
+        ("CREDIT_NEAR_FRAMES", limits::CREDIT_NEAR_FRAMES.into()),
+        ("CREDIT_NEAR_BYTES", limits::CREDIT_NEAR_BYTES.into()),
         ("WAIT_MS_MAX", limits::WAIT_MS_MAX.into()),
         ("LEASE_MS_MAX", limits::LEASE_MS_MAX.into()),
         ("HOLD_MS_MAX", limits::HOLD_MS_MAX.into()),

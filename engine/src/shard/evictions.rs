@@ -129,6 +129,7 @@ impl Shard {
     /// One round of evictions. Whether the next one may follow at once.
     fn evict(&mut self, step: &mut Step<'_>) -> bool {
         assert!(self.evictions.proposed <= self.applied, "the last round's victims are gone");
+        assert!(self.evictions.proposed <= self.applied, "one round is under way at a time");
         let awaits_readers = step.now < self.evictions.readers_due;
         let mut choice = EvictionRound {
             awaits_readers,
@@ -145,6 +146,7 @@ impl Shard {
 
     /// One round of adoption. Whether the next one may follow at once.
     fn adopt(&mut self, step: &mut Step<'_>) -> bool {
+        assert!(self.leads.is_some(), "only a leader names entries");
         let mut payload = self.begin_payload(step);
         let adopts = self.state.lines_mut().choose_adopted(&mut payload);
         self.propose_lines(step, kind::ADOPT, payload).unwrap_or(adopts)
@@ -159,6 +161,7 @@ impl Shard {
 
     /// Proposes a payload. Whether it was taken; none if it says nothing.
     fn propose_lines(&mut self, step: &mut Step<'_>, kind: Kind, payload: Vec<u8>) -> Option<bool> {
+        assert!(payload.len() >= APPLIED_BYTES, "a payload begins with the applied index");
         let index = (payload.len() > APPLIED_BYTES).then(|| self.propose_own(step, kind, &payload));
         step.shared.scratch = payload;
         if let Some(Some(index)) = index {

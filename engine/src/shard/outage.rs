@@ -130,6 +130,7 @@ impl Shard {
 
     fn end_outage(&mut self, step: &mut Step<'_>) {
         assert!(self.leads.is_some(), "only a leader counts an outage");
+        assert!(self.is_at(Level::OUTAGES), "no expiry clock is reported below that level");
         self.outage = Outage::Counted;
         step.shared.readings.has_news = true;
     }
@@ -145,6 +146,8 @@ impl Shard {
     /// Asks the voters, and proposes their result.
     #[cold]
     fn poll_voters(&mut self, step: &mut Step<'_>) {
+        assert!(self.group.shard().is_some(), "the meta group has no expiry clock");
+        assert!(self.is_at(Level::OUTAGES), "every voter knows the question");
         if let Some(time) = self.measured_by_majority(step) {
             let lasted = time.since(self.expiry_clock(step.now));
             if lasted.is_zero() || skips_outages() {

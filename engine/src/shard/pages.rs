@@ -36,7 +36,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use fetch::Fetches;
-use lost::Census;
+use lost::Inquiry;
 
 /// How long a file stays as it is of which little is in use: mostly the rest goes too.
 const THIN_AFTER: Duration = Duration::from_secs(3);
@@ -79,7 +79,7 @@ pub(super) struct PageStore {
     /// How many reads in a row found each file damaged.
     bad_reads: BTreeMap<u64, u8>,
     /// The leader's inquiry about a page that it can't read.
-    census: Option<Census>,
+    census: Option<Inquiry>,
     /// Who waits for a file to be read.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
@@ -207,7 +207,7 @@ impl PageStore {
                 sparse
                     .map_or(Time::MAX, |(at, _)| *at)
                     .min(self.fetches.wake_at())
-                    .min(self.census.as_ref().map_or(Time::MAX, Census::wake_at))
+                    .min(self.census.as_ref().map_or(Time::MAX, Inquiry::wake_at))
                     .min(self.scrub.map_or(Time::MAX, |(at, _)| at))
             }
         }

@@ -129,12 +129,14 @@ impl Ledger {
 
     /// Counts an outage: the expiry clock shows at least `time` from here on.
     pub(super) fn count_outage(&mut self, time: Elapsed) {
+        assert!(self.level >= Level::OUTAGES, "an older snapshot has no place for it");
         if mutant::on(Mutant::OutageEndsLeases) {
             self.advance_clock(time);
         }
         if time > self.expiry_clock() {
             self.timers.set_downtime(time.0 - self.clock.0);
         }
+        assert!(self.expiry_clock() >= time, "the outage is counted");
     }
 
     /// Whether any cache entry has a TTL.

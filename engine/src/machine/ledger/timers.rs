@@ -116,6 +116,7 @@ impl Timers {
     }
 
     fn arm_expiry(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
+        assert!(deadline != Elapsed::MAX, "what never ends has no timer");
         let expiries = &mut self.expiries;
         let before = match timer {
             Timer::LineExpiry(slot) => expiries.keys.insert((deadline, number), slot).is_some(),
@@ -192,6 +193,7 @@ impl Timers {
         let (deadline, number) = self.first();
         let (expires, expiring) = self.expiries.first();
         if (self.expiries.earliest, expiring) < (deadline, number) {
+            assert!(self.expiries.earliest == self.earliest, "the first expiry is the earliest");
             return Some((expiring, self.disarm_expiry(expires, expiring)?));
         }
         assert!(deadline == self.earliest, "the first one is the earliest");

@@ -33,7 +33,7 @@ const MISSING_FILES_MAX: usize = 8;
 const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(2);
 
 /// A leader's inquiry about one page.
-pub(super) struct Census {
+pub(super) struct Inquiry {
     page: u64,
     term: Term,
     /// The members that can't read the page, each with the time at which it was asked.
@@ -46,10 +46,10 @@ pub(super) struct Census {
     proposed: Index,
 }
 
-impl Census {
-    fn new(page: u64, term: Term) -> Census {
+impl Inquiry {
+    fn new(page: u64, term: Term) -> Inquiry {
         let (missing, cursor) = Default::default();
-        Census {
+        Inquiry {
             page,
             term,
             missing,
@@ -111,7 +111,7 @@ impl Shard {
         assert!(self.pages.get(page).is_none(), "a page that is in memory is not lacking");
         let mut census = before
             .filter(|it| (it.page, it.term) == (page, term))
-            .unwrap_or_else(|| Census::new(page, term));
+            .unwrap_or_else(|| Inquiry::new(page, term));
         let members = self.raft.configuration().members().iter().map(|member| member.node);
         let others = members.filter(|node| *node != self.node);
         if census.ask_at <= step.now {
@@ -128,7 +128,9 @@ impl Shard {
     }
 
     /// Scans one slice for the page's messages, and proposes to remove those that it finds. False: it has to wait.
-    fn remove_lost(&mut self, step: &mut Step<'_>, census: &mut Census) -> bool {
+    fn remove_lost(&mut self, step: &mut Step<'_>, census: &mut Inquiry) -> bool {
+        assert!(self.raft.is_leader(), "only a leader gives a page up");
+        assert!(census.proposed <= self.applied, "the last removal is applied");
         let (machine, page, mut cursor) = (self.state.lines(), census.page, census.cursor);
         if machine.bodies().usage(page).is_none() {
             return false;
