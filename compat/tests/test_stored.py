@@ -30,6 +30,10 @@ class Archives(unittest.TestCase):
                 for part in ["backup", "MANIFEST", "/wal/", ".snap", *pages]:
                     self.assertIn(part, names)
 
+    def test_the_newest_level_has_one(self):
+        with nodes.build() as build:
+            self.assertIn(stored.newest_level(build), ARCHIVES, "run `make golden`, and commit what it writes")
+
 
 class Opened:
     """One archive, opened by this build from its data directory or from its backup."""
