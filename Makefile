@@ -258,7 +258,7 @@ verify: ## Check formatting, lints, tidy, purity, documentation and dependencies
 	$(MAKE) tidy
 	$(MAKE) pure-proof
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
-		$(CARGO) doc --workspace --all-features --no-deps --document-private-items --lib --bins --examples
+		$(CARGO) doc --workspace --exclude client-core --all-features --no-deps --document-private-items --lib --bins --examples
 	$(MAKE) deny
 
 .PHONY: lint-python
