@@ -28,11 +28,11 @@ const WATCH_WAIT: Duration = Duration::from_secs(2);
 pub struct Change {
     /// The line's key.
     pub key: Vec<u8>,
-    /// What became of it.
+    /// The kind of change.
     pub became: Became,
     /// Of a write it is the line's version. Later changes of a shard have higher numbers.
     pub number: u64,
-    /// What was written. Nothing if the line changed again since: that change follows.
+    /// The written value. Absent if the key has changed again since: that change follows.
     pub value: Bytes,
 }
 
@@ -43,7 +43,7 @@ pub struct Change {
 ///   change. Shards take turns, one change each.
 /// - It waits for changes as an iterator, or with [`Watch::changed`].
 /// - A node remembers the last changes of a shard: of a megabyte of keys at least, and older ones of prefixes that change little.
-///   Whoever is further behind is refused with the code `ChangesForgotten`. Then read what you need again, and begin another
+///   A watcher that is further behind is refused with the code `ChangesForgotten`. Then read what you need again, and begin another
 ///   watch: this one has ended.
 ///
 /// Needs feature level 9.

@@ -1,4 +1,4 @@
-//! What a guard knows of its lease.
+//! A guard's view of its lease.
 //!
 //! The answer to an acquire does not say when the lock was granted, so a guard counts its lease from when it asked. That is
 //! never too long. It is too short in two cases, which are corrected here: the acquire waited, or the transaction acquired
@@ -71,7 +71,7 @@ async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Err
     if seen.held.len() == seen.holders as usize {
         return Ok(None);
     }
-    // Only the first holders are shown. Acquiring the lock again starts the lease anew, at a moment that is known.
+    // Only the first holders are shown. Acquiring the lock again restarts the lease, at a moment that is known.
     let again = Lock { permits: seen.permits, ..asked }.try_once().acquire().await?;
     let until = (again.fence() == guard.fence()).then(|| again.held.until());
     again.release().await?;

@@ -97,7 +97,7 @@ pub struct Forced {
     pub name: Vec<u8>,
     /// The fence under which it was held.
     pub fence: u64,
-    /// Who lost it: [`owner`](super::owner). 0: nobody; the lock was closed, and was reopened.
+    /// The holder that lost it: [`owner`](super::owner). 0: nobody; the lock was closed, and was reopened.
     pub owner: u64,
     /// Who took it.
     pub by: u64,

@@ -212,7 +212,7 @@ pub enum Lock {
         /// How long processes that outlive the command may take to finish; the lock stays held meanwhile
         #[arg(long, default_value = "10s", value_parser = duration)]
         linger: Duration,
-        /// What `tercet lock show` says of this holder, to everybody; without it, the command's file name
+        /// A note on this holder, which `tercet lock show` shows to everybody; by default the command's file name
         #[arg(long, value_name = "TEXT")]
         note: Option<String>,
         /// Let so many run at a time: the name is that of a semaphore with as many permits
@@ -329,7 +329,7 @@ pub enum Lock {
         #[arg(long, conflicts_with_all = ["json", "dot"])]
         svg: bool,
     },
-    /// What `tercet lock run` and `tercet queue work` start to run the command
+    /// The supervisor that runs the command of `tercet lock run` and `tercet queue work`
     #[command(hide = true)]
     Keep {
         #[arg(long)]

@@ -1,4 +1,4 @@
-//! `tercet lock break`: takes a lock away from whoever holds it, or reopens one that a minimum hold time keeps closed.
+//! `tercet lock break`: takes a lock away from its holder, or reopens one that a minimum hold time keeps closed.
 
 use super::see;
 use crate::Done;
