@@ -4,7 +4,7 @@ use crate::common::{servers, three_nodes};
 use client::Client;
 use harness::cluster::ask::http_get;
 use harness::cluster::http::Http;
-use harness::cluster::{Cluster, ClusterConfig};
+use harness::cluster::{Cluster, ClusterConfig, Process};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -56,9 +56,9 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     let (_, parts) = last_try(&spans, "LockAcquireFor");
     assert!(took(parts[3]) >= waited, "the wait in line is in {}", parts[3]);
 
-    let exported = || sum(&cluster, "tercet_node_spans_total{state=\"exported\"}");
+    let exported = || sum(cluster.nodes(), "tercet_node_spans_total{state=\"exported\"}");
     eventually("they are counted", || exported() >= spans.len() as f64);
-    assert_eq!(sum(&cluster, "tercet_node_spans_total{state=\"dropped\"}"), 0.0);
+    assert_eq!(sum(cluster.nodes(), "tercet_node_spans_total{state=\"dropped\"}"), 0.0);
     client.close();
     cluster.stop().expect("the nodes stop");
 }
@@ -70,7 +70,7 @@ fn a_collector_that_hangs_or_fails_holds_no_call_up_and_is_logged_once() {
     let (mut cluster, client) =
         start_as(config, &["--otlp", &collector.url, "--trace-one-in", "1"]);
     let put = || client.cache().put("a", "x").wait().expect("it is answered");
-    let dropped = || sum(&cluster, "tercet_node_spans_total{state=\"dropped\"}");
+    let dropped = || sum(cluster.nodes(), "tercet_node_spans_total{state=\"dropped\"}");
     put();
     let (_, unanswered) = collector.posts.recv_timeout(LONG).expect("it is sampled");
     assert!((0..20).all(|_| put() > 0), "calls go on while the post hangs");
@@ -106,29 +106,40 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     };
     let last_index = || cluster.status(leader)?["groups"][1]["last_index"].as_u64();
 
+    let all_lines = || -> Vec<Value> {
+        let log = log(&cluster, leader);
+        let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.filter(|line| line["slowest_of"].is_u64()).collect()
+    };
+    let told =
+        |lines: &[Value]| -> u64 { lines.iter().filter_map(|it| it["slowest_of"].as_u64()).sum() };
+    let counted = || {
+        sum(&cluster.nodes()[leader as usize - 1..][..1], "tercet_core_slow_requests_total") as u64
+    };
+    // On a busy machine the first requests are slow too, and one of them could be the slowest of the next line.
+    eventually("earlier slow requests are logged", || counted() <= told(&all_lines()));
+    let (logged_before, index_before) = (all_lines().len(), last_index().expect("it answers"));
+
     followers(Signal::STOP);
     let put = |_| client::traced([7; 16], || client.cache().put("a", "x").send());
     let puts: Vec<_> = (0..PUTS).map(put).collect();
-    eventually("they are proposed", || last_index() > Some(PUTS));
+    eventually("they are proposed", || last_index() >= Some(index_before + PUTS));
     // The fault itself: no majority for so long.
     std::thread::sleep(2 * SLOW);
     followers(Signal::CONT);
     assert!(puts.into_iter().all(|put| put.wait().is_ok()));
 
-    let lines = || -> Vec<Value> {
-        let log = log(&cluster, leader);
-        let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        lines.filter(|line| line["trace"] == "07".repeat(16)).collect()
-    };
-    let told = || lines().iter().map(|line| line["slowest_of"].as_u64().unwrap()).sum::<u64>();
-    eventually("all are told of", || told() >= PUTS);
-    assert!(lines().len() <= 3, "{:?}", lines());
-    let line = &lines()[0];
+    let lines = || all_lines().split_off(logged_before);
+    eventually("all are told of", || told(&lines()) >= PUTS);
+    let lines = lines();
+    assert!(lines.len() <= 3, "{lines:?}");
+    let line = lines.iter().find(|line| line["trace"] == "07".repeat(16));
+    let line = line.unwrap_or_else(|| panic!("no put is logged: {lines:?}"));
     let ms = |part: &str| line[format!("{part}_ms")].as_f64().expect(part);
     assert!(line["kind"] == "CachePut" && line["group"] == 1 && ms("commit") >= 300.0, "{line}");
     let parts: f64 = ["edge", "propose", "commit", "apply", "reply"].map(ms).iter().sum();
     assert!((parts - ms("total")).abs() < 0.01, "{line}");
-    assert!(sum(&cluster, "tercet_core_slow_requests_total") >= PUTS as f64);
+    assert!(counted() >= PUTS);
     client.close();
     cluster.stop().expect("the nodes stop");
 }
@@ -224,10 +235,10 @@ fn unix_ns() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_nanos()
 }
 
-/// Of all nodes' metrics that begin so.
-fn sum(cluster: &Cluster, metric: &str) -> f64 {
-    let scrape = |node: &harness::cluster::Process| http_get(node.http, "/metrics", LONG);
-    let all = cluster.nodes().iter().flat_map(|it| scrape(it).expect("it answers").1);
+/// The sum of these nodes' metrics that begin so.
+fn sum(nodes: &[Process], metric: &str) -> f64 {
+    let scrape = |node: &Process| http_get(node.http, "/metrics", LONG);
+    let all = nodes.iter().flat_map(|it| scrape(it).expect("it answers").1);
     let all = String::from_utf8(all.collect()).expect("it is text");
     let rows = all.lines().filter(|line| line.starts_with(metric));
     let numbers = rows.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());

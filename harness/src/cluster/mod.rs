@@ -180,7 +180,7 @@ impl Cluster {
         self.tercetd = tercetd;
     }
 
-    /// Sends a signal to a node that runs.
+    /// Sends a signal to a node that runs. After SIGSTOP, it returns when all threads of the node have stopped.
     ///
     /// # Errors
     /// [`ClusterError::Io`].

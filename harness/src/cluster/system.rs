@@ -1,8 +1,9 @@
 //! Ports, signals and file systems.
 
 use super::Home;
+use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -15,11 +16,17 @@ const HTTP_ABOVE: u32 = 80;
 pub const CLIENTS_PORT: u16 = 7400;
 
 /// Sends a signal to a process; one that is gone needs none.
+///
+/// SIGSTOP is waited for: it goes to one thread, and the others run on until that thread is scheduled.
 pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
-    let pid = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw);
-    let pid = pid.ok_or_else(|| io::Error::other("a process id out of range"))?;
-    match rustix::process::kill_process(pid, signal) {
-        Err(rustix::io::Errno::SRCH) | Ok(()) => Ok(()),
+    let pid = Pid::from_child(child);
+    let mut sent = kill_process(pid, signal);
+    if sent.is_ok() && signal == Signal::STOP {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        sent = retry_on_intr(|| waitid(WaitId::Pid(pid), options)).map(drop);
+    }
+    match sent {
+        Err(Errno::SRCH | Errno::CHILD) | Ok(()) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
