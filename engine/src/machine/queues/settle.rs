@@ -131,7 +131,10 @@ impl Queues {
             return Err(Code::MessageUnknown);
         }
         let MessageState::InFlight { session, deadline, .. } = dossier.state else {
-            return Err(Code::StaleDelivery);
+            // A retained message gets one answer, whether it has a dossier or not.
+            let is_retained = self.queues[message.queue].side == Side::Kept
+                && ledger.level() >= Level::INCARNATIONS;
+            return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
         };
         if deadline <= turn.now {
             self.fail(ledger, message, Event::TimedOut, 0);
