@@ -143,10 +143,12 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
         }
     }
     let mut locks: BTreeMap<u8, Vec<Call<OnLock>>> = BTreeMap::new();
+    let mut newest: BTreeMap<u8, u64> = BTreeMap::new();
     for ((lock, fence), grant) in granted {
         let Grant { invoked, replied, exclusive, weight, times } = grant;
         let of_lock = locks.entry(lock).or_default();
-        let what = OnLock::Acquire { how: How { exclusive, weight }, fence };
+        let after = newest.insert(lock, fence).unwrap_or(0);
+        let what = OnLock::Acquire { how: How { exclusive, weight }, fence, after };
         of_lock.push(Call { invoked, replied: Some(replied), what });
         let what = OnLock::Release { fence };
         of_lock.push(match released.get(&(lock, fence)) {
@@ -332,6 +334,8 @@ enum OnLock {
     Acquire {
         how: How,
         fence: u64,
+        /// The next lower fence that was granted. Fences rise, so the search need not try the grants in any other order.
+        after: u64,
     },
     Release {
         fence: u64,
@@ -348,7 +352,7 @@ impl Model for Lock {
     fn step(&self, call: &OnLock) -> Option<Lock> {
         let mut holders = self.holders.clone();
         match *call {
-            OnLock::Acquire { how, fence } => {
+            OnLock::Acquire { how, fence, after } => {
                 let counted = |how: &How| how.weight > 0;
                 let alike = |of: &How| !of.exclusive && counted(of) == counted(&how);
                 let taken: u32 = holders.iter().map(|(_, of)| of.weight).sum();
@@ -357,7 +361,7 @@ impl Model for Lock {
                         && holders.iter().all(|(_, of)| alike(of))
                         && taken + how.weight <= PERMITS_MAX;
                 holders.push((fence, how));
-                (free && fence > self.newest).then_some(Lock { holders, newest: fence })
+                (free && after == self.newest).then_some(Lock { holders, newest: fence })
             }
             OnLock::Release { fence } => {
                 let held = holders.iter().position(|(held, _)| *held == fence)?;
@@ -508,6 +512,13 @@ mod tests {
         let one = [acquire(0, 1, true, 5), acquire(6, 7, false, 6), release(8, 9, 5)];
         assert!(locks(&one).is_err());
         assert_eq!(locks(&[&one[..], &[convert(false, 5)]].concat()), Ok(()));
+    }
+
+    #[test]
+    fn many_grants_at_once_are_ordered_by_their_fences() {
+        // The highest fence was asked for first.
+        let grants: Vec<_> = (0..64).map(|n| acquire(n, 100, false, 100 - n)).collect();
+        assert_eq!(locks(&grants), Ok(()));
     }
 
     #[test]
