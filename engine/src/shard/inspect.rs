@@ -5,7 +5,6 @@ use super::stage::Awaited;
 use super::{Shard, Step};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
-use crate::level::Level;
 use crate::machine::Took;
 use crate::time::{Elapsed, Time};
 use alloc::boxed::Box;
@@ -44,12 +43,13 @@ impl Shard {
         self.watches.bodies()
     }
 
-    /// Writes mail to another group, as no service does yet. False: it was not proposed.
+    /// Writes arbitrary mail to another group. False: it was not proposed.
     pub fn write_mail(&mut self, step: &mut Step<'_>, to: GroupId, mail: &[u8]) -> bool {
         let mut payload = Vec::new();
         payload.put_u32(to.0);
         payload.put(mail);
-        if !self.raft.is_leader() || !self.is_at(Level::OUTBOX) || !step.has_room(payload.len()) {
+        self.note_leader(step);
+        if !self.takes_parcels() || !step.has_room(payload.len()) {
             return false;
         }
         let time = self.raft.clock(step.now);

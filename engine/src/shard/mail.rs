@@ -283,9 +283,10 @@ impl Shard {
         let _ = is_known;
     }
 
-    /// Whether this replica carries parcels, and takes them.
-    fn takes_parcels(&self) -> bool {
-        self.group != GroupId::META && self.raft.is_leader() && self.is_at(Level::OUTBOX)
+    /// Whether this replica sends and accepts cross-shard messages. Like a client's write, they wait until an outage is counted.
+    pub(super) fn takes_parcels(&self) -> bool {
+        let serves = self.raft.is_leader() && !self.outage.is_pending();
+        self.group != GroupId::META && serves && self.is_at(Level::OUTBOX)
     }
 }
 

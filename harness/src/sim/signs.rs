@@ -84,7 +84,7 @@ impl Signs {
                 self.0.remove(&key);
             } else if overtaken(shard, heard + PATIENCE) && !is_under_way(shard, session) {
                 wrong = Some(format!(
-                    "group {group}: node {} heard a sign of life, and forgot it",
+                    "group {group}: node {} heard a sign of life, and forgot it: at {heard:?} the session of {ttl:?} was to last until {deadline:?}",
                     node + 1
                 ));
             }

@@ -371,7 +371,7 @@ impl Shard {
         }
         let mut payload = Vec::new();
         Deadlock { wait, holder, circle: told(circle) }.encode(&mut payload);
-        if !step.has_room(payload.len()) {
+        if self.outage.is_pending() || !step.has_room(payload.len()) {
             return;
         }
         let time = self.raft.clock(step.now);
