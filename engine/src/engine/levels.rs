@@ -6,11 +6,23 @@ use crate::ids::{GroupId, NodeId};
 use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use crate::shard::Step;
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use wire::Header;
 use wire::peer::FeatureLevel;
 
+/// How soon a leader checks again whether its group has reached a level that it may have.
+const RAISE_RETRY: Duration = Duration::from_millis(20);
+
 impl Engine {
+    /// A peer reports the newest level that it knows. It may be the last one that the cluster waited for.
+    pub(super) fn on_peer_level(&mut self, now: Time, peer: NodeId, level: Level) {
+        let before = self.shared.peers.level(peer);
+        self.shared.peers.on_level(peer, level);
+        if self.shared.peers.level(peer) > before {
+            self.leads_at = now;
+        }
+    }
+
     /// Tells the peers what this node knows.
     pub(super) fn tell_level(&self, effects: &mut Effects) {
         let level = FeatureLevel { newest: self.config.level_max.0 };
@@ -31,7 +43,11 @@ impl Engine {
             // A node that is about to be added has not been asked.
             let (raft, applied) = (self.shards[at].raft(), self.shards[at].applied());
             let settled = group != GroupId::META || raft.last_index() == applied;
-            if may > is && raft.is_leader() && settled {
+            if may <= is || !raft.is_leader() {
+                continue;
+            }
+            self.leads_at = self.leads_at.min(now + RAISE_RETRY);
+            if settled {
                 self.shards
                     .touch(at)
                     .raise_level(&mut Step { now, shared: &mut self.shared, effects }, may);

@@ -46,7 +46,7 @@ impl Engine {
         let group = GroupId(header.shard);
         match header.kind {
             FeatureLevel::KIND => {
-                self.shared.peers.on_level(peer, Level(FeatureLevel::view(body)?.newest));
+                self.on_peer_level(now, peer, Level(FeatureLevel::view(body)?.newest));
             }
             Pulse::KIND => {
                 let timeout_min = self.config.election_timeout_min;
@@ -130,6 +130,10 @@ impl Engine {
             let (level, known) = (Some(nodes.level()), self.config.level_max);
             effects.outdated = Some(Outdated { level, known });
             return;
+        }
+        if nodes.level() > self.nodes.level() {
+            // The shards that are led here follow at the end of this turn.
+            self.leads_at = Time::ZERO;
         }
         self.nodes = nodes;
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());

@@ -60,3 +60,18 @@ fn a_build_that_does_not_know_a_kind_says_so() {
     let mut node = node(Level(2), Level(2));
     assert_eq!(delete(&mut node, 1).code, Some(Code::UnknownKind));
 }
+
+#[test]
+fn a_new_cluster_is_at_the_newest_level_right_after_its_first_elections() {
+    let mut trio = super::trio::Trio::started(|config| config);
+    let shards = |trio: &super::trio::Trio, has: fn(&crate::shard::Shard) -> bool| {
+        trio.engines.iter().flat_map(Engine::shards).all(has)
+    };
+    for _ in 0..400 {
+        if !shards(&trio, |shard| shard.raft().leader().is_some()) {
+            trio.pass(10);
+        }
+    }
+    trio.pass(100);
+    assert!(shards(&trio, |shard| shard.state().level() == Level::NEWEST));
+}

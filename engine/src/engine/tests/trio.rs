@@ -40,6 +40,17 @@ impl Trio {
 
     /// The same; each node's configuration may be another.
     pub fn with(ttl_ms: u32, config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
+        let mut trio = Trio::started(config_of);
+        trio.pass(4_000);
+        let leader = trio.leader();
+        let open = SessionOpen { session: SESSION, ttl_ms };
+        trio.send(leader, SessionOpen::KIND, |b| open.encode(b));
+        trio.deliver();
+        trio
+    }
+
+    /// Three linked nodes before their first election.
+    pub fn started(config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
         let now = Time(1_000_000_000);
         let (mut engines, mut effects) = (Vec::new(), Vec::new());
         for node in 1..=3 {
@@ -72,11 +83,6 @@ impl Trio {
                 &mut trio.effects[at],
             );
         }
-        trio.pass(4_000);
-        let leader = trio.leader();
-        let open = SessionOpen { session: SESSION, ttl_ms };
-        trio.send(leader, SessionOpen::KIND, |b| open.encode(b));
-        trio.deliver();
         trio
     }
 
