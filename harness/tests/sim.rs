@@ -12,7 +12,6 @@ fn two_hundred_seeds_run_clean() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// What each showed stands in docs/findings/seeds.md.
 #[test]
 fn seeds_that_failed_once_run_clean() {
     for seed in [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798] {

@@ -107,6 +107,11 @@ impl World {
         engine.on(now, Input::Started { boot: None, stamp: &self.outages.kept(at).stamp }, effects);
     }
 
+    /// Whether some node's wall clock jumps ahead in this run.
+    pub(super) fn has_wall_clock_jumps(&self) -> bool {
+        self.outages.are_long
+    }
+
     fn has_long_outages(&self) -> bool {
         self.outages.are_long && self.options.shape != Shape::Steady
     }

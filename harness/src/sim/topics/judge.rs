@@ -38,6 +38,8 @@ pub struct Judge {
     deadlines: BTreeMap<Id, u64>,
     /// Of each id that ever was: since when, and its body.
     pub(super) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
+    /// A wall clock jumps, so a cron schedule may miss a tick. No run is long enough for that otherwise.
+    may_miss_ticks: bool,
 }
 
 /// An entry that the shadow has applied.
@@ -47,13 +49,14 @@ struct Step<'a> {
     /// What mail tells partitions.
     orders: Vec<(Place, Order)>,
     strike: Option<Strike>,
+    may_miss_ticks: bool,
     applied: Applied,
     /// The number that it made.
     made: u64,
 }
 
 impl Judge {
-    pub fn new(config: MachineConfig) -> Judge {
+    pub fn new(config: MachineConfig, may_miss_ticks: bool) -> Judge {
         let (pages, cells, partitions, outcomes, wakes, deadlines, bodies) = Default::default();
         Judge {
             shadow: Machine::new(config),
@@ -64,6 +67,7 @@ impl Judge {
             wakes,
             deadlines,
             bodies,
+            may_miss_ticks,
         }
     }
 
@@ -191,7 +195,8 @@ impl Judge {
                 self.cells.insert(("a topic", "is deleted with several partitions".into()));
             }
         }
-        let mut step = Step { writes: Vec::new(), orders, strike, applied, made };
+        let may_miss_ticks = self.may_miss_ticks;
+        let mut step = Step { writes: Vec::new(), orders, strike, may_miss_ticks, applied, made };
         let request =
             Request::decode(entry.header.kind, entry.payload).ok().filter(super::is_of_band);
         let Some((request, call)) = request.and_then(|it| Some((it, it.call()?))) else {
@@ -333,7 +338,7 @@ impl Step<'_> {
                 it.follow(claims)?;
             }
         }
-        self.strike.map_or(Ok(()), |strike| it.strike(strike, claims))?;
+        self.strike.map_or(Ok(()), |strike| it.strike(strike, self.may_miss_ticks, claims))?;
         it.end_entry(claims)?;
         Ok(refusal.is_some() && refusal == self.refused())
     }

@@ -97,10 +97,10 @@ impl World {
     /// The band comes, and each shard gets its judge.
     pub(super) fn plan_band(&mut self) {
         let config = self.rebirth(super::nodes::CLUSTER).machine();
-        self.watch
-            .twins
-            .iter_mut()
-            .for_each(|twin| twin.judge = Some(Box::new(Judge::new(config))));
+        let may_miss_ticks = self.has_wall_clock_jumps();
+        for twin in &mut self.watch.twins {
+            twin.judge = Some(Box::new(Judge::new(config, may_miss_ticks)));
+        }
         for id in (BAND..).take(self.band.hands.len()) {
             self.plan(super::FIRST_LOOK, Event::Hand { id });
         }

@@ -210,7 +210,8 @@ impl Partition {
 
     /// The message of which this delivery is in flight.
     pub fn in_flight(&self, id: u64, delivery: u32) -> Result<usize, Code> {
-        let at = self.find(id).ok_or(Code::MessageUnknown)?;
+        let at = self.find(id).filter(|at| self.messages[*at].side != Side::Kept);
+        let at = at.ok_or(Code::MessageUnknown)?;
         let it = &self.messages[at];
         if it.is_in_flight() && it.delivery == delivery { Ok(at) } else { Err(Code::StaleDelivery) }
     }
@@ -344,7 +345,12 @@ impl Partition {
     }
 
     /// A leader says that a tick has come: each pushes once at most.
-    pub fn strike(&mut self, strike: Strike, claims: &mut Claims<'_>) -> Result<(), String> {
+    pub fn strike(
+        &mut self,
+        strike: Strike,
+        may_miss_ticks: bool,
+        claims: &mut Claims<'_>,
+    ) -> Result<(), String> {
         let is_next =
             |it: &&mut Schedule| (it.number, it.next_ms) == (strike.schedule, strike.tick_ms);
         let Some(it) = self.schedule.as_mut().filter(is_next) else { return Ok(()) };
@@ -354,9 +360,11 @@ impl Partition {
             strike.next_ms > it.next_ms && strike.next_ms % period_ms == later_ms,
             "{strike:?} names no next tick"
         );
-        // No run is so long that a tick of cron is missed.
         let skips = it.next_ms > 0 && strike.next_ms > it.next_ms + period_ms;
-        hold!(!skips || it.when.starts_with(b"@"), "{strike:?} leaves a tick out");
+        hold!(
+            !skips || may_miss_ticks || it.when.starts_with(b"@"),
+            "{strike:?} leaves a tick out"
+        );
         it.next_ms = strike.next_ms;
         let draft = Draft { priority: it.priority, ..Draft::of(&[]) };
         let draft = Draft { payload: &it.payload.clone(), ..draft };
