@@ -25,8 +25,8 @@ use alloc::vec;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
-    Alive, CacheGet, CachePut, Done, Error, Expect, Heartbeat, LeaderMove, LockAcquire, LockMode,
-    SessionClose, SessionOpen, Status, StatusReply, Value,
+    Alive, CacheGet, CachePut, DetailedError, Done, Error, Expect, Heartbeat, LeaderMove,
+    LockAcquire, LockMode, SessionClose, SessionOpen, Status, StatusReply, Value,
 };
 use wire::peer::{Leads, Leave, Pulse, Snapshot};
 use wire::{Call, Code, Kind};
@@ -187,8 +187,13 @@ fn read_answers(mut bytes: &[u8]) -> Vec<Answer> {
     let mut answers = Vec::new();
     while !bytes.is_empty() {
         let frame = wire::split(bytes, FRAME_BYTES_MAX).unwrap().unwrap();
-        let code = Error::decode(frame.body).ok().filter(|_| frame.header.kind == Error::KIND);
-        let code = code.and_then(|error| Code::from_number(error.code));
+        let code = match frame.header.kind {
+            Error::KIND => Code::from_number(Error::decode(frame.body).unwrap().code),
+            DetailedError::KIND => {
+                Code::from_number(DetailedError::decode(frame.body).unwrap().code)
+            }
+            _ => None,
+        };
         answers.push(Answer { kind: frame.header.kind, code, body: frame.body.to_vec() });
         bytes = &bytes[frame.used..];
     }
