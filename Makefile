@@ -162,7 +162,7 @@ pure-proof: ## Plant a clock in each pure module and see `make pure` fail
 	.ci/pure-proof
 
 .PHONY: adding
-adding: ## Add a kind of request to a copy of the tree, as docs/adding-a-request.md does, and see what follows
+adding: ## Add a kind of request to a copy of the tree, as docs/internals/adding-a-request.md does, and see what follows
 	.ci/adding-a-request
 
 .PHONY: tidy
@@ -174,10 +174,10 @@ console-test: ## Drive the console of three real nodes in headless Chromium (nee
 	$(CARGO) test --workspace --all-features --test main -- --ignored --nocapture --test-threads 1 console::
 
 .PHONY: console-pictures
-console-pictures: ## Take the pictures of docs/console.md anew (needs chromium-driver and pngquant)
+console-pictures: ## Take the pictures of docs/operate/console.md anew (needs chromium-driver and pngquant)
 	mkdir -p "$(TARGET)/console"
 	TERCET_PICTURES="$(abspath $(TARGET))/console" $(MAKE) console-test
-	for picture in $$(grep -oE 'console/[a-z-]+\.png' docs/console.md); do \
+	for picture in $$(grep -oE 'console/[a-z-]+\.png' docs/operate/console.md); do \
 		pngquant --force --strip --nofs --output "docs/$$picture" 64 "$(TARGET)/$$picture"; done
 
 .PHONY: chaos

@@ -1,4 +1,4 @@
-# One cluster, each node with a volume of its own. docs/deploy.md says more. In this directory:
+# One cluster, each node with a volume of its own. docs/operate/deploy.md says more. In this directory:
 #
 #   docker compose up -d                          # three nodes
 #   docker compose --profile monitoring up -d     # and Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000

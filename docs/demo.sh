@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A walk through what Tercet does, on three real nodes: demo.sh PROGRAMS. `make demo` runs it; docs/demo.md has a recording.
+# A walk through what Tercet does, on three real nodes: demo.sh PROGRAMS. `make demo` runs it; docs/start.md has a recording.
 #
 # Every command that is shown is run as it stands there, and the walk fails where it does not do what is said of it.
 # QUICK=1 neither pauses nor opens a browser. Node N listens on ${PORTS}N, and for HTTP on ${HTTP_PORTS}N.
@@ -152,4 +152,4 @@ run 'echo "acknowledged: $(wc -l < counted), counted: $(tercet cache get visits)
 said '^acknowledged: ([0-9]+), counted: \1$'
 
 chapter 'That was all'
-say 'The nodes stop, and their data goes. docs/getting-started.md goes on from here.'
+say 'The nodes stop, and their data goes. docs/start.md goes on from here.'

@@ -166,13 +166,13 @@ pub use self::{
     transaction::Transaction,
 };
 
-/// What README.md, docs/clients.md, docs/locks.md, docs/recipes.md, docs/queues.md, docs/cache.md and docs/monitoring.md show compiles.
+/// What README.md, docs/guide/rust-client.md, docs/guide/locks.md, docs/guide/recipes.md, docs/guide/queues.md, docs/guide/near-cache.md and docs/operate/monitoring.md show compiles.
 #[cfg(all(doctest, feature = "edge"))]
 #[doc = include_str!("../../README.md")]
-#[doc = include_str!("../../docs/clients.md")]
-#[doc = include_str!("../../docs/locks.md")]
-#[doc = include_str!("../../docs/recipes.md")]
-#[doc = include_str!("../../docs/cache.md")]
-#[doc = include_str!("../../docs/queues.md")]
-#[doc = include_str!("../../docs/monitoring.md")]
+#[doc = include_str!("../../docs/guide/rust-client.md")]
+#[doc = include_str!("../../docs/guide/locks.md")]
+#[doc = include_str!("../../docs/guide/recipes.md")]
+#[doc = include_str!("../../docs/guide/near-cache.md")]
+#[doc = include_str!("../../docs/guide/queues.md")]
+#[doc = include_str!("../../docs/operate/monitoring.md")]
 mod pages {}

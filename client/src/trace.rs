@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// Runs `calls`. Each call that it makes on this thread, by any client, carries `trace_id` in all its tries. A node that
-/// exports spans puts them into that trace (docs/monitoring.md).
+/// exports spans puts them into that trace (docs/operate/monitoring.md).
 ///
 /// The id is a W3C trace id; all zero is none. It is taken when a call is sent off. Some operations do that only when they are
 /// waited for, and some make further calls then. So wrap the wait too, or each poll of a future.

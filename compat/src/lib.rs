@@ -1,7 +1,7 @@
 //! The public API of `wire` and `client` in each release, as code that uses every item.
 //!
 //! An error in this crate means that a program written against that release no longer compiles. Restore the item, or
-//! keep its old name as an alias. The included files are never edited: see `docs/compatibility.md`.
+//! keep its old name as an alias. The included files are never edited: see `docs/operate/upgrade.md`.
 #![allow(warnings, clippy::all)]
 
 include!("../releases/78570f8/api.rs");

@@ -1,4 +1,4 @@
-# Three nodes, for Kubernetes 1.31 or newer. docs/deploy.md says what each machine needs before:
+# Three nodes, for Kubernetes 1.31 or newer. docs/operate/deploy.md says what each machine needs before:
 #
 #   kubectl apply -f deploy/kubernetes/tercet.yaml
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A Tercet client made from docs/protocol.md alone, with Python's standard library alone.
+"""A Tercet client made from docs/reference/protocol.md alone, with Python's standard library alone.
 
     raw_client.py HOST:PORT put KEY VALUE      writes a cache line, prints its version
     raw_client.py HOST:PORT get KEY            prints a cache line

@@ -1,4 +1,4 @@
-//! Topics do what docs/queues.md says, through the library, on real nodes.
+//! Topics do what docs/guide/queues.md says, through the library, on real nodes.
 
 #[allow(dead_code)] // A test has no use for an example's `main`.
 #[path = "../../client/examples/orders.rs"]

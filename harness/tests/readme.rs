@@ -1,4 +1,4 @@
-//! What README and docs/getting-started.md show is what happens.
+//! What README and docs/start.md show is what happens.
 
 use crate::common::program;
 use std::io::{BufRead, BufReader};
@@ -72,7 +72,7 @@ fn what_readme_says_to_try_works_as_it_stands_there() {
 
 #[test]
 fn what_the_page_on_http_shows_works_as_it_stands_there() {
-    let out = beside_nodes("page-http", &console("docs/http.md", "Try it"));
+    let out = beside_nodes("page-http", &console("docs/guide/http.md", "Try it"));
     assert!(out.contains("21.50event: cluster"), "{out}");
 }
 
@@ -103,7 +103,7 @@ fn what_getting_started_shows_works_as_it_stands_there() {
     const HEADINGS: [&str; 6] =
         ["Build", "Start three nodes", "Use it", "Kill a node", "Take a backup", "Stop"];
     let _alone = alone();
-    let lines = HEADINGS.map(|heading| console("docs/getting-started.md", heading)).concat();
+    let lines = HEADINGS.map(|heading| console("docs/start.md", heading)).concat();
     // An interactive shell counts its jobs. Whatever happens, no node outlives this one.
     let script = format!(
         "set -m; trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT; trap 'exit 9' TERM\n{}",

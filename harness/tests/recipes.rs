@@ -1,4 +1,4 @@
-//! The examples of docs/recipes.md do what that page says, on real nodes, also when somebody dies.
+//! The examples of docs/guide/recipes.md do what that page says, on real nodes, also when somebody dies.
 #![allow(dead_code)] // A test has no use for an example's `main`.
 
 #[path = "../../client/examples/barrier.rs"]

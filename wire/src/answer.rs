@@ -169,7 +169,7 @@ messages! { ANSWERS:
         payload: bytes = b"hello",
     }
 
-    /// Rows of queues. The request says which; `docs/protocol-queues.md` draws them.
+    /// Rows of queues. The request says which; `docs/reference/protocol-queues.md` draws them.
     0xb4 QueueRows<'a> {
         /// Of what comes in pages: where the next one begins.
         cursor: u64 = 0,

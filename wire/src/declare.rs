@@ -1,7 +1,7 @@
 //! How a message is declared: once, field by field, and all that anybody needs of it follows.
 //!
 //! `messages!` declares what is read and written; `requests!` declares what a client may ask for, by family.
-//! A declaration reads as `docs/protocol.md` does:
+//! A declaration reads as `docs/reference/protocol.md` does:
 //!
 //! ```text
 //! /// The message was not handled: make it ready again, after a delay. Answered with [`Done`].

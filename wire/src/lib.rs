@@ -3,7 +3,7 @@
 //! A frame is a fixed [`Header`] of 56 bytes and a body. The body is an rkyv archive whose layout
 //! is simple enough to be written by hand in any language: the byte strings of a message one
 //! after the other, then its fixed part, little-endian and unaligned, in the order of its fields.
-//! `docs/protocol.md` draws every byte; `tests/vectors.rs` holds golden vectors for each message.
+//! `docs/reference/protocol.md` draws every byte; `tests/vectors.rs` holds golden vectors for each message.
 //!
 //! # How it works
 //!

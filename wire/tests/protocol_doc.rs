@@ -1,10 +1,10 @@
-//! `docs/protocol.md` says what the code does: the messages' tables are written from the declarations (`make fix`), the
+//! `docs/reference/protocol.md` says what the code does: the messages' tables are written from the declarations (`make fix`), the
 //! others are read and held to the crate.
 
 use crate::common::{hex, render};
 use wire::{Code, limits, messages};
 
-const DOC: &str = include_str!("../../docs/protocol.md");
+const DOC: &str = include_str!("../../docs/reference/protocol.md");
 const VECTORS: &str = include_str!("vectors.txt");
 
 /// What stands under a heading, down to the next one of any level.
@@ -41,12 +41,12 @@ fn hold(path: &str, must: impl FnOnce(&str) -> String) {
 
 #[test]
 fn every_message_stands_in_the_document_as_it_is_declared() {
-    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md"), render::protocol);
+    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol.md"), render::protocol);
 }
 
 #[test]
 fn every_row_of_queues_stands_in_its_document_as_it_is_declared() {
-    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol-queues.md"), |is| {
+    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol-queues.md"), |is| {
         let mut must = is.split("\n### ").next().unwrap().to_string();
         for layout in wire::queues::LAYOUTS {
             must += &format!("\n### {}\n\n| field | type | |\n|---|---|---|\n", layout.name);

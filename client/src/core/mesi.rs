@@ -1,6 +1,6 @@
 //! What a line is to an agent that writes it, as one table: state and event give the next state, and what is sent.
 //!
-//! `docs/cache.md` shows the same table, and a test holds that. Invalid and Shared are one row here, [`State::Unowned`]: a write
+//! `docs/guide/near-cache.md` shows the same table, and a test holds that. Invalid and Shared are one row here, [`State::Unowned`]: a write
 //! does the same in both, and the shard takes the writer's copy away like anybody's. What tells them apart is in `copies.rs`.
 
 use wire::message::Back;
@@ -140,6 +140,6 @@ mod tests {
             )
         };
         let table: String = TRANSITIONS.iter().map(row).collect();
-        assert!(include_str!("../../../docs/cache.md").contains(&format!("{table}\n")), "{table}");
+        assert!(include_str!("../../../docs/guide/near-cache.md").contains(&format!("{table}\n")), "{table}");
     }
 }

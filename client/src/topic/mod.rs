@@ -1,4 +1,4 @@
-//! Topics: queues with a policy and partitions. docs/queues.md says what they promise, and shows how they are used.
+//! Topics: queues with a policy and partitions. docs/guide/queues.md says what they promise, and shows how they are used.
 //!
 //! # How it works
 //! The client picks a message's partition, and receives from all. Below feature level 14 it also carries the policy from partition 0

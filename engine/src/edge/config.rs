@@ -89,7 +89,7 @@ EXAMPLES:
       tercetd restore tercet.backup --data-dir ./data --advertise a.example:7400
       tercetd --data-dir ./data --advertise a.example:7400
 
-  What this node has, after the others were lost for good (docs/recover.md):
+  What this node has, after the others were lost for good (docs/operate/backup.md):
       tercetd recover tercet.backup --data-dir ./data
 
 SIGNALS:
@@ -155,7 +155,7 @@ pub enum Command {
     Restore(RestoreArguments),
     /// Make a backup of what this node has, when the cluster has lost its majority for good
     ///
-    /// The last resort: see docs/recover.md. Where nodes can still be started, start them instead. Reads the data
+    /// The last resort: see docs/operate/backup.md. Where nodes can still be started, start them instead. Reads the data
     /// directory of a node that does not run, and changes nothing in it. Shows for each group what is there, and
     /// writes FILE only with --accept-loss. `tercetd restore FILE` makes a new cluster of it. Refused as long as the
     /// other nodes that the directory knows answer and are a majority.

@@ -41,7 +41,7 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 const TRY_EVERY: Duration = Duration::from_millis(20);
 /// How long the clients that vanish would wait, in milliseconds.
 const WAIT_MS: u32 = 60_000;
-/// Sessions end at most half a time to live late, and a second (docs/protocol.md); another for the heir's own way.
+/// Sessions end at most half a time to live late, and a second (docs/reference/protocol.md); another for the heir's own way.
 const ENDED_MAX: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 2_000);
 /// No session ends before its time to live is over, but the shard's clock may be faster by a twentieth.
 const ENDED_MIN: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 19 / 20);

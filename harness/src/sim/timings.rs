@@ -15,7 +15,7 @@ pub(super) fn observed(seed: u64) -> Observed {
     }
 }
 
-/// Holds a timing to what docs/monitoring.md says of it.
+/// Holds a timing to what docs/operate/monitoring.md says of it.
 pub(super) fn judge(timing: Timing) {
     let mut at: Time = timing.began();
     for (_, begin, end) in timing.parts() {

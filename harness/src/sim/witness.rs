@@ -4,7 +4,7 @@
 //!   entry is committed between a call and its answer.
 //! - A read shows its line as it was at some moment between the question and the answer.
 //! - Equal index, equal sums: sessions, locks, waiters, messages in each place, lines.
-//! - What ends by itself is gone by the world's time, too: at most as late as docs/protocol.md says.
+//! - What ends by itself is gone by the world's time, too: at most as late as docs/reference/protocol.md says.
 
 use super::calls::{Did, Record, Saw};
 use super::stranger::is_strange;

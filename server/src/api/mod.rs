@@ -1,4 +1,4 @@
-//! The HTTP API: locks, queues, the cache and the cluster, at any node. docs/http.md says what it promises.
+//! The HTTP API: locks, queues, the cache and the cluster, at any node. docs/guide/http.md says what it promises.
 //!
 //! # How it works
 //! A [`Route`] is a method, a path and a function. The function's types say what it takes and what it gives. Requests are read by those

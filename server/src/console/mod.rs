@@ -1,4 +1,4 @@
-//! The console: what the cluster knows, for people with a browser. docs/console.md shows its pages.
+//! The console: what the cluster knows, for people with a browser. docs/operate/console.md shows its pages.
 //!
 //! | path | answer |
 //! |---|---|

@@ -4,7 +4,7 @@ use super::pages::{cells, files, lines, pages, read};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The page that has a row for each.
-pub const PAGE: &str = "docs/operations.md";
+pub const PAGE: &str = "docs/reference/settings.md";
 
 /// The numbers in a text: an E and three digits.
 fn numbers(text: &str) -> BTreeSet<String> {

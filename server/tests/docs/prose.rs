@@ -7,7 +7,7 @@ const WORDS_MAX: usize = 40;
 /// Words of a page's median sentence, at most. Cells of tables do not count here: they are short by nature.
 const WORDS_MEDIAN_MAX: usize = 20;
 /// Pages that are not held to it: the protocol is a reference, byte by byte.
-const EXCEPT: &[&str] = &["docs/protocol.md"];
+const EXCEPT: &[&str] = &["docs/reference/protocol.md"];
 
 /// What stands for a `piece of code`: one word.
 const CODE: &str = "Code";

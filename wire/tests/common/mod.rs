@@ -1,5 +1,5 @@
 //! Every message with example values, and the body layout once more, written from
-//! `docs/protocol.md` alone: the oracle that the crate's own encoding is held to.
+//! `docs/reference/protocol.md` alone: the oracle that the crate's own encoding is held to.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 pub mod render;
@@ -33,7 +33,7 @@ impl Value {
         }
     }
 
-    /// The type's name in `docs/protocol.md`, and its bytes in the fixed part.
+    /// The type's name in `docs/reference/protocol.md`, and its bytes in the fixed part.
     pub fn shape(&self) -> (&'static str, usize) {
         match self {
             Value::U8(_) => ("u8", 1),
@@ -154,7 +154,7 @@ fn more() -> Vec<Example> {
     ]
 }
 
-/// A body as `docs/protocol.md` says to write it.
+/// A body as `docs/reference/protocol.md` says to write it.
 pub fn lay_out(fields: &Fields) -> Vec<u8> {
     let mut body = Vec::new();
     let mut begins = Vec::new();

@@ -1,4 +1,4 @@
-//! What is written from the declarations: the messages' part of `docs/protocol.md`, and the table of the Python client.
+//! What is written from the declarations: the messages' part of `docs/reference/protocol.md`, and the table of the Python client.
 
 use std::fmt::Write;
 use wire::Request;

@@ -1,4 +1,4 @@
-//! Queues: priority first, groups in their turn, then first in first out; delivered at least once. `docs/queues.md` has the rules.
+//! Queues: priority first, groups in their turn, then first in first out; delivered at least once. `docs/guide/queues.md` has the rules.
 //!
 //! # How it works
 //!

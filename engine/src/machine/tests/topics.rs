@@ -1,4 +1,4 @@
-//! Topics: what `docs/queues.md` claims of one partition.
+//! Topics: what `docs/guide/queues.md` claims of one partition.
 
 mod lifecycle;
 mod random;

@@ -1,4 +1,4 @@
-//! Topics: a band of producers, consumers and an operator works on them, and a [`Judge`] for each shard holds docs/queues.md.
+//! Topics: a band of producers, consumers and an operator works on them, and a [`Judge`] for each shard holds docs/guide/queues.md.
 //!
 //! The band has sessions, names and chance of its own. Once the faults are over it drains what is left, and falls silent.
 //! The same seeds run two scenarios on state machines alone: `lifecycle.rs` and `crowd.rs`.

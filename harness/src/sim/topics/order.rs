@@ -1,4 +1,4 @@
-//! Which message may be delivered, and to whom: "Order" and "Consuming" of docs/queues.md.
+//! Which message may be delivered, and to whom: "Order" and "Consuming" of docs/guide/queues.md.
 
 use super::claims::Claims;
 use super::partition::{Message, Partition, State, millis};
