@@ -1,4 +1,4 @@
-//! What can be said on the command line.
+//! Command-line definitions. The doc comments on commands and arguments are the `--help` text.
 
 mod cache;
 mod environment;
@@ -19,26 +19,26 @@ use std::time::Duration;
 
 const EXIT: &str = "\
 Exit status:
-  0    done
-  1    refused or failed; nothing was done
-  2    the command line is wrong
-  3    not there, empty, held by somebody else, or of another version
-  4    the cluster can't be reached or has no leader; nothing was done
-  5    it is not known whether it was done: look before you do it again
-  6    `cluster`: it is under way, but not finished in the time given: run it again to go on
-  7    what came of it could not be printed (a closed pipe, a full disk): what was to be changed is changed; a lock
-       or a message that was taken went back
-  8    `status`, `cluster status`: all groups serve, but replicas are missing or are not heard
-  9    `cache check`: something stale was read
-  124  `lock run`: the lock was lost or about to be, and the command was stopped
-  126  `lock run`: the command can't be run (127: not found)
-`lock run` otherwise ends with the status of its command, 128 + N if signal N ended it.
+  0    success
+  1    the request was refused or failed
+  2    invalid command line
+  3    not found, queue empty, lock held by another client, or version mismatch
+  4    the cluster is unreachable or has no leader; the request did not take effect
+  5    outcome unknown: the request may have taken effect, so check before you retry
+  6    `cluster`: the operation is still in progress at the timeout; repeat the command to continue
+  7    the result could not be printed (closed pipe, full disk); changes took effect, but an
+       acquired lock was released and a popped message was returned to its queue
+  8    `status`, `cluster status`: all shards are available, but replicas are missing or unreachable
+  9    `cache check`: a stale read was detected
+  124  `lock run`: the lock was lost or about to expire, so the command was stopped or not started
+  126  `lock run`, `queue work`: the command could not be executed (127: it was not found)
+Otherwise `lock run` exits with the status of its command, or 128 + N if signal N terminated it.
 
-Durations: 250ms, 1.5s, 5m, 1h30m, 7d; without a unit, seconds.
+Durations: 250ms, 1.5s, 5m, 1h30m, 7d. A number without a unit means seconds.
 Sizes: 4096, 64KiB, 512Mi, 1.5GiB, or 1GB for 10^9 bytes.
 An empty environment variable counts as unset.";
 
-/// Locks, queues and a cache, from the shell.
+/// Command-line client for Tercet's distributed locks, durable queues and cache.
 #[derive(Parser, Debug)]
 #[command(name = "tercet", version, after_long_help = EXIT, propagate_version = true)]
 #[command(arg_required_else_help = true, max_term_width = 100)]
@@ -47,33 +47,33 @@ pub struct Args {
     pub common: Common,
     #[command(subcommand)]
     pub command: Command,
-    /// Notices about arguments that are not used as given.
+    /// Warnings about arguments that were adjusted to fit a limit.
     #[arg(skip)]
     pub warnings: Vec<String>,
 }
 
-/// What every command takes.
+/// Options accepted by every command.
 #[derive(Group, Debug)]
 pub struct Common {
-    /// Some of the cluster's nodes, separated by commas or white space; the default port is 7400
+    /// Addresses of one or more nodes, separated by commas or whitespace; the default port is 7400
     #[arg(long, short, global = true, env = "TERCET_SERVERS", value_parser = servers)]
     #[arg(default_value = "127.0.0.1:7400", value_name = "HOST:PORT")]
     pub servers: Vec<String>,
-    /// Give results and errors as JSON
+    /// Print results and errors as JSON
     #[arg(long, global = true)]
     pub json: bool,
-    /// How long a call may take, apart from the time that it is told to wait
+    /// Timeout for each lock, queue or cache request, in addition to any --wait time
     #[arg(long, global = true, env = "TERCET_DEADLINE", default_value = "5s", value_parser = duration)]
     pub deadline: Duration,
 }
 
 impl Common {
-    /// The set-up of a client whose session lives for `ttl`.
+    /// Client configuration with the given session TTL.
     pub fn config(&self, ttl: Duration) -> Config {
         Config::new(self.servers.clone()).deadline(self.deadline).session_ttl(ttl).name("tercet")
     }
 
-    /// A client with an ordinary session.
+    /// Connects with a session TTL of 10 seconds.
     pub fn connect(&self) -> Result<Client, client::Error> {
         self.config(Duration::from_secs(10)).connect()
     }
@@ -81,251 +81,270 @@ impl Common {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Show the nodes, which of them answer, and who leads which shards
     Status(Status),
     Top(Top),
-    /// Acquire and release locks, or run a command under one
+    /// Acquire, release and inspect locks, or run a command under a lock
     #[command(subcommand)]
     Lock(Lock),
-    /// Push, pop and work on messages; make, see and steer topics
+    /// Push and consume messages; create, inspect and manage topics
     #[command(subcommand)]
     Queue(Box<queue::Queue>),
-    /// Read and write the cache
+    /// Read, write and inspect the cache
     #[command(subcommand)]
     Cache(Cache),
-    /// Add, remove and replace nodes, move leaders, take backups, and show who keeps what
+    /// Add, remove and replace nodes, transfer leadership, take backups, and show replica placement
     ///
-    /// Replicas move by themselves, one at a time, while the cluster serves. These commands say what is
-    /// wanted and watch until it is so; one that was interrupted is simply run again.
+    /// The cluster moves replicas automatically and stays available meanwhile. The membership
+    /// commands request a change and wait for it to complete. If one is interrupted, run it again.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Print what completes this tool's commands in a shell
+    /// Print a shell completion script
     #[command(after_help = "Example:\n  source <(tercet completions bash)")]
     Completions {
-        /// The shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// Write a manual page for each command
+    /// Write a man page for each command
     #[command(after_help = "Example:\n  tercet man ~/.local/share/man/man1 && man tercet-lock-run")]
     Man {
-        /// Where to; made if it is not there
+        /// Output directory; created if it does not exist
         dir: PathBuf,
     },
 }
 
-/// Show the nodes, which of them answer, and who leads which shards
+/// Show the nodes, their reachability, and the shards that each one leads
 ///
-/// A group counts as led only if its leader says that it serves: it has committed in its term, and a majority
-/// followed it just now. The exit status is 4 if a group is not led, the cluster's own among them; 8 if all are
-/// led, and some lack replicas; else 0. `between nodes` is how long a word from the other nodes takes to a node and
-/// back, by the farthest of them; `from here` is the tool's own way.
+/// A shard counts as available only if its leader has committed an entry in its current term and
+/// has recently heard from a majority.
+///
+/// `phi` is the failure detector's suspicion level. `between nodes` is the highest round-trip time
+/// from any peer to the node. `from here` is the round-trip time from this tool.
+///
+/// The exit status is 4 if any shard, including the meta shard, has no leader; 8 if all have
+/// leaders but replicas are missing or unreachable; otherwise 0.
 #[derive(Group, Debug)]
 #[command(after_help = "Examples:\n  tercet status\n  tercet status --json | jq '.nodes[].up'\n  \
     tercet status --watch\n  \
     tercet status --http http://127.0.0.1:7500")]
 pub struct Status {
-    /// List every shard on a line of its own
+    /// Also list each shard with its leader, state and replicas
     #[arg(long)]
     pub shards: bool,
-    /// Go on and tell what changes, a line for each change, until interrupted: nodes that come and go, and who leads
-    /// and keeps each shard
+    /// Print changes of membership, shard leaders and replica placement until interrupted
     ///
-    /// One node tells, as it knows it; if it falls silent another one is asked. With --json each line is a document.
-    /// The exit status is 4 if no node answers at first; later it waits until one does.
+    /// The changes come from one node's view of the cluster. If that node stops responding, the
+    /// tool switches to another. With --json, each line is a JSON object.
+    ///
+    /// The exit status is 4 if no node responds at startup. During later outages the tool waits.
     #[arg(long, conflicts_with_all = ["http", "shards"])]
     pub watch: bool,
-    /// Show what this node says of itself at /status instead: its HTTP address
+    /// Print the /status document of the node at this HTTP address instead
     #[arg(long, value_name = "URL")]
     pub http: Option<String>,
 }
 
 #[derive(Subcommand, Debug)]
 pub enum Lock {
-    /// Acquire a lock that outlives this process, for a given time
+    /// Acquire a lock for a fixed time and exit without releasing it
     ///
-    /// The lock is held by a session of its own until it is released with `tercet lock release` or
-    /// until the time to live has passed, whatever happens to this process. Prints the session and
-    /// the fence that the release needs.
+    /// The lock stays held by a dedicated session until `tercet lock release` releases it or --ttl
+    /// expires. The command prints the session ID and the fencing token, which the release
+    /// requires.
+    ///
+    /// The exit status is 3 if the lock is not granted within --wait.
     #[command(after_help = "Examples:\n  tercet lock acquire deploy --ttl 5m --wait 30s\n  \
         tercet lock acquire deploy --json | jq -r .session\n\n\
-        To hold a lock for as long as a command runs, use `tercet lock run`: it keeps the lock alive.")]
+        To hold a lock for as long as a command runs, use `tercet lock run`, which renews it.")]
     Acquire {
-        /// The lock's name
+        /// Lock name
         name: OsString,
-        /// How long to hold it, 1s to 10m
+        /// Time until the lock expires, from 1s to 10m
         #[arg(long, default_value = "60s", value_parser = duration)]
         ttl: Duration,
-        /// How long to wait for it, at most 10m; without it, try once
+        /// Maximum time to wait for the lock, up to 10m; 0 tries once
         #[arg(long, default_value = "0", value_parser = duration)]
         wait: Duration,
-        /// Hold it beside others that hold it shared
+        /// Acquire the lock in shared mode instead of exclusive mode
         #[arg(long)]
         shared: bool,
     },
-    /// Release a lock that `tercet lock acquire` acquired
+    /// Release a lock acquired with `tercet lock acquire`
     #[command(after_help = "Example:\n  tercet lock release deploy \
         --session 5f0c7b6c8d9e4a1f8b2d3c4e5f607182 --fence 42")]
     Release {
-        /// The lock's name
+        /// Lock name
         name: OsString,
-        /// The session that holds it, as `acquire` printed it
+        /// Session ID printed by `acquire`
         #[arg(long, value_parser = session)]
         session: Session,
-        /// The fence of the grant, as `acquire` printed it
+        /// Fencing token printed by `acquire`
         #[arg(long)]
         fence: u64,
     },
     /// Run a command while holding a lock
     ///
-    /// The command sees TERCET_LOCK_NAME and TERCET_LOCK_FENCE; give the fence to what the lock
-    /// protects. A signal that a process sends to this one is passed on: one that ends processes to the command and
-    /// all that it began, any other to the command. Ctrl-C reaches it by the terminal.
+    /// The command receives the environment variables TERCET_LOCK_NAME and TERCET_LOCK_FENCE. Pass
+    /// the fencing token to the resource that the lock protects.
     ///
-    /// Nothing of the command runs when the lock can be granted to others. If no node confirms the lock, or this process
-    /// is stopped or killed, the command and all that it began gets SIGTERM the grace time before the time to
-    /// live is over, and SIGKILL when it is; the exit status is 124. It is ended at once, with its grace time, when somebody
-    /// takes the lock away: others may have it by then. Processes that outlive the command, such as
-    /// that of >(...), may finish under the lock within --linger. Then they are ended in the same way, with a warning. (What
-    /// another service runs for it, such as a container or a cron job, is out of sight.)
+    /// SIGHUP, SIGINT, SIGQUIT and SIGTERM are forwarded to the command and all its descendants;
+    /// SIGUSR1 and SIGUSR2 to the command only. Ctrl-C reaches the command directly from the
+    /// terminal.
     ///
-    /// With --json a document on the standard error says how it went: lock, fence, exit, the command's status or
-    /// signal, lost, why, and leftovers_ended.
+    /// By default, the command is stopped before the lock can expire. If the lock cannot be
+    /// renewed, or this process is stopped or killed, the command and its descendants receive
+    /// SIGTERM, then SIGKILL after --grace, both before the TTL runs out. If the lock is revoked,
+    /// they receive SIGTERM immediately and SIGKILL after --grace; another client may already hold
+    /// the lock by then. The exit status of a stopped command is 124.
+    ///
+    /// Processes that outlive the command, such as a `>(...)` process substitution, may run under
+    /// the lock for --linger. They are then terminated in the same way, with a warning. Work that
+    /// another service runs for the command, such as a container or a cron job, is not tracked.
+    ///
+    /// With --json, a report is printed to standard error with the fields lock, fence, exit,
+    /// status, signal, lost, why and leftovers_ended.
     #[command(after_help = "Examples:\n  tercet lock run nightly -- ./backup.sh\n  \
         tercet lock run reports --shared --wait 1m -- sh -c 'echo fence $TERCET_LOCK_FENCE'\n  \
         tercet lock run converters --permits 4 -- ./convert.sh\n  \
-        tercet lock run cleanup --at-least 1h --wait 0 -E 75 -- ./cleanup.sh   # once an hour")]
+        tercet lock run cleanup --at-least 1h --wait 0 -E 75 -- ./cleanup.sh   # at most once an hour")]
     Run {
-        /// The lock's name
+        /// Lock name
         name: OsString,
-        /// How long to wait for the lock, at most 10m
+        /// Maximum time to wait for the lock, up to 10m; 0 tries once
         #[arg(long, default_value = "10m", value_parser = duration)]
         wait: Duration,
-        /// Hold it beside others that hold it shared
+        /// Acquire the lock in shared mode instead of exclusive mode
         #[arg(long)]
         shared: bool,
-        /// How long the lock outlives this process if it dies, 1s to 10m
+        /// Session TTL: the time until the lock expires if this process dies, from 1s to 10m
         #[arg(long, default_value = "10s", value_parser = duration)]
         ttl: Duration,
-        /// How long the command may take to end before it is killed, at most a third of the time to live
+        /// Time between SIGTERM and SIGKILL, capped at one third of --ttl
         #[arg(long, default_value = "5s", value_parser = duration)]
         grace: Duration,
-        /// How long processes that outlive the command may take to finish; the lock stays held meanwhile
+        /// Time allowed for processes that outlive the command; the lock stays held meanwhile
         #[arg(long, default_value = "10s", value_parser = duration)]
         linger: Duration,
-        /// A note on this holder, which `tercet lock show` shows to everybody; by default the command's file name
+        /// Note about this holder, visible to all clients in `tercet lock show`; defaults to the
+        /// command's file name
         #[arg(long, value_name = "TEXT")]
         note: Option<String>,
-        /// Let so many run at a time: the name is that of a semaphore with as many permits
+        /// Treat the lock as a semaphore with N permits, so that up to N commands run concurrently
         #[arg(long, value_name = "N", conflicts_with_all = ["shared", "at_least"])]
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         permits: Option<u32>,
-        /// Keep others out for so long at least, at most 30d, even if the command ends earlier: it runs once in a period
+        /// Minimum hold time, up to 30d: the lock stays unavailable for this long even if the
+        /// command exits earlier
         #[arg(long, default_value = "0", value_parser = duration, conflicts_with = "shared")]
         at_least: Duration,
-        /// What becomes of the command when the lock is lost
+        /// Action to take when the lock is lost
         #[arg(long, value_enum, default_value_t = OnLost::Term)]
         on_lost: OnLost,
-        /// The exit status if others have the lock for as long as it was waited for
+        /// Exit status to use if other clients hold the lock throughout --wait
         #[arg(long, short = 'E', value_name = "STATUS")]
         conflict_exit_code: Option<u8>,
-        /// The command and its arguments
+        /// Command to run, with its arguments
         #[arg(last = true, required = true, value_name = "CMD")]
         command: Vec<OsString>,
     },
-    /// List the locks that are held: since when, by whom, and how many wait
+    /// List held locks with their holders, hold times and waiter counts
     ///
-    /// A lock that is held as long as the list takes stands in it once. What comes or goes meanwhile may be missing. With --json
-    /// each line is a document. Whoever holds a lock is shown as a number that stands for its session, and with what it said
-    /// of itself.
+    /// A lock that is held throughout the listing appears exactly once. Locks acquired or released
+    /// meanwhile may be omitted. A holder is shown as an ID derived from its session, with its
+    /// note. With --json, each line is a JSON object.
     #[command(
         after_help = "Examples:\n  tercet lock ls --prefix jobs/\n  tercet lock ls --waiters\n  \
         tercet lock ls --json | jq -r 'select(.waiters > 10) | .lock'"
     )]
     Ls {
-        /// Only locks whose names begin so
+        /// List only locks whose names start with this prefix
         #[arg(long)]
         prefix: Option<OsString>,
-        /// Only locks of this namespace: what stands before a name's first /
+        /// List only locks in this namespace (the part of a name before the first /)
         #[arg(long, conflicts_with = "prefix")]
         namespace: Option<OsString>,
-        /// Only locks that somebody waits for
+        /// List only locks that have waiters
         #[arg(long)]
         waiters: bool,
     },
-    /// Show who holds a lock and who waits for it
+    /// Show a lock's holders and waiters
     ///
-    /// It shows the first 64 of those who hold it and of those who wait, and says how many there are. A semaphore shows its
-    /// permits. The exit status is 3 if the lock is free.
+    /// The output lists the first 64 holders and the first 64 waiters, with the total counts. For a
+    /// semaphore it includes the permits. The exit status is 3 if the lock is free.
     #[command(after_help = "Examples:\n  tercet lock show jobs/nightly\n  \
         tercet lock show jobs/nightly --json | jq .held[0].fence")]
     Show {
-        /// The lock's name
+        /// Lock name
         name: OsString,
     },
-    /// Show what happened to a lock lately: who held it or waited for it, how long, and how that ended
+    /// Show a lock's recent history of grants and waits
     ///
-    /// It shows the last 32 grants and waits that are over, the last one first, or fewer: the node that leads the lock's shard
-    /// keeps them in memory. It says how far back that goes. Without a name it shows what happened to all locks: those that were
-    /// taken away by force, or the deadlocks.
+    /// The output lists up to 32 completed grants and waits, newest first, with their duration and
+    /// outcome. The history is kept in memory on the shard's leader, and the output states how far
+    /// back it reaches. With --taken or --deadlocks, the command shows events for all locks
+    /// instead.
     #[command(after_help = "Examples:\n  tercet lock journal jobs/nightly\n  \
         tercet lock journal --taken\n  tercet lock journal --deadlocks")]
     Journal {
-        /// The lock's name
+        /// Lock name
         #[arg(required_unless_present_any = ["taken", "deadlocks"])]
         name: Option<OsString>,
-        /// The locks that were taken away by force: by whom, from whom, and why
+        /// List recently revoked locks, with the holder, the revoking client and the reason
         #[arg(long, conflicts_with = "name")]
         taken: bool,
-        /// The deadlocks that were broken: who waited for whom
+        /// List recently resolved deadlocks, with their cycles
         #[arg(long, conflicts_with_all = ["name", "taken"])]
         deadlocks: bool,
     },
-    /// Show the busiest locks: grants a second, and how long they are waited for
+    /// Show the busiest locks, with their grant rates and wait times
     ///
-    /// That is counted from the last grants and waits that are over, as far as the nodes that lead remember them.
+    /// The figures are computed from the recent history that each shard's leader keeps in memory.
     #[command(after_help = "Example:\n  tercet lock top --count 5")]
     Top {
-        /// How many locks
+        /// Maximum number of locks to show
         #[arg(long, default_value_t = 20, value_name = "N")]
         count: usize,
     },
-    /// Take a lock away from whoever holds it
+    /// Revoke a lock from its holders
     ///
-    /// Who is next in line gets it. The holder goes on until it notices: its next release or write under the lock is refused with
-    /// the reason. What runs under `tercet lock run` ends, as its --on-lost says. Of any other make sure that the holder is gone, or that what the lock
-    /// protects refuses old fences. Of those who share a lock the first 64 lose it. A lock that --at-least keeps closed is
-    /// reopened. The exit status is 3 if it was neither held nor closed.
+    /// The lock passes to the next waiter. The former holder keeps running until it notices; its
+    /// next release or write under the lock is refused with the given reason. A command under
+    /// `tercet lock run` is handled according to its --on-lost. For any other holder, make sure
+    /// that it has stopped or that the protected resource rejects stale fencing tokens.
+    ///
+    /// A shared lock is revoked from its first 64 holders. A lock that is unavailable because of
+    /// --at-least is reopened. The exit status is 3 if nothing was revoked or reopened.
     #[command(
         after_help = "Examples:\n  tercet lock break jobs/nightly --reason 'web-3 is gone'\n  \
         tercet lock break jobs/nightly --reason 'web-3 is gone' --fence 1042"
     )]
     Break {
-        /// The lock's name
+        /// Lock name
         name: OsString,
-        /// Why: its holder is told so, in up to 128 bytes
+        /// Reason reported to the holder, 1 to 128 bytes
         #[arg(long, value_name = "TEXT")]
         reason: String,
-        /// Only if it is held under this fence, as `tercet lock show` says
+        /// Revoke only the grant with this fencing token, as shown by `tercet lock show`
         #[arg(long, value_name = "N")]
         fence: Option<u64>,
     },
-    /// Explain why a lock is not free: who holds it, and what its holder waits for
+    /// Explain why a lock is unavailable by following its chain of holders
     ///
-    /// If a holder waits for another lock, that one is explained, too, and so on over all shards, until somebody waits for
-    /// nothing or the way comes back: then they wait for each other. The exit status is 3 if the lock is free.
+    /// If a holder is waiting for another lock, that lock is explained too, across all shards. The
+    /// chain ends at a holder that is not waiting, or in a deadlock cycle. The exit status is 3 if
+    /// the lock is free.
     #[command(after_help = "Example:\n  tercet lock why jobs/nightly")]
     Why {
-        /// The lock's name
+        /// Lock name
         name: OsString,
     },
-    /// Show who waits for whom, over all locks
+    /// Show the wait-for graph of all locks
     #[command(after_help = "Examples:\n  tercet lock graph\n  \
         tercet lock graph --svg > waits.svg\n  tercet lock graph --dot | dot -Tpdf > waits.pdf")]
     Graph {
-        /// As a graph for Graphviz
+        /// Print the graph in Graphviz DOT format
         #[arg(long, conflicts_with = "json")]
         dot: bool,
-        /// As a picture
+        /// Print the graph as an SVG image
         #[arg(long, conflicts_with_all = ["json", "dot"])]
         svg: bool,
     },
@@ -349,135 +368,146 @@ pub enum Lock {
     },
 }
 
-/// What becomes of a command whose lock is lost.
+/// Action taken on a command when its lock is lost.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnLost {
-    /// It gets SIGTERM the grace time before, and SIGKILL when the lock may be granted to others
+    /// Send SIGTERM, then SIGKILL after --grace, both before the lock can expire
     Term,
-    /// It gets SIGKILL right before the lock may be granted to others
+    /// Send SIGKILL just before the lock can expire
     Kill,
-    /// It goes on, and a warning says so: for what gives its fence to all that the lock protects
+    /// Let the command continue and print a warning; safe only if every protected resource checks
+    /// the fencing token
     Warn,
 }
 
 #[derive(Subcommand, Debug)]
 pub enum Cluster {
-    /// Show the nodes with what they keep, and each group with its leader and its members
+    /// Show each node's replicas, and each shard's leader and members
     ///
-    /// A group is settled when it is led, and exactly those vote who should, and their leader hears all of them. The
-    /// exit status is as that of `tercet status`: 4 if a group is not led, 8 if replicas are missing, else 0.
+    /// The output lists Raft groups: group 0 is the meta shard, and shard S is group S + 1. A group
+    /// is `settled` (healthy) when it has a leader, its voters match the intended placement, and
+    /// the leader can reach all of them.
+    ///
+    /// The exit status is 4 if any group has no leader; 8 if replicas are missing or unreachable;
+    /// otherwise 0.
     #[command(after_help = "Examples:\n  tercet cluster status\n  \
         tercet cluster status --json | jq '.groups[] | select(.settled | not)'")]
     Status,
-    /// Add a node, and wait until replicas have moved to it
+    /// Add a node and wait until replicas have moved to it
     ///
-    /// Start the node first: with an id that no node of the cluster has, an empty data directory, as many
-    /// engines as the others, and --peers that name nodes of the cluster and itself, so that it founds none
-    /// of its own. A node that was drained and not yet removed is taken back. Nothing is done unless each node
-    /// that answers meets the new one at HOST:PORT.
+    /// Start the node first, with an unused node ID, an empty data directory, and --peers listing
+    /// itself and existing nodes, so that it does not bootstrap a new cluster. It must run as many
+    /// engines as the other nodes, and adopts their count unless --engines is set.
+    ///
+    /// Adding a node that was drained but not yet removed returns it to service. No change is made
+    /// unless every responding node can reach the new node at HOST:PORT.
     #[command(after_help = "Examples:\n  tercet cluster add-node 10.0.0.4:7400\n  \
         tercet cluster add-node 10.0.0.4:7400 --no-wait && tercet cluster status")]
     AddNode {
-        /// Where the node is: the cluster's nodes and all clients must reach it there
+        /// Address of the new node, reachable by all nodes and clients
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         address: String,
-        /// Return as soon as the cluster knows the node
+        /// Return once the node is registered, without waiting for replicas to move
         #[arg(long)]
         no_wait: bool,
-        /// How long to wait for the replicas to move
+        /// Maximum time to wait for replicas to move
         #[arg(long, default_value = "10m", value_parser = duration)]
         timeout: Duration,
     },
-    /// Tell the cluster that a node has another address, and wait until it is heard there
+    /// Change a node's address and wait until the cluster reaches it there
     ///
-    /// Start the node there first, with its data directory. Nodes and clients follow. Nothing is done unless each
-    /// node that answers meets it at HOST:PORT.
+    /// First start the node at the new address with its existing data directory. Other nodes and
+    /// clients learn the address automatically. No change is made unless every responding node can
+    /// reach it at HOST:PORT.
     #[command(after_help = "Example:\n  tercet cluster move-node 2 10.0.1.2:7400")]
     MoveNode {
-        /// The node's id
+        /// Node ID
         #[arg(value_name = "ID")]
         node: u32,
-        /// Where it is now
+        /// New address of the node
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         address: String,
-        /// How long to wait for its groups to hear it
+        /// Maximum time to wait for the leaders of its shards to reach it
         #[arg(long, default_value = "2m", value_parser = duration)]
         timeout: Duration,
     },
-    /// Move all replicas off a node, then remove it
+    /// Move all replicas off a node, then remove it from the cluster
     ///
-    /// The node may be running or dead. If it runs, leave it running until this has finished. If it is
-    /// interrupted, run it again; to take a drained node back, use `tercet cluster add-node`.
+    /// The node may be up or down. If it is up, leave it running until this command finishes. If
+    /// the command is interrupted, run it again. To return a drained node to service, use `tercet
+    /// cluster add-node`.
     #[command(after_help = "Examples:\n  tercet cluster remove-node 3\n  \
         tercet cluster remove-node 3 --timeout 1h")]
     RemoveNode {
-        /// The node's id
+        /// Node ID
         #[arg(value_name = "ID")]
         node: u32,
-        /// Only drain it; run the command again, without this, to remove it
+        /// Start draining the node and return; repeat the command without this flag to remove it
         #[arg(long)]
         no_wait: bool,
-        /// How long to wait for the replicas to move
+        /// Maximum time to wait for replicas to move
         #[arg(long, default_value = "10m", value_parser = duration)]
         timeout: Duration,
     },
-    /// Replace a node, by another one or by itself with a new data directory
+    /// Replace a node with a new node, or rebuild a node that lost its data directory
     ///
-    /// If the node at HOST:PORT says that it is node ID, its data directory was lost: it comes back empty, and
-    /// every group gives it a new replica. If it has another id, it is added, and then node ID is removed.
+    /// If the node at HOST:PORT has the same ID, it rejoins with an empty data directory and its
+    /// replicas are rebuilt from the other nodes. If it has a different ID, it is added and the old
+    /// node is then removed.
     #[command(after_help = "Examples:\n  \
-        tercet cluster replace-node 2 10.0.0.2:7400   # the disk of node 2 was lost\n  \
-        tercet cluster replace-node 2 10.0.0.4:7400   # the machine was: node 4 comes for node 2")]
+        tercet cluster replace-node 2 10.0.0.2:7400   # node 2 lost its disk\n  \
+        tercet cluster replace-node 2 10.0.0.4:7400   # a new node replaces node 2")]
     ReplaceNode {
-        /// The id of the node to replace
+        /// ID of the node to replace
         #[arg(value_name = "ID")]
         node: u32,
-        /// Where the node is that replaces it
+        /// Address of the replacement node
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         address: String,
-        /// How long to wait for the replicas to move, to the new node and again off the old one
+        /// Maximum time to wait for each phase: adding the new node, and draining the old one
         #[arg(long, default_value = "10m", value_parser = duration)]
         timeout: Duration,
     },
-    /// Back the cluster up into a file, while it serves
+    /// Back up a running cluster to a file
     ///
-    /// All that was acknowledged before the backup began is in it, and each shard is as it was at one moment. A file is replaced
-    /// only once the backup is whole. `tercetd restore` makes a new cluster of it.
+    /// The backup contains every write acknowledged before it started. Each shard is captured at a
+    /// single point in time, which differs between shards. An existing file is replaced only when
+    /// the backup is complete. Use `tercetd restore` to create a new cluster from it.
     ///
-    /// With --keep, PATH is a directory, and each backup gets a name of its own there. Older ones of the same cluster are
-    /// removed once a new one is whole.
+    /// With --keep, PATH is a directory and each backup gets a timestamped name. Older backups of
+    /// the same cluster are deleted once the new one is complete.
     #[command(after_help = "Examples:\n  tercet cluster backup /backups/tercet-$(date +%F)\n  \
         tercet cluster backup --verify /backups/tercet-2026-01-31\n  \
         tercet cluster backup /backups --keep 24 --every 1h")]
     Backup {
-        /// The file or pipe to write, or - for the standard output; with --keep, the directory
+        /// Output file or pipe, or - for standard output; with --keep, a directory
         #[arg(value_name = "PATH")]
         path: PathBuf,
-        /// Only check that PATH is a whole backup (- reads the standard input); no cluster is needed
+        /// Verify the backup at PATH (- for standard input) instead of taking one; needs no cluster
         #[arg(long, conflicts_with = "keep")]
         verify: bool,
         /// Keep the newest N backups of this cluster in the directory PATH
         #[arg(long, value_name = "N")]
         keep: Option<NonZeroUsize>,
-        /// Take one so often, until this is stopped
+        /// Take a backup at this interval, from 1s to 366d, until interrupted
         #[arg(long, requires = "keep", value_parser = period)]
         every: Option<Duration>,
-        /// How long one group may give nothing before the backup is given up
+        /// Abort the backup if a shard sends no data for this long
         #[arg(long, default_value = "2m", value_parser = duration)]
         timeout: Duration,
     },
-    /// Have another of its replicas lead a group
+    /// Transfer a shard's leadership to another replica
     ///
-    /// GROUP is a number as /status and `tercet cluster status` show it: group 0 is the cluster's own, shard 0
-    /// is group 1, shard s is group s + 1. Leadership goes back after a while to the node where the placement
-    /// prefers it, if that one is well.
+    /// GROUP is a Raft group number, as shown by `tercet cluster status` and /status: group 0 is
+    /// the meta shard, and shard S is group S + 1. Leadership eventually returns to the shard's
+    /// preferred node if that node is healthy.
     #[command(
-        after_help = "Example:\n  tercet cluster transfer-leader 1 2   # node 2 is to lead shard 0"
+        after_help = "Example:\n  tercet cluster transfer-leader 1 2   # make node 2 lead shard 0"
     )]
     TransferLeader {
-        /// The group: 0 is the cluster's own, shard s is group s + 1
+        /// Raft group number: 0 for the meta shard, S + 1 for shard S
         group: u32,
-        /// The id of the node that is to lead: one of the group's voters
+        /// ID of the new leader, which must be a voter of the group
         node: u32,
     },
 }
@@ -487,7 +517,7 @@ pub enum Cluster {
 pub struct Session(pub [u8; 16]);
 
 fn session(text: &str) -> Result<Session, String> {
-    let wrong = || String::from("a session is 32 hexadecimal digits, as `lock acquire` printed it");
+    let wrong = || String::from("expected the 32 hexadecimal digits printed by `lock acquire`");
     if text.len() != 32 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
         return Err(wrong());
     }
@@ -513,7 +543,7 @@ pub fn grace_max(ttl: Duration) -> Duration {
     ttl / 3
 }
 
-/// A duration after which something is done again.
+/// Parses a repeat interval, from 1 second to 366 days.
 fn period(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(366 * 86_400);
     let period = Some(duration(text)?).filter(|period| allowed.contains(period));

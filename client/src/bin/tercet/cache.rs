@@ -164,6 +164,6 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
 }
 
 fn absent(key: &OsStr) -> Failure {
-    let what = format!("the cache has no line \"{}\"", key.as_bytes().readable());
+    let what = format!("the cache has no key \"{}\"", key.as_bytes().readable());
     Failure::Other(exit::NOT_THERE, what)
 }

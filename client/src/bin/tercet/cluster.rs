@@ -152,7 +152,7 @@ impl Tool<'_> {
         let address = known.map_or(address, |node| node.address.as_str());
         if known.is_some() {
             self.output.note(&format!(
-                "node {id} belongs to this cluster already, at {address}; move-node gives it another address"
+                "node {id} is already a member of this cluster, at {address}. Use move-node to change its address"
             ))?;
         }
         self.join(&candidate, address, Joins::New)?;
@@ -220,9 +220,11 @@ impl Tool<'_> {
                 return Err(format!("node {id} does not answer yet: {why}"));
             }
             let told = node.incarnation.as_ref();
-            let told = told.ok_or(format!("node {id} does not tell its status yet"))?;
+            let told = told.ok_or(format!("node {id} has not reported its status yet"))?;
             if *told != life {
-                return Err(format!("{address} answers with another data directory, {told}"));
+                return Err(format!(
+                    "{address} has a different data directory, incarnation {told}"
+                ));
             }
             all_settled(view)?;
             let votes = |group: u32| {
@@ -232,7 +234,7 @@ impl Tool<'_> {
             let missing: Vec<u32> = groups.iter().copied().filter(|group| !votes(*group)).collect();
             match missing.is_empty() {
                 true => Ok(()),
-                false => Err(format!("node {id} is to keep groups {} again", ranges(&missing))),
+                false => Err(format!("node {id} has not rejoined groups {} yet", ranges(&missing))),
             }
         })?;
         let replicas = view.groups_of(id);
@@ -269,9 +271,11 @@ impl Tool<'_> {
                 match (left.is_empty(), unled.is_empty()) {
                     (true, true) if sure => Ok(()),
                     (true, true) => Err("the last changes are not committed yet".to_owned()),
-                    (false, _) => {
-                        Err(format!("{} replicas left on it: groups {}", left.len(), ranges(&left)))
-                    }
+                    (false, _) => Err(format!(
+                        "{} replicas left on the node: groups {}",
+                        left.len(),
+                        ranges(&left)
+                    )),
                     (true, false) => Err(no_leader(&unled)),
                 }
             },
@@ -299,7 +303,7 @@ impl Tool<'_> {
             return Ok(());
         }
         self.output.note(&format!(
-            "with {left} nodes each shard keeps {left} replicas instead of {replicas}, and stands fewer failures: add a node soon"
+            "with {left} nodes, each shard has {left} replicas instead of {replicas} and tolerates fewer failures. Add a node soon"
         ))
     }
 
@@ -311,7 +315,8 @@ impl Tool<'_> {
         let candidate = candidate(address, &topology)?;
         if candidate.node != id {
             let new = candidate.node;
-            self.output.note(&format!("node {new} at {address} joins, then node {id} goes"))?;
+            self.output
+                .note(&format!("adding node {new} at {address}, then removing node {id}"))?;
             self.add(address, Wait::AtMost(timeout))?;
             self.remove(id, Wait::AtMost(timeout))?;
             return Ok(Outcome {
@@ -337,7 +342,7 @@ impl Tool<'_> {
         };
         let from = before.leader;
         admin::leader_move(&self.servers, group, id)?;
-        let what = format!("group {group} was told to follow node {id}");
+        let what = format!("the transfer of group {group} to node {id} was requested");
         self.watch(
             &what,
             TRANSFER_MAX,
@@ -385,9 +390,9 @@ impl Tool<'_> {
                 }
             }
             if begun.elapsed() >= timeout {
-                let last = if done_since.is_some() { "nothing that can be seen" } else { &said };
+                let last = if done_since.is_some() { "a final stability check" } else { &said };
                 let text = format!(
-                    "{what}, but it is not finished after {timeout:?}; left: {last}. Look with tercet cluster status; run the same again to go on"
+                    "{what}, but the operation is not finished after {timeout:?}; pending: {last}. Check `tercet cluster status`, and run the same again to continue"
                 );
                 return Err(Failure::Other(exit::UNFINISHED, text));
             }
@@ -417,7 +422,7 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
     let fail = |text: String| Err(Failure::Other(exit::FAILED, text));
     let silent = |error| {
         let text = format!(
-            "the node that is to join does not answer at {}. Start it first, and check the address",
+            "the joining node does not answer at {}. Start it first, and check the address",
             survey::why(&error)
         );
         Failure::Other(exit::UNAVAILABLE, text)
@@ -435,14 +440,14 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
     if present.engines != engines {
         let has = present.engines;
         return fail(format!(
-            "node {node} at {address} has {has} engines, the nodes of this cluster {engines}. Start it without --engines and with a running node of the cluster in --peers, or with --engines {engines}"
+            "node {node} at {address} has {has} engines, but the nodes of this cluster have {engines}. Start it without --engines and with a running node of the cluster in --peers, or with --engines {engines}"
         ));
     }
     let incarnation = match present.incarnation {
         Some(incarnation) => incarnation,
         None => match told_incarnation(address)? {
             Some(incarnation) => incarnation,
-            None => return fail(format!("{address} does not tell its status. Try again")),
+            None => return fail(format!("{address} did not report its status. Try again")),
         },
     };
     let (cluster, belongs) = (topology.cluster, present.cluster.is_some());
@@ -502,5 +507,5 @@ fn all_settled(view: &View) -> Result<(), String> {
 }
 
 fn no_leader(groups: &[u32]) -> String {
-    format!("no leader of groups {} answers", ranges(groups))
+    format!("groups {} have no reachable leader", ranges(groups))
 }

@@ -143,7 +143,7 @@ fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: 
             return Err(match error {
                 Error::SessionLost { subject, .. } => Failure::Client(Error::SessionLost {
                     subject,
-                    why: String::from("its time to live passed, or it was released before"),
+                    why: String::from("its TTL expired, or the lock was already released"),
                 }),
                 other => Failure::Client(other),
             });

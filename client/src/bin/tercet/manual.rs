@@ -21,6 +21,6 @@ pub fn pages(dir: &Path) -> Done {
     let written =
         std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Args::command(), dir));
     written.map(|()| ExitCode::SUCCESS).map_err(|why| {
-        Failure::Other(exit::FAILED, format!("no pages can be written to {}: {why}", dir.display()))
+        Failure::Other(exit::FAILED, format!("cannot write man pages to {}: {why}", dir.display()))
     })
 }

@@ -85,7 +85,7 @@ fn partition_of(client: &Client, name: &OsStr, id: MessageId) -> client::Queue {
 
 fn payload_of(payload: &OsStr) -> Result<Vec<u8>, Failure> {
     if payload.is_empty() {
-        let what = "the payload is empty. If that is meant, write `- < /dev/null`";
+        let what = "the payload is empty. To send an empty payload, pass `- < /dev/null`";
         return Err(Failure::Usage(what.into()));
     }
     argument(payload)
@@ -115,7 +115,8 @@ fn push(
         topic.send(with(Outgoing::new(payload).priority(priority), extras)).wait()?
     };
     if fate != Fate::Queued {
-        output.note(&format!("{}: an earlier message stands for it", word(fate)))?;
+        output
+            .note(&format!("{}: not queued, because an earlier message covers it", word(fate)))?;
     }
     let document = json!({ "id": id_of(id), "priority": priority, "fate": word(fate) });
     output.result(&about(name, document), &id.to_string())
@@ -157,7 +158,7 @@ fn pop(
         After::Ack => Duration::from_secs(10),
         After::Leave if visibility > LEFT_MAX => {
             return Err(Failure::Usage(format!(
-                "without --ack a message can stay hidden for {LEFT_MAX:?} at most, not {visibility:?}"
+                "--visibility must be at most {LEFT_MAX:?} without --ack; got {visibility:?}"
             )));
         }
         After::Leave => (visibility + SLACK).max(Duration::from_secs(10)),

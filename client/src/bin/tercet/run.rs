@@ -184,7 +184,7 @@ fn give_up(client: Client, under: &Under, failure: Failure, guard: LockGuard) ->
 }
 
 fn not_started(guard: &LockGuard) -> Failure {
-    let other = "a signal came first, or no heartbeat was confirmed in time";
+    let other = "a signal arrived first, or no heartbeat was confirmed in time";
     let why = guard.lost().map_or(String::from(other), |error| error.to_string());
     Failure::Other(exit::LOST, format!("the command was not started: {why}"))
 }

@@ -27,7 +27,7 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
         let body = fetch(url, common.deadline)
             .map_err(|why| Failure::Other(exit::UNAVAILABLE, format!("{url}: {why}")))?;
         let document: Value = serde_json::from_str(&body).map_err(|why| {
-            Failure::Other(exit::FAILED, format!("{url} answered with no JSON: {why}"))
+            Failure::Other(exit::FAILED, format!("{url} did not return valid JSON: {why}"))
         })?;
         let text = serde_json::to_string_pretty(&document).unwrap_or(body);
         output.result(&document, &text)?;
@@ -242,7 +242,7 @@ fn led_by(node: u32, view: &View) -> Vec<u32> {
 fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
     let rest = match url.split_once("://") {
         Some(("http", rest)) => rest,
-        Some(_) => return Err(String::from("write it as http://host:port")),
+        Some(_) => return Err(String::from("unsupported URL scheme. Use http://host:port")),
         None => url,
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -256,7 +256,7 @@ fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
     let mut answer = Vec::new();
     stream.take(STATUS_BYTES_MAX).read_to_end(&mut answer).map_err(|e| e.to_string())?;
     let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("the answer is no HTTP")?;
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or("the response is not HTTP")?;
     let line = head.lines().next().unwrap_or_default();
     match line.split(' ').nth(1) {
         Some("200") => Ok(String::from(body)),
@@ -264,7 +264,7 @@ fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
             let problem: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
             Err(problem["detail"]
                 .as_str()
-                .map_or_else(|| format!("the answer is {line}"), String::from))
+                .map_or_else(|| format!("unexpected response: {line}"), String::from))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What can be said to `tercet queue` about single messages.
+//! Arguments of the `tercet queue` commands that handle individual messages.
 
 use super::cache::choice;
 use super::duration;
@@ -11,79 +11,89 @@ use std::time::Duration;
 
 #[derive(Subcommand, Debug)]
 pub enum Queue {
-    /// Append a message, and print its id
+    /// Push a message and print its ID
     ///
-    /// In a topic an id is PARTITION:ID, and in partition 0 the bare number.
+    /// In a topic, an ID has the form PARTITION:ID. In partition 0 and in a plain queue it is a
+    /// bare number.
     #[command(after_help = "Examples:\n  tercet queue push mail 'hello'\n  \
         tercet queue push images --priority 10 - < picture.png")]
     Push {
-        /// The queue's name
+        /// Queue or topic name
         name: OsString,
-        /// The message; `-` reads it from the standard input, byte for byte. Without it, piped input is read
+        /// Message payload, or `-` to read it from standard input; if omitted, piped input is read
         payload: Option<OsString>,
-        /// 0 is delivered first, 255 last
+        /// Priority, from 0 (delivered first) to 255 (delivered last)
         #[arg(long, default_value_t = client::PRIORITY)]
         priority: u8,
         #[command(flatten)]
         extras: Extras,
     },
-    /// Take the first message that is ready, and print it
+    /// Receive the next ready message and print it
     ///
-    /// The payload goes to the standard output (byte for byte, unless that is a terminal), the message's numbers to the standard
-    /// error. Without --ack the message stays hidden from others until its visibility runs out,
-    /// also after this process has ended: acknowledge it with `tercet queue ack` within that
-    /// time, or it is delivered again. The exit status is 3 if the queue is empty.
+    /// The payload goes to standard output byte for byte, except that it is escaped on a terminal.
+    /// The ID, delivery number and priority go to standard error.
+    ///
+    /// Without --ack, the message stays hidden from other consumers until its visibility timeout
+    /// expires, even after this process exits. Acknowledge it with `tercet queue ack` within that
+    /// time, or it is redelivered. The exit status is 3 if no message is available.
     #[command(after_help = "Examples:\n  tercet queue pop mail --wait 30s --ack\n  \
         tercet queue pop images --visibility 5m > picture.png\n  \
         tercet queue pop mail --json | jq '{id, delivery, payload}'")]
     Pop {
-        /// The queue's name
+        /// Queue or topic name
         name: OsString,
-        /// How long to wait for a message, at most 10m; without it, try once
+        /// Maximum time to wait for a message, up to 10m; 0 tries once
         #[arg(long, default_value = "0", value_parser = duration)]
         wait: Duration,
-        /// How long it stays hidden; at most 595s without --ack, 12h with it
+        /// Visibility timeout, up to 595s without --ack and 12h with it
         #[arg(long, default_value = "30s", value_parser = duration)]
         visibility: Duration,
-        /// Acknowledge it once it is printed
+        /// Acknowledge the message after printing it
         #[arg(long)]
         ack: bool,
-        /// Take a dead letter of a topic
+        /// Receive from the topic's dead-letter queue; requires --ack
         #[arg(long, requires = "ack")]
         dead: bool,
     },
-    /// Acknowledge a delivery: the message is gone for good
+    /// Acknowledge a delivery, which removes the message from the queue
     #[command(after_help = "Example:\n  tercet queue ack mail 1042 --delivery 1")]
     Ack {
-        /// The queue's name
+        /// Queue or topic name
         name: OsString,
-        /// The message's id, as `pop` printed it
+        /// Message ID printed by `pop`
         id: MessageId,
-        /// The number of the delivery, as `pop` printed it
+        /// Delivery number printed by `pop`
         #[arg(long)]
         delivery: u32,
     },
-    /// Give a delivery back as failed: the message is ready again, or a dead letter at its limit
+    /// Report a delivery as failed; the message is redelivered, or dead-lettered at the delivery
+    /// limit
     #[command(after_help = "Example:\n  tercet queue nack mail 1042 --delivery 1 --delay 30s")]
     Nack {
-        /// The queue's name
+        /// Queue or topic name
         name: OsString,
-        /// The message's id, as `pop` printed it
+        /// Message ID printed by `pop`
         id: MessageId,
-        /// The number of the delivery, as `pop` printed it
+        /// Delivery number printed by `pop`
         #[arg(long)]
         delivery: u32,
-        /// How long until it is ready again
+        /// Delay before the message can be redelivered
         #[arg(long, default_value = "0", value_parser = duration)]
         delay: Duration,
     },
-    /// Run a command for each message: acknowledge on status 0, else nack with the policy's backoff
+    /// Run a command for each message; ack if it exits with 0, otherwise nack with the policy's
+    /// backoff
     ///
-    /// The command reads the payload on its standard input. It sees TERCET_QUEUE, TERCET_MESSAGE_ID, TERCET_MESSAGE_DELIVERY and
-    /// TERCET_MESSAGE_GROUP. The message stays hidden while it runs. If the delivery is lost all the same, the command is killed
-    /// with the processes below it.
-    /// A signal lets the command finish, and ends the work; a second one kills it.
-    /// How each message went is told on the standard error. The status is not 0 if one could not be settled.
+    /// The command receives the payload on standard input, and the environment variables
+    /// TERCET_QUEUE, TERCET_MESSAGE_ID, TERCET_MESSAGE_DELIVERY and TERCET_MESSAGE_GROUP. The
+    /// visibility timeout is extended while it runs. If the delivery is lost anyway, the command
+    /// and its descendants are killed.
+    ///
+    /// After SIGHUP, SIGINT, SIGQUIT or SIGTERM, the worker lets the current command finish and
+    /// then exits. A second signal kills the command.
+    ///
+    /// The outcome of each message is printed to standard error. The exit status is nonzero if any
+    /// ack or nack failed.
     #[command(after_help = "Examples:\n  tercet queue work mail -- ./send.sh\n  \
         tercet queue work images --idle 5s -- convert - out.jpg")]
     Work(Work),
@@ -93,73 +103,75 @@ pub enum Queue {
     Look(Look),
     #[command(flatten)]
     Change(Change),
-    /// Have messages pushed at an interval, or by cron
+    /// Manage schedules that push messages at an interval or on a cron expression
     #[command(subcommand)]
     Schedule(Schedule),
 }
 
 #[derive(Group, PartialEq, Default, Debug)]
 pub struct Extras {
-    /// If the name is no topic's, make it one, with its namespace's policy
+    /// If the name is not a topic yet, make it one, with its namespace's default policy
     #[arg(long)]
     pub topic: bool,
-    /// It is ready after so long
+    /// Delay before the message can be delivered, up to 30d
     #[arg(long, value_parser = duration)]
     pub delay: Option<Duration>,
-    /// It is not ready before then, in seconds since 1970
+    /// Earliest delivery time, as a Unix timestamp in seconds
     #[arg(long, value_name = "SECONDS")]
     pub not_before: Option<u32>,
-    /// It is delivered for so long after its delay
+    /// Time to live, counted from the end of the delay; defaults to the policy's TTL
     #[arg(long, value_parser = duration)]
     pub ttl: Option<Duration>,
-    /// A header; may be repeated
+    /// Message header; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
     pub header: Vec<(String, String)>,
-    /// Messages of a group are delivered in their order; groups take turns
+    /// Message group: messages in a group are delivered in order, and groups are served round-robin
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub group: Option<String>,
-    /// The deliveries of its group in each turn
+    /// Weight of the group: its number of deliveries per round-robin turn; defaults to 1
     #[arg(long, requires = "group")]
     pub weight: Option<u8>,
-    /// What becomes of it beside a queued message of its group
+    /// Action if the group already has an undelivered message: queue this one too (no), refuse it,
+    /// replace the older one, or keep only the older one (coalesce)
     #[arg(long, requires = "group", value_parser = choice(&UNIQUES, Unique::from_number))]
     pub unique: Option<Unique>,
-    /// It is not queued if this id was seen within the policy's window
+    /// Deduplication ID: the message is not queued if this ID was seen within the policy's
+    /// deduplication window
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     pub dedup: Option<String>,
-    /// What picks its partition
+    /// Partition key: messages with the same key go to the same partition
     #[arg(long, conflicts_with_all = ["group", "dedup"])]
     pub key: Option<String>,
-    /// By this `cancel` and `reschedule` find it
+    /// Tag by which commands such as `cancel` and `reschedule` can select the message
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub tag: Option<String>,
 }
 
 #[derive(Group, Debug)]
 pub struct Work {
-    /// The name of the queue or topic
+    /// Queue or topic name
     pub name: OsString,
-    /// How long a message stays hidden after this process last extended it
+    /// Visibility timeout, extended automatically while the command runs
     #[arg(long, default_value = "30s", value_parser = duration)]
     pub visibility: Duration,
-    /// End after so many messages
+    /// Exit after this many messages
     #[arg(long)]
     pub count: Option<u64>,
-    /// End when no message came for so long
+    /// Exit when no message has arrived for this long
     #[arg(long, value_parser = duration)]
     pub idle: Option<Duration>,
-    /// Take only what other consumers leave
+    /// Run as an overflow consumer, which receives messages only when no other consumer is waiting
     #[arg(long)]
     pub overflow: bool,
-    /// The command and its arguments
+    /// Command to run, with its arguments
     #[arg(last = true, required = true, value_name = "CMD")]
     pub command: Vec<OsString>,
 }
 
-/// The words for [`Unique`], by its numbers.
+/// Names of the [`Unique`] values, indexed by number.
 const UNIQUES: [&str; 4] = ["no", "refuse", "replace", "coalesce"];
 
 fn header(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.into(), value.into()))
 }

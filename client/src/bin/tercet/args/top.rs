@@ -1,26 +1,31 @@
-//! What `tercet top` is told.
+//! Arguments of `tercet top`.
 
 use super::Rounds;
 use clap::Args as Group;
 
-/// Watch the cluster live: nodes, rates, latencies, and the hottest locks, queues and namespaces
+/// Monitor nodes, request rates, latencies, and the busiest locks, queues and namespaces
 ///
-/// On a terminal it takes the whole screen until q is pressed. Into a pipe or a file, or with --once or --count, it prints
-/// one frame after the other. With --json each frame is one line.
+/// On a terminal, the display is full-screen; press q to quit. When the output is redirected, or
+/// with --once or --count, reports are printed one after another. With --json, each report is one
+/// line.
 ///
-/// Rates and latencies are those since the frame before, so the first frame takes one round. A latency is the node's own: from
-/// a request's arrival to its answer, with the wait that it asked for. Percentiles are upper bounds, by powers of two.
-/// The exit status is 4 if no node answers at first; later those that do not answer are shown as down.
+/// Rates and latencies cover the time since the previous report, so the first report appears after
+/// one interval. Latency is measured on the node, from a request's arrival to its response, and
+/// includes any wait that the request asked for. Percentiles are upper bounds from power-of-two
+/// buckets.
+///
+/// The exit status is 4 if no node responds at startup. Nodes that stop responding later are shown
+/// as down.
 #[derive(Group, Debug)]
 #[command(after_help = "Examples:\n  tercet top\n  tercet top --once --every 10s\n  \
     tercet top --json | jq '.requests[] | select(.kind == \"CachePut\") | .p99_below_us'")]
 pub struct Top {
     #[command(flatten)]
     pub rounds: Rounds,
-    /// Print one frame and end
+    /// Print one report and exit
     #[arg(long, conflicts_with = "count")]
     pub once: bool,
-    /// How many of the hottest locks, queues and namespaces are shown, of each
+    /// Number of rows in each list of busiest locks, queues and namespaces
     #[arg(long, default_value_t = 5, value_name = "N")]
     pub names: usize,
 }

@@ -1,4 +1,4 @@
-//! What can be said to `tercet queue` about whole topics.
+//! Arguments of the `tercet queue` commands that inspect and manage topics.
 
 use super::cache::{bytes, choice, millis};
 use super::duration;
@@ -8,65 +8,67 @@ use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// The words for [`Side`], by its numbers.
+/// Names of the [`Side`] values, indexed by number.
 const SIDES: [&str; 3] = ["live", "dead", "kept"];
 
 #[derive(Subcommand, Debug)]
 pub enum Manage {
-    /// Make a topic; what is not named is as its namespace's policy says
+    /// Create a topic (a partitioned work queue); omitted options use the namespace's default
+    /// policy
     #[command(
         after_help = "Example:\n  tercet queue create mail --partitions 4 --deliveries-max 5"
     )]
     Create {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         policy: PolicyChange,
     },
-    /// Change what is named of a topic's policy, and print all of it
+    /// Change a topic's policy and print the full policy
     ///
-    /// A plain queue becomes a topic by a change.
+    /// Omitted options keep their values. Changing the policy of a plain queue converts it to a
+    /// topic.
     #[command(after_help = "Examples:\n  tercet queue configure mail\n  \
         tercet queue configure mail --partitions 32")]
     Configure {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         policy: PolicyChange,
     },
-    /// Deliver nothing until `resume`; pushes are still taken
+    /// Pause delivery until `resume`; pushes are still accepted
     #[command(after_help = "Example:\n  tercet queue pause mail")]
     Pause {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
     },
-    /// Deliver again
+    /// Resume delivery after `pause`
     #[command(after_help = "Example:\n  tercet queue resume mail")]
     Resume {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
     },
-    /// Remove a topic with its schedules, its messages and its dead letters
+    /// Delete a topic with its schedules, messages and dead letters
     #[command(after_help = "Example:\n  tercet queue delete mail")]
     Delete {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
     },
-    /// Show or change a namespace's limits in each shard, and the policy of its new topics
+    /// Show or change a namespace's per-shard quota and the default policy of its new topics
     #[command(after_help = "Example:\n  tercet queue quota billing --bytes 1GiB --creates false")]
     Quota {
-        /// What stands before the first / of the queues' names
+        /// Namespace: the part of a queue name before the first /
         namespace: OsString,
-        /// The most messages of all its queues
+        /// Maximum number of messages in the namespace, per shard
         #[arg(long)]
         messages: Option<u64>,
-        /// The most bytes of all its queues
+        /// Maximum total size of the messages in the namespace, per shard
         #[arg(long, value_parser = bytes, value_name = "SIZE")]
         bytes: Option<u64>,
-        /// Whether a queue or topic is made by its first use
+        /// Allow queues and topics to be created on first use
         #[arg(long)]
         creates: Option<bool>,
-        /// Begin from no quota, not from the present one
+        /// Reset the quota and the default policy before applying the other options
         #[arg(long)]
         reset: bool,
         #[command(flatten)]
@@ -76,135 +78,140 @@ pub enum Manage {
 
 #[derive(Subcommand, Debug)]
 pub enum Look {
-    /// List queues and topics with what they hold
+    /// List queues and topics with their message counts
     #[command(after_help = "Example:\n  tercet queue ls billing/")]
     Ls {
-        /// Only those whose names begin so
+        /// List only names that start with this prefix
         prefix: Option<OsString>,
     },
-    /// Show depth, age and dwell time; and that by partition, priority, consumer and group
+    /// Show depth, age and dwell time, in total and by partition, priority, consumer and group
     ///
-    /// Counts are those of today's leaders, since they began.
+    /// Dwell time is the time from push to first delivery. The counters come from each shard's
+    /// current leader, so they can reset after a restart or a leader change.
     #[command(after_help = "Example:\n  tercet queue stats mail --over 5s")]
     Stats {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
-        /// Also measure rates, for so long
+        /// Also measure rates over this interval
         #[arg(long, value_parser = duration)]
         over: Option<Duration>,
     },
-    /// Show messages, and leave them
+    /// Show messages without consuming them
     #[command(after_help = "Example:\n  tercet queue peek mail --state delayed")]
     Peek {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         filter: Filter,
-        /// The queue itself, its dead letters, or what it keeps for a replay
+        /// Sub-queue: live messages, dead letters, or acknowledged messages retained for replay
+        /// (kept)
         #[arg(long, default_value = "live", value_parser = choice(&SIDES, Side::from_number))]
         side: Side,
-        /// How many at most
+        /// Maximum number of messages to show
         #[arg(long, default_value_t = 20)]
         count: u32,
     },
-    /// Show dead letters, and why each is one
+    /// Show dead letters and the reason each was dead-lettered
     #[command(after_help = "Example:\n  tercet queue dlq mail --json | jq .history")]
     Dlq {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         filter: Filter,
-        /// How many at most
+        /// Maximum number of messages to show
         #[arg(long, default_value_t = 20)]
         count: u32,
     },
-    /// Read acknowledged messages again, of a topic with --retain
+    /// Read the acknowledged messages of a topic that is configured with --retain
     #[command(after_help = "Examples:\n  tercet queue replay mail --since 1h\n  \
         tercet queue replay mail --reader audit --json")]
     Replay {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
-        /// Begin behind this reader's position, and move that behind what was printed
+        /// Resume from this named reader's saved position, and advance it past the printed messages
         #[arg(long)]
         reader: Option<String>,
-        /// Only what was acknowledged within this time
+        /// Show only messages acknowledged within this duration before now
         #[arg(long, value_parser = duration)]
         since: Option<Duration>,
-        /// Read this id's partition from it on; may be repeated
+        /// Start reading this ID's partition at this ID; may be repeated
         #[arg(long, value_name = "ID")]
         from: Vec<MessageId>,
-        /// How many at most
+        /// Maximum number of messages to show
         #[arg(long)]
         count: Option<u32>,
     },
-    /// Follow what happens to a topic's messages, until interrupted
+    /// Print a topic's message events as they occur, until interrupted
     #[command(after_help = "Example:\n  tercet queue tail mail")]
     Tail {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
-        /// Begin with so many that happened before
+        /// Number of past events to print first
         #[arg(long, default_value_t = 10)]
         last: usize,
-        /// End after so many lines
+        /// Exit after this many events
         #[arg(long)]
         count: Option<usize>,
     },
-    /// Show what happened to a message, and where it is
+    /// Show a message's history and current state
     ///
-    /// The leader of its shard remembers the last 4,096 transitions of topics. The exit status is 3 if nothing is known.
+    /// Each shard's leader keeps the last 4,096 events of its topics in memory. The exit status is
+    /// 3 if the message does not exist and has no recorded events.
     #[command(after_help = "Example:\n  tercet queue trace mail 3:1042")]
     Trace {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
-        /// The message's id, as `push` printed it
+        /// Message ID printed by `push`
         id: MessageId,
     },
 }
 
 #[derive(Subcommand, Debug)]
 pub enum Change {
-    /// Put dead letters at the end of their queue
+    /// Move dead letters back to the end of their queue
     #[command(after_help = "Example:\n  tercet queue redrive mail --group tenant-7 --rate 100")]
     Redrive {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         filter: Filter,
-        /// So many a second at most
+        /// Maximum number of messages to move per second
         #[arg(long)]
         rate: Option<NonZeroU32>,
     },
-    /// Remove messages, also those in flight
+    /// Delete all matching messages, including those in flight
     #[command(after_help = "Examples:\n  tercet queue purge mail\n  \
         tercet queue purge mail --side dead")]
     Purge {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         filter: Filter,
-        /// The queue itself, its dead letters, or what it keeps for a replay
+        /// Sub-queue: live messages, dead letters, or acknowledged messages retained for replay
+        /// (kept)
         #[arg(long, default_value = "live", value_parser = choice(&SIDES, Side::from_number))]
         side: Side,
     },
-    /// Remove certain messages that no consumer has; the exit status is 3 if there is none
+    /// Delete selected messages that are not in flight; the exit status is 3 if none match
     #[command(after_help = "Example:\n  tercet queue cancel mail --tag reminder-42")]
     Cancel {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         filter: Filter,
     },
-    /// Give certain messages another delay or priority; the exit status is 3 if there is none
+    /// Change the delay or priority of selected messages that are not in flight; the exit status is
+    /// 3 if none match
     #[command(after_help = "Example:\n  tercet queue reschedule mail --id 3:1042 --delay 0")]
     Reschedule {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         filter: Filter,
-        /// They are ready after so long from now
+        /// New delay, counted from now
         #[arg(long, required_unless_present = "priority", value_parser = duration)]
         delay: Option<Duration>,
-        /// 0 is delivered first, 255 last
+        /// Priority, from 0 (delivered first) to 255 (delivered last)
         #[arg(long)]
         priority: Option<u8>,
     },
@@ -212,134 +219,140 @@ pub enum Change {
 
 #[derive(Subcommand, Debug)]
 pub enum Schedule {
-    /// Set a schedule, in place of one of the same label
+    /// Create a schedule, or replace the one with the same label
     #[command(after_help = "Examples:\n  tercet queue schedule set jobs sweep go --every 5m\n  \
         tercet queue schedule set mail digest go --cron '30 6 * * mon-fri' --zone Europe/Berlin")]
     Set {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
-        /// What the schedule is called
+        /// Label that identifies the schedule within the queue
         label: String,
-        /// The message; `-` reads it from the standard input
+        /// Message payload, up to 4 KiB, or `-` to read it from standard input
         payload: OsString,
-        /// At each multiple of this time
+        /// Push at every multiple of this interval since the Unix epoch
         #[arg(long, required_unless_present = "cron", conflicts_with = "cron", value_parser = duration)]
         every: Option<Duration>,
-        /// Minute, hour, day, month and day of the week; or @hourly, @daily, @weekly, @monthly or @yearly
+        /// Cron expression (minute, hour, day, month, day of week), or @hourly, @daily, @weekly,
+        /// @monthly or @yearly
         #[arg(long)]
         cron: Option<String>,
-        /// The name of a time zone, or the rule of a POSIX TZ
+        /// Time zone for --cron: an IANA name or a POSIX TZ rule
         #[arg(long, default_value = "UTC")]
         zone: String,
-        /// What is pushed for ticks that were missed
+        /// Handling of missed ticks: push nothing (skip), one message in total (once), or one per
+        /// tick (all)
         #[arg(long, default_value = "once")]
         #[arg(value_parser = choice(&["skip", "once", "all"], Missed::from_number))]
         missed: Missed,
-        /// 0 is delivered first, 255 last
+        /// Priority, from 0 (delivered first) to 255 (delivered last)
         #[arg(long, default_value_t = client::PRIORITY)]
         priority: u8,
     },
-    /// List the schedules
+    /// List the schedules of a queue or topic
     #[command(after_help = "Example:\n  tercet queue schedule ls mail")]
     Ls {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
     },
-    /// End a schedule
+    /// Delete a schedule
     #[command(after_help = "Example:\n  tercet queue schedule rm mail digest")]
     Rm {
-        /// The name of the queue or topic
+        /// Queue or topic name
         name: OsString,
-        /// What the schedule is called
+        /// Label that identifies the schedule within the queue
         label: String,
     },
 }
 
 #[derive(Group, Debug)]
 pub struct Filter {
-    /// Only this message
+    /// Select only the message with this ID
     #[arg(long)]
     id: Option<MessageId>,
-    /// Only messages of this group
+    /// Select only messages in this group
     #[arg(long)]
     group: Option<String>,
-    /// Only messages with this tag
+    /// Select only messages with this tag
     #[arg(long)]
     tag: Option<String>,
-    /// Only messages in this state
+    /// Select only messages in this state
     #[arg(long, value_parser = choice(&["ready", "in-flight", "delayed"], Stage::from_number))]
     state: Option<Stage>,
 }
 
 #[derive(Group, PartialEq, Default, Debug)]
 pub struct PolicyChange {
-    /// How many partitions there are; it only rises
+    /// Number of partitions, up to 256; can be increased but not decreased
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// After so many failures a message is a dead letter; 0: never
+    /// Number of failed deliveries after which a message is dead-lettered; 0 means unlimited
     #[arg(long, value_name = "N")]
     deliveries_max: Option<u32>,
-    /// The backoff after the first failure; it doubles with each
+    /// Retry delay after the first failure; doubles with each further failure
     #[arg(long, value_parser = millis, value_name = "TIME")]
     backoff: Option<u32>,
-    /// The longest backoff
+    /// Maximum retry delay
     #[arg(long, value_parser = millis, value_name = "TIME")]
     backoff_max: Option<u32>,
-    /// A message gains one priority each time that it waited so long; 0: never
+    /// Waiting time after which a message gains one priority level, repeatedly; 0 disables ageing
     #[arg(long, value_parser = millis, value_name = "TIME")]
     ageing: Option<u32>,
-    /// How long a deduplication id is remembered
+    /// Deduplication window: how long a deduplication ID is remembered
     #[arg(long, value_parser = millis, value_name = "TIME")]
     dedup: Option<u32>,
-    /// The time to live of a message that names none; 0: for ever
+    /// Default time to live of a message; 0 means no expiry
     #[arg(long, value_parser = millis, value_name = "TIME")]
     ttl: Option<u32>,
-    /// How long an acknowledged message is kept for a replay
+    /// Retention time of acknowledged messages, for `replay`; 0 disables retention
     #[arg(long, value_parser = millis, value_name = "TIME")]
     retain: Option<u32>,
-    /// How many messages of a group may be in flight
+    /// Maximum number of in-flight messages per group
     #[arg(long, value_name = "N")]
     group_flights: Option<u32>,
-    /// The least time between two deliveries of a group
+    /// Minimum interval between deliveries from one group
     #[arg(long, value_parser = micros, value_name = "TIME")]
     group_gap: Option<u32>,
-    /// What a message that failed does to its group
+    /// Effect of a failed message on the rest of its group: they wait for it (block), overtake it
+    /// (skip), or wait and are dead-lettered with it (bury)
     #[arg(long, value_parser = choice(&["block", "skip", "bury"], OnFailure::from_number))]
     on_failure: Option<OnFailure>,
-    /// Whether a producer at a limit is refused, or waits
+    /// Response to a push when the queue is full: fail it (reject), or have the client retry until
+    /// its deadline (wait)
     #[arg(long, value_parser = choice(&["reject", "wait"], WhenFull::from_number))]
     when_full: Option<WhenFull>,
-    /// The most messages of a partition
+    /// Maximum number of unacknowledged messages per partition
     #[arg(long, value_name = "N")]
     messages_max: Option<u64>,
-    /// The most bytes of a partition
+    /// Maximum total size of the messages in a partition
     #[arg(long, value_parser = bytes, value_name = "SIZE")]
     bytes_max: Option<u64>,
-    /// With so many failed dead letters a partition halts; it keeps as many expired ones
+    /// Number of dead letters at which a partition stops delivering; expired messages are counted
+    /// separately, and dropped beyond this number
     #[arg(long, value_name = "N")]
     dead_max: Option<u64>,
-    /// The breaker opens when more than so many in 100 fail; 0: never
+    /// Failure percentage above which the circuit breaker pauses delivery, up to 99; 0 disables the
+    /// breaker
     #[arg(long, value_name = "N")]
     breaker_percent: Option<u8>,
-    /// The breaker needs so many deliveries
+    /// Minimum number of completed deliveries in a window before the circuit breaker can open
     #[arg(long, value_name = "N")]
     breaker_min: Option<u32>,
-    /// The breaker counts for so long
+    /// Length of the window in which the circuit breaker counts failures
     #[arg(long, value_parser = millis, value_name = "TIME")]
     breaker_window: Option<u32>,
-    /// The breaker stays open for so long
+    /// Time for which an open circuit breaker pauses delivery
     #[arg(long, value_parser = millis, value_name = "TIME")]
     breaker_pause: Option<u32>,
-    /// Overflow consumers are served while so many messages are ready
+    /// Minimum number of ready messages before overflow consumers are served
     #[arg(long, value_name = "N")]
     overflow_min: Option<u32>,
-    /// One message in so many is traced; 0: none
+    /// Record the events of one in N messages, for `trace` and `tail`; 0 disables tracing
     #[arg(long, value_name = "N")]
     trace_one_in: Option<u32>,
 }
 
 impl Filter {
-    /// What it selects of a side.
+    /// The messages that this filter selects in a sub-queue.
     pub fn of(self, side: Side) -> Selection {
         let which = self.id.into_iter().fold(Selection::of(side), Selection::id);
         let which = self.group.into_iter().fold(which, Selection::group);
@@ -349,7 +362,7 @@ impl Filter {
 }
 
 impl PolicyChange {
-    /// A policy with what was named.
+    /// Returns `before` with the given options applied.
     pub fn of(&self, before: Policy) -> Policy {
         Policy {
             partitions: self.partitions.unwrap_or(before.partitions),
@@ -379,5 +392,6 @@ impl PolicyChange {
 }
 
 fn micros(text: &str) -> Result<u32, String> {
-    u32::try_from(duration(text)?.as_micros()).map_err(|_| format!("{text:?} is too long"))
+    u32::try_from(duration(text)?.as_micros())
+        .map_err(|_| format!("{text:?} is too long; the maximum is about 71m"))
 }

@@ -184,7 +184,7 @@ fn accuse(cache: &Cache, judge: &Judge, what: String, output: &Output) -> Done {
     let text: String = events.iter().map(|event| format!("{event}\n")).collect();
     // The exit status is to say "stale", whatever else goes wrong.
     let _unprinted = output.result(&document, &(text + &sentences));
-    Err(Failure::Other(exit::STALE, format!("\"{key}\" was read stale: {what}")))
+    Err(Failure::Other(exit::STALE, format!("stale read of key \"{key}\": {what}")))
 }
 
 /// What one round found, over all shards.

@@ -54,7 +54,7 @@ pub fn stats(common: &Common, output: &Output) -> Done {
     let text = TABLES.map(|columns| table("shard", columns, &rows)).join("\n\n");
     output.result(&json!({ "shards": rows }), &text)?;
     if let unled @ 1.. = topology.placement.len().saturating_sub(rows.len()) {
-        let what = format!("{unled} shards have no leader who answers");
+        let what = format!("{unled} shards have no reachable leader. Check `tercet status`");
         return Err(Failure::Other(exit::UNAVAILABLE, what));
     }
     Ok(ExitCode::SUCCESS)

@@ -49,7 +49,9 @@ pub fn follow(
             Err(error @ (Error::Deadline { .. } | Error::OutcomeUnknown { .. })) => {
                 if complained_at.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
                     complained_at = Some(Instant::now());
-                    output.note(&format!("tercet: still watching, after: {error}"))?;
+                    output.note(&format!(
+                        "tercet: still watching, retrying after an error: {error}"
+                    ))?;
                 }
             }
             Err(error) => return Err(error.into()),
@@ -77,7 +79,7 @@ impl PositionFile {
         };
         let text = text.map_err(|error| failure(&path, error))?;
         let saved = Some(text.trim()).filter(|text| !text.is_empty()).map(str::parse).transpose();
-        let other = "it holds no position. Name another file, or remove it to watch from now on";
+        let other = "the file contains no valid position. Use another file, or delete it to watch from now on";
         let saved = saved.map_err(|_| failure(&path, other))?;
         Ok(PositionFile { path, saved, updated_at: None })
     }

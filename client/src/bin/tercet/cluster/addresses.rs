@@ -32,13 +32,13 @@ impl Tool<'_> {
         }
         if !candidate.belongs {
             return refuse(format!(
-                "node {id} at {address} has another data directory. If its own is lost: tercet cluster replace-node {id} {}",
+                "node {id} at {address} has a different data directory. If the original is lost, run: tercet cluster replace-node {id} {}",
                 wire::text::shell_word(address.as_bytes())
             ));
         }
         self.servers.push(address.to_owned());
         self.join(&candidate, address, Joins::New)?;
-        let what = format!("the cluster knows node {id} at {address}");
+        let what = format!("node {id} is registered at {address}");
         self.watch(
             &what,
             timeout,
@@ -52,7 +52,7 @@ impl Tool<'_> {
                     view.groups(|it: &Group| it.leader.is_some() && it.missing.contains(&id));
                 match unheard.is_empty() {
                     true => Ok(()),
-                    false => Err(format!("groups {} do not hear node {id} yet", ranges(&unheard))),
+                    false => Err(format!("groups {} cannot reach node {id} yet", ranges(&unheard))),
                 }
             },
         )?;
@@ -77,7 +77,10 @@ impl Tool<'_> {
             match met {
                 Ok(Met::Node(met)) if candidate.is(&met) => {}
                 Ok(Met::Node(met)) => {
-                    misses.push(format!("node {id} meets another one there, of id {}", met.node));
+                    misses.push(format!(
+                        "node {id} reaches a different node there, with id {}",
+                        met.node
+                    ));
                 }
                 Ok(Met::Nobody(why)) => misses.push(format!("node {id} meets nobody there: {why}")),
                 Err(error) => self.output.note(&format!(

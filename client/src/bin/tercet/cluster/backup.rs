@@ -63,7 +63,7 @@ fn standard_output() -> io::Result<File> {
 /// Writes the backup to the standard output, and the summary to the standard error.
 pub fn print(servers: &[String], path: &Path, timeout: Duration, output: &Output) -> Done {
     if io::stdout().is_terminal() {
-        let why = "a backup is binary, and the standard output is a terminal. Redirect it, or name a file";
+        let why = "cannot write a binary backup to a terminal. Redirect standard output, or specify a file";
         return Err(Failure::Usage(why.into()));
     }
     let (begun, mut out) = (Instant::now(), standard_output()?);

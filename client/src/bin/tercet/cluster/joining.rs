@@ -45,7 +45,7 @@ impl Tool<'_> {
             rows.sort_unstable();
             let rows: Vec<String> = rows.iter().map(|(id, at)| format!("{id}={at}")).collect();
             self.output.note(&format!(
-                "node {} has no other node in its --peers, so after losing its disk it would try to found a second cluster. Add this to its configuration; no restart is needed: --peers '{}'",
+                "node {} has no other node in its --peers, so after losing its disk it would try to bootstrap a second cluster. Add this to its configuration; no restart is needed: --peers '{}'",
                 node.id,
                 rows.join(",")
             ))?;

@@ -38,8 +38,7 @@ impl<'a> Series<'a> {
     /// Makes the directory, if it is not there.
     pub fn open(dir: &'a Path, keep: NonZeroUsize) -> Result<Series<'a>, Failure> {
         if backup::is_dash(dir) {
-            let why =
-                "--keep needs a directory, and - stands for the standard output. Name a directory";
+            let why = "--keep needs a directory, but - means standard output. Specify a directory";
             return Err(Failure::Usage(why.into()));
         }
         fs::create_dir_all(dir).map_err(|why| failed(dir, &why))?;

@@ -34,7 +34,7 @@ impl Form {
 
 pub fn graph(common: &Common, form: Form, output: &Output) -> Done {
     if output.json && form != Form::Plain {
-        return Err(Failure::Usage(String::from("--json is one form, and --dot or --svg another")));
+        return Err(Failure::Usage(String::from("--json cannot be used with --dot or --svg")));
     }
     let client = common.connect()?;
     let graph = client.locks().graph(usize::MAX).wait()?;

@@ -154,8 +154,7 @@ fn tail(
     output: &Output,
 ) -> Result<(), Failure> {
     if topic.policy().wait()?.is_none_or(|policy| policy.trace_one_in == 0) {
-        let what =
-            "nothing is traced here: `tercet queue configure NAME --trace-one-in 1` begins that";
+        let what = "tracing is off for this queue. Enable it with `tercet queue configure NAME --trace-one-in 1`";
         return Err(Failure::Other(exit::NOT_THERE, what.into()));
     }
     let (mut tail, mut left) = (topic.tail(), count.unwrap_or(usize::MAX));
@@ -185,7 +184,7 @@ fn trace(topic: &Topic, id: MessageId, output: &Output) -> Result<(), Failure> {
         }
     }
     if rows.is_empty() {
-        let what = format!("{id} is not there, and nothing is remembered of it");
+        let what = format!("message {id} was not found and has no recorded events");
         return Err(Failure::Other(exit::NOT_THERE, what));
     }
     output.rows(rows.into_iter())

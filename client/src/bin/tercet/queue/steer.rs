@@ -80,7 +80,7 @@ pub fn change(client: &Client, command: Change, output: &Output) -> Result<(), F
         output.result(&about(name, json!({ what: count })), &format!("{count} {what}"))
     };
     let some = |count| match count {
-        0 => Err(Failure::Other(exit::NOT_THERE, "no such message waits".into())),
+        0 => Err(Failure::Other(exit::NOT_THERE, "no ready or delayed message matches".into())),
         count => Ok(count),
     };
     match command {
@@ -146,7 +146,7 @@ pub fn halted(topic: &Topic, side: Side) -> Option<Failure> {
         Halt::No => None,
         Halt::Paused => Some("it is paused. Run `tercet queue resume`"),
         Halt::Breaker => Some("its circuit breaker is open. Try again later"),
-        Halt::DeadFull => Some("its dead letters are at their limit. Redrive or purge them"),
+        Halt::DeadFull => Some("its dead letters have reached --dead-max. Redrive or purge them"),
     })?;
     Some(Failure::Other(exit::NOT_THERE, format!("the topic has messages, but {why}")))
 }
@@ -154,5 +154,7 @@ pub fn halted(topic: &Topic, side: Side) -> Option<Failure> {
 /// Live messages, but not all of them by an oversight.
 fn certain(filter: Filter) -> Result<Selection, Failure> {
     let which = Some(filter.of(Side::Live)).filter(|it| *it != Selection::of(Side::Live));
-    which.ok_or_else(|| Failure::Usage("say which: --id, --tag, --group or --state".into()))
+    which.ok_or_else(|| {
+        Failure::Usage("select messages with --id, --tag, --group or --state".into())
+    })
 }

@@ -53,7 +53,7 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
     while left > 0 && stops.count() == 0 {
         let message = consumer.next(LOOK_EVERY).wait()?;
         if let Some(error) = consumer.take_trouble() {
-            output.note(&format!("tercet: going on after: {error}"))?;
+            output.note(&format!("tercet: continuing after an error: {error}"))?;
             trouble = Some(error);
         }
         if let Some(message) = message {
