@@ -63,75 +63,80 @@ pub const TRACE_ONE_IN_DEFAULT: u32 = 1000;
 
 const HELP_AFTER: &str = "\
 CONFIGURATION:
-  Every setting can stand in three places. A flag goes before the environment, the environment
-  before the file, the file before the default. In the file the key is the flag's long name
-  without its dashes:
+  Each setting can be a flag, an environment variable or a key in a TOML file. A flag overrides the
+  environment, the environment overrides --config, and --config overrides --defaults. The key in a
+  file is the flag's name without the leading dashes:
 
       node     = 1
       peers    = \"1=a.example:7400,2=b.example:7400,3=c.example:7400\"
       data-dir = \"/var/lib/tercet\"
 
-  An empty variable counts as unset. Commas or white space separate the items of a list. An address
-  may leave out its port. Sizes are written as 4096, 512Mi, 1.5GiB or 1GB (10^9 bytes).
+  An empty variable counts as unset. Commas separate the items of a list. An address may omit its
+  port. Sizes are written as 4096, 512Mi, 1.5GiB or 1GB (10^9 bytes).
 
 EXAMPLES:
-  A node by itself, for development:
+  Run a single node for development:
       tercetd --data-dir ./data
 
-  One of three nodes on one machine:
+  Run the first of three nodes on one host:
       tercetd --node 1 --data-dir ./data1 --listen 127.0.0.1:7401 --http 127.0.0.1:7481 \\
               --peers 1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403 --pin none
 
-  What a configuration amounts to, without starting anything:
+  Print the effective settings without starting the node:
       tercetd --config /etc/tercet.toml --check-config
 
-  A new cluster of this node alone, from a backup that `tercet cluster backup` took:
+  Restore a backup from `tercet cluster backup` as a new single-node cluster, and start it:
       tercetd restore tercet.backup --data-dir ./data --advertise a.example:7400
       tercetd --data-dir ./data --advertise a.example:7400
 
-  What this node has, after the others were lost for good (docs/operate/backup.md):
+  Show what a surviving node can recover after the majority is lost (docs/operate/backup.md):
       tercetd recover tercet.backup --data-dir ./data
 
 SIGNALS:
-  SIGTERM and SIGINT stop the node in order; a second one ends it at once. SIGHUP is ignored.
+  SIGTERM and SIGINT start a graceful shutdown; a second signal exits at once. SIGHUP is ignored.
 
 EXIT CODES:
-   0  stopped in order
-   1  --check-ready: the node is not ready; man, completions: writing failed
-   2  a flag is not known or malformed
-  28  the disk is full (E202; also E127, E153 and E306, if that is why)
-  65  restore, recover: the backup is damaged, or of another version or cluster (E125, E126, E154)
-  66  restore, recover: the backup can't be read (E124)
-  69  an address can't be bound (E130, E131)
-  71  the machine lacks something: kernel, io_uring, locked memory, files (E132, E30x but for E306)
-  73  the data directory is refused (E10x, E11x, E12x, E133, E134, E306)
-      recover: the cluster is not lost, or --accept-loss was not given (E15x)
-  74  the disk or the ring failed while running (E20x); the disk failed (E127, E153)
-  75  the node did not stop in order in time
-  78  the configuration is wrong (E14x)
- 130  ended by a second signal";
+   0  success, or graceful shutdown
+   1  --check-ready: the node is not ready; --check-config, man, completions: writing failed
+   2  a flag is unknown, or the value of a flag or environment variable is malformed
+  28  the disk is full (E202; also E127, E153 and E306 when a full disk causes them)
+  65  restore, recover: a backup is damaged or from another version or cluster (E125, E126, E154)
+  66  restore, recover: a backup cannot be read (E124)
+  69  the node cannot listen on an address (E130, E131)
+  71  the host lacks a requirement: kernel version, io_uring, locked memory, threads or open files
+      (E132, E30x except E306)
+  73  the data directory cannot be used (E10x, E11x, E12x, E133, E134, E136, E137, E306)
+      recover: no data was found, a majority is reachable, or --accept-loss is missing (E150-E152)
+  74  a running node had an I/O error or met an unsupported feature level (E20x except E202)
+      restore, recover: an I/O error (E127, E153)
+  75  graceful shutdown timed out
+  78  the configuration is invalid (E14x)
+ 130  a second signal interrupted the shutdown
 
-/// Tercet's server: distributed locks, durable queues and a coherent cache on one Raft engine.
+  docs/reference/errors.md explains each error number.";
+
+/// The Tercet server: distributed locks, durable queues and a coherent cache on one Raft engine.
 ///
-/// One process per machine. A cluster is born when all its founders are started with empty data
-/// directories and the same --peers; from then on its identity stands in the data directories.
+/// Run one process per host. To bootstrap a cluster, start all its initial members with empty data directories and the
+/// same --peers. From then on the data directories store the cluster's identity.
 #[derive(Parser, Debug)]
 #[command(name = "tercetd", version, after_long_help = HELP_AFTER, max_term_width = 100)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Arguments {
-    /// What to do instead of running a node.
+    /// The subcommand to run instead of a node.
     #[command(subcommand)]
     pub command: Option<Command>,
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Read what nothing else sets from this TOML file. The image has its settings there.
+    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
+    /// image uses this for its settings.
     #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
     pub defaults: Option<PathBuf>,
-    /// Check the configuration, print what it amounts to, and exit.
+    /// Validate the configuration, print the effective settings as TOML, and exit.
     #[arg(long)]
     pub check_config: bool,
-    /// Ask the node that runs with this configuration whether it is ready, and exit: a health check.
+    /// Ask the running node at the --http address whether it is ready, and exit with 0 if it is. For health checks.
     #[arg(long, conflicts_with = "check_config")]
     pub check_ready: bool,
     /// The settings.
@@ -141,56 +146,59 @@ pub struct Arguments {
     sources: sources::Sources,
 }
 
-/// What tercetd does instead of running a node.
+/// The subcommands of tercetd. None of them runs a node.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Make a data directory from a backup: a new cluster, with this node alone
+    /// Create the data directory of a new single-node cluster from a backup
     ///
-    /// The file is read to its end before anything is written. The new cluster has as many shards as the old one
-    /// and the same messages and cache lines; nobody's session, lock or delivery in flight. Fences, versions and
-    /// message ids go on above all that were ever issued. Add nodes with `tercet cluster add-node`.
+    /// The whole backup is validated before anything is written. The new cluster has the same number of shards and the
+    /// same messages and cache entries as the old one. Sessions, held locks and in-flight deliveries are not restored.
+    /// New fencing tokens, versions and message ids are higher than any that the old cluster issued. Add nodes with
+    /// `tercet cluster add-node`.
     ///
-    /// Takes the same settings as running the node: --node, --engines, --segment-size, --wal and where others reach
-    /// it (--advertise, --listen) are kept in the directory.
+    /// Pass the same settings as for running the node: --node, --engines, --segment-size, --wal and the advertised
+    /// address (from --advertise or --listen) are stored in the data directory.
     Restore(RestoreArguments),
-    /// Make a backup of what this node has, when the cluster has lost its majority for good
+    /// Write a backup from this node's data after the cluster has permanently lost its majority
     ///
-    /// The last resort: see docs/operate/backup.md. Where nodes can still be started, start them instead. Reads the data
-    /// directory of a node that does not run, and changes nothing in it. Shows for each group what is there, and
-    /// writes FILE only with --accept-loss. `tercetd restore FILE` makes a new cluster of it. Refused as long as the
-    /// other nodes that the directory knows answer and are a majority.
+    /// This is a last resort that can lose acknowledged writes: see docs/operate/backup.md. If the other nodes can
+    /// still be started, start them instead. The command reads the data directory of a stopped node without changing
+    /// it, and reports what it finds for each shard. It writes FILE only with --accept-loss; `tercetd restore FILE`
+    /// then creates a new cluster from it. It refuses to run while enough other nodes answer to form a majority with
+    /// this one.
     Recover(RecoverArguments),
-    /// Print what completes this program's flags in a shell
+    /// Print a shell completion script
     Completions {
-        /// The shell.
+        /// The shell to print the script for.
         shell: clap_complete::Shell,
     },
-    /// Write this program's manual pages
+    /// Write the man pages to a directory
     Man {
-        /// Where to; made if it is not there.
+        /// The output directory; created if missing.
         dir: PathBuf,
     },
 }
 
-/// What a recovery is told.
+/// The arguments of `tercetd recover`.
 #[derive(clap::Args, Debug)]
 pub struct RecoverArguments {
-    /// The backup to write.
+    /// The backup file to write.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// What may be missing here may be lost: write the file.
+    /// Write the backup, accepting the loss of any writes that this node does not have.
     #[arg(long)]
     pub accept_loss: bool,
-    /// The other nodes are gone for good: do not ask them.
+    /// Skip the check for reachable nodes, because the other nodes are permanently lost.
     #[arg(long)]
     pub others_are_gone: bool,
-    /// A file that was recovered from another survivor: of each group the one is taken that has more.
+    /// Merge a file recovered from another survivor, taking the more recent copy of each shard. May be repeated.
     #[arg(long, value_name = "FILE")]
     pub with: Vec<PathBuf>,
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Read what nothing else sets from this TOML file. The image has its settings there.
+    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
+    /// image uses this for its settings.
     #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
     pub defaults: Option<PathBuf>,
     /// The settings.
@@ -198,16 +206,17 @@ pub struct RecoverArguments {
     pub settings: Settings,
 }
 
-/// What a restore is told.
+/// The arguments of `tercetd restore`.
 #[derive(clap::Args, Debug)]
 pub struct RestoreArguments {
-    /// The backup, as `tercet cluster backup` wrote it.
+    /// A backup file written by `tercet cluster backup` or `tercetd recover`.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Read what nothing else sets from this TOML file. The image has its settings there.
+    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
+    /// image uses this for its settings.
     #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
     pub defaults: Option<PathBuf>,
     /// The settings.
@@ -256,108 +265,113 @@ macro_rules! settings {
 }
 
 settings! {
-    /// This node's id, from 1; a node keeps it for life [default: 1]
+    /// This node's id, 1 or higher. It cannot change once the data directory exists [default: 1]
     #[arg(long, env = "TERCET_NODE", value_name = "ID", help_heading = "Identity")]
     node: u32 = values::number,
-    /// All founders of the cluster, nine at most, this node included; empty for a single node. For a node
-    /// that joins a cluster later: some nodes of that cluster, and itself.
+    /// The cluster's initial members, including this node (at most 9). Leave it empty for a single node. A node that
+    /// joins an existing cluster lists itself and some of that cluster's nodes.
     ///
-    /// Addresses are this cluster's --advertise addresses. At the birth all founders are given; later
-    /// only the addresses are read from it, and come before those that the cluster knows.
+    /// Give each node's advertised address. After bootstrap this setting does not change the membership, but its
+    /// addresses are tried before those that the cluster has stored.
     #[arg(long, env = "TERCET_PEERS", value_name = "ID=HOST:PORT,...", help_heading = "Identity")]
     peers: Peers,
-    /// Where this node keeps everything; made if it is not there [default: ./tercet-data]
+    /// The directory for all of this node's data; created if missing [default: ./tercet-data]
     #[arg(long, env = "TERCET_DATA_DIR", value_name = "DIR", help_heading = "Identity")]
     data_dir: PathBuf,
-    /// Engines of the node, each with a journal of its own. Counts until the node belongs to a cluster, and is the
-    /// same on all its nodes [default: as many as the cluster, or the founder with the lowest id, has; that one takes
-    /// as many as --cores, or --shards if fewer]
+    /// The number of engines per node. An engine is one write-ahead log (WAL) with its shards, run by one thread. The
+    /// number is the same on all nodes, and is fixed once the node belongs to a cluster [default: the cluster's value;
+    /// at bootstrap, the --cores of the member with the lowest id, or --shards if that is smaller]
     #[arg(long, env = "TERCET_ENGINES", value_name = "N", help_heading = "Identity")]
     engines: u32 = values::number,
-    /// Shards of the cluster. Counts only at its birth: to grow to more nodes it needs at least as many as they will
-    /// have engines together [default: 3 for each of a node's engines, or as many as founders if more]
+    /// The number of shards in the cluster, fixed at bootstrap. To leave room for growth, choose at least --engines
+    /// times the number of nodes that the cluster will have [default: --engines times 3, or times the number of initial
+    /// members if there are more than 3]
     #[arg(long, env = "TERCET_SHARDS", value_name = "N", help_heading = "Identity")]
     shards: u32 = values::number,
-    /// Where clients and nodes connect. With 0.0.0.0, also give --advertise or --peers, or else the node detects an address to advertise
-    /// [default: 0.0.0.0:7400 with one of these, else 127.0.0.1:7400]
+    /// The address to listen on for clients and other nodes. With 0.0.0.0, also set --advertise or --peers; otherwise
+    /// the node detects an address to advertise [default: 0.0.0.0:7400 if --advertise or --peers is set, otherwise
+    /// 127.0.0.1:7400]
     #[arg(long, env = "TERCET_LISTEN", value_name = "ADDR:PORT", help_heading = "Network")]
     listen: SocketAddr = values::listen::<PORT>,
-    /// How others reach this node [default: its entry in --peers, else the listen address]
+    /// The address at which clients and other nodes reach this node [default: this node's entry in --peers, otherwise
+    /// the listen address]
     #[arg(long, env = "TERCET_ADVERTISE", value_name = "HOST:PORT", help_heading = "Network")]
     advertise: String,
-    /// Where HTTP is served: the API, the console, metrics and probes. Whoever reaches it may do everything [default: 127.0.0.1:7480]
+    /// The address to listen on for HTTP: the API, the console, metrics and health probes. There is no authentication,
+    /// so anyone who can connect has full access [default: 127.0.0.1:7480]
     #[arg(long, env = "TERCET_HTTP", value_name = "ADDR:PORT", help_heading = "Network")]
     http: SocketAddr = values::listen::<HTTP_PORT>,
-    /// Connections that HTTP has seats for; 16 of them are kept for probes and metrics [default: 10016, or an eighth of the files that the process may open]
+    /// The maximum number of HTTP connections, of which 16 are reserved for health probes and metrics [default: 10016,
+    /// or 1/8 of the open-file limit if that is smaller]
     #[arg(long, env = "TERCET_HTTP_CONNECTIONS", value_name = "N", help_heading = "Network")]
     http_connections: u32 = values::number,
-    /// Pages of these origins may call the API from a browser, such as `https://app.example`
+    /// The origins whose web pages may call the HTTP API (CORS), such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
-    /// Data-plane threads [default: as many as there are CPUs]
+    /// The number of data-plane threads. The node uses at most one per engine [default: the number of available CPUs]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
     cores: u32 = values::number,
-    /// Which CPUs the threads are pinned to: auto, none, or a list such as 0,2,4-7. With auto they
-    /// are pinned when there is a CPU for each; with fewer, pinning costs up to a fifth
-    /// [default: auto]
+    /// CPU pinning of the data-plane threads: auto, none, or a list of CPUs such as 0,2,4-7. With auto, threads are
+    /// pinned only if there is a CPU for each [default: auto]
     #[arg(long, env = "TERCET_PIN", value_name = "auto|none|CPUS", help_heading = "Machine")]
     pin: Pin,
-    /// How the journal is written: auto, mapped or direct. With auto a short trial decides when
-    /// the data directory is made [default: auto]
+    /// The WAL write method: mapped (memory map and fdatasync), direct (direct I/O), or auto, which picks one with a
+    /// short benchmark. It is fixed when the data directory is created [default: auto]
     #[arg(long, env = "TERCET_WAL", value_name = "auto|mapped|direct", help_heading = "Machine")]
     wal: Wal,
-    /// Size of a journal segment. Counts only when the data directory is made [default: 64MiB]
+    /// The size of a WAL segment, from 17MiB to 4GiB. It is fixed once the node belongs to a cluster [default: 64MiB]
     #[arg(long, env = "TERCET_SEGMENT_SIZE", value_name = "BYTES", help_heading = "Machine")]
     segment_size: Bytes,
-    /// Segments of a journal, at most [default: 12]
+    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: 12]
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
     segments_max: u32 = values::number,
-    /// What the cache lines of one shard may take. The same on all nodes, for ever [default: the cluster's; 64MiB for a new one]
+    /// The memory budget for cache entries, per shard. It is the same on all nodes, and is fixed at bootstrap
+    /// [default: the cluster's value; 64MiB for a new cluster]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
 
-    /// What queues may take of memory. Three quarters are for 48 bytes of each message; past that pushes are refused. The
-    /// rest is for their bodies; past that those lie in files [default: a quarter of the machine's or the container's memory]
+    /// The node's memory budget for queues. 75% holds message metadata, at least 48 bytes per message; when that is
+    /// full, pushes are refused. The other 25% holds message bodies; bodies that do not fit are kept on disk
+    /// [default: 1/4 of the host's or container's memory]
     #[arg(long, env = "TERCET_QUEUE_MEMORY", value_name = "BYTES", help_heading = "Machine")]
     queue_memory: Bytes,
-    /// What the bodies of messages may take of the disk; past that pushes are refused. Their files may take twice as much
-    /// [default: a third of what the journals leave of the file system]
+    /// The node's disk budget for message bodies; when it is full, pushes are refused. The files can occupy up to twice
+    /// this size [default: 1/3 of the file system's size after subtracting the WALs, and at least 1/12 of its size]
     #[arg(long, env = "TERCET_QUEUE_DISK", value_name = "BYTES", help_heading = "Machine")]
     queue_disk: Bytes,
-    /// Shortest silence of a leader after which a node campaigns [default: 150]
+    /// The lower bound of the random election timeout: how long a follower waits without hearing from the leader before
+    /// it starts an election. It must be at least twice --heartbeat-ms [default: 150]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MIN_MS", value_name = "MS", help_heading = "Consensus")]
     election_timeout_min_ms: u32 = values::millis,
-    /// Longest silence of a leader after which a node campaigns [default: 300]
+    /// The upper bound of the random election timeout. It must be greater than the lower bound [default: 300]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MAX_MS", value_name = "MS", help_heading = "Consensus")]
     election_timeout_max_ms: u32 = values::millis,
-    /// How often an idle leader is heard [default: 50]
+    /// The interval between an idle leader's heartbeats [default: 50]
     #[arg(long, env = "TERCET_HEARTBEAT_MS", value_name = "MS", help_heading = "Consensus")]
     heartbeat_ms: u32 = values::millis,
-    /// The newest feature level that the cluster may go to while this node belongs to it. Hold it while a
-    /// new version proves itself: the one before can be started again as long as its level is not passed
-    /// [default: the newest that this version knows]
+    /// The highest feature level that the cluster may reach while this node is a member. Set it to the current level
+    /// during an upgrade to keep a rollback possible [default: the highest level that this version supports]
     #[arg(long, env = "TERCET_LEVEL_MAX", value_name = "N", help_heading = "Consensus")]
     level_max: u32 = values::number,
-    /// How reads are made linearizable: lease (the leader answers while its lease is valid) or
-    /// read-index (it asks a majority first) [default: lease]
+    /// The method that makes reads linearizable: lease (the leader answers locally while its lease is valid) or
+    /// read-index (the leader first confirms its leadership with a majority) [default: lease]
     #[arg(long, env = "TERCET_READS", value_name = "lease|read-index", help_heading = "Consensus")]
     reads: ReadMode,
-    /// What is logged: error, warn, info, debug, trace, or a filter such as info,engine=debug
-    /// [default: info]
+    /// The log level (off, error, warn, info, debug or trace), or a filter such as info,engine=debug [default: info]
     #[arg(long, env = "TERCET_LOG", value_name = "LEVEL", help_heading = "Logs")]
     log: String,
-    /// How it is logged, on standard error: human or json [default: human]
+    /// The format of the log on standard error: human or json [default: human]
     #[arg(long, env = "TERCET_LOG_FORMAT", value_name = "human|json", help_heading = "Logs")]
     log_format: LogFormat,
-    /// A request that takes so long, apart from the wait that it asks for, is logged with the parts of its time: one line a
-    /// second at most. 0 logs none [default: 500]
+    /// The threshold for logging a slow request with a breakdown of its time, at most once per second. Time that the
+    /// request asked to wait is not counted. 0 disables this log [default: 500]
     #[arg(long, env = "TERCET_SLOW_MS", value_name = "MS", help_heading = "Logs")]
     slow_ms: u32 = values::millis,
-    /// The collector that takes spans, by OTLP over HTTP. Without one nothing is traced
+    /// The OpenTelemetry collector to export spans to, using OTLP over HTTP. Tracing is off without it
     #[arg(long, env = "TERCET_OTLP", value_name = "http://HOST:4318", help_heading = "Tracing")]
     otlp: Collector,
-    /// Every request with a trace id is traced, and by chance one in so many of the others. 0 traces none of the others
-    /// [default: 1000]
+    /// Trace a random 1 in N of the requests that have no trace id; 0 traces none of them. Requests with a trace id are
+    /// always traced [default: 1000]
     #[arg(long, env = "TERCET_TRACE_ONE_IN", value_name = "N", help_heading = "Tracing")]
     trace_one_in: u32 = values::number,
 }
@@ -433,7 +447,7 @@ pub struct Config {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file can't be read.
-    #[error("E140 the configuration file {path:?} can't be read: {why}")]
+    #[error("E140 the configuration file {path:?} cannot be read: {why}")]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -489,7 +503,7 @@ impl Config {
         let is_unknown = is_local && listen.ip().is_unspecified();
         let detected = is_unknown.then(|| interfaces::detect(listen.ip()));
         warnings.extend(detected.map(|ip| format!(
-            "listen is {listen}, and neither advertise nor peers is set, so clients are sent to the detected address {ip}. The cluster stores it. If it is wrong or can change, set --advertise HOST:{port}"
+            "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"
         )));
         let config = Config {
             node: NodeId(s.node.unwrap_or(1)),
@@ -615,7 +629,7 @@ impl Config {
             return Err(invalid(
                 "engines",
                 format!(
-                    "engines is {}, but shards {}, and each engine keeps at least one",
+                    "engines is {}, but shards is {}, and each engine needs at least one shard. Lower --engines or raise --shards",
                     self.engines, self.shards
                 ),
             ));
@@ -646,7 +660,7 @@ impl Config {
             let threads = self.cores.min(self.engines) as usize;
             if cpus.len() < threads {
                 let why = format!(
-                    "pin names {} CPUs for {threads} threads; name one for each",
+                    "pin lists {} CPUs for {threads} threads; list one CPU per thread",
                     cpus.len()
                 );
                 return Err(invalid("pin", why));
@@ -661,7 +675,7 @@ impl Config {
             return refuse(
                 "peers",
                 format!(
-                    "peers names {} nodes, and at most {FOUNDERS_MAX} found a cluster. Name {FOUNDERS_MAX} founders in the --peers of these. Start each other node with --peers that name some of them and itself, and add it: tercet cluster add-node HOST:PORT",
+                    "peers lists {} nodes, but a cluster has at most {FOUNDERS_MAX} initial members. Bootstrap it with {FOUNDERS_MAX} or fewer. Then start each further node with --peers listing itself and some of the members, and run: tercet cluster add-node HOST:PORT",
                     self.peers.len()
                 ),
             );
@@ -670,7 +684,7 @@ impl Config {
             return refuse(
                 "peers",
                 format!(
-                    "peers does not name this node, {}. List all founders (or, to join a cluster, some of its nodes), this one included",
+                    "peers does not name this node, {}. List this node with all other initial members or, to join an existing cluster, with some of its nodes",
                     self.node
                 ),
             );
@@ -678,7 +692,7 @@ impl Config {
         if self.listen == self.http && self.listen.port() != 0 {
             return refuse(
                 "http",
-                format!("listen and http are both {}; give each its own", self.http),
+                format!("listen and http are both {}; give them different ports", self.http),
             );
         }
         // Clients are sent to the address that a node advertises, so that must name a host.
@@ -691,7 +705,7 @@ impl Config {
             return refuse(
                 key,
                 format!(
-                    "{advertised} is every address of this machine, and clients can't be sent there. Say how they reach this node: --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all are on this machine"
+                    "{advertised} is a wildcard address, which clients cannot connect to. Set --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all clients and nodes run on this host"
                 ),
             );
         }

@@ -122,148 +122,218 @@ impl Families<'_> {
 type CoreCount = (&'static str, &'static str, fn(&Counters) -> &Count);
 
 const CORE_COUNTERS: [CoreCount; 17] = [
-    ("core_turns", "Turns of the loop", |c| &c.turns),
-    ("core_completions", "Completions of the ring", |c| &c.completions),
-    ("core_enters", "System calls of the ring", |c| &c.enters),
-    ("core_sleeps", "System calls that were ready to block", |c| &c.sleeps),
-    ("core_received_bytes", "Bytes that came in", |c| &c.bytes_in),
-    ("core_sent_bytes", "Bytes that went out", |c| &c.bytes_out),
-    ("core_sends", "Sends that were submitted", |c| &c.sends),
+    ("core_turns", "Event loop iterations", |c| &c.turns),
+    ("core_completions", "Completions received from io_uring", |c| &c.completions),
+    ("core_enters", "System calls made to io_uring", |c| &c.enters),
+    ("core_sleeps", "System calls to io_uring that were allowed to block", |c| &c.sleeps),
+    ("core_received_bytes", "Bytes received from the network", |c| &c.bytes_in),
+    ("core_sent_bytes", "Bytes sent to the network", |c| &c.bytes_out),
+    ("core_sends", "Socket sends submitted", |c| &c.sends),
     ("core_buffers_exhausted", "Times that no receive buffer was free", |c| &c.buffers_exhausted),
-    ("core_connections_opened", "Client connections that were opened", |c| &c.connections_opened),
-    ("core_connections_refused", "Connections refused at the limit", |c| &c.connections_refused),
-    ("core_accepts_failed", "Connections not accepted for want of descriptors", |c| {
+    ("core_connections_opened", "Client connections opened", |c| &c.connections_opened),
+    ("core_connections_refused", "Connections refused at the connection limit", |c| {
+        &c.connections_refused
+    }),
+    ("core_accepts_failed", "Failed accepts, usually for lack of file descriptors", |c| {
         &c.accepts_failed
     }),
-    ("core_connections_idle", "Clients disconnected after a long silence", |c| &c.connections_idle),
-    ("core_links_silent", "Links made anew because they were silent", |c| &c.links_silent),
-    ("core_connections_bad", "Connections closed for what they sent", |c| &c.connections_bad),
-    ("core_connections_slow", "Connections closed as too slow", |c| &c.connections_slow),
-    ("core_notes_dropped", "Notes for the log that were dropped", |c| &c.notes_dropped),
-    ("core_slow_requests", "Requests that took as long as --slow-ms", |c| &c.requests_slow),
+    ("core_connections_idle", "Client connections closed by the idle timeout", |c| {
+        &c.connections_idle
+    }),
+    ("core_links_silent", "Peer connections reopened because the peer was silent", |c| {
+        &c.links_silent
+    }),
+    ("core_connections_bad", "Connections closed for bad or incomplete input", |c| {
+        &c.connections_bad
+    }),
+    ("core_connections_slow", "Connections closed because the other end was too slow", |c| {
+        &c.connections_slow
+    }),
+    (
+        "core_notes_dropped",
+        "Events dropped because the control plane could not keep up with logging them",
+        |c| &c.notes_dropped,
+    ),
+    ("core_slow_requests", "Requests that took at least --slow-ms", |c| &c.requests_slow),
 ];
 
 type GroupNumber = (&'static str, &'static str, fn(&GroupStatus) -> u64);
 
 const GROUP_GAUGES: [GroupNumber; 26] = [
-    ("raft_leader", "1 where this node leads the group", |g| u64::from(g.role == "leader")),
-    ("raft_serves", "1 where this node leads the group and a majority follows it", |g| {
+    ("raft_leader", "1 if this node leads the shard", |g| u64::from(g.role == "leader")),
+    ("raft_serves", "1 if this node leads the shard and a majority confirms it", |g| {
         u64::from(g.serves())
     }),
-    ("raft_leader_known", "1 where the group's leader is known", |g| u64::from(g.leader.is_some())),
-    ("raft_term", "The term", |g| g.term.0),
-    ("raft_commit_index", "The highest index known to be committed", |g| g.commit.0),
-    ("raft_applied_index", "The highest index applied", |g| g.applied.0),
-    ("raft_first_index", "The first index still in the log", |g| g.first_index.0),
-    ("raft_last_index", "The last index in the log", |g| g.last_index.0),
-    ("raft_durable_index", "The highest index durable here", |g| g.durable.0),
-    ("session_live", "Live sessions", |g| g.machine.sessions),
-    ("lock_live", "Locks that are held, or keep a value or a time", |g| g.machine.locks),
-    ("lock_grants", "Grants of locks: one for each holder", |g| g.machine.lock_grants),
-    ("lock_waiters", "Callers that wait for a lock", |g| g.machine.lock_waiters),
-    ("queue_live", "Queues", |g| g.machine.queues),
-    ("cache_lines", "Cache lines", |g| g.machine.lines),
-    ("cache_lines_bytes", "What the cache lines take", |g| g.machine.line_bytes),
-    ("cache_agents", "Near caches that follow their copies, where the shard is led", |g| {
-        g.copies.agents
+    ("raft_leader_known", "1 if this replica knows the shard's leader", |g| {
+        u64::from(g.leader.is_some())
     }),
-    ("cache_copies", "Copies that they have", |g| g.copies.copies),
-    ("cache_lines_owned", "Lines that near caches own", |g| g.machine.lines_owned),
-    ("queue_message_bytes", "What the bodies of all messages take", |g| g.machine.message_bytes),
-    ("queue_memory_bytes", "What the rows of queues are counted as", |g| g.machine.queue_memory),
-    ("queue_halted", "Partitions halted by their breaker or their dead letters", |g| {
-        g.machine.queues_halted
+    ("raft_term", "Current Raft term", |g| g.term.0),
+    ("raft_commit_index", "Highest log index known to be committed", |g| g.commit.0),
+    ("raft_applied_index", "Highest log index applied to the state machine", |g| g.applied.0),
+    ("raft_first_index", "First index in the Raft log", |g| g.first_index.0),
+    ("raft_last_index", "Last index in the Raft log", |g| g.last_index.0),
+    ("raft_durable_index", "Highest log index that is durable on this node", |g| g.durable.0),
+    ("session_live", "Open sessions", |g| g.machine.sessions),
+    ("lock_live", "Locks that are held, or that retain a value or a timer", |g| g.machine.locks),
+    ("lock_grants", "Current lock grants, one per holder", |g| g.machine.lock_grants),
+    ("lock_waiters", "Callers waiting for a lock", |g| g.machine.lock_waiters),
+    ("queue_live", "Queues in the shard", |g| g.machine.queues),
+    ("cache_lines", "Cache entries", |g| g.machine.lines),
+    ("cache_lines_bytes", "Size of the cache entries, in bytes", |g| g.machine.line_bytes),
+    ("cache_agents", "Near caches subscribed to invalidations; leader only", |g| g.copies.agents),
+    ("cache_copies", "Entries held by near caches; leader only", |g| g.copies.copies),
+    ("cache_lines_owned", "Cache entries owned by a near cache for writing", |g| {
+        g.machine.lines_owned
     }),
-    ("queue_page_memory_bytes", "Pages of bodies in memory", |g| g.pages.memory_bytes),
-    ("queue_page_file_bytes", "Pages of bodies in files", |g| g.pages.file_bytes),
-    ("queue_pages_lacking", "Pages of bodies that are asked of other nodes", |g| g.pages.lacking),
-    ("queue_messages_lost", "Messages removed because no replica could read their page", |g| {
-        g.pages.messages_lost
+    ("queue_message_bytes", "Size of all message bodies, in bytes", |g| g.machine.message_bytes),
+    ("queue_memory_bytes", "Queue metadata counted against --queue-memory, in bytes", |g| {
+        g.machine.queue_memory
     }),
+    (
+        "queue_halted",
+        "Partitions halted by an open circuit breaker or a full dead-letter queue",
+        |g| g.machine.queues_halted,
+    ),
+    (
+        "queue_page_memory_bytes",
+        "Size of the sealed pages of message bodies in memory, in bytes",
+        |g| g.pages.memory_bytes,
+    ),
+    ("queue_page_file_bytes", "Size of the pages of message bodies on disk, in bytes", |g| {
+        g.pages.file_bytes
+    }),
+    (
+        "queue_pages_lacking",
+        "Pages of message bodies that are missing here and requested from other nodes",
+        |g| g.pages.lacking,
+    ),
+    (
+        "queue_messages_lost",
+        "Messages removed because no replica could read their page, over the shard's lifetime",
+        |g| g.pages.messages_lost,
+    ),
 ];
 
 type GroupCount = (&'static str, &'static str, fn(&GroupStatus) -> f64);
 
 /// What every replica counts, whoever leads.
 const GROUP_COUNTERS: [GroupCount; 30] = [
-    ("lock_leases_expired", "Grants that ended with their lease, by replica", |g| {
+    ("lock_leases_expired", "Lock grants ended by lease expiry; counted on every replica", |g| {
         g.machine.lock_leases_expired as f64
     }),
-    ("lock_probes", "Probes for deadlocks over several shards", |g| g.circles.probes as f64),
-    ("lock_deadlocks", "Waits for locks that ended as a deadlock, by replica", |g| {
-        g.machine.lock_deadlocks as f64
+    ("lock_probes", "Probes sent to detect cross-shard deadlocks", |g| g.circles.probes as f64),
+    (
+        "lock_deadlocks",
+        "Lock requests refused to break a deadlock; counted on every replica",
+        |g| g.machine.lock_deadlocks as f64,
+    ),
+    ("cache_evictions", "Cache entries evicted; counted on every replica", |g| {
+        g.machine.evictions as f64
     }),
-    ("cache_evictions", "Lines that were evicted, by replica", |g| g.machine.evictions as f64),
-    ("lock_holds", "Grants of locks that are over, by replica", |g| {
+    ("lock_holds", "Lock grants that have ended; counted on every replica", |g| {
         g.machine.lock_holds.count as f64
     }),
-    ("lock_held_seconds", "How long these lasted", |g| g.machine.lock_holds.lasted.as_secs_f64()),
-    ("lock_waits", "Waits for locks that are over, by replica", |g| {
+    (
+        "lock_held_seconds",
+        "Total duration of the lock grants that have ended; counted on every replica",
+        |g| g.machine.lock_holds.lasted.as_secs_f64(),
+    ),
+    ("lock_waits", "Lock waits that have ended; counted on every replica", |g| {
         g.machine.lock_waits.count as f64
     }),
-    ("lock_waited_seconds", "How long these lasted", |g| g.machine.lock_waits.lasted.as_secs_f64()),
-    ("cache_hits", "Reads of lines that were there, by replica", |g| g.machine.line_hits as f64),
-    ("cache_misses", "Reads of lines that were not there", |g| g.machine.line_misses as f64),
-    ("cache_copies_dropped", "Times that a line was written once its copies were dropped", |g| {
-        g.copies.drops as f64
+    (
+        "lock_waited_seconds",
+        "Total duration of the lock waits that have ended; counted on every replica",
+        |g| g.machine.lock_waits.lasted.as_secs_f64(),
+    ),
+    ("cache_hits", "Cache reads on this replica that found the key", |g| {
+        g.machine.line_hits as f64
     }),
-    ("cache_copies_waited_seconds", "How long writes waited for that", |g| {
+    ("cache_misses", "Cache reads on this replica that did not find the key", |g| {
+        g.machine.line_misses as f64
+    }),
+    (
+        "cache_copies_dropped",
+        "Writes that first waited for near caches to invalidate the key",
+        |g| g.copies.drops as f64,
+    ),
+    ("cache_copies_waited_seconds", "Total time that writes waited for invalidations", |g| {
         g.copies.waited.as_secs_f64()
     }),
-    ("cache_copies_granted", "Copies that were given out", |g| g.copies.granted as f64),
-    ("cache_copies_withheld", "Copies that were not, since their lines were restless", |g| {
-        g.copies.withheld as f64
-    }),
-    ("cache_invalidations", "Times that a near cache was to drop a copy", |g| {
+    ("cache_copies_granted", "Entries granted to near caches", |g| g.copies.granted as f64),
+    (
+        "cache_copies_withheld",
+        "Entries not granted to near caches because the key was write-hot",
+        |g| g.copies.withheld as f64,
+    ),
+    ("cache_invalidations", "Invalidations issued to near caches", |g| {
         g.copies.invalidations as f64
     }),
-    ("cache_invalidations_acknowledged", "Those that it carried out", |g| {
+    ("cache_invalidations_acknowledged", "Invalidations acknowledged by near caches", |g| {
         g.copies.acknowledged as f64
     }),
-    ("cache_invalidations_timed_out", "Those that its lease did not outlast", |g| {
-        g.copies.timed_out as f64
-    }),
-    ("cache_recalls", "Times that an owner was told to give a line up", |g| {
+    (
+        "cache_invalidations_timed_out",
+        "Invalidations not acknowledged before the near cache's lease expired",
+        |g| g.copies.timed_out as f64,
+    ),
+    ("cache_recalls", "Requests to a near cache to give up ownership of an entry", |g| {
         g.copies.recalls as f64
     }),
-    ("cache_closed_seconds", "How long a new leader waited for the near caches of before", |g| {
-        g.copies.closed.as_secs_f64()
-    }),
-    ("cache_write_backs", "Times that an owner wrote a line back, by replica", |g| {
+    (
+        "cache_closed_seconds",
+        "Total time that a new leader delayed writes for near caches of earlier leaders",
+        |g| g.copies.closed.as_secs_f64(),
+    ),
+    ("cache_write_backs", "Write-backs of owned entries; counted on every replica", |g| {
         g.machine.write_backs as f64
     }),
-    ("cache_lines_lost", "Lines that their owners did not give up in time, by replica", |g| {
-        g.machine.lines_lost as f64
+    (
+        "cache_lines_lost",
+        "Owned entries lost because the owner did not return them in time; counted on every replica",
+        |g| g.machine.lines_lost as f64,
+    ),
+    ("queue_pushed", "Messages pushed; counted on every replica", |g| {
+        g.machine.message_totals.pushed as f64
     }),
-    ("queue_pushed", "Messages that came", |g| g.machine.message_totals.pushed as f64),
-    ("queue_delivered", "Deliveries", |g| g.machine.message_totals.delivered as f64),
-    ("queue_redelivered", "Deliveries that were not the first", |g| {
+    ("queue_delivered", "Deliveries, including redeliveries; counted on every replica", |g| {
+        g.machine.message_totals.delivered as f64
+    }),
+    ("queue_redelivered", "Deliveries after a message's first; counted on every replica", |g| {
         g.machine.message_totals.redelivered as f64
     }),
-    ("queue_acked", "Messages that were handled", |g| g.machine.message_totals.acked as f64),
-    ("queue_buried", "Messages that became dead letters", |g| {
+    ("queue_acked", "Messages acknowledged; counted on every replica", |g| {
+        g.machine.message_totals.acked as f64
+    }),
+    ("queue_buried", "Messages dead-lettered; counted on every replica", |g| {
         g.machine.message_totals.buried as f64
     }),
-    ("queue_expired", "Messages whose time to live ran out", |g| {
+    ("queue_expired", "Messages whose TTL expired; counted on every replica", |g| {
         g.machine.message_totals.expired as f64
     }),
-    ("queue_duplicates", "Messages that were seen before", |g| {
+    ("queue_duplicates", "Messages dropped as duplicates; counted on every replica", |g| {
         g.machine.message_totals.duplicates as f64
     }),
-    ("queue_dwell_seconds", "How long messages waited for their first delivery", |g| {
-        g.machine.message_totals.dwell_us as f64 / 1e6
-    }),
-    ("queue_page_loads", "Files of pages that were read", |g| g.pages.loads as f64),
+    (
+        "queue_dwell_seconds",
+        "Total time from push to first delivery; counted on every replica",
+        |g| g.machine.message_totals.dwell_us as f64 / 1e6,
+    ),
+    ("queue_page_loads", "Pages of message bodies read from disk", |g| g.pages.loads as f64),
 ];
 
 type JournalNumber = (&'static str, &'static str, fn(&EngineStatus) -> u64);
 
 const JOURNAL_GAUGES: [JournalNumber; 5] = [
-    ("journal_synced_position", "The last sync unit that is durable", |e| e.journal.synced),
-    ("journal_appended_position", "The sync unit that records go to", |e| e.journal.appended),
-    ("journal_live_segments", "Segments in use", |e| e.journal.segments_live.into()),
-    ("journal_free_segments", "Segments ready to be used", |e| e.journal.segments_free.into()),
-    ("journal_segment_bytes", "The size of a segment", |e| e.journal.segment_bytes),
+    ("journal_synced_position", "Sequence number of the last durable WAL batch", |e| {
+        e.journal.synced
+    }),
+    ("journal_appended_position", "Sequence number of the WAL batch being filled", |e| {
+        e.journal.appended
+    }),
+    ("journal_live_segments", "WAL segments in use", |e| e.journal.segments_live.into()),
+    ("journal_free_segments", "WAL segments ready for use", |e| e.journal.segments_free.into()),
+    ("journal_segment_bytes", "Size of a WAL segment, in bytes", |e| e.journal.segment_bytes),
 ];
 
 impl Scrape {
@@ -275,23 +345,43 @@ impl Scrape {
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("writer", facts.writer.to_owned()),
         ];
-        out.gauge("node_info", "Who this node is; always 1", [(info, 1.0)])?;
+        out.gauge(
+            "node_info",
+            "Node id, cluster id, version and WAL write method, as labels; always 1",
+            [(info, 1.0)],
+        )?;
         let uptime = facts.started.elapsed().as_secs_f64();
-        out.number("node_uptime_seconds", "Since the process began", uptime)?;
+        out.number("node_uptime_seconds", "Time since the process started", uptime)?;
         let startup = facts.startup.as_secs_f64();
-        out.number("node_startup_seconds", "From its begin until it served", startup)?;
+        out.number(
+            "node_startup_seconds",
+            "Time from process start until the node began serving",
+            startup,
+        )?;
         let ready = gathered.unready(facts).is_none();
-        out.number("node_ready", "1 when /readyz says so", f64::from(u8::from(ready)))?;
+        out.number(
+            "node_ready",
+            "1 if the node is ready, as reported by /readyz",
+            f64::from(u8::from(ready)),
+        )?;
         let stopping = gathered.phase == Phase::Stopping;
-        out.number("node_stopping", "1 while the node stops", f64::from(u8::from(stopping)))?;
+        out.number(
+            "node_stopping",
+            "1 while the node is shutting down",
+            f64::from(u8::from(stopping)),
+        )?;
         let anon = self.process.anon_bytes as f64;
-        out.number("process_resident_anon_bytes", "Anonymous memory in use", anon)?;
+        out.number(
+            "process_resident_anon_bytes",
+            "Resident anonymous memory of the process, in bytes",
+            anon,
+        )?;
         out.total(
             "process_cpu_seconds",
-            "CPU time that the process took",
+            "User and system CPU time of the process",
             self.process.cpu_seconds,
         )?;
-        let what = "Log lines dropped because the standard error was blocked or failed";
+        let what = "Log lines dropped because standard error was blocked or failed";
         out.total("node_log_lines_dropped", what, super::logs::dropped() as f64)?;
         let n = &gathered.notes;
         let notes = [
@@ -306,10 +396,14 @@ impl Scrape {
             ("segment_made", n.segments_made),
         ];
         let rows = notes.into_iter().map(|(what, n)| ([("event", what)], n as f64));
-        out.counter("node_events", "What happened, by kind", rows)?;
+        out.counter(
+            "node_events",
+            "Events by kind, such as leader changes, snapshots and expired sessions",
+            rows,
+        )?;
         let spans = [("exported", n.spans_exported), ("dropped", n.spans_dropped)];
         let rows = spans.map(|(state, n)| ([("state", state)], n as f64));
-        out.counter("node_spans", "Spans that the collector took, and that were dropped", rows)
+        out.counter("node_spans", "Trace spans by state: exported or dropped", rows)
     }
 
     fn cores(&self, out: &mut Families<'_>) -> fmt::Result {
@@ -323,27 +417,36 @@ impl Scrape {
                 ([("core", core.to_string()), ("family", family.to_owned())], count.get() as f64)
             })
         });
-        out.counter("core_received_frames", "Frames that came in, by family", frames)?;
+        out.counter("core_received_frames", "Frames received, by request family", frames)?;
         let open = cores().map(|(n, c)| (label(n), c.connections.get() as f64));
-        out.gauge("core_connections", "Client connections that are open", open)?;
+        out.gauge("core_connections", "Open client connections", open)?;
         let links = cores().map(|(n, c)| (label(n), c.links_up.get() as f64));
-        out.gauge("peer_links", "Links to peers that stand", links)?;
+        out.gauge("peer_links", "Established peer connections", links)?;
         let dropped = cores().map(|(n, c)| (label(n), c.peer_bytes_dropped.get() as f64));
-        out.counter("peer_dropped_bytes", "Bytes for peers that were dropped", dropped)?;
+        out.counter(
+            "peer_dropped_bytes",
+            "Bytes for peers dropped because the connection was down or too slow",
+            dropped,
+        )?;
         let syncs = cores().map(|(n, c)| (label(n), &c.sync_us));
-        out.histogram("journal_sync_seconds", "Syncs of the journal", 1e6, syncs)?;
+        out.histogram("journal_sync_seconds", "Duration of WAL syncs", 1e6, syncs)?;
         let writes = cores().map(|(n, c)| (label(n), &c.write_bytes));
-        out.histogram("journal_write_bytes", "Writes of the journal", 1.0, writes)?;
+        out.histogram("journal_write_bytes", "Size of WAL writes", 1.0, writes)?;
         let slices = cores().map(|(n, c)| (label(n), &c.snapshot_us));
-        let what = "Slices of snapshots, by the CPU time of their thread";
+        let what = "CPU time of each step of creating, installing or freeing a snapshot";
         out.histogram("core_snapshot_slice_seconds", what, 1e6, slices)?;
         let batches = cores().map(|(n, c)| (label(n), &c.batch_frames));
-        out.histogram("core_batch_frames", "Frames that one turn brought", 1.0, batches)
+        out.histogram(
+            "core_batch_frames",
+            "Frames received per event loop iteration, for iterations that received any",
+            1.0,
+            batches,
+        )
     }
 
     fn requests(&self, out: &mut Families<'_>) -> fmt::Result {
         let kinds = self.gathered.latencies();
-        let what = "From the turn that brought a request to the one that answered or refused it, with its wait";
+        let what = "Time from receiving a request to answering or refusing it, including any wait that it asked for";
         out.histogram(
             "request_duration_seconds",
             what,
@@ -365,7 +468,7 @@ impl Scrape {
         });
         out.gauge(
             "peer_suspicion_phi",
-            "How surely a peer is dead: 8 is wrong once in 10^8",
+            "The failure detector's suspicion level for a peer; at 8 the peer counts as down",
             suspicion,
         )
     }
@@ -380,7 +483,7 @@ impl Scrape {
             out.counter(name, help, groups().map(|g| ([label(g)], read(g))))?;
         }
         let evictions = groups().map(|g| ([label(g)], g.machine.evictions as f64));
-        let what = "The older name of tercet_cache_evictions_total";
+        let what = "Older name of tercet_cache_evictions_total";
         out.gauge("cache_evictions_since_start", what, evictions)?;
         let messages = groups().flat_map(|g| {
             let m = &g.machine;
@@ -393,14 +496,22 @@ impl Scrape {
             ];
             rows.map(|(state, n)| ([label(g), ("state", state.to_owned())], n as f64))
         });
-        out.gauge("queue_messages", "Messages, by state", messages)?;
+        out.gauge("queue_messages", "Messages by state: ready, in_flight, delayed, dead (dead-lettered) or kept (retained after an ack)", messages)?;
         let peers = || groups().flat_map(move |g| g.peers.iter().map(move |p| (g, p)));
         let labels = |g: &GroupStatus, node: u32| [label(g), ("peer", node.to_string())];
         let matched = peers().map(|(g, p)| (labels(g, p.node.0), p.match_index.0 as f64));
-        out.gauge("raft_peer_match_index", "What a leader knows to be durable there", matched)?;
+        out.gauge(
+            "raft_peer_match_index",
+            "Highest log index known to be durable on a follower; leader only",
+            matched,
+        )?;
         let silent =
             peers().filter_map(|(g, p)| Some((labels(g, p.node.0), p.silent?.as_secs_f64())));
-        out.gauge("raft_peer_silence_seconds", "How long ago a follower was heard", silent)
+        out.gauge(
+            "raft_peer_silence_seconds",
+            "Time since the last message from a follower; leader only",
+            silent,
+        )
     }
 }
 

@@ -84,7 +84,7 @@ impl Config {
                 && below.peers.as_ref().is_some_and(|peers| !peers.is_empty())
             {
                 warnings.push(format!(
-                    "peers is set to nothing, which overrides the peers in {}. With an empty data directory this node founds a cluster of its own",
+                    "peers is set to an empty list, which overrides the peers in {}. With an empty data directory this node bootstraps a separate cluster",
                     path.display()
                 ));
             }

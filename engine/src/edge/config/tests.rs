@@ -96,7 +96,7 @@ fn contradictions_are_refused_in_one_line() {
         ("--segment-size 1MiB", "segment-size"),
         ("--segment-size 33554433", "multiple of 4096"),
         ("--listen 127.0.0.1:7480", "both 127.0.0.1:7480"),
-        ("--cores 2 --engines 2 --pin 0", "name one for each"),
+        ("--cores 2 --engines 2 --pin 0", "one CPU per thread"),
         ("--engines 20 --shards 4", "engines is 20"),
         ("--advertise http://a:1", "is a URL"),
         ("--log engine=dbug", "The levels are"),

@@ -63,10 +63,10 @@ impl FromStr for Peers {
                 continue;
             }
             if peers.values().any(|known| known == address) {
-                return Err(format!("{address} is given to two nodes"));
+                return Err(format!("{address} is listed for two nodes"));
             }
             if peers.insert(NodeId(id), address.to_owned()).is_some() {
-                return Err(format!("node {id} is named twice"));
+                return Err(format!("node {id} is listed twice with different addresses"));
             }
         }
         Ok(Peers(peers))
@@ -91,7 +91,7 @@ pub(super) fn listen<const DEFAULT_PORT: u16>(text: &str) -> Result<SocketAddr, 
     }
     let found = (address.host(), port).to_socket_addrs();
     let mut found =
-        Vec::from_iter(found.map_err(|why| format!("{text:?} can't be resolved: {why}"))?);
+        Vec::from_iter(found.map_err(|why| format!("{text:?} cannot be resolved: {why}"))?);
     if found.iter().any(SocketAddr::is_ipv4) {
         found.retain(SocketAddr::is_ipv4);
     }

@@ -33,28 +33,34 @@ pub struct ScrapedTopic {
 type TopicFamily = (&'static str, &'static str, fn(&Standing<'_>) -> f64);
 
 const GAUGES: [TopicFamily; 5] = [
-    ("topic_oldest_message_seconds", "Since the oldest live message was pushed", |it| {
-        it.oldest_ms as f64 / 1e3
-    }),
-    ("topic_message_bytes", "What the bodies of its live messages take", |it| it.bytes as f64),
-    ("topic_message_groups", "Groups of messages", |it| it.groups as f64),
-    ("topic_waiters", "Receives that wait", |it| it.waiters as f64),
+    (
+        "topic_oldest_message_seconds",
+        "Age of the oldest ready, in-flight or delayed message",
+        |it| it.oldest_ms as f64 / 1e3,
+    ),
+    (
+        "topic_message_bytes",
+        "Size of the bodies of ready, in-flight and delayed messages, in bytes",
+        |it| it.bytes as f64,
+    ),
+    ("topic_message_groups", "Message groups", |it| it.groups as f64),
+    ("topic_waiters", "Receive calls waiting for a message", |it| it.waiters as f64),
     (
         "topic_halted",
-        "1 while a partition is paused, or halted by its breaker or its dead letters",
+        "1 if a partition is paused, or halted by an open circuit breaker or a full dead-letter queue",
         |it| f64::from(it.halt != Halt::No),
     ),
 ];
 
 const COUNTERS: [TopicFamily; 8] = [
-    ("topic_pushed", "Messages that came", |it| it.totals.pushed as f64),
-    ("topic_delivered", "Deliveries", |it| it.totals.delivered as f64),
-    ("topic_redelivered", "Deliveries that were not the first", |it| it.totals.redelivered as f64),
-    ("topic_acked", "Messages that were handled", |it| it.totals.acked as f64),
-    ("topic_buried", "Messages that became dead letters", |it| it.totals.buried as f64),
-    ("topic_expired", "Messages whose time to live ran out", |it| it.totals.expired as f64),
-    ("topic_duplicates", "Messages that were seen before", |it| it.totals.duplicates as f64),
-    ("topic_dwell_seconds", "How long messages waited for their first delivery", |it| {
+    ("topic_pushed", "Messages pushed", |it| it.totals.pushed as f64),
+    ("topic_delivered", "Deliveries, including redeliveries", |it| it.totals.delivered as f64),
+    ("topic_redelivered", "Deliveries after a message's first", |it| it.totals.redelivered as f64),
+    ("topic_acked", "Messages acknowledged", |it| it.totals.acked as f64),
+    ("topic_buried", "Messages dead-lettered", |it| it.totals.buried as f64),
+    ("topic_expired", "Messages whose TTL expired", |it| it.totals.expired as f64),
+    ("topic_duplicates", "Messages dropped as duplicates", |it| it.totals.duplicates as f64),
+    ("topic_dwell_seconds", "Total time from push to first delivery", |it| {
         it.totals.dwell_us as f64 / 1e6
     }),
 ];
@@ -86,7 +92,7 @@ impl Collector for TopicScrape {
                 ([topic.clone(), group.clone(), ("state", state.to_owned())], n as f64)
             })
         });
-        out.gauge("topic_messages", "Messages, by state", messages)?;
+        out.gauge("topic_messages", "Messages by state: ready, in_flight, delayed, dead (dead-lettered) or kept (retained after an ack)", messages)?;
         for (name, help, read) in GAUGES {
             out.gauge(name, help, rows().map(|(labels, _, it)| (labels, read(it))))?;
         }
@@ -96,6 +102,10 @@ impl Collector for TopicScrape {
             });
             out.counter(name, help, counts)?;
         }
-        out.number("topic_scrape_cut", "1 when there may be more than are told", self.is_cut.into())
+        out.number(
+            "topic_scrape_cut",
+            "1 if the scrape reached its partition limit and may be incomplete",
+            self.is_cut.into(),
+        )
     }
 }
