@@ -23,36 +23,36 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cache/{key}",
             "get",
-            "Reads a line. It gives the value as it is, or a document with Accept: \
+            "Reads a cache entry. The response is the raw value, or a JSON document with Accept: \
              application/json.",
             get,
         ),
         Route::new(
             "PUT /v1/cache/{key}",
             "put",
-            "Writes a line. With If-Match or If-None-Match that is compare-and-set.",
+            "Writes a cache entry. With If-Match or If-None-Match, the write is a compare-and-set.",
             put,
         )
         .leads_to(&["get", "delete", "increment"], Some(("key", "/key"))),
-        Route::new("DELETE /v1/cache/{key}", "delete", "Deletes a line.", delete),
+        Route::new("DELETE /v1/cache/{key}", "delete", "Deletes a cache entry.", delete),
         Route::new(
             "POST /v1/cache/{key}/increment",
             "increment",
-            "Adds to the whole number that a line has. One that is not there counts as 0.",
+            "Adds to the integer stored under a key. A missing key counts as 0.",
             increment,
         ),
         Route::new(
             "GET /v1/cache",
             "scan",
-            "Lists lines, a page at a time. One may stand in two pages.",
+            "Lists cache entries, one page at a time. An entry may appear on two pages.",
             scan,
         ),
         Route::new(
             "GET /v1/cache/-/watch",
             "watch",
-            "Tells each change of some lines, as server-sent events. The event ready comes first: \
-             read what you need after it. Then change follows, in order. The event problem is the \
-             last one.",
+            "Streams changes to cache entries as server-sent events. Wait for the initial ready \
+             event before you read the current values. Each change then arrives as a change \
+             event, in order. A problem event ends the stream.",
             watch,
         ),
     ]
@@ -79,7 +79,7 @@ impl FromStr for Freshness {
             None if text == "linearizable" => client::Freshness::Linearizable,
             Some(("version", version)) => client::Freshness::AtLeast(version.parse::<Decimal>()?.0),
             Some(("age", age)) => client::Freshness::AtMost(client::words::duration(age)?),
-            _ => return Err("it is linearizable, near, version:N or age:DURATION".into()),
+            _ => return Err("expected linearizable, near, version:N or age:DURATION".into()),
         }))
     }
 }
@@ -93,7 +93,7 @@ impl Tag {
     fn matched(header: Option<String>) -> Result<Option<u64>, Problem> {
         let version =
             |text: &str| text.strip_prefix('"')?.strip_suffix('"')?.parse::<Decimal>().ok();
-        let unfit = || Problem::unfit("If-Match takes one version, in double quotes");
+        let unfit = || Problem::unfit("If-Match must be a single version in double quotes");
         header.map(|text| version(&text).map(|it| it.0).ok_or_else(unfit)).transpose()
     }
 }
@@ -106,28 +106,28 @@ impl fmt::Display for Tag {
 
 #[derive(Deserialize, JsonSchema)]
 struct Get {
-    /// The line's key.
+    /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// `linearizable`, the default, asks the leader. `near` is as fresh, from this node's memory; writers then wait until that copy is dropped. `version:N` is not from before that write, and `age:1s` at most so old: any replica answers those.
+    /// The read consistency. `linearizable`, the default, reads from the leader. `near` is equally fresh and reads from this node's near cache, so later writes wait for its invalidation. `version:N` reflects at least that write, and `age:1s` is at most that stale; any replica can answer these two.
     freshness: Option<Freshness>,
-    /// 304 if the line has one of these versions.
+    /// A list of quoted versions. The response is 304 if the entry has one of them.
     #[serde(rename = "If-None-Match")]
     if_none_match: Option<String>,
 }
 
-/// A line.
+/// A cache entry.
 #[derive(Serialize, JsonSchema)]
 struct Line {
     key: Name,
-    /// Higher than that of any earlier write to its key.
+    /// The entry's version, which is higher than that of any earlier write to the key.
     version: Decimal,
     value: String,
-    /// How the value is written.
+    /// The encoding of the value.
     encoding: Encoding,
 }
 
-const ETAG: Option<(&str, &str)> = Some(("ETag", "The line's version, in quotes."));
+const ETAG: Option<(&str, &str)> = Some(("ETag", "The entry's version, in double quotes."));
 
 impl Document for Line {
     const HEADER: Option<(&str, &str)> = ETAG;
@@ -148,8 +148,7 @@ impl Reply for Got {
         let mut replies = Line::describe(schemas);
         replies["200"]["content"][RAW] =
             json!({ "schema": { "type": "string", "format": "binary" } });
-        replies["304"] =
-            json!({ "description": "The line has a version that If-None-Match names." });
+        replies["304"] = json!({ "description": "The entry's version matches If-None-Match." });
         replies
     }
 
@@ -165,7 +164,7 @@ impl Reply for Got {
 }
 
 fn absent(key: &Name) -> Problem {
-    Problem::of(Code::KeyUnknown, format!("the cache has no line \"{key}\""))
+    Problem::of(Code::KeyUnknown, format!("the cache has no key \"{key}\""))
 }
 
 async fn get(ask: Ask, Get { key, freshness, if_none_match }: Get, (): ()) -> Result<Got, Problem> {
@@ -203,40 +202,40 @@ enum Any {
 
 #[derive(Deserialize, JsonSchema)]
 struct Put {
-    /// The line's key.
+    /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// How long it lives, 30d at most.
+    /// The entry's TTL, at most 30d.
     ttl: Option<Span>,
-    /// Only if the line has this version, in double quotes.
+    /// A version in double quotes. The request fails unless the entry has this version.
     #[serde(rename = "If-Match")]
     if_match: Option<String>,
-    /// Only if there is no such line.
+    /// With `*`, the write fails if the key exists.
     #[serde(rename = "If-None-Match")]
     if_none_match: Option<Any>,
-    /// Only while this lock is held alone, under `Tercet-Fence`. It is percent-encoded, and has the key's {tag}.
+    /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
-    /// The fence of that lock.
+    /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// A repetition with this key writes nothing, and has the same answer, for 2m.
+    /// For 2 minutes, a retry with the same key writes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
 
-/// A line's value.
+/// The value to store.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "value": "19.90" }))]
 struct NewValue {
-    /// Up to 1 MiB.
+    /// The value, at most 1 MiB.
     value: String,
-    /// How it is written.
+    /// The encoding of the value, `utf-8` by default.
     encoding: Option<Encoding>,
 }
 
-/// A line that was written.
+/// The key and the new version of a written entry.
 #[derive(Serialize, JsonSchema)]
 struct Written {
     key: Name,
@@ -264,7 +263,7 @@ fn guard(lock: Option<String>, fence: Option<Decimal>) -> Result<Option<(Vec<u8>
     match (lock, fence) {
         (Some(lock), Some(fence)) => Ok(Some((percent_decode_str(&lock).collect(), fence.0))),
         (None, None) => Ok(None),
-        _ => Err(Problem::unfit("Tercet-Lock and Tercet-Fence go together")),
+        _ => Err(Problem::unfit("send both Tercet-Lock and Tercet-Fence, or neither")),
     }
 }
 
@@ -276,7 +275,7 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
     if value.len() > VALUE_BYTES_MAX {
         return Err(Problem::of(
             Code::TooLarge,
-            format!("a value has {VALUE_BYTES_MAX} bytes at most"),
+            format!("the value exceeds {VALUE_BYTES_MAX} bytes. Store a smaller one"),
         ));
     }
     let (version, guard) = (Tag::matched(it.if_match)?, guard(it.lock, it.fence)?);
@@ -288,7 +287,7 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
         _ => {
             return Err(Problem::of(
                 Code::VersionMismatch,
-                "a line is not there and absent at once",
+                "If-Match and If-None-Match cannot both be true. Send only one",
             ));
         }
     };
@@ -299,19 +298,19 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
 
 #[derive(Deserialize, JsonSchema)]
 struct Delete {
-    /// The line's key.
+    /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// Only if the line has this version, in double quotes.
+    /// A version in double quotes. The request fails unless the entry has this version.
     #[serde(rename = "If-Match")]
     if_match: Option<String>,
-    /// Only while this lock is held alone, under `Tercet-Fence`. It is percent-encoded, and has the key's {tag}.
+    /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
-    /// The fence of that lock.
+    /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// A repetition with this key deletes nothing, and has the same answer, for 2m.
+    /// For 2 minutes, a retry with the same key deletes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -334,28 +333,28 @@ impl FromStr for Signed {
     fn from_str(text: &str) -> Result<Signed, String> {
         let is_plain = !text.starts_with('+') && text.trim_start_matches('-').len() <= 18;
         let number = text.parse().ok().filter(|_| is_plain);
-        number.map(Signed).ok_or_else(|| format!("{text:?} is no whole number of up to 18 digits"))
+        number.map(Signed).ok_or_else(|| format!("{text:?} is not an integer of up to 18 digits"))
     }
 }
 
 #[derive(Deserialize, JsonSchema)]
 struct Increment {
-    /// The line's key.
+    /// The cache key.
     #[schemars(example = &"visits")]
     key: Name,
-    /// How much: 1 by default.
+    /// The amount to add, 1 by default. It may be negative.
     by: Option<Signed>,
-    /// How long the line lives if this makes it.
+    /// The entry's TTL, if this request creates the entry.
     ttl: Option<Span>,
-    /// A repetition with this key adds nothing, and has the same answer, for 2m.
+    /// For 2 minutes, a retry with the same key adds nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
 
-/// What a line has after an increment.
+/// The result of an increment.
 #[derive(Serialize, JsonSchema)]
 struct Sum {
-    /// A whole number, with its sign.
+    /// The new value, a signed decimal integer.
     value: String,
 }
 
@@ -369,28 +368,28 @@ async fn increment(ask: Ask, it: Increment, (): ()) -> Result<Sum, Problem> {
 
 #[derive(Deserialize, JsonSchema)]
 struct Scan {
-    /// Only lines whose keys begin so.
+    /// Selects keys with this prefix.
     prefix: Option<Prefix>,
-    /// What the page before gave as `next`.
+    /// The `next` value of the previous page.
     cursor: Option<Cursor>,
 }
 
-/// A line in a list.
+/// A cache entry in a listing.
 #[derive(Serialize, JsonSchema)]
 struct ListedLine {
     key: Name,
     version: Decimal,
-    /// How long its value is.
+    /// The size of the value in bytes.
     bytes: u32,
-    /// What is left of its time to live.
+    /// The remaining TTL in milliseconds; null if the entry has none.
     left_ms: Option<u64>,
 }
 
-/// A page of lines.
+/// A page of cache entries.
 #[derive(Serialize, JsonSchema)]
 struct Lines {
     lines: Vec<ListedLine>,
-    /// The cursor of the next page; null behind the last one.
+    /// The cursor of the next page; null on the last page.
     next: Option<Cursor>,
 }
 
@@ -416,9 +415,9 @@ async fn scan(ask: Ask, scan: Scan, (): ()) -> Result<Lines, Problem> {
 
 #[derive(Deserialize, JsonSchema)]
 struct Watch {
-    /// Only lines whose keys begin so.
+    /// Selects keys with this prefix.
     prefix: Option<Prefix>,
-    /// The stream ends after so long.
+    /// The time after which the stream ends. By default it stays open.
     within: Option<Span>,
 }
 

@@ -24,36 +24,37 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cluster",
             "status",
-            "Says how the cluster is, as all its nodes tell it. It answers without a majority, \
-             too.",
+            "Returns the cluster's status, collected from all nodes. It works even without a \
+             majority.",
             status,
         ),
         Route::new("GET /v1/cluster/members", "members", "Lists the cluster's nodes.", members),
         Route::new(
             "GET /v1/cluster/moves",
             "moves",
-            "Lists the groups whose replicas are not where they are to be.",
+            "Lists the shards whose replicas are not yet on their assigned nodes.",
             moves,
         ),
         Route::new(
             "POST /v1/cluster/moves",
             "transfer_leader",
-            "Has a group's leader hand over to another node. The placement takes the group back \
-             after some seconds.",
+            "Transfers a shard's leadership to another node. Leadership returns to the preferred \
+             node after a few seconds.",
             transfer,
         ),
         Route::new(
             "GET /v1/cluster/backup",
             "backup",
-            "Streams a backup, which tercetd restore reads. If it fails on the way the connection \
-             breaks. A node gives one at a time.",
+            "Streams a backup for tercetd restore. If the backup fails midway, the connection is \
+             aborted. A node streams one backup at a time.",
             back_up,
         ),
         Route::new(
             "GET /v1/cluster/events",
             "events",
-            "Tells what this node knows of its cluster, as server-sent events. The event cluster \
-             comes at once, and whenever a leader, a member or the node's readiness changes.",
+            "Streams this node's view of the cluster as server-sent events. A cluster event is \
+             sent immediately, and again whenever a leader, a member or the node's readiness \
+             changes.",
             events::follow,
         ),
     ]
@@ -63,43 +64,43 @@ pub fn routes() -> Vec<Route> {
 #[derive(Serialize, JsonSchema)]
 struct Node {
     node: u32,
-    /// Where nodes and clients reach it.
+    /// The address at which nodes and clients reach the node.
     address: String,
-    /// `in`, or `drained`.
+    /// The membership state: `in` if the node hosts replicas, or `drained`.
     standing: Option<String>,
-    /// Why it does not answer; null if it does.
+    /// The reason that the node does not respond; null if it does.
     error: Option<String>,
-    /// How surely it is dead: 8 is wrong once in 10^8.
+    /// The failure detector's suspicion level. At 8 the node counts as down.
     phi: Option<f64>,
-    /// The groups that it leads.
+    /// The group numbers of the shards that the node leads.
     leads: Vec<u32>,
 }
 
-/// A Raft group. Group 0 is the cluster's own, and shard s is group s + 1.
+/// A shard and its replicas. Group 0 is the meta shard, and shard s is group s + 1.
 #[derive(Serialize, JsonSchema)]
 struct Group {
     group: u32,
-    /// `settled`, `moving`, `degraded`, `no-leader` or `no-majority`.
+    /// The shard's health: `settled` (healthy), `moving`, `degraded`, `no-leader` or `no-majority`.
     state: &'static str,
     leader: Option<u32>,
     voters: Vec<u32>,
     learners: Vec<u32>,
-    /// The voters that are not there.
+    /// The voters that are unreachable or are catching up.
     missing: Vec<u32>,
-    /// Who is to keep it.
+    /// The nodes to which the placement assigns the shard.
     wanted: Vec<u32>,
 }
 
-/// The cluster at one moment.
+/// The current state of the cluster.
 #[derive(Serialize, JsonSchema)]
 struct Cluster {
-    /// Its id.
+    /// The cluster's id.
     cluster: String,
-    /// The worst state of any group.
+    /// The worst state of any shard.
     state: &'static str,
-    /// Rises whenever its nodes change.
+    /// A counter that increases with each membership change.
     epoch: Decimal,
-    /// Its feature level.
+    /// The cluster's feature level.
     level: Option<u64>,
     nodes: Vec<Node>,
     groups: Vec<Group>,
@@ -111,7 +112,7 @@ struct Members {
     nodes: Vec<Node>,
 }
 
-/// The groups that move.
+/// The shards whose replicas are being moved.
 #[derive(Serialize, JsonSchema)]
 struct Moves {
     groups: Vec<Group>,
@@ -176,10 +177,10 @@ async fn moves(ask: Ask, _: Plain, (): ()) -> Result<Moves, Problem> {
 
 #[derive(Deserialize, JsonSchema)]
 struct Transfer {
-    /// The group: 0 is the cluster's own, and shard s is group s + 1.
+    /// The shard's group number: 0 is the meta shard, and shard s is group s + 1.
     #[schemars(example = 1)]
     group: Count,
-    /// The node that is to lead it.
+    /// The id of the node that should become the leader.
     #[schemars(example = 2)]
     to: Within<1, { u32::MAX }>,
 }
@@ -187,7 +188,7 @@ struct Transfer {
 async fn transfer(ask: Ask, Transfer { group, to }: Transfer, (): ()) -> Result<(), Problem> {
     let shards = ask.gateway.serving()?.facts.shards;
     if group.0 > shards {
-        return Err(Problem::unfit(format!("the cluster's groups are 0 to {shards}")));
+        return Err(Problem::unfit(format!("group must be from 0 to {shards}")));
     }
     let addresses = ask.gateway.addresses().await?;
     Ok(ask.gateway.blocking(move || admin::leader_move(&addresses, group.0, to.0)).await??)
@@ -199,7 +200,7 @@ struct Backup(Body);
 impl Reply for Backup {
     fn describe(_: &mut SchemaGenerator) -> Value {
         let content = json!({ RAW: { "schema": { "type": "string", "format": "binary" } } });
-        json!({ "200": { "description": "The backup's file.", "content": content } })
+        json!({ "200": { "description": "The backup file.", "content": content } })
     }
 
     fn answer(self) -> Answer {
@@ -213,7 +214,8 @@ impl Reply for Backup {
 async fn back_up(ask: Ask, _: Plain, (): ()) -> Result<Backup, Problem> {
     let gateway = ask.gateway;
     let addresses = gateway.addresses().await?;
-    let taken = || Problem::of(Code::Busy, "this node gives a backup already. Ask another one");
+    let taken =
+        || Problem::of(Code::Busy, "this node is already streaming a backup. Use another node");
     let turn = gateway.api.backups.try_lock_arc().ok_or_else(taken)?;
     // The leaders are read as fast as the caller reads.
     let (put, pieces) = async_channel::bounded(1);

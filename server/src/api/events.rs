@@ -76,7 +76,9 @@ impl Stream {
     ) -> Result<Stream, Problem> {
         let seat = Rc::clone(&gateway.api.events.streams);
         if Rc::strong_count(&seat) > STREAMS_MAX + 1 {
-            let why = format!("the node has {STREAMS_MAX} streams of events. Ask another one");
+            let why = format!(
+                "this node is at its limit of {STREAMS_MAX} event streams. Use another node"
+            );
             return Err(Problem::of(Code::Busy, why));
         }
         let until = within.and_then(|span| Instant::now().checked_add(span.0));
@@ -101,7 +103,7 @@ impl Stream {
 
 impl Reply for Stream {
     fn describe(_: &mut SchemaGenerator) -> Value {
-        json!({ "200": { "description": "Events, whose data is JSON.", "content": { MEDIA_TYPE: {} } } })
+        json!({ "200": { "description": "A stream of server-sent events with JSON data.", "content": { MEDIA_TYPE: {} } } })
     }
 
     fn answer(self) -> Answer {
@@ -111,7 +113,7 @@ impl Reply for Stream {
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Follow {
-    /// The stream ends after so long.
+    /// The time after which the stream ends. By default it stays open.
     within: Option<Span>,
 }
 

@@ -27,8 +27,9 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/locks/{name}",
             "acquire",
-            "Acquires a lock. Without a session it is held for its ttl after each renewal. With \
-             one it is held as long as that lives. A caller that hangs up leaves the line.",
+            "Acquires a lock. Without a session, the lock is held for its ttl after each \
+             renewal. With a session, it is held while that session is open. A caller that \
+             disconnects leaves the wait queue.",
             acquire,
         )
         .leads_to(&["renew_lock", "release"], Some(("token", "/token")))
@@ -36,20 +37,20 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/locks/{name}/renew",
             "renew_lock",
-            "Renews the session that holds a lock, and says whether it still does. After 404 or \
-             409 the lock is lost: stop what it protects.",
+            "Renews a lock's session and checks that the lock is still held. A 404 or 409 means \
+             that the lock is lost: stop the work that it protects.",
             renew,
         ),
         Route::new(
             "POST /v1/locks/{name}/release",
             "release",
-            "Releases a lock. After 404 or 409 it was lost or released before.",
+            "Releases a lock. A 404 or 409 means that it was already lost or released.",
             release,
         ),
         Route::new(
             "POST /v1/locks/{name}/break",
             "break_lock",
-            "Takes a lock away from whoever holds it. Who is next in line gets it.",
+            "Revokes a lock from its holder. The next waiter is granted the lock.",
             take,
         ),
     ];
@@ -89,7 +90,7 @@ impl FromStr for Token {
             [session, fence, "l"] => (session, fence, Holder::Lock),
             [session, fence, "s"] => (session, fence, Holder::Session),
             [session, fence, "k"] => (session, fence, Holder::Keyed),
-            _ => return Err("this is no token that an acquire gave".into()),
+            _ => return Err("invalid token. Pass the one that the acquire returned".into()),
         };
         Ok(Token { session: session.parse()?, fence: fence.parse::<Decimal>()?.0, holder })
     }
@@ -106,47 +107,47 @@ struct Acquire {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
-    /// How long to wait for it, 55s at most. By default it is tried once.
+    /// The maximum time to wait for the lock, capped at 55s. By default the request does not wait.
     wait: Option<Span>,
-    /// Without a session: how long it is held after a renewal. 1s to 10m, 30s by default.
+    /// The time for which the lock stays held after each renewal: 1s to 10m, 30s by default. Not allowed with `session`.
     ttl: Option<Span>,
-    /// The session that is to hold it. Its owner renews it, also while this waits.
+    /// The session that will hold the lock. Keep renewing it while this request waits.
     session: Option<SessionId>,
-    /// With a session: locks of one transaction belong together, and their deadlocks are broken. Give the milliseconds since 1970 at which it began: of a circle the youngest is refused.
+    /// The id of the lock transaction, which owns several locks and takes part in deadlock detection. Requires `session`. Use its start time in Unix milliseconds: the youngest transaction in a deadlock cycle is refused.
     transaction: Option<Decimal>,
-    /// Whether others may hold it shared, too.
+    /// True for shared mode. The default is exclusive.
     shared: Option<bool>,
-    /// It is a semaphore with so many permits.
+    /// The total number of permits, which makes the lock a semaphore.
     permits: Option<Within<1, { u32::MAX }>>,
-    /// How many of the permits to take: 1 by default.
+    /// The number of permits to acquire, 1 by default.
     weight: Option<Within<1, { u32::MAX }>>,
-    /// It is held so long at most, whatever is renewed. Up to 12h.
+    /// The maximum time to hold the lock, regardless of renewals. At most 12h.
     lease: Option<Span>,
-    /// What it is for. People see that when they look at the lock.
+    /// A note that is shown to anyone who inspects the lock.
     note: Option<Bytes<0, 96>>,
-    /// `wait=30` says in seconds what the parameter does.
+    /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A repetition with this key gives the same grant, while that is held.
+    /// A retry with the same key returns the same grant, as long as that grant is held.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
 
-/// A lock that is held.
+/// A granted lock.
 #[derive(Serialize, JsonSchema)]
 struct Grant {
     /// The lock's name.
     name: Name,
-    /// Higher than that of any earlier grant of this lock. Give it to what the lock protects.
+    /// The fencing token, which is higher than that of any earlier grant of this lock. Pass it to the protected resource.
     fence: Decimal,
-    /// Renews and releases it, at any node. Keep it as a secret.
+    /// The token that renews and releases the lock, at any node. Keep it secret.
     token: Token,
-    /// Without a session: it is surely held for so long, counted from when the request was sent.
+    /// The guaranteed hold time in milliseconds, counted from when the request was sent. Null if the request named a session.
     held_for_ms: Option<u64>,
 }
 
 impl Document for Grant {
-    const HEADER: Option<(&str, &str)> = Some(("Tercet-Fence", "The fence."));
+    const HEADER: Option<(&str, &str)> = Some(("Tercet-Fence", "The fencing token."));
 
     fn header(&self) -> String {
         self.fence.to_string()
@@ -156,13 +157,21 @@ impl Document for Grant {
 impl Acquire {
     fn vet(&self, ask: &Ask) -> Result<(), Problem> {
         let why = match (self.session, self.transaction) {
-            (Some(_), _) if self.ttl.is_some() => "a session has its own ttl. Did you mean lease?",
-            (None, Some(_)) => "a transaction is of a session: name that too",
-            (_, Some(_)) if ask.fingerprint.is_some() => {
-                "a transaction counts its acquires, and takes no Idempotency-Key"
+            (Some(_), _) if self.ttl.is_some() => {
+                "ttl cannot be combined with session, which \
+                has its own TTL. Use lease to limit the hold time"
             }
-            _ if self.permits.is_none() && self.weight.is_some() => "a weight needs permits",
-            _ if self.permits.is_some() && self.shared == Some(true) => "permits are not shared",
+            (None, Some(_)) => "transaction requires a session. Add the session parameter",
+            (_, Some(_)) if ask.fingerprint.is_some() => {
+                "a transaction counts each acquire, so retries are not idempotent. Remove the \
+                 Idempotency-Key"
+            }
+            _ if self.permits.is_none() && self.weight.is_some() => {
+                "weight applies only to a semaphore. Add the permits parameter"
+            }
+            _ if self.permits.is_some() && self.shared == Some(true) => {
+                "a semaphore has no shared mode. Remove shared or permits"
+            }
             _ => return Ok(()),
         };
         Err(Problem::unfit(why))
@@ -247,7 +256,7 @@ struct Held {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
-    /// What the acquire gave.
+    /// The token that the acquire request returned.
     token: Token,
 }
 
@@ -282,7 +291,7 @@ async fn release(ask: Ask, held: Held, (): ()) -> Result<(), Problem> {
             }
             return Err(Problem::of(
                 Code::HeldAgain,
-                "it was acquired very often. Release it again",
+                "retried acquires still hold the lock. Release it again",
             ));
         }
     }
@@ -294,17 +303,17 @@ struct Take {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
-    /// Why. Its holder is told that.
+    /// The reason, which is reported to the holder.
     #[schemars(example = &"stuck")]
     reason: Bytes<1, { wire::limits::NOTE_BYTES_MAX }>,
-    /// Only the grant of this fence. Without it: the oldest one.
+    /// The fencing token of the grant to revoke. By default the oldest grant is revoked.
     fence: Option<Decimal>,
 }
 
-/// A grant that was taken away.
+/// A revoked grant.
 #[derive(Serialize, JsonSchema)]
 struct Broken {
-    /// Its fence.
+    /// The fencing token of the revoked grant.
     fence: Decimal,
 }
 
@@ -312,7 +321,7 @@ impl Document for Broken {}
 
 async fn take(ask: Ask, take: Take, (): ()) -> Result<Broken, Problem> {
     if take.fence == Some(Decimal(0)) {
-        return Err(Problem::unfit("no grant has the fence 0"));
+        return Err(Problem::unfit("fence cannot be 0. Omit it to revoke the oldest grant"));
     }
     let (locks, reason) =
         (ask.gateway.client().await?.locks(), String::from_utf8_lossy(&take.reason.0));

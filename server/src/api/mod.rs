@@ -116,7 +116,7 @@ async fn dispatch(gateway: &Rc<Gateway>, head: Parts, body: Incoming) -> Result<
     if here().next().is_some() {
         return Ok(other_method(&head, here().map(|route| &route.method)));
     }
-    let why = format!("there is no {path}. /docs says what there is. A / in a name is written %2F");
+    let why = format!("no route matches {path}. See /docs, and write a / in a name as %2F");
     Err(Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, why))
 }
 
@@ -136,7 +136,7 @@ fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Method>)
     let word =
         |method: &'a Method| if method == Method::GET { "GET, HEAD" } else { method.as_str() };
     let all = methods.into_iter().map(word).chain(["OPTIONS"]).collect::<Vec<_>>().join(", ");
-    let why = format!("{} takes {all}", head.uri.path());
+    let why = format!("{} does not support this method. Use one of {all}", head.uri.path());
     let mut answer = match head.method {
         Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
         _ => Problem::new(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, why).answer(),

@@ -44,15 +44,15 @@ enum Eviction {
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "budget_bytes": "65536", "eviction": "never" }))]
 struct NamespacePolicy {
-    /// What near caches may do: keep copies, also own the keys that they write, or neither.
+    /// The near cache mode: `write-through` caches reads, `write-back` also buffers writes in the client, and `uncopied` disables near caching.
     sharing: Option<Sharing>,
-    /// The TTL of a key that is written without one; 0: none.
+    /// The TTL of a key that is written without one. 0 means no expiry.
     ttl: Option<Span>,
-    /// The most that is added to that TTL at random.
+    /// The maximum random time added to that TTL.
     jitter: Option<Span>,
-    /// The bytes that its keys may take in each shard; 0: they share the common budget. A budget can be changed, but not removed.
+    /// The namespace's memory budget per shard, in bytes. With 0, its keys share the common budget. A budget can be changed, but not removed.
     budget_bytes: Option<Decimal>,
-    /// Which keys are evicted when the budget is used up. With `never`, writes that would grow the namespace are refused. `lru` and `never` need a budget.
+    /// The eviction policy for a full budget. With `never`, writes that would grow the namespace are refused. `lru` and `never` need a budget.
     eviction: Option<Eviction>,
 }
 
@@ -100,9 +100,9 @@ impl NamespacePolicy {
 struct Namespace {
     namespace: Prefix,
     policy: NamespacePolicy,
-    /// The bytes in use of its budgets.
+    /// The bytes used of the namespace's budgets.
     bytes: u64,
-    /// The number of shards with another policy. If it is not 0, set the policy again.
+    /// The number of shards with a different policy. If it is not 0, set the policy again.
     shards_apart: u32,
 }
 

@@ -11,22 +11,42 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 use wire::Code;
 
-const ABOUT: &str = "Locks, queues and a cache. Any node answers for any name. \
-    Names are bytes: percent-encoded in a URL, and in JSON where they are no plain text. \
-    Fences, versions and ids are decimal strings. Durations are written 250ms, 10s, 5m or 2h.";
+const ABOUT: &str = "Distributed locks, durable queues and a coherent cache. Any node accepts \
+    any request. Names are byte strings, percent-encoded in URLs. In JSON, only %, control \
+    characters and invalid UTF-8 are percent-encoded. Fencing tokens, versions and ids are \
+    decimal strings. Durations are written as 250ms, 10s, 5m or 2h.";
 /// What any operation may fail with.
 const FAILURES: [(&str, &str); 11] = [
-    ("400", "The request does not fit its schema."),
-    ("403", "A page of another origin may change nothing."),
-    ("404", "There is no such thing."),
-    ("408", "The request took too long to come."),
-    ("409", "Others were faster, or it is not the caller's any more."),
-    ("412", "A version or a fence is not the one that was named."),
+    ("400", "The request does not match its schema."),
+    ("403", "A cross-origin write came from an origin that is not in --cors-origins."),
+    ("404", "The route or the object does not exist."),
+    ("408", "The request did not arrive in time."),
+    (
+        "409",
+        "The request conflicts with the current state, such as a held lock or a stale receipt.",
+    ),
+    ("412", "A version or a fencing token does not match."),
     ("413", "The body is too large."),
-    ("422", "The request fits its schema, and a value is out of its range."),
-    ("429", "A limit is reached, and nothing was done. Retry-After says when to come again."),
-    ("503", "The cluster did not answer, and nothing was done."),
-    ("504", "It is not known whether it was done. Repeat it under its Idempotency-Key, or look."),
+    (
+        "422",
+        "The request matches its schema, but a value is out of range or conflicts with \
+        another.",
+    ),
+    (
+        "429",
+        "A limit was reached, and the request had no effect. Retry after the time in \
+        Retry-After.",
+    ),
+    (
+        "503",
+        "The cluster is unavailable. The request had no effect, except that a waiting \
+        acquire may have been granted to its session.",
+    ),
+    (
+        "504",
+        "The outcome is unknown. Retry with the same Idempotency-Key, or check the current \
+        state.",
+    ),
 ];
 const SCHEMAS: &str = "/components/schemas";
 
@@ -227,8 +247,8 @@ impl Operation {
         });
         let tables = [
             ("Parameters", params().map(param).collect::<Vec<_>>()),
-            ("Body in JSON", members("", body)),
-            ("Answers", answers.collect()),
+            ("JSON body", members("", body)),
+            ("Responses", answers.collect()),
         ];
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
         let (mut url, mut joint) = (route.path.to_string(), '?');

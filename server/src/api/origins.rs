@@ -37,7 +37,10 @@ impl Origins {
         if is_own || self.allowed(head).is_some() {
             return Ok(());
         }
-        let why = format!("a page of {origin} may change nothing here. --cors-origins allows that");
+        let why = format!(
+            "cross-origin writes from {origin} are not allowed. Add that origin to \
+            --cors-origins"
+        );
         Err(Problem::new(StatusCode::FORBIDDEN, Code::BadMessage, why))
     }
 }

@@ -63,7 +63,7 @@ impl Params<'_> {
             let Some(field) = at(Place::Query).find(|field| **field == name) else {
                 let known = at(Place::Query).copied().collect::<Vec<_>>().join(", ");
                 return Err(Error::custom(format!(
-                    "there is no parameter {name:?}, only [{known}]"
+                    "unknown query parameter {name:?}. This operation accepts [{known}]"
                 )));
             };
             found.push(Param(field, decoded(&value.replace('+', " "))?));
@@ -76,7 +76,9 @@ fn decoded(text: &str) -> Result<Vec<u8>, Error> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     match text.split('%').skip(1).all(is_escape) {
         true => Ok(percent_decode_str(text).collect()),
-        false => Err(Error::custom(format!("{text:?} has a % without two digits. Write it %25"))),
+        false => Err(Error::custom(format!(
+            "{text:?} has a % without 2 hex digits. Write a literal % as %25"
+        ))),
     }
 }
 
@@ -121,7 +123,7 @@ impl<'de> MapAccess<'de> for Found {
 
 impl Param {
     fn text(&self) -> Result<&str, Error> {
-        str::from_utf8(&self.1).map_err(|_| Error::custom("it is no UTF-8"))
+        str::from_utf8(&self.1).map_err(|_| Error::custom("the value is not valid UTF-8"))
     }
 
     fn parsed<T: FromStr>(&self, what: &str) -> Result<T, Error> {
@@ -152,7 +154,7 @@ impl<'de> Deserializer<'de> for Param {
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_u32(self.parsed("a whole number below 2^32")?)
+        visitor.visit_u32(self.parsed("a non-negative integer below 2^32")?)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

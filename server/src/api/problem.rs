@@ -85,20 +85,21 @@ impl Problem {
             "description": "A problem document, RFC 9457.",
             "required": ["type", "title", "status", "code", "detail"],
             "properties": {
-                "type": text("Where the code is explained."),
+                "type": text("A link to the explanation of the error code."),
                 "title": {
-                    "description": "The code's stable name.",
+                    "description": "The stable name of the error code.",
                     "enum": Code::ALL.iter().map(|code| code.slug()).collect::<Vec<_>>(),
                 },
                 "status": { "type": "integer" },
-                "code": { "type": "integer", "description": "The code's number on the wire." },
-                "detail": text("What happened, to what, and what to do."),
-                "version": text("Of version-mismatch: the version that the line has."),
-                "fence": text("Of lock-held and lock-timeout: the fence of the oldest grant."),
+                "code": { "type": "integer", "description": "The error code's number in the wire protocol." },
+                "detail": text("The affected object, the cause and the remedy."),
+                "version": text("For version-mismatch: the entry's current version."),
+                "fence": text("For lock-held and lock-timeout: the fencing token of the oldest grant."),
                 "messages": {
                     "type": "array",
                     "items": { "type": ["object", "null"] },
-                    "description": "Of a push that failed in part: each message that was queued, and null for the others.",
+                    "description": "For a partly failed push: the result of each queued message, \
+                        and null for each of the others.",
                 },
             },
         })
@@ -110,7 +111,8 @@ impl From<client::Error> for Problem {
         let problem = match &error {
             // The library would open a new one by itself.
             client::Error::SessionLost { subject, .. } => {
-                let why = "the session has ended, or never was. All that it held is free";
+                let why = "the session has ended or never existed, so it holds no locks or \
+                    messages. Open a new session, or acquire the lock again";
                 Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
             }
             _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),

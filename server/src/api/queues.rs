@@ -32,43 +32,46 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/queues/{topic}/push",
             "push",
-            "Pushes a message, or up to 1,000 in JSON. They are on a majority's disks when this \
-             is answered. What a message in JSON leaves out is taken from the parameters.",
+            "Pushes one raw message, or up to 1,000 messages in JSON. The response is sent once \
+             they are durable on a majority of replicas. Query parameters supply defaults for \
+             the fields that a JSON message omits.",
             push,
         )
         .leads_to(&["pop", "peek", "stats", "pause", "purge"], None),
         Route::new(
             "POST /v1/queues/{topic}/pop",
             "pop",
-            "Takes messages, and hides them from others until they are settled or their \
-             visibility ends. With Accept: application/octet-stream it gives one payload as it \
-             is.",
+            "Receives messages. They are hidden from other consumers until an ack, a nack, a \
+             reject or their visibility timeout. With Accept: application/octet-stream, the \
+             response is one raw payload.",
             pop,
         )
         .leads_to(&["ack", "nack", "extend", "reject"], Some(("receipt", "/messages/0/receipt"))),
         Route::new(
             "POST /v1/queues/{topic}/ack",
             "ack",
-            "Acknowledges a delivery. The message is gone for good.",
+            "Acknowledges a delivery. The message is removed from the queue.",
             ack,
         ),
         Route::new(
             "POST /v1/queues/{topic}/nack",
             "nack",
-            "Says that a delivery failed. The message comes again after a delay, or after the \
-             topic's backoff.",
+            "Reports a failed delivery. The message is redelivered after the given delay, or \
+             after the topic's backoff.",
             nack,
         ),
         Route::new(
             "POST /v1/queues/{topic}/extend",
             "extend",
-            "Keeps a message hidden for longer. It renews the session that received it.",
+            "Extends a message's visibility timeout. This also renews the session that received \
+             the message.",
             extend,
         ),
         Route::new(
             "POST /v1/queues/{topic}/reject",
             "reject",
-            "Makes a message a dead letter at once. A plain queue has none.",
+            "Dead-letters a message immediately. Only topics have dead letters; plain queues do \
+             not.",
             reject,
         ),
     ];
@@ -120,7 +123,7 @@ impl FromStr for Receipt {
 
     fn from_str(text: &str) -> Result<Receipt, String> {
         let [session, id, delivery] = text.split('.').collect::<Vec<_>>()[..] else {
-            return Err("this is no receipt that a pop gave".into());
+            return Err("invalid receipt. Pass the one that the pop returned".into());
         };
         Ok(Receipt { session: session.parse()?, id: id.parse()?, delivery: small(delivery)? })
     }
@@ -137,24 +140,24 @@ struct Push {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// 0 is delivered first, 255 last, 128 by default.
+    /// The priority: 0 is delivered first and 255 last. The default is 128.
     priority: Option<Priority>,
-    /// It is ready after so long, 30d at most.
+    /// The delay before the message becomes deliverable, at most 30d.
     delay: Option<Span>,
-    /// It may be delivered for so long after its delay.
+    /// The message's TTL, counted from the end of its delay.
     ttl: Option<Span>,
-    /// Messages of a group are delivered in their order. Groups take turns.
+    /// The message group. Messages of one group are delivered in order, and groups are served in turn.
     group: Option<Label>,
-    /// By this it is found, to be purged or redriven.
+    /// A tag by which the message can be selected for a peek, a purge or a redrive.
     tag: Option<Label>,
-    /// What becomes of it beside a queued message of its group.
+    /// The action if the group already has an undelivered message: `no` queues both, `refuse` refuses the new one, `replace` removes the old one, and `coalesce` keeps only the old one.
     unique: Option<Unique>,
-    /// A repetition with this key queues nothing more, within the topic's `dedup`: 5m by default.
+    /// A retry with the same key queues nothing within the topic's `dedup` window, 5m by default.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
 
-/// Messages that are pushed together.
+/// A batch of messages to push.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "messages": [{ "payload": "welcome", "group": "tenant-7" }] }))]
@@ -166,12 +169,12 @@ struct Drafts {
 #[derive(Deserialize, JsonSchema, Default)]
 #[serde(deny_unknown_fields)]
 struct Draft {
-    /// Up to 1 MiB.
+    /// The payload. All payloads of a push may total at most 1 MiB.
     payload: String,
-    /// How the payload is written.
+    /// The encoding of the payload.
     encoding: Option<Encoding>,
     headers: Option<BTreeMap<String, String>>,
-    /// Another message of this id is not queued within the topic's `dedup`.
+    /// The deduplication id. Another message with this id is not queued within the topic's `dedup` window.
     dedup: Option<Label>,
     priority: Option<Priority>,
     delay: Option<Span>,
@@ -180,16 +183,16 @@ struct Draft {
     tag: Option<Label>,
 }
 
-/// A message that is durable.
+/// A durably stored message.
 #[derive(Serialize, JsonSchema)]
 struct Queued {
-    /// Its id, or that of the message that stands for it.
+    /// The message's id. For a duplicate, this is the id of the existing message.
     id: MessageId,
-    /// Whether it was not queued, since one stands for it: by its deduplication id, or as a unique one.
+    /// True if the message was not queued, because of its deduplication id or the `unique` parameter.
     duplicate: bool,
 }
 
-/// What was pushed.
+/// The result of a push.
 #[derive(Serialize, JsonSchema)]
 struct Pushed {
     messages: Vec<Queued>,
@@ -225,10 +228,13 @@ async fn push(ask: Ask, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Probl
         RawOr::Json(all) => all.messages.into_iter().map(read).collect::<Result<_, Problem>>()?,
     };
     if !(1..=SEND_MESSAGES_MAX).contains(&drafts.len()) {
-        return Err(Problem::malformed(format!("a push has 1 to {SEND_MESSAGES_MAX} messages")));
+        return Err(Problem::malformed(format!("a push needs 1 to {SEND_MESSAGES_MAX} messages")));
     }
     if drafts.iter().map(|(payload, _)| payload.len()).sum::<usize>() > VALUE_BYTES_MAX {
-        let why = format!("the payloads of a push have {VALUE_BYTES_MAX} bytes at most");
+        let why = format!(
+            "the payloads exceed {VALUE_BYTES_MAX} bytes in total. Push fewer or \
+            smaller messages"
+        );
         return Err(Problem::of(wire::Code::TooLarge, why));
     }
     let messages = (0u32..).zip(drafts).map(|(place, (payload, mut draft))| {
@@ -256,15 +262,15 @@ struct Pop {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// How long to wait for a message, 55s at most. By default it does not wait.
+    /// The maximum time to wait for a message, capped at 55s. By default the request does not wait.
     wait: Option<Span>,
-    /// How long the messages stay hidden: 1ms to 12h, 30s by default.
+    /// The visibility timeout: 1ms to 12h, 30s by default.
     visibility: Option<Span>,
-    /// How many to take at most: 1 by default.
+    /// The maximum number of messages to receive, 1 by default.
     max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
-    /// The messages also go back when this session ends.
+    /// The receiving session. If it ends, its unacknowledged messages return to the queue.
     session: Option<SessionId>,
-    /// `wait=30` says in seconds what the parameter does.
+    /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
 }
@@ -273,24 +279,24 @@ struct Pop {
 #[derive(Serialize, JsonSchema)]
 struct Message {
     id: MessageId,
-    /// Of a pop: settles this delivery.
+    /// The receipt for an ack, nack, extend or reject request. Only a pop returns one.
     receipt: Option<Receipt>,
     payload: String,
-    /// How the payload is written.
+    /// The encoding of the payload.
     encoding: Encoding,
     headers: BTreeMap<String, Bytes<0, HEADERS_BYTES_MAX>>,
     group: Label,
     tag: Label,
     priority: u8,
     state: Stage,
-    /// How many times it was delivered.
+    /// The number of deliveries so far.
     delivery: u32,
-    /// How many deliveries failed.
+    /// The number of failed deliveries.
     failures: u32,
-    /// How the last eight did. The last one says why it is a dead letter.
+    /// The causes of the last 8 failures. For a dead letter, the last one is the reason that it was dead-lettered.
     history: Vec<String>,
     age_ms: u64,
-    /// What is left of its delay or its visibility.
+    /// The remaining delay or visibility timeout, in milliseconds.
     due_ms: u64,
 }
 
@@ -318,7 +324,7 @@ impl Message {
     }
 }
 
-/// Some messages.
+/// A list of messages.
 #[derive(Serialize, JsonSchema)]
 struct Messages {
     messages: Vec<Message>,
@@ -337,8 +343,9 @@ impl Reply for Popped {
         let mut replies = Messages::describe(schemas);
         replies["200"]["content"][RAW] =
             json!({ "schema": { "type": "string", "format": "binary" } });
-        replies["200"]["headers"]["Tercet-Receipt"] = json!({ "description": "Of a bare payload: its receipt.", "schema": { "type": "string" } });
-        replies["204"] = json!({ "description": "No message came within the wait." });
+        replies["200"]["headers"]["Tercet-Receipt"] = json!({ "description": "The receipt, if the response is a raw payload.", "schema": { "type": "string" } });
+        replies["204"] =
+            json!({ "description": "No message became available within the wait time." });
         replies
     }
 
@@ -359,11 +366,12 @@ async fn pop(ask: Ask, pop: Pop, (): ()) -> Result<Popped, Problem> {
     let (is_raw, most) = (ask.accepts(RAW), pop.max.map_or(1, |it| it.0 as usize));
     if ask.fingerprint.is_some() {
         return Err(Problem::unfit(
-            "a pop takes no Idempotency-Key: what a lost answer had comes again after its visibility",
+            "a pop does not support Idempotency-Key. Remove it: if a response is lost, its \
+             messages are redelivered after their visibility timeout",
         ));
     }
     if is_raw && most > 1 {
-        return Err(Problem::unfit("several messages need Accept: application/json"));
+        return Err(Problem::unfit("max above 1 requires Accept: application/json"));
     }
     ask.gateway.has_room_for_answers()?;
     let topic = match pop.session {
@@ -396,7 +404,7 @@ struct Settle {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// What the pop gave.
+    /// The receipt that the pop request returned.
     receipt: Receipt,
 }
 
@@ -405,9 +413,9 @@ struct Nack {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// What the pop gave.
+    /// The receipt that the pop request returned.
     receipt: Receipt,
-    /// When it is ready again, 12h at most. By default: after the topic's backoff.
+    /// The delay before redelivery, at most 12h. By default the topic's backoff applies.
     delay: Option<Span>,
 }
 
@@ -416,9 +424,9 @@ struct Extend {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// What the pop gave.
+    /// The receipt that the pop request returned.
     receipt: Receipt,
-    /// How long it stays hidden from now on, 12h at most.
+    /// The new visibility timeout, counted from now. At most 12h.
     visibility: Span,
 }
 

@@ -187,8 +187,12 @@ impl Share {
             while self.has_room(body.size_hint().lower())?
                 && let Some(frame) = body.frame().await
             {
-                let broken =
-                    |why| Problem::of(Code::BadFrame, format!("the body is broken: {why}"));
+                let broken = |why| {
+                    Problem::of(
+                        Code::BadFrame,
+                        format!("the request body could not be read: {why}"),
+                    )
+                };
                 let piece = frame.map_err(broken)?.into_data().unwrap_or_default();
                 self.bytes += piece.len();
                 self.all.set(self.all.get() + piece.len());
@@ -198,7 +202,8 @@ impl Share {
         };
         let late = async {
             sleep(BODY_WITHIN).await;
-            let why = format!("the request's body was not whole within {BODY_WITHIN:?}");
+            let why =
+                format!("the request body did not arrive within {BODY_WITHIN:?}. Send it again");
             Err(Problem::new(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, why))
         };
         futures_lite::future::or(whole, late).await
@@ -209,13 +214,13 @@ impl Share {
         if to_come.saturating_add(self.bytes as u64) > BODY_BYTES_MAX as u64 {
             return Err(Problem::of(
                 Code::TooLarge,
-                format!("a body has {BODY_BYTES_MAX} bytes at most"),
+                format!("the request body exceeds {BODY_BYTES_MAX} bytes. Send a smaller one"),
             ));
         }
         if self.all.get() > BODIES_BYTES_MAX {
             return Err(Problem::of(
                 Code::Busy,
-                "too many large requests are under way. Try again",
+                "this node's memory for request bodies is full. Retry later",
             ));
         }
         Ok(true)
@@ -266,7 +271,7 @@ impl Content for () {
     }
 
     fn read(_: &Parts, body: Vec<u8>) -> Result<(), Problem> {
-        let why = "this takes no body. Its parameters stand in the URL, behind a ?";
+        let why = "this operation takes no body. Put its parameters in the query string";
         if body.is_empty() { Ok(()) } else { Err(Problem::malformed(why)) }
     }
 }
@@ -281,9 +286,9 @@ impl<T: DeserializeOwned + JsonSchema> Content for Json<T> {
     fn read(_: &Parts, body: Vec<u8>) -> Result<Json<T>, Problem> {
         // serde would take an array for a struct.
         if !body.trim_ascii_start().starts_with(b"{") {
-            return Err(Problem::malformed("the body is no JSON object"));
+            return Err(Problem::malformed("the request body must be a JSON object"));
         }
-        let unfit = |why| Problem::unread(format!("the body is not what this takes: {why}"));
+        let unfit = |why| Problem::unread(format!("invalid JSON request body: {why}"));
         serde_json::from_slice(&body).map(Json).map_err(unfit)
     }
 }
@@ -293,7 +298,8 @@ impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {
         let mut body = Json::<T>::describe(schemas)?;
         body["content"][RAW] = json!({ "schema": { "type": "string", "format": "binary" } });
         body["description"] =
-            "Any type but JSON says that the body is the bytes themselves.".into();
+            "With any Content-Type other than application/json, the body is taken as raw bytes."
+                .into();
         Some(body)
     }
 
@@ -301,9 +307,9 @@ impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {
         let said = head.headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
         match said {
             Some(said) if is_of(said, JSON) => Json::read(head, body).map(|it| RawOr::Json(it.0)),
-            None if body.is_empty() => {
-                Err(Problem::malformed("there is no body. Say a Content-Type if it is to be empty"))
-            }
+            None if body.is_empty() => Err(Problem::malformed(
+                "the request has no body. To send an empty one, set a Content-Type",
+            )),
             _ => Ok(RawOr::Raw(body)),
         }
     }
@@ -311,7 +317,7 @@ impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {
 
 impl Reply for () {
     fn describe(_: &mut SchemaGenerator) -> Value {
-        json!({ "204": { "description": "It is done." } })
+        json!({ "204": { "description": "The operation succeeded." } })
     }
 
     fn answer(self) -> Answer {
@@ -325,7 +331,7 @@ impl<T: Document> Reply for T {
             (name.into(), json!({ "description": what, "schema": { "type": "string" } }))
         };
         json!({ T::STATUS.as_str(): {
-            "description": "It is done.",
+            "description": "The operation succeeded.",
             "headers": T::HEADER.into_iter().map(header).collect::<Map<_, _>>(),
             "content": { JSON: { "schema": schemas.subschema_for::<T>() } },
         }})

@@ -26,7 +26,8 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/sessions",
             "open_session",
-            "Opens a session. What it holds is free once it is not renewed for its time to live.",
+            "Opens a session. If it is not renewed within its TTL, it expires and its locks and \
+             messages are released.",
             open,
         )
         .leads_to(
@@ -36,14 +37,15 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/sessions/{session}/renew",
             "renew_session",
-            "Renews a session. It lives for its time to live from when this was sent, at least. \
-             After 404 all that it held is lost.",
+            "Renews a session. It stays open for at least its TTL, counted from when this \
+             request was sent. A 404 means that it has ended and lost its locks and messages.",
             renew,
         ),
         Route::new(
             "DELETE /v1/sessions/{session}",
             "close_session",
-            "Closes a session. Its locks are free, and its messages go back.",
+            "Closes a session. Its locks are released, and its unacknowledged messages return to \
+             their queues.",
             close,
         ),
     ]
@@ -72,7 +74,10 @@ impl SessionId {
     /// The session, if it is one that HTTP made. Those of gateways stand in receipts, and are nobody else's to use or to end.
     pub async fn guest(self, ask: &Ask) -> Result<Guest, Problem> {
         if !self.0.starts_with(MARK) {
-            return Err(Problem::of(Code::SessionUnknown, "no such session was opened over HTTP"));
+            return Err(Problem::of(
+                Code::SessionUnknown,
+                "this session was not opened over HTTP. Open one with POST /v1/sessions",
+            ));
         }
         ask.gateway.guest(self.0, Numbering::Runs).await
     }
@@ -85,7 +90,9 @@ impl FromStr for SessionId {
         let is_plain =
             text.len() == 32 && text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
         let id = u128::from_str_radix(text, 16).ok().filter(|_| is_plain);
-        Ok(SessionId(id.ok_or("a session's id is 32 hexadecimal digits")?.to_be_bytes()))
+        Ok(SessionId(
+            id.ok_or("a session id must be 32 lowercase hexadecimal digits")?.to_be_bytes(),
+        ))
     }
 }
 
@@ -100,7 +107,8 @@ pub async fn begin(ask: &Ask, guest: &Guest, ttl: Duration) -> Result<(), Proble
     ask.gateway.admit_session().await?;
     guest.open(ttl).await.map_err(|error| match error.code() {
         Some(Code::SessionUnknown) => {
-            let why = "this request was made before under its Idempotency-Key, and what came of it is over. Use a new key";
+            let why = "this Idempotency-Key was already used for this request, and its result \
+                has expired. Use a new key";
             Problem::of(Code::SequenceStale, why)
         }
         _ => error.into(),
@@ -118,19 +126,19 @@ pub async fn once(ask: &Ask, name: &[u8]) -> Result<Option<Guest>, Problem> {
 
 #[derive(Deserialize, JsonSchema)]
 struct Open {
-    /// How long it lives after a renewal: 1s to 10m, 30s by default.
+    /// The session's TTL, counted from each renewal: 1s to 10m, 30s by default.
     ttl: Option<Span>,
-    /// A repetition with this key gives the same session.
+    /// A retry with the same key returns the same session.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
 
-/// A session that is open.
+/// An open session.
 #[derive(Serialize, JsonSchema)]
 struct Session {
-    /// Its id. Keep it as a secret.
+    /// The session's id. Keep it secret: anyone who knows it can act for the session.
     session: SessionId,
-    /// How long it lives after a renewal.
+    /// The session's TTL, counted from each renewal.
     ttl: Span,
 }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub const WAIT_MAX: Duration = Duration::from_secs(55);
 
 /// How a value is refused that fits its schema. serde's errors are words, and nothing else.
-pub const OUT_OF_RANGE: &str = "its range is";
+pub const OUT_OF_RANGE: &str = "the length must be";
 
 /// Gives a type that is written as text, by `Display` and `FromStr`, its JSON and its schema.
 macro_rules! textual {
@@ -173,7 +173,7 @@ impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> 
         match number.fract() == 0.0 && (f64::from(MIN)..=f64::from(MAX)).contains(&number) {
             true => Ok(Within(number as u32)),
             false => {
-                Err(de::Error::custom(format!("{number} is no whole number from {MIN} to {MAX}")))
+                Err(de::Error::custom(format!("{number} is not an integer from {MIN} to {MAX}")))
             }
         }
     }
@@ -206,7 +206,7 @@ impl FromStr for Decimal {
         match is_plain && (1..=20).contains(&text.len()) {
             // Nothing has so high a number, and as a limit it is none.
             true => Ok(Decimal(text.parse().unwrap_or(u64::MAX))),
-            false => Err(format!("{text:?} is no decimal number of up to 20 digits")),
+            false => Err(format!("{text:?} is not a decimal number of up to 20 digits")),
         }
     }
 }
@@ -236,7 +236,7 @@ impl FromStr for Span {
     fn from_str(text: &str) -> Result<Span, String> {
         match text.chars().count() <= Span::LETTERS_MAX {
             true => wire::text::duration(text).map(Span),
-            false => Err(format!("a duration has {} letters at most", Span::LETTERS_MAX)),
+            false => Err(format!("a duration can have at most {} characters", Span::LETTERS_MAX)),
         }
     }
 }
@@ -300,7 +300,8 @@ impl FromStr for Cursor {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Cursor, String> {
-        let (shard, place) = text.split_once('.').ok_or("this is no cursor that a page gave")?;
+        let (shard, place) =
+            text.split_once('.').ok_or("invalid cursor. Pass the previous page's next value")?;
         Ok(Cursor(client::Cursor { shard: small(shard)?, place: place.parse::<Decimal>()?.0 }))
     }
 }
@@ -314,10 +315,10 @@ impl fmt::Display for Cursor {
 /// A number of up to nine digits.
 pub fn small(text: &str) -> Result<u32, String> {
     let number = u32::try_from(text.parse::<Decimal>()?.0).ok().filter(|_| text.len() <= 9);
-    number.ok_or_else(|| format!("{text} has more than nine digits"))
+    number.ok_or_else(|| format!("{text} has more than 9 digits"))
 }
 
-/// How bytes stand in JSON.
+/// The encoding of bytes in a JSON string.
 #[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub enum Encoding {
@@ -340,9 +341,9 @@ impl Encoding {
     pub fn read(encoding: Option<Encoding>, text: String) -> Result<Vec<u8>, Problem> {
         match encoding.unwrap_or_default() {
             Encoding::Utf8 => Ok(text.into()),
-            Encoding::Base64 => {
-                STANDARD.decode(text).map_err(|why| Problem::unfit(format!("bad base64: {why}")))
-            }
+            Encoding::Base64 => STANDARD.decode(text).map_err(|why| {
+                Problem::unfit(format!("the value or payload is not valid base64: {why}"))
+            }),
         }
     }
 }

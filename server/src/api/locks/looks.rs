@@ -15,25 +15,26 @@ pub fn routes() -> [Route; 4] {
         Route::new(
             "GET /v1/locks/{name}",
             "show_lock",
-            "Shows who holds a lock and who waits for it. A free one has neither.",
+            "Shows a lock's holders and waiters. A free lock has neither.",
             show,
         ),
         Route::new(
             "GET /v1/locks/{name}/why",
             "why",
-            "Says why a lock is not free. It follows what its holders wait for, over all shards.",
+            "Explains why a lock is not free. It follows the locks that the holders wait for, \
+             across all shards.",
             why,
         ),
         Route::new(
             "GET /v1/locks",
             "list_locks",
-            "Lists the locks that are held, a page at a time. One may stand in two pages.",
+            "Lists held locks, one page at a time. A lock may appear on two pages.",
             list,
         ),
         Route::new(
             "GET /v1/locks/-/graph",
             "graph",
-            "Shows who waits for whom, and the circles in that.",
+            "Shows the wait-for graph and its deadlock cycles.",
             graph,
         ),
     ]
@@ -41,23 +42,23 @@ pub fn routes() -> [Route; 4] {
 
 choice!(Mode = client::LockMode { Shared, Exclusive, Counted });
 
-/// Who holds a lock, or waits for it.
+/// A holder of a lock, or a waiter.
 #[derive(Serialize, JsonSchema)]
 struct Party {
-    /// Stands for its session.
+    /// An opaque identifier of its session.
     owner: String,
-    /// Its transaction.
+    /// The id of its lock transaction.
     transaction: Decimal,
-    /// Null while it waits.
+    /// The fencing token; null for a waiter.
     fence: Option<Decimal>,
     mode: Mode,
-    /// The permits of a semaphore that it has or wants.
+    /// The number of semaphore permits held or requested.
     weight: u32,
-    /// For how long it has held the lock, or waited.
+    /// The time spent holding or waiting, in milliseconds.
     since_ms: Option<u64>,
-    /// What is left of its lease or its wait.
+    /// The remaining lease or wait time, in milliseconds.
     left_ms: Option<u64>,
-    /// What its client said of it.
+    /// The note that the client supplied.
     note: Label,
 }
 
@@ -76,21 +77,21 @@ impl From<&locks::Party> for Party {
     }
 }
 
-/// A lock at one moment.
+/// The current state of a lock.
 #[derive(Serialize, JsonSchema)]
 struct Lock {
     name: Name,
-    /// How many hold it.
+    /// The number of holders.
     holders: u32,
-    /// How many wait for it.
+    /// The number of waiters.
     waiters: u32,
-    /// Of a semaphore: how many permits it has.
+    /// The total number of permits, if the lock is a semaphore.
     permits: u32,
-    /// For how long nobody gets it although nobody holds it.
+    /// The remaining minimum hold time in milliseconds, during which a released lock is not granted.
     closed_ms: u64,
-    /// Its oldest grants, 64 at most.
+    /// The oldest grants, at most 64.
     held: Vec<Party>,
-    /// The next who wait.
+    /// The first waiters in the wait queue.
     line: Vec<Party>,
 }
 
@@ -124,26 +125,26 @@ async fn show(ask: Ask, Which { name }: Which, (): ()) -> Result<Lock, Problem> 
     Ok(Lock::of(&name.0, &ask.gateway.client().await?.locks().show(&name.0).await?))
 }
 
-/// Somebody who holds a lock, and waits for another one.
+/// A holder of one lock that waits for another lock.
 #[derive(Serialize, JsonSchema)]
 struct Chain {
     holder: Party,
     holds: Name,
     waits_for: Name,
-    /// Whether one transaction does both. If not, one session does.
+    /// True if the same transaction holds and waits; false if only the session is the same.
     same_transaction: bool,
 }
 
-/// What keeps a lock from being free.
+/// The chains of waits that block a lock.
 #[derive(Serialize, JsonSchema)]
 struct Why {
-    /// The lock that was asked for, then those on the way.
+    /// The requested lock, followed by the other locks in the chains.
     locks: Vec<Lock>,
     /// The waits that were followed.
     waits: Vec<Chain>,
-    /// Those who wait for each other.
+    /// The deadlock cycles among those waits.
     circles: Vec<Vec<Chain>>,
-    /// The last deadlock that was broken at this lock, in words.
+    /// A description of the last deadlock that was resolved at this lock.
     last_deadlock: Option<String>,
 }
 
@@ -173,21 +174,21 @@ async fn why(ask: Ask, Which { name }: Which, (): ()) -> Result<Why, Problem> {
 
 #[derive(Deserialize, JsonSchema)]
 struct List {
-    /// Only locks whose names begin so.
+    /// Selects locks whose names have this prefix.
     prefix: Option<Prefix>,
-    /// Only those that somebody waits for.
+    /// If true, selects only locks that have waiters.
     awaited: Option<bool>,
-    /// What the page before gave as `next`.
+    /// The `next` value of the previous page.
     cursor: Option<Cursor>,
 }
 
-/// A lock in a list.
+/// A lock in a listing.
 #[derive(Serialize, JsonSchema)]
 struct ListedLock {
     name: Name,
     holders: u32,
     waiters: u32,
-    /// Its oldest grant.
+    /// The holder of the oldest grant.
     holder: Option<Party>,
 }
 
@@ -195,7 +196,7 @@ struct ListedLock {
 #[derive(Serialize, JsonSchema)]
 struct Locks {
     locks: Vec<ListedLock>,
-    /// The cursor of the next page; null behind the last one.
+    /// The cursor of the next page; null on the last page.
     next: Option<Cursor>,
 }
 
@@ -225,21 +226,21 @@ async fn list(ask: Ask, asked: List, (): ()) -> Result<Locks, Problem> {
     Ok(Locks { locks, next: rest.map(|list| Cursor(list.cursor())) })
 }
 
-/// Somebody waits for somebody else.
+/// An edge of the wait-for graph.
 #[derive(Serialize, JsonSchema)]
 struct Wait {
     lock: Name,
     waiter: Party,
     holder: Party,
-    /// Whether it is part of a circle.
+    /// True if the edge is part of a deadlock cycle.
     in_circle: bool,
 }
 
-/// Who waits for whom.
+/// The wait-for graph.
 #[derive(Serialize, JsonSchema)]
 struct Graph {
     waits: Vec<Wait>,
-    /// Whether there are more waits than these.
+    /// True if the graph is truncated.
     is_cut: bool,
 }
 

@@ -18,15 +18,15 @@ pub fn route() -> Route {
     Route::new(
         "GET /v1/metrics/queues",
         "queue_metrics",
-        "Tells metrics of each queue and topic in the shards that this node leads, as Prometheus \
-         reads them. After 2,000 partitions it ends: narrow it by a prefix.",
+        "Returns Prometheus metrics for each queue and topic in the shards that this node leads. \
+         The output stops after 2,000 partitions; use a prefix to narrow it.",
         scrape,
     )
 }
 
 #[derive(Deserialize, JsonSchema)]
 struct Scraped {
-    /// Only those whose names begin so.
+    /// Selects queues and topics whose names have this prefix.
     prefix: Option<Prefix>,
 }
 

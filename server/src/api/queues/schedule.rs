@@ -32,8 +32,8 @@ impl Reply for ScheduleSet {
         let header = |what: &str| json!({ "description": what, "schema": { "type": "string" } });
         let mut replies = <()>::describe(schemas);
         replies["204"]["headers"] = json!({
-            NEXT_TICK: header("The schedule's next tick, in milliseconds since 1970."),
-            WARNING: header("Present if the interval or the zone is often meant otherwise."),
+            NEXT_TICK: header("The time of the next run, in Unix milliseconds."),
+            WARNING: header("A warning of a likely mistake in the interval or the time zone."),
         });
         replies
     }

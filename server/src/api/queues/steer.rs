@@ -23,21 +23,22 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "GET /v1/queues",
             "list_queues",
-            "Lists queues and topics, by name. After 1,000 it ends: narrow it by a prefix.",
+            "Lists queues and topics by name. The list stops after 1,000; use a prefix to narrow \
+             it.",
             list,
         ),
         Route::new(
             "GET /v1/queues/{topic}",
             "stats",
-            "Says how things stand with a queue or a topic. A plain queue is there while it has \
-             messages or consumers.",
+            "Returns the statistics of a queue or a topic. A plain queue exists only while it \
+             has messages or consumers.",
             stats,
         ),
         Route::new(
             "PUT /v1/queues/{topic}",
             "configure",
-            "Makes a topic, or changes its policy. What is left out stays as it is, or is the \
-             default.",
+            "Creates a topic or changes its policy. Omitted fields keep their current values, or \
+             take their defaults in a new topic.",
             configure,
         ),
         Route::new(
@@ -49,13 +50,13 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "POST /v1/queues/{topic}/pause",
             "pause",
-            "Stops deliveries. Messages are still taken.",
+            "Pauses delivery. Pushes are still accepted.",
             async |ask, it, ()| pause(ask, it, true).await,
         ),
         Route::new(
             "POST /v1/queues/{topic}/resume",
             "resume",
-            "Ends a pause.",
+            "Resumes delivery.",
             async |ask, it, ()| pause(ask, it, false).await,
         ),
     ]
@@ -66,25 +67,25 @@ fn of_messages() -> [Route; 7] {
         Route::new(
             "GET /v1/queues/{topic}/messages",
             "peek",
-            "Reads messages, and leaves them.",
+            "Reads messages without consuming them.",
             async |ask, it, ()| peek(ask, it, Side::Live).await,
         ),
         Route::new(
             "GET /v1/queues/{topic}/dead-letters",
             "dead_letters",
-            "Reads dead letters, and leaves them.",
+            "Reads dead letters without removing them.",
             async |ask, it, ()| peek(ask, it, Side::Dead).await,
         ),
         Route::new(
             "POST /v1/queues/{topic}/redrive",
             "redrive",
-            "Puts dead letters at the end of their queue.",
+            "Moves dead letters back to the end of their queue.",
             redrive,
         ),
         Route::new(
             "POST /v1/queues/{topic}/purge",
             "purge",
-            "Removes messages, also those in flight.",
+            "Deletes messages, including those in flight.",
             purge,
         ),
         Route::new(
@@ -96,13 +97,14 @@ fn of_messages() -> [Route; 7] {
         Route::new(
             "PUT /v1/queues/{topic}/schedules/{label}",
             "set_schedule",
-            "Pushes a message by the clock. It replaces the schedule of the same label.",
+            "Sets a schedule that pushes a recurring message. It replaces any schedule with the \
+             same label.",
             schedule,
         ),
         Route::new(
             "DELETE /v1/queues/{topic}/schedules/{label}",
             "delete_schedule",
-            "Ends a schedule.",
+            "Deletes a schedule.",
             unschedule,
         ),
     ]
@@ -115,7 +117,7 @@ choice!(Missed = topic::Missed { Skip, Once, All });
 /// Declares the policy as JSON has it: each member, the wire's field, and the ways there and back.
 macro_rules! policy {
     ($($(#[$doc:meta])* $member:ident: $type:ty = $field:ident by $read:expr, $write:expr;)*) => {
-        /// What holds for a topic. Its limits are those of each partition.
+        /// The policy of a topic. Its limits apply to each partition.
         #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy)]
         #[serde(deny_unknown_fields)]
         #[schemars(example = json!({ "partitions": 4, "deliveries_max": 5 }))]
@@ -134,45 +136,45 @@ macro_rules! policy {
 }
 
 policy! {
-    /// How many there are. It only rises.
+    /// The number of partitions. It can only increase.
     partitions: Within<1, PARTITIONS_MAX> = partitions by number, Within;
-    /// Whether nothing is delivered.
+    /// True if delivery is paused.
     paused: bool = paused by bool::from, bool::from;
-    /// After so many failures a message is a dead letter; 0: never.
+    /// The number of failed deliveries after which a message is dead-lettered. 0 means never.
     deliveries_max: Count = deliveries_max by number, Within;
-    /// The backoff after the first failure. It doubles with each.
+    /// The backoff after the first failure. It doubles with each further failure.
     backoff: Span = backoff_ms by to_ms, of_ms;
-    /// The longest backoff.
+    /// The maximum backoff.
     backoff_max: Span = backoff_ms_max by to_ms, of_ms;
-    /// A message gains one priority each time that it waited so long; 0: never.
+    /// The waiting time for which a message gains one priority level. 0 disables priority ageing.
     ageing: Span = ageing_ms by to_ms, of_ms;
-    /// How long a deduplication id is remembered.
+    /// The deduplication window: the time for which a deduplication id is remembered.
     dedup: Span = dedup_ms by to_ms, of_ms;
-    /// The time to live of a message that names none; 0: for ever.
+    /// The TTL of a message that is pushed without one. 0 means no expiry.
     ttl: Span = ttl_ms by to_ms, of_ms;
-    /// How long an acknowledged message is kept for a replay.
+    /// The time for which an acknowledged message is retained for replay.
     retain: Span = retain_ms by to_ms, of_ms;
-    /// How many messages of a group may be in flight.
+    /// The maximum number of messages in flight per group.
     group_flights: Count = group_flights by number, Within;
-    /// The least time between two deliveries of a group.
+    /// The minimum interval between two deliveries of a group.
     group_gap: Span = group_gap_us by to_us, of_us;
-    /// What a message that failed does to its group.
+    /// The effect of a failed message on its group: with `block` the others wait for it, with `skip` they overtake it, and with `bury` they wait and are dead-lettered if it is.
     on_failure: OnFailure = on_failure by Into::into, OnFailure::from;
-    /// Whether a producer at a limit is refused, or waits.
+    /// The behavior of a push to a full partition: it is refused (`reject`), or it waits (`wait`).
     when_full: WhenFull = when_full by Into::into, WhenFull::from;
-    /// The most messages.
+    /// The maximum number of messages.
     messages_max: Decimal = messages_max by whole, Decimal;
-    /// The most bytes.
+    /// The maximum total size in bytes.
     bytes_max: Decimal = bytes_max by whole, Decimal;
-    /// With so many dead letters nothing is delivered.
+    /// The number of failed dead letters at which delivery halts. At most this many expired dead letters are kept.
     dead_max: Decimal = dead_max by whole, Decimal;
-    /// The breaker opens when more than so many in 100 fail; 0: never.
+    /// The percentage of failed deliveries above which the circuit breaker opens. 0 disables the breaker.
     breaker_percent: Within<0, 100> = breaker_percent by |it| number(it) as u8, |it| Within(u32::from(it));
-    /// It needs so many deliveries.
+    /// The minimum number of finished deliveries before the circuit breaker can open.
     breaker_min: Count = breaker_min by number, Within;
-    /// It counts for so long.
+    /// The window in which the circuit breaker counts deliveries.
     breaker_window: Span = breaker_window_ms by to_ms, of_ms;
-    /// It stays open for so long.
+    /// The time for which the circuit breaker stays open.
     breaker_pause: Span = breaker_pause_ms by to_ms, of_ms;
 }
 
@@ -203,13 +205,13 @@ fn of_us(us: u32) -> Span {
     Span(Duration::from_micros(us.into()))
 }
 
-/// How things stand with a queue or a topic, over all partitions.
+/// The statistics of a queue or a topic, over all partitions.
 #[derive(Serialize, JsonSchema)]
 struct Queue {
     name: Name,
-    /// Null: it is a plain queue.
+    /// The topic's policy; null for a plain queue.
     policy: Option<Policy>,
-    /// Why it delivers nothing: paused, breaker or dead-full.
+    /// The reason that delivery is halted: `paused`, `breaker` or `dead-full`. Null if it is not halted.
     halt: Option<String>,
     ready: u64,
     in_flight: u64,
@@ -217,11 +219,11 @@ struct Queue {
     dead: u64,
     bytes: u64,
     groups: u64,
-    /// Consumers that wait.
+    /// The number of waiting consumers.
     waiters: u64,
-    /// The age of the oldest message.
+    /// The age of the oldest message, in milliseconds.
     oldest_ms: u64,
-    /// Since its leaders' start, as are the next two.
+    /// The number of messages pushed. Like `acked` and `redelivered`, it is counted by the current leaders and resets when they restart.
     pushed: u64,
     acked: u64,
     redelivered: u64,
@@ -268,15 +270,15 @@ impl From<&topic::Stats> for Queue {
 
 #[derive(Deserialize, JsonSchema)]
 struct List {
-    /// Only those whose names begin so.
+    /// Selects queues and topics whose names have this prefix.
     prefix: Option<Prefix>,
 }
 
-/// Some queues.
+/// A list of queues and topics.
 #[derive(Serialize, JsonSchema)]
 struct Queues {
     queues: Vec<Queue>,
-    /// Whether there are more than these.
+    /// True if the list is truncated.
     is_cut: bool,
 }
 
@@ -305,7 +307,10 @@ async fn stats(ask: Ask, it: Which, (): ()) -> Result<Queue, Problem> {
 async fn find(ask: &Ask, name: &Name) -> Result<Queue, Problem> {
     let it = Queue::from(&ask.gateway.topic(&name.0).await?.stats().await?);
     if it.policy.is_none() && it.ready + it.in_flight + it.delayed + it.waiters == 0 {
-        let why = format!("\"{name}\" is no topic, and has neither a message nor a consumer");
+        let why = format!(
+            "\"{name}\" is neither a topic nor a queue with messages or consumers. \
+            Check the name, or create the topic"
+        );
         return Err(Problem::of(Code::TopicUnknown, why));
     }
     Ok(it)
@@ -341,15 +346,15 @@ struct Peek {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// How many at most: 20 by default. Past 1 MiB of payloads no more are read.
+    /// The maximum number of messages, 20 by default. Reading also stops after 1 MiB of payloads.
     max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
-    /// Only this one.
+    /// Selects the message with this id.
     id: Option<MessageId>,
-    /// Only those of a group.
+    /// Selects the messages of this group.
     group: Option<Label>,
-    /// Only those with a tag.
+    /// Selects the messages with this tag.
     tag: Option<Label>,
-    /// Only those in this state.
+    /// Selects the messages in this state.
     state: Option<Stage>,
 }
 
@@ -386,11 +391,11 @@ struct Redrive {
     /// The name of a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// Only this one.
+    /// Selects the message with this id.
     id: Option<MessageId>,
-    /// Only those of a group.
+    /// Selects the messages of this group.
     group: Option<Label>,
-    /// Only those with a tag.
+    /// Selects the messages with this tag.
     tag: Option<Label>,
 }
 
@@ -399,20 +404,20 @@ struct Purge {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// Dead letters, in place of live messages.
+    /// If true, purges dead letters instead of live messages.
     dead: Option<bool>,
-    /// Only this one.
+    /// Selects the message with this id.
     id: Option<MessageId>,
-    /// Only those of a group.
+    /// Selects the messages of this group.
     group: Option<Label>,
-    /// Only those with a tag.
+    /// Selects the messages with this tag.
     tag: Option<Label>,
 }
 
-/// What a change of messages came to.
+/// The result of a redrive or a purge.
 #[derive(Serialize, JsonSchema)]
 struct Changed {
-    /// How many were changed.
+    /// The number of messages affected.
     count: u64,
 }
 
@@ -434,26 +439,26 @@ struct WhichSchedule {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// What the schedule is called.
+    /// The schedule's name.
     #[schemars(example = &"digest")]
     label: Bytes<1, LABEL_BYTES_MAX>,
 }
 
-/// When a message is pushed, and which.
+/// The timing and the message of a schedule.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "when": "30 6 * * mon-fri", "payload": "digest" }))]
 struct NewSchedule {
-    /// Five fields of cron, a nickname such as `@daily`, or `@every` and an interval such as `5m`. A number alone is milliseconds.
+    /// A 5-field cron expression, a nickname such as `@daily`, or `@every` with an interval such as `5m`. An interval without a unit is in milliseconds.
     when: String,
-    /// Such as Europe/Berlin. UTC by default.
+    /// The time zone, such as Europe/Berlin. The default is UTC.
     zone: Option<String>,
-    /// Up to 4 KiB.
+    /// The payload, at most 4 KiB.
     payload: String,
-    /// How the payload is written.
+    /// The encoding of the payload.
     encoding: Option<Encoding>,
     priority: Option<Priority>,
-    /// What missed ticks push: nothing, one message, or one each.
+    /// The handling of missed runs: `skip` pushes nothing, `once` pushes one message, and `all` pushes one for each.
     missed: Option<Missed>,
 }
 
@@ -467,7 +472,7 @@ struct Schedule {
     encoding: Encoding,
     priority: u8,
     missed: Missed,
-    /// Its next tick, in milliseconds since 1970.
+    /// The time of the next run, in Unix milliseconds.
     next_ms: Option<u64>,
     pushed: u64,
     skipped: u64,
