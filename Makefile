@@ -31,7 +31,6 @@ IMAGE ?= tercet:latest
 PROFILE ?=
 # An image is made of what `make release` built, and nothing is compiled in Docker.
 PREBUILT ?=
-TABLE ?=
 TOPICS ?=
 EXAMPLES ?= 100
 MESSAGES ?= 10000000
@@ -235,10 +234,10 @@ members-mutants: ## Plant known bugs in changes of membership, and see the simul
 		$(CARGO) test --release -p engine --no-default-features --lib planted_in_bootstrap -- --nocapture
 
 .PHONY: mutants
-mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000; TABLE=docs/mutants.md writes it)
+mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000)
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
 		$(CARGO) build --release -p harness --no-default-features --bin tercet-sim
-	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS) $(if $(TABLE),--table $(TABLE))
+	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS)
 
 .PHONY: fuzz
 fuzz: ## Feed the readers of frames, messages and journals with bad bytes, T seconds each (T=60)

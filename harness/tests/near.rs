@@ -114,7 +114,6 @@ fn no_thread_ever_reads_less_than_what_somebody_else_has_read(near: &NearCache, 
     });
 }
 
-/// docs/guide/near-cache.md tells this story.
 #[test]
 fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     let mut cluster = Cluster::start(three_nodes("prices")).expect("three nodes start");

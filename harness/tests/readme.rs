@@ -1,4 +1,4 @@
-//! What README and docs/start.md show is what happens.
+//! Runs the examples of README, the getting-started page and the guides exactly as they are printed.
 
 use crate::common::program;
 use std::io::{BufRead, BufReader};
@@ -74,6 +74,20 @@ fn what_readme_says_to_try_works_as_it_stands_there() {
 fn what_the_page_on_http_shows_works_as_it_stands_there() {
     let out = beside_nodes("page-http", &console("docs/guide/http.md", "Try it"));
     assert!(out.contains("21.50event: cluster"), "{out}");
+}
+
+#[test]
+fn the_first_example_of_each_guide_works() {
+    for (guide, printed) in [
+        ("locks", "skipped with status 3"),
+        ("queues", "sending: welcome, Ada"),
+        ("cache", r#""value":"green""#),
+        ("command-line", "holding nightly, fence "),
+    ] {
+        let lines = console(&format!("docs/guide/{guide}.md"), "Try it");
+        let out = beside_nodes(&format!("guide-{guide}"), &lines);
+        assert!(out.contains(printed), "{guide}: {out}");
+    }
 }
 
 /// What some lines print in a shell beside `make run`.

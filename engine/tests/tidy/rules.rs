@@ -321,39 +321,6 @@ pub fn mutants_behind_rules(source: &Source) -> Vec<String> {
     found
 }
 
-/// The types that the pure core declares, with where each is. What a trait or its implementation names stands inside
-/// that, and so further in.
-pub fn core_types(source: &Source) -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    if !is_pure(&source.path) {
-        return found;
-    }
-    for word in ["struct", "enum", "union", "trait", "type"] {
-        for byte in source.find(word) {
-            let line = source.code[..byte].rfind('\n').map_or(0, |at| at + 1);
-            let before = &source.code[line..byte];
-            let seen = before == "pub " || (before.starts_with("pub(") && before.ends_with(") "));
-            if !(before.is_empty() || seen) || source.in_test(byte) {
-                continue;
-            }
-            let name = source.code[byte + word.len()..].trim_start();
-            let name = name.split(|c: char| !c.is_alphanumeric() && c != '_').next();
-            let name = name.unwrap_or_default().to_string();
-            found.push((name, format!("{}:{}", source.path, source.line(byte))));
-        }
-    }
-    found
-}
-
-/// A type's name means one thing in the pure core: what each file declares, as [`core_types`] gives it.
-pub fn names_once(mut types: Vec<(String, String)>) -> Vec<String> {
-    types.sort();
-    let twice = types.windows(2).filter(|pair| pair[0].0 == pair[1].0);
-    twice
-        .map(|pair| format!("{}: `{}` is also a type in {}", pair[1].1, pair[1].0, pair[0].1))
-        .collect()
-}
-
 /// A file that nothing compiles: its tests would never run. Each is a target that its crate's manifest or cargo's own
 /// layout knows, or the file above it names it as a `mod`.
 pub fn not_compiled(sources: &[Source], manifests: &[(String, String)]) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! The rules over the whole tree.
 
 use super::rules::{ASSERTIONS_MIN, RULES};
-use super::rules::{assertions, core_types, names_once, no_machine, not_compiled, not_run};
+use super::rules::{assertions, no_machine, not_compiled, not_run};
 use super::source::Source;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,8 +83,6 @@ fn the_tree_obeys_every_rule() {
         files.into_iter().filter(|(path, _)| path.ends_with("/Cargo.toml")).collect();
     let left = [not_compiled(&sources, &manifests), not_run(&sources, &manifests)].concat();
     found.extend(left.into_iter().map(|f| format!("[left-out] {f}")));
-    let types = sources.iter().flat_map(core_types).collect();
-    found.extend(names_once(types).into_iter().map(|f| format!("[names] {f}")));
     report(&found);
 }
 

@@ -56,10 +56,6 @@ struct Args {
     #[cfg(tercet_mutants)]
     #[arg(long, conflicts_with_all = ["mutant", "seed"])]
     mutants: bool,
-    /// With --mutants: write what came of each into the table of this page.
-    #[cfg(tercet_mutants)]
-    #[arg(long, requires = "mutants", value_name = "FILE")]
-    table: Option<std::path::PathBuf>,
 }
 
 /// After so many seeds, each cell of the table of requests, options and outcomes was reached.
@@ -109,7 +105,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     #[cfg(tercet_mutants)]
     if args.mutants {
-        return mutants::all(args.from, args.count, args.table.as_deref());
+        return mutants::all(args.from, args.count);
     }
     #[cfg(tercet_mutants)]
     let stops = match &args.mutant {
@@ -233,7 +229,6 @@ mod mutants {
     //! Planted bugs: one a process, since what one plants stays.
 
     use engine::mutant::{self, Mutant};
-    use std::path::Path;
     use std::process::{Command, ExitCode};
     use std::sync::{Mutex, mpsc};
     use std::thread;
@@ -253,7 +248,7 @@ mod mutants {
         &[Mutant::ChangeBeforeOwnCommit, Mutant::ChangesOverlap, Mutant::AnyIncarnationVotes];
 
     /// Runs all of them, one on each core, and says which were not caught.
-    pub fn all(from: u64, count: u64, table: Option<&Path>) -> ExitCode {
+    pub fn all(from: u64, count: u64) -> ExitCode {
         println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
         let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
         let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
@@ -264,17 +259,13 @@ mod mutants {
             for tell in vec![tell; super::cores()] {
                 scope.spawn(move || {
                     while let Some((_, name, what)) = next() {
-                        tell.send((name, hunt(name, what, from, count)))
-                            .expect("all rows are read");
+                        tell.send(hunt(name, what, from, count)).expect("all rows are read");
                     }
                 });
             }
-            for (name, (row, is_caught)) in told {
+            for (row, is_caught) in told {
                 missed += u32::from(!is_caught);
                 println!("{row}");
-                if let Some(file) = table {
-                    write_row(file, name, &row);
-                }
             }
         });
         println!("{missed} not caught");
@@ -315,15 +306,5 @@ mod mutants {
         let cut = if said.chars().count() > SAID_MAX { " ..." } else { "" };
         let kept: String = said.chars().take(SAID_MAX).collect();
         format!("`{}{cut}`", kept.trim_end())
-    }
-
-    /// Replaces the row of this bug. `make docs` sees to it that there is one.
-    fn write_row(file: &Path, name: &str, row: &str) {
-        let page = std::fs::read_to_string(file).expect("the page of the table is there");
-        let old = format!("| `{name}` |");
-        // Other tables follow that name some of the same bugs.
-        let old = page.lines().find(|line| line.starts_with(&old)).expect("each bug has a row");
-        let page = page.replacen(old, row, 1);
-        std::fs::write(file, page).expect("the page of the table can be written");
     }
 }

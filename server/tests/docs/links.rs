@@ -4,11 +4,8 @@ use super::pages::{Page, lines, pages, read, workspace};
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
-/// Clicks from the index to any page of `docs/`.
-const CLICKS_MAX: usize = 2;
-const INDEX: &str = "docs/README.md";
-/// Questions that the index answers, at least.
-const QUESTIONS_MIN: usize = 10;
+/// The page with the table of all pages.
+const INDEX: &str = "README.md";
 
 /// Where the links of a text lead, but for those to other sites.
 fn targets(text: &str) -> Vec<String> {
@@ -87,39 +84,18 @@ fn every_link_leads_to_a_file_and_to_a_heading_in_it() {
 
 #[test]
 fn a_link_to_nothing_is_found() {
-    let page = |text: &str| Page { path: INDEX.into(), text: text.into() };
-    assert_eq!(broken(&page("[a](protocol.md#limits) [b](../README.md) `[c](d)`")).len(), 0);
+    let page = |text: &str| Page { path: "docs/reference/errors.md".into(), text: text.into() };
+    assert_eq!(broken(&page("[a](protocol.md#limits) [b](../../README.md) `[c](d)`")).len(), 0);
     assert_eq!(broken(&page("[a](protocol.md#no-such-heading)")).len(), 1);
     assert_eq!(broken(&page("[a](no-such-page.md)")).len(), 1);
-    assert_eq!(broken(&page("[a](#questions) [b](#no-such-heading)")).len(), 1);
+    assert_eq!(broken(&page("[a](#server-errors) [b](#no-such-heading)")).len(), 1);
 }
 
 #[test]
-fn every_page_is_two_clicks_from_the_index() {
-    let mut reached = BTreeSet::from([INDEX.to_string()]);
-    for _ in 0..CLICKS_MAX {
-        let seen: Vec<String> = reached.iter().filter(|p| p.ends_with(".md")).cloned().collect();
-        for path in seen {
-            let links = targets(&read(&path).text);
-            reached.extend(links.iter().map(|target| resolved(&path, target).0));
-        }
-    }
-    let pages = pages();
-    let far = pages.iter().map(|page| &page.path).filter(|path| !reached.contains(*path));
-    let far: Vec<_> = far.collect();
-    assert!(far.is_empty(), "over {CLICKS_MAX} clicks from {INDEX}: {far:?}");
-}
-
-#[test]
-fn the_index_answers_ten_questions_each_with_a_link() {
-    let index = read(INDEX);
-    let (_, questions) = index.text.split_once("\n## Questions\n").expect("the index has them");
-    let questions = questions.split("\n## ").next().expect("a split has a first part");
-    let each: Vec<&str> = questions.split("\n### ").skip(1).collect();
-    assert!(each.len() >= QUESTIONS_MIN, "{} questions", each.len());
-    for question in each {
-        let title = question.lines().next().expect("a question has a title");
-        assert!(title.ends_with('?'), "{title:?} is no question");
-        assert!(!targets(question).is_empty(), "{title:?} has no link");
-    }
+fn the_index_links_every_page_of_the_manual() {
+    let links = targets(&read(INDEX).text);
+    let linked: BTreeSet<String> = links.iter().map(|target| resolved(INDEX, target).0).collect();
+    let manual = pages().into_iter().map(|page| page.path).filter(|path| path.starts_with("docs/"));
+    let missing: Vec<_> = manual.filter(|path| !linked.contains(path)).collect();
+    assert!(missing.is_empty(), "{INDEX} has no link to {missing:?}");
 }

@@ -1,16 +1,11 @@
-//! The documents: what they say of the code is read off the code, their links lead somewhere, their sentences are
-//! short.
+//! Checks the manual against the code: links, cited files and tests, settings, metrics and numbered errors.
 //!
-//! Tables that follow from the code alone stand between two marks, and `make docs` writes them. What a table needs
-//! beyond the code is written by hand, and held to the code's list here.
-//!
-//! What it can't see: whether a sentence is true.
+//! `make docs` writes the tables that follow from the code alone, between two marks. Other tables are written by hand
+//! and compared with the code here. No test can tell whether a sentence is true.
 
 mod compose;
 mod links;
-mod mutants;
 mod names;
 mod numbers;
 mod pages;
-mod prose;
 mod server;

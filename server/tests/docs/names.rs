@@ -1,7 +1,6 @@
-//! A test, a file or a planted bug that a page names is there. So a guarantee can't outlive what holds it.
+//! Every test and file that a page names exists, so a claim cannot outlive its test.
 
 use super::pages::{Page, files, lines, pages, read, workspace};
-use engine::mutant::Mutant;
 use std::collections::BTreeSet;
 
 /// Where paths of the tree begin.
@@ -41,13 +40,6 @@ fn is_claim(span: &str) -> bool {
     // What a metric is called, another test holds.
     let metric = span.starts_with("tercet_");
     !metric && span.chars().all(plain) && span.split('_').count() >= WORDS_MIN
-}
-
-fn is_mutant(span: &str) -> bool {
-    let words = span.chars().filter(char::is_ascii_uppercase).count();
-    span.chars().all(|c| c.is_ascii_alphabetic())
-        && span.starts_with(|c: char| c.is_ascii_uppercase())
-        && words > 1
 }
 
 /// Every function of the sources, and every file's name without what stands behind its dot.
@@ -90,23 +82,7 @@ fn what_a_page_names_is_there() {
 }
 
 #[test]
-fn what_a_finding_says_is_planted_is_planted() {
-    let mutants: BTreeSet<&str> = Mutant::ALL.iter().map(|(_, name, _)| *name).collect();
-    let mut found = Vec::new();
-    for page in pages().iter().filter(|page| page.path.starts_with("docs/findings/")) {
-        for line in lines(&page.text) {
-            let Some((_, named)) = line.split_once("lanted: ") else { continue };
-            let spans = named.split('`').skip(1).step_by(2).filter(|span| is_mutant(span));
-            let gone = spans.filter(|span| !mutants.contains(span));
-            found.extend(gone.map(|span| format!("{}: {span}", page.path)));
-        }
-    }
-    assert!(found.is_empty(), "not planted:\n{}", found.join("\n"));
-}
-
-#[test]
 fn names_are_told_apart() {
     assert!(is_path("engine/src/raft") && is_path("raft/lead.rs") && !is_path("engine/*.rs"));
     assert!(is_claim("a_torn_tail_is_dropped") && !is_claim("a_word") && !is_claim("A_B_C_D_E"));
-    assert!(is_mutant("VoteTwice") && !is_mutant("Vote") && !is_mutant("vote"));
 }

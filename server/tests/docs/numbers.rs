@@ -1,10 +1,10 @@
-//! Every number under which the server ends or warns stands once in the operators' page, and no other.
+//! The error reference has one row for each numbered error of the server, and no other.
 
 use super::pages::{cells, files, lines, pages, read};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The page that has a row for each.
-pub const PAGE: &str = "docs/reference/settings.md";
+pub const PAGE: &str = "docs/reference/errors.md";
 
 /// The numbers in a text: an E and three digits.
 fn numbers(text: &str) -> BTreeSet<String> {
@@ -49,7 +49,7 @@ fn rows() -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
-fn every_number_has_one_row_in_the_operators_page() {
+fn every_numbered_error_has_one_row_in_the_reference() {
     let given = given();
     assert!(given.len() > 50, "the numbers were not found: {given:?}");
     let rows = rows();

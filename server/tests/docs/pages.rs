@@ -34,11 +34,6 @@ pub fn read(path: &str) -> Page {
 pub fn pages() -> Vec<Page> {
     let mut paths: Vec<String> = ALSO.iter().map(|path| path.to_string()).collect();
     paths.extend(files("docs").into_iter().filter(|path| path.ends_with(".md")));
-    // Dated ones, but for what a program wrote.
-    let reports = files("bench-reports").into_iter();
-    paths.extend(reports.filter(|path| path.ends_with("/README.md")));
-    paths.sort();
-    paths.dedup();
     paths.iter().map(|path| read(path)).collect()
 }
 

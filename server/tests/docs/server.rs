@@ -1,4 +1,4 @@
-//! Every setting and every metric of the server stands once in the operators' page.
+//! The reference lists every setting, metric and exit code of the server.
 
 use super::numbers::PAGE;
 use super::pages::{cells, hold, lines, read, table};
@@ -10,6 +10,9 @@ use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+
+const SETTINGS: &str = "docs/reference/settings.md";
+const METRICS: &str = "docs/reference/metrics.md";
 
 /// A setting's help, and its default: what stands behind it in brackets.
 pub fn help(arg: &Arg) -> (String, String) {
@@ -23,7 +26,7 @@ pub fn help(arg: &Arg) -> (String, String) {
 }
 
 #[test]
-fn every_setting_stands_in_the_operators_page() {
+fn the_reference_lists_every_setting() {
     let command = Arguments::command();
     let settings: Vec<&Arg> =
         command.get_arguments().filter(|arg| arg.get_env().is_some()).collect();
@@ -36,7 +39,7 @@ fn every_setting_stands_in_the_operators_page() {
         [format!("`--{name}`"), default, what]
     });
     let rows: Vec<_> = rows.collect();
-    hold(PAGE, "settings", |_| table(["setting", "default", "what it says"], rows));
+    hold(SETTINGS, "settings", |_| table(["setting", "default", "description"], rows));
 }
 
 /// What a node counts, as it tells it to whoever asks; there need be nothing to count.
@@ -72,7 +75,7 @@ fn scraped() -> String {
 }
 
 #[test]
-fn every_metric_stands_in_the_operators_page() {
+fn the_reference_lists_every_metric() {
     let text = scraped();
     let mut rows = Vec::new();
     for family in text.lines().filter_map(|line| line.strip_prefix("# HELP ")) {
@@ -84,14 +87,14 @@ fn every_metric_stands_in_the_operators_page() {
         rows.push([format!("`{name}{total}`"), ty.to_string(), what]);
     }
     assert!(rows.len() > 50, "the metrics were not found");
-    hold(PAGE, "metrics", |_| table(["metric", "type", "what it counts"], rows));
+    hold(METRICS, "metrics", |_| table(["metric", "type", "description"], rows));
 }
 
 #[test]
 fn no_setting_and_no_metric_stands_there_twice() {
-    let page = read(PAGE);
+    let text = read(SETTINGS).text + &read(METRICS).text;
     let mut seen = BTreeSet::new();
-    for row in lines(&page.text).filter_map(cells) {
+    for row in lines(&text).filter_map(cells) {
         let named = row[0].starts_with("`--") || row[0].starts_with("`tercet_");
         assert!(!named || seen.insert(row[0].clone()), "{} has two rows", row[0]);
     }
@@ -113,7 +116,7 @@ fn every_exit_code_of_a_number_is_one_that_the_server_explains() {
 
 /// The rows of the numbers: each with its exit codes.
 fn numbered(page: &str) -> Vec<Vec<String>> {
-    let (_, rows) = page.split_once("\n## Numbers\n").expect("the page has the numbers");
+    let (_, rows) = page.split_once("\n## Server errors\n").expect("the page has the numbers");
     let rows = rows.split("\n## ").next().expect("a split has a first part");
     lines(rows).filter_map(cells).skip(1).collect()
 }
