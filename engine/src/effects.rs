@@ -55,7 +55,7 @@ pub struct Effects {
 
 /// A cluster that is at a feature level which a node does not know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("E206 the cluster is at feature level {}; this node goes up to {known}. Start the newer version, without --level-max", Shown(*.level))]
+#[error("E206 the cluster's feature level is {}, but this node supports only levels up to {known}. Start the newer version, without --level-max", Shown(*.level))]
 pub struct Outdated {
     /// The cluster's level; `None`: it can't even be read.
     pub level: Option<Level>,

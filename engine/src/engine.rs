@@ -331,7 +331,7 @@ pub enum OpenError {
     },
     /// The journal is whole, but what it says can't be.
     #[error(
-        "E104 the journal contradicts itself in group {group}: {error}. Start the newest version that ran here; if that says so too, replace the node"
+        "E104 the WAL has inconsistent records for group {group}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node"
     )]
     Contradiction {
         /// The group.
@@ -341,7 +341,7 @@ pub enum OpenError {
     },
     /// The cluster, or the group, is at a feature level that this node does not know, or is told not to go to.
     #[error(
-        "E108 the cluster is at feature level {level}; this node goes up to {known}. Start the newer version, without --level-max"
+        "E108 the cluster's feature level is {level}, but this node supports only levels up to {known}. Start the newer version, without --level-max"
     )]
     NewerLevel {
         /// The level.

@@ -125,7 +125,7 @@ impl Gateway {
         let earned = at.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
         let left = SESSIONS_AT_ONCE.min(left + earned);
         if left < 1.0 {
-            let why = "too many sessions were opened lately: one for each lock without a session, and for each Idempotency-Key of a line. Open one session, and keep it";
+            let why = "too many sessions were opened recently: each lock request without a session opens one, as does each cache write with an Idempotency-Key. Open one session and reuse it";
             return Err(Problem::of(Code::Busy, why));
         }
         self.sessions.set((left - 1.0, Instant::now()));
@@ -144,8 +144,7 @@ impl Gateway {
             // Whoever asked may have gone.
             let _gone = tell.send_blocking(call());
         });
-        thread
-            .map_err(|why| Problem::of(Code::Busy, format!("no thread can be started: {why}")))?;
+        thread.map_err(|why| Problem::of(Code::Busy, format!("cannot start a thread: {why}")))?;
         Ok(told.recv().await.expect("a panic ends the process"))
     }
 

@@ -30,7 +30,7 @@ pub fn check(http: SocketAddr) -> Result<(), Unready> {
     if answer.starts_with("HTTP/1.1 200 ") {
         return Ok(());
     }
-    let why = detail(&answer).unwrap_or_else(|| "what answers there is no node".into());
+    let why = detail(&answer).unwrap_or_else(|| "the response is not from a Tercet node".into());
     Err(Unready { address, why })
 }
 

@@ -69,14 +69,14 @@ enum Failure {
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error(
-        "E130 {what} can't listen on {address}: {why}. Stop what uses it, or give another --{flag}"
+        "E130 {what} cannot listen on {address}: {why}. Stop the process that uses the address, or change --{flag}"
     )]
     Bind { what: &'static str, flag: &'static str, address: SocketAddr, why: io::Error },
     #[error(transparent)]
     Birth(BirthError),
     #[error(transparent)]
     Start(StartError),
-    #[error("E132 {0}")]
+    #[error("E132 {0}. Check the limits on processes and open files")]
     System(String),
     #[error(transparent)]
     Fatal(Fatal),
@@ -161,7 +161,7 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     }
     logs::start(&config);
     environment::check()?;
-    memory::start().map_err(|e| Failure::System(format!("no thread can be started: {e}")))?;
+    memory::start().map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
     if let Some(Command::Restore(arguments)) = &arguments.command {
         return restore(&config, &arguments.file);
     }
@@ -175,7 +175,7 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     match join(config, started)? {
         Some(node) => serve(node),
         None => {
-            info!("stopped before the node was part of a cluster");
+            info!("stopped before the node joined a cluster");
             Ok(())
         }
     }
@@ -211,7 +211,7 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
     let listener = bind("the data plane", "listen", config.listen)?;
     let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
     let http = asked.local_addr().unwrap_or(config.http);
-    startup.say("it asks its peers for their cluster");
+    startup.say("it is contacting its peers to find its cluster");
     let origins = config.cors_origins.clone().unwrap_or_default();
     let settings = console::Setting::all(&config);
     let port = Port {
@@ -220,11 +220,11 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
         front: Box::new(move |site| gateway::front(site, &origins, settings)),
     };
     let control = control::start(port, startup.clone()).map_err(Failure::System)?;
-    let (post, inbox) =
-        mailbox(CONTROL_MAILBOX_MAX).map_err(|e| Failure::System(format!("no mailbox: {e}")))?;
+    let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
+        .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
     control::watch_signals(stop.clone(), EXIT_SECOND_SIGNAL)
-        .map_err(|e| Failure::System(format!("signals can't be watched: {e}")))?;
+        .map_err(|e| Failure::System(format!("cannot install the signal handlers: {e}")))?;
     let bound = listener.local_addr().map_err(|e| Failure::Birth(BirthError::Listen(e)))?;
     let advertised = config.advertised(bound);
     tell_if_moved(&manifest, &advertised);
@@ -270,7 +270,7 @@ fn serve(mut node: Node) -> Result<(), Failure> {
     keep_durable(&mut node.manifest, node.dir.path());
     let threads = node.config.cores.min(node.manifest.engines);
     if threads < node.config.cores {
-        info!("cores is {}, but only {threads} are used: one for each engine", node.config.cores);
+        info!("using {threads} threads, one per engine, though --cores is {}", node.config.cores);
     }
     let cpus = place(&node.config.pin, threads);
     let mut facts = facts(&node, threads, cpus.clone());
@@ -346,13 +346,13 @@ fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
     let (engines, shards) = (config.engines, backup.head().shards);
     if engines > shards {
         return Err(Failure::Config(ConfigError::Invalid(format!(
-            "engines is {engines}, but the backup is of {shards} shards, and each engine keeps at least one: give --engines {shards} or fewer"
+            "--engines is {engines}, but the backup has {shards} shards, and each engine needs at least one. Use --engines {shards} or fewer"
         ))));
     }
     let address = config.advertised(config.listen);
     if address.ends_with(":0") {
         return Err(Failure::Config(ConfigError::Invalid(format!(
-            "{address} is kept in the directory as where others reach this node, and names no port: give --listen or --advertise as for running it"
+            "the restored node would advertise {address}, but port 0 is not reachable. Pass the --listen or --advertise address that the node will run with"
         ))));
     }
     let dir = DataDir::take(&config.data_dir)?;
@@ -361,7 +361,7 @@ fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
     backup.restore(&dir, blank(&dir, config)?, address.clone())?;
     let node = config.node;
     warn!(
-        "once you add nodes to this cluster, start this node with --peers {node}={address},ID=HOST:PORT,... naming them. Without --peers it would try to found a second cluster after losing its disk"
+        "once you add nodes to this cluster, start this node with --peers {node}={address},ID=HOST:PORT,... listing them. Without --peers it would try to bootstrap a second cluster after losing its disk"
     );
     Ok(())
 }
@@ -375,7 +375,7 @@ fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
         engines = manifest.engines,
         writer = manifest.writer.name(),
         why = manifest.writer_why,
-        "made the data directory"
+        "created the data directory"
     );
     Ok(manifest)
 }
@@ -403,7 +403,7 @@ fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
         Wal::Auto => {
             let (writer, report) = trial::trial(dir.path()).map_err(|e| DirError::Io {
                 path: dir.path().to_owned(),
-                what: format!("trying the journal's writers: {e}"),
+                what: format!("measuring the WAL writers: {e}"),
             })?;
             (writer, report.to_string())
         }
@@ -442,7 +442,7 @@ fn tell_what_is_kept(config: &Config, manifest: &Manifest) {
     ];
     for (name, asked, kept) in kept {
         if asked != kept {
-            info!("{name} stays {kept}, as the data directory was made, and is not {asked}");
+            info!("ignoring {name} = {asked}: the data directory was created with {kept}");
         }
     }
     let asked = match config.wal {
@@ -454,7 +454,7 @@ fn tell_what_is_kept(config: &Config, manifest: &Manifest) {
         && asked != manifest.writer
     {
         let kept = manifest.writer;
-        info!("wal stays {kept}, as the data directory was made, and is not {asked}");
+        info!("ignoring wal = {asked}: the data directory uses {kept}");
     }
 }
 
@@ -464,7 +464,7 @@ fn tell_if_moved(manifest: &Manifest, advertised: &str) {
     let known = nodes.as_ref().and_then(|nodes| nodes.node(node)).map(|known| &known.address);
     if let Some(known) = known.filter(|known| *known != advertised) {
         warn!(
-            "this node is at {advertised}, and the cluster sends clients and nodes to {known}. If it has moved: `tercet cluster move-node {node} {advertised}`. If not, start it with --advertise {known}"
+            "this node is at {advertised}, but the cluster directs clients and peers to {known}. If the node has moved, run `tercet cluster move-node {node} {advertised}`. Otherwise start it with --advertise {known}"
         );
     }
 }
@@ -498,7 +498,11 @@ fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
         Pin::Auto => {
             let usable = environment::usable_cpus();
             if usable.len() < threads {
-                info!(threads, cpus = usable.len(), "fewer CPUs than threads: none is pinned");
+                info!(
+                    threads,
+                    cpus = usable.len(),
+                    "there are fewer CPUs than threads, so no thread is pinned"
+                );
                 return None;
             }
             Some(usable.into_iter().take(threads).collect())
@@ -524,13 +528,13 @@ fn seats(
     let seats = environment::seats(files, needs)?;
     let (clients, newcomers) = (seats.clients, seats.newcomers);
     if seats == Seats::MOST {
-        info!(files, clients, newcomers, "seats for connections, of each thread");
+        info!(files, clients, newcomers, "connection limits per thread");
     } else {
         warn!(
             files,
             clients,
             newcomers,
-            "seats for connections, of each thread: fewer than there could be, since the process may open no more files. Raise it: ulimit -n, or LimitNOFILE= in a unit"
+            "connection limits per thread are reduced by the open-file limit. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
         );
     }
     Ok(seats)
@@ -630,11 +634,14 @@ fn tell_ready(facts: &Facts) {
 fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result<(), Failure> {
     let watchdog = std::thread::Builder::new().name("tercet-stop".into()).spawn(|| {
         std::thread::sleep(STOP_WITHIN);
-        error!("the data plane did not end within {} s: ending at once", STOP_WITHIN.as_secs());
+        error!(
+            "the data plane did not stop within {} s; exiting immediately",
+            STOP_WITHIN.as_secs()
+        );
         std::process::exit(EXIT_NOT_STOPPED);
     });
     if let Err(e) = watchdog {
-        warn!("nothing watches over the end: {e}");
+        warn!("cannot start the shutdown watchdog thread: {e}");
     }
     let plane = Arc::into_inner(plane).expect("the control plane has ended and held it weakly");
     let joined = plane.join();

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// What was asked for did not get where it was to go.
 #[derive(Debug, thiserror::Error)]
-#[error("{place} can't be written to: {why}")]
+#[error("cannot write to {place}: {why}")]
 pub struct Unwritten {
     place: String,
     why: io::Error,
@@ -32,7 +32,7 @@ pub fn settings(config: &Config) -> Result<(), Unwritten> {
 
 fn print(bytes: &[u8]) -> Result<(), Unwritten> {
     let written = io::stdout().write_all(bytes);
-    written.map_err(|why| Unwritten { place: "the standard output".into(), why })
+    written.map_err(|why| Unwritten { place: "standard output".into(), why })
 }
 
 /// Writes the manual pages into a directory.

@@ -32,7 +32,10 @@ pub fn measure(
 ) -> io::Result<Vec<Duration>> {
     let bytes = bytes.max(1).next_multiple_of(PAGE_BYTES);
     if bytes as u64 > SEGMENT_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "an append is over its segment"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the append is larger than a WAL segment",
+        ));
     }
     segments::ensure(dir, SEGMENT_BYTES, writer)?;
     let mut wal = Wal::open(dir, writer, SEGMENT_BYTES)?;
@@ -67,7 +70,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::
     while completions.is_empty() {
         if since.elapsed() > APPEND_MAX {
             ring.cancel_all(APPEND_MAX);
-            return Err(io::Error::other("an append took more than ten seconds"));
+            return Err(io::Error::other("an append took more than 10 s"));
         }
         ring.wait(Park::Block, 0, APPEND_MAX)?;
         ring.drain(&mut completions);

@@ -49,10 +49,10 @@ pub enum BirthError {
     #[error(transparent)]
     Outdated(Outdated),
     /// The listening socket failed.
-    #[error("E131 listening failed: {0}")]
+    #[error("E131 the listening socket failed: {0}. Check --listen, then restart the node")]
     Listen(std::io::Error),
     /// The node was asked to stop.
-    #[error("stopped before the node was part of a cluster")]
+    #[error("stopped before the node joined a cluster")]
     Stopped,
 }
 
@@ -215,7 +215,7 @@ impl Driver {
                     if let Err(why) = talk::announce(&address, &hello, &frames) {
                         info!(
                             address,
-                            "a node missed the announcement ({why}), and will get it later"
+                            "could not send the bootstrap announcement to a node ({why}); it will receive it later"
                         );
                     }
                 })?);

@@ -270,27 +270,29 @@ impl Latch {
 pub enum Fatal {
     /// A write or a sync of the journal failed.
     #[error(
-        "E201 writing the journal failed: {0}. Nothing more is acknowledged. Check the disk, then start the node again"
+        "E201 writing the WAL failed: {0}. The node acknowledges no further writes. Check the disk, then restart the node"
     )]
     JournalWrite(String),
     /// The disk is full.
     #[error(
-        "E202 the disk is full: {0}. Nothing more is acknowledged. Free space, then start the node again"
+        "E202 the disk is full: {0}. The node acknowledges no further writes. Free space, then restart the node"
     )]
     DiskFull(String),
     /// A snapshot could not be written.
-    #[error("E203 writing a snapshot failed: {0}. Check the disk, then start the node again")]
+    #[error("E203 writing a snapshot failed: {0}. Check the disk, then restart the node")]
     SnapshotWrite(String),
     /// The ring failed.
-    #[error("E204 io_uring failed: {0}")]
+    #[error("E204 io_uring failed: {0}. Check the kernel log, then restart the node")]
     Ring(String),
     /// The manifest could not be written.
     #[error(
-        "E205 writing the MANIFEST failed: {0}. The old one still stands. Check the disk, then start the node again"
+        "E205 writing the MANIFEST failed: {0}. The previous copy is intact. Check the disk, then restart the node"
     )]
     ManifestWrite(String),
     /// A page of bodies could not be written.
-    #[error("E207 writing messages failed: {0}. Check the disk, then start the node again")]
+    #[error(
+        "E207 writing a page of message bodies failed: {0}. Check the disk, then restart the node"
+    )]
     PageWrite(String),
     /// The cluster went where this node can't follow.
     #[error(transparent)]

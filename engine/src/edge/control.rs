@@ -67,11 +67,11 @@ const ANSWERS_FOR: Duration = Duration::from_secs(1);
 /// How often it looks whether the node has started, or has handed its groups over.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-const PAGE_DAMAGED: &str = "a page of messages is missing or damaged, and is fetched from another node. Check the disk. If no node has it, its messages are removed and logged as lost (from feature level 14 on)";
-const MESSAGES_LOST: &str = "are LOST and removed: no replica can read their page. Check the disks, and send them again or take them from a backup";
-const QUEUES_FULL: &str = "queues have nearly all of their memory, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
-const QUEUES_FILL_DISK: &str = "queues have nearly all of their share of the disk, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
-const HALTED: &str = "partitions deliver nothing: a breaker is open, or dead letters are at their limit. tercet queue ls says which";
+const PAGE_DAMAGED: &str = "a page of messages is missing or damaged; fetching it from another replica. Check the disk. If no replica has the page, its messages are removed and logged as lost (from feature level 14 on)";
+const MESSAGES_LOST: &str = "are LOST and were removed: no replica can read their page. Check the disks, then push the messages again or take them from a backup";
+const QUEUES_FULL: &str = "the shard's queues are near their memory limit, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
+const QUEUES_FILL_DISK: &str = "the shard's queues are near their disk limit, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
+const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 
 /// Whether the node is to stop. The signals set it; the control plane obeys.
 #[derive(Clone)]
@@ -188,11 +188,11 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
     let works = Works { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let (segments, maker) = works
         .start_segments(cores.clone())
-        .map_err(|e| Fatal::JournalWrite(format!("no thread for segments: {e}")))?;
+        .map_err(|e| Fatal::JournalWrite(format!("cannot start the segment thread: {e}")))?;
     let (manifests, keeper) = works::start_manifest(Arc::clone(&dir), manifest, cores.clone())
-        .map_err(|e| Fatal::ManifestWrite(format!("no thread for it: {e}")))?;
+        .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
     let pagers = Pagers::start(&works.data_dir, &cores)
-        .map_err(|e| Fatal::PageWrite(format!("no thread for it: {e}")))?;
+        .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
     let (jobs, snapshots) = works.start_snapshots(Rc::clone(&state));
     site.serving.get_or_init(|| Serving { facts: Rc::clone(&state.facts), gather: gather(&state) });
     let observer = timings::observe(&state);
@@ -239,7 +239,7 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
         } else if state.leave.get() != Leave::Done
             && let Err(e) = bell.read_at(0, 8).await
         {
-            state.fail(0, Fatal::Ring(format!("waiting for the doorbell: {e}")));
+            state.fail(0, Fatal::Ring(format!("waiting for a wake-up event: {e}")));
         }
     }
 
@@ -256,7 +256,9 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
 
 fn doorbell(inbox: &Inbox<ToControl>) -> Result<BufferedFile, Fatal> {
     let bell = inbox.bell().try_clone_to_owned();
-    let bell = bell.map_err(|e| Fatal::Ring(format!("no descriptor for the doorbell: {e}")))?;
+    let bell = bell.map_err(|e| {
+        Fatal::Ring(format!("no file descriptor for the control plane's wake-up event: {e}"))
+    })?;
     // SAFETY: the descriptor was just duplicated, and `into_raw_fd` gave it up: it is owned once.
     Ok(unsafe { BufferedFile::from_raw_fd(bell.into_raw_fd()) })
 }
@@ -292,7 +294,9 @@ async fn resign(state: Rc<State>, site: Rc<Site>, stop: Stop, within: Duration) 
         }
     };
     if glommio::timer::timeout(REDIRECTS_FOR + within, handed_over).await.is_err() {
-        warn!("not every group found a new leader within {within:?}: stopping all the same");
+        warn!(
+            "leadership transfer did not finish for every shard within {within:?}; stopping anyway"
+        );
     }
     let answers_until = Instant::now() + ANSWERS_FOR;
     while site.is_answering() && Instant::now() < answers_until {
@@ -436,7 +440,7 @@ impl State {
     fn halt(&self, dir: &DataDir, halt: Halt) {
         self.cores.stop();
         if let Err(error) = dir.write_halt(Some(halt)) {
-            self.fail(0, Fatal::ManifestWrite(format!("another cluster calls this node by its id, so it must stay stopped, but {error}")));
+            self.fail(0, Fatal::ManifestWrite(format!("the node conflicts with another cluster and must stay stopped, but recording that failed: {error}")));
         }
         self.leave.set(Leave::Done);
     }
@@ -469,7 +473,7 @@ impl State {
             }
             Note::SnapshotMade { group, index, bytes } => {
                 counts.snapshots_made += 1;
-                info!(%group, %index, bytes, engine, "made a snapshot");
+                info!(%group, %index, bytes, engine, "created a snapshot");
             }
             Note::SnapshotInstalled { group, index, bytes } => {
                 counts.snapshots_installed += 1;
@@ -477,34 +481,36 @@ impl State {
             }
             Note::SnapshotSent { group, to } => {
                 counts.snapshots_sent += 1;
-                info!(%group, %to, engine, "a follower lags and gets a snapshot");
+                info!(%group, %to, engine, "sending a snapshot to a lagging follower");
             }
             Note::BackupMade { group, index, bytes } => {
                 counts.snapshots_backed_up += 1;
-                info!(%group, %index, bytes, engine, "made a snapshot for a backup");
+                info!(%group, %index, bytes, engine, "created a snapshot for a backup");
             }
             Note::Outage { group, lasted } => {
-                info!(%group, "the shard was down: TTLs and delays count {lasted:.1?} for it");
+                info!(%group, "the shard was down; counting an outage of {lasted:.1?} toward TTLs and delays");
             }
             Note::SessionsExpired { group, sessions } => {
                 counts.sessions_expired += sessions;
                 debug!(%group, sessions, engine, "sessions expired");
             }
             Note::Members { group, index } => {
-                info!(%group, %index, engine, "the group's members are these from here on");
+                info!(%group, %index, engine, "applied a membership change");
             }
             Note::ChangeAnswered { group, change, answer } => match answer {
-                Ok(index) => info!(%group, ?change, %index, engine, "the group's members change"),
-                Err(why) => info!(%group, ?change, %why, engine, "the group's members stay"),
+                Ok(index) => info!(%group, ?change, %index, engine, "proposed a membership change"),
+                Err(why) => info!(%group, ?change, %why, engine, "refused a membership change"),
             },
             Note::ClockDrift { node, ppm } => {
-                warn!(%node, ppm, engine, "another clock goes at another rate: reads ask a majority for at least a minute. Check the clocks of both machines")
+                warn!(%node, ppm, engine, "a peer's clock runs at a different rate, so reads are confirmed by a majority for at least 1 minute. Check the clocks of both hosts")
             }
             Note::LongWay { node, round_trip, timeout_min } => {
                 self.tell_long_way(node, round_trip, timeout_min);
             }
-            Note::ReplicaMade { group } => info!(%group, engine, "a replica joins its group here"),
-            Note::ReplicaRemoved { group } => info!(%group, engine, "the group's replica is gone"),
+            Note::ReplicaMade { group } => info!(%group, engine, "created a replica on this node"),
+            Note::ReplicaRemoved { group } => {
+                info!(%group, engine, "removed a replica from this node")
+            }
             Note::PageDamaged { group, page } => error!(%group, page, engine, "{PAGE_DAMAGED}"),
             Note::MessagesLost { group, page, messages } => {
                 error!(%group, page, engine, "{messages} {MESSAGES_LOST}");
@@ -517,7 +523,7 @@ impl State {
                 warn!(
                     segments,
                     engine,
-                    "the journal has no free segment: nothing is acknowledged until one is. If this lasts, the disk is too slow or --segments-max too small"
+                    "the WAL has no free segment, so no write is acknowledged until one is available. If this persists, use a faster disk or raise --segments-max"
                 );
             }
         }
@@ -536,7 +542,7 @@ impl State {
         let min = ms(round_trip * 10).div_ceil(100) * 100;
         let max = 2 * min;
         warn!(
-            "a word to node {node} and back takes {} ms, too long for --election-timeout-min-ms {}: followers miss leaders that are well, and leaders change. Start every node with --election-timeout-min-ms {min} --election-timeout-max-ms {max}",
+            "the round-trip time to node {node} is {} ms, too long for --election-timeout-min-ms {}: followers time out on healthy leaders and start needless elections. Start every node with --election-timeout-min-ms {min} --election-timeout-max-ms {max}",
             ms(round_trip),
             ms(timeout_min)
         );
@@ -602,11 +608,11 @@ pub fn watch_signals(stop: Stop, second_code: i32) -> io::Result<()> {
     let watch = move || {
         for signal in signals.forever() {
             if signal == SIGHUP {
-                tracing::info!("SIGHUP is ignored: settings are read only at the start");
+                tracing::info!("SIGHUP is ignored: settings are read only at startup");
                 continue;
             }
             if stop.is_asked() {
-                error!(signal, "a second signal: ending at once");
+                error!(signal, "received a second signal; exiting immediately");
                 std::process::exit(second_code);
             }
             stop.ask();

@@ -99,7 +99,7 @@ pub enum StartError {
     },
     /// An engine's data is gone.
     #[error(
-        "E107 engine {engine} has no journal in {dir:?}, though this node has served: what it promised is lost. Put the directory back, or move this node's data directory away and replace the node"
+        "E107 engine {engine} has no WAL in {dir:?}, although this node has served before, so its votes and acknowledged writes are missing. Put the directory back, or move this node's data directory away and replace the node"
     )]
     Missing {
         /// The engine.
@@ -117,7 +117,7 @@ pub enum StartError {
     },
     /// What is on an engine's disk is damaged once more.
     #[error(
-        "engine {engine}: {error}. It was begun anew {DAMAGED_MAX} times, as its directories *.damaged-N show: check the disk. If it is well, remove them and start again; if not, move this node's data directory away and replace the node"
+        "engine {engine}: {error}. The engine was already rebuilt {DAMAGED_MAX} times (see its *.damaged-N directories). Check the disk. If it is healthy, remove those directories and restart the node; if not, move this node's data directory away and replace the node"
     )]
     DamagedAgain {
         /// The engine.
@@ -127,7 +127,7 @@ pub enum StartError {
     },
     /// A snapshot that the journal names is whole, but not understood.
     #[error(
-        "E106 engine {engine}: the snapshot of group {group} at index {index} is whole, but this version can't read it. Start the version that wrote it"
+        "E106 engine {engine}: the snapshot of group {group} at index {index} is intact, but this version cannot read it. Start the version that wrote it"
     )]
     Unread {
         /// The engine.
@@ -146,7 +146,9 @@ pub enum StartError {
         error: io::Error,
     },
     /// No executor.
-    #[error("E307 glommio can't start an executor: {0}")]
+    #[error(
+        "E307 cannot start an async executor: {0}. Raise the limits on processes and open files"
+    )]
     Executor(String),
 }
 
@@ -209,7 +211,7 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let mut posts = Vec::with_capacity(count);
     let mut inboxes = Vec::with_capacity(count);
     for _ in 0..count {
-        let (post, inbox) = mailbox(CORE_MAILBOX_MAX).map_err(io("making a mailbox"))?;
+        let (post, inbox) = mailbox(CORE_MAILBOX_MAX).map_err(io("creating a thread's mailbox"))?;
         posts.push(post);
         inboxes.push(inbox);
     }

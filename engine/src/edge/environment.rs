@@ -43,7 +43,7 @@ pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 /// Too few descriptors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "E308 this process may open {may} files, and with these settings it needs {needs} before the first client. Raise it: ulimit -n, or LimitNOFILE= in a unit"
+    "E308 the open-file limit is {may}, but with these settings the node needs {needs} files before it can accept a client. Raise the limit with ulimit -n, or LimitNOFILE= in a systemd unit"
 )]
 pub struct TooFewFiles {
     /// How many it may open.

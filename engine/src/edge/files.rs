@@ -49,7 +49,7 @@ impl Patience {
         if now >= self.tell_at {
             self.tell_at = now + TELL_EVERY;
             tracing::warn!(
-                "{what} waits for a free descriptor: {error}. Raise the limit (ulimit -n)"
+                "waiting for a free file descriptor for {what}: {error}. Raise the open-file limit (ulimit -n)"
             );
         }
         true

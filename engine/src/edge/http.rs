@@ -54,7 +54,8 @@ pub const GATHERED_FOR: Duration = Duration::from_millis(20);
 /// What watchers ask.
 pub const WATCHED: [&str; 4] = ["/status", "/metrics", "/livez", "/readyz"];
 /// What is said while [`Site::is_clogged`].
-pub const CLOGGED: &str = "too many large answers wait to be read. Try again, or ask another node";
+pub const CLOGGED: &str =
+    "too many large responses are waiting to be read by their clients. Retry, or use another node";
 /// The rest after an accept that failed, most likely for want of a descriptor.
 const ACCEPT_REST: Duration = Duration::from_millis(100);
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -153,7 +154,9 @@ pub async fn serve(port: Port, site: Rc<Site>) {
                 }
                 Err(e) => {
                     if !std::mem::replace(&mut has_failed, true) {
-                        tracing::warn!("HTTP connections can't be accepted, and wait: {e}");
+                        tracing::warn!(
+                            "cannot accept HTTP connections, which wait in the listen backlog: {e}"
+                        );
                     }
                     sleep(ACCEPT_REST).await;
                 }
@@ -167,7 +170,7 @@ pub async fn serve(port: Port, site: Rc<Site>) {
 async fn watched(site: &Site, request: &Request<Incoming>) -> Answer {
     let (method, path) = (request.method(), request.uri().path());
     if method != Method::GET && method != Method::HEAD {
-        let detail = format!("{path} can only be read: use GET");
+        let detail = format!("{path} is read-only: use GET");
         let mut answer = match *method {
             Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
             _ => problem(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, &detail, []),

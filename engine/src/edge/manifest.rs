@@ -144,14 +144,14 @@ impl Manifest {
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
     /// Something else stands there.
-    #[error("E110 {path:?} is not a directory. Give another --data-dir")]
+    #[error("E110 {path:?} is not a directory. Correct --data-dir")]
     NotADirectory {
         /// The data directory.
         path: PathBuf,
     },
     /// No right to it.
     #[error(
-        "E111 no permission for the data directory {path:?}: {what}. Give it to the user that runs tercetd"
+        "E111 no permission to use the data directory {path:?}: {what}. Make the user that runs tercetd its owner"
     )]
     Permission {
         /// The data directory.
@@ -160,7 +160,7 @@ pub enum DirError {
         what: String,
     },
     /// Another process has it.
-    #[error("E112 the data directory {path:?} is in use by another process{}. Stop that one, or give another --data-dir", pid.map_or(String::new(), |p| format!(" (pid {p})")))]
+    #[error("E112 the data directory {path:?} is in use by another process{}. Stop that process, or use another --data-dir", pid.map_or(String::new(), |p| format!(" (pid {p})")))]
     InUse {
         /// The data directory.
         path: PathBuf,
@@ -169,7 +169,7 @@ pub enum DirError {
     },
     /// Written by a newer version.
     #[error(
-        "E113 the data directory {path:?} has format {got}; this version reads up to {FORMAT}. Start the newer version"
+        "E113 the data directory {path:?} has format {got}, but this version reads only formats up to {FORMAT}. Start the newer version"
     )]
     NewerFormat {
         /// The data directory.
@@ -191,7 +191,7 @@ pub enum DirError {
     },
     /// It is another cluster's.
     #[error(
-        "E115 the data directory {path:?} belongs to cluster {kept}, but not so the nodes in --peers: {why}. Correct --data-dir or --peers"
+        "E115 the data directory {path:?} belongs to cluster {kept}, but the nodes in --peers do not: {why}. Correct --data-dir or --peers"
     )]
     OtherCluster {
         /// The data directory.
@@ -213,7 +213,7 @@ pub enum DirError {
     },
     /// Journals without a manifest.
     #[error(
-        "E117 {path:?} holds an engine's data but no MANIFEST. Put the MANIFEST back, or move the directory away and replace the node"
+        "E117 {path:?} has engine data but no MANIFEST. Put the MANIFEST back, or move the directory away and replace the node"
     )]
     NoManifest {
         /// The data directory.
@@ -221,7 +221,7 @@ pub enum DirError {
     },
     /// Journals beside a manifest of before the node belonged to a cluster.
     #[error(
-        "E134 {path:?} holds an engine's data, but its MANIFEST is of before the node belonged to a cluster: an old one was put there. Put the newest MANIFEST back, or move the directory away and replace the node"
+        "E134 {path:?} has engine data, but its MANIFEST is an old copy from before the node joined a cluster. Put the newest MANIFEST back, or move the directory away and replace the node"
     )]
     OldManifest {
         /// The data directory.
@@ -229,7 +229,7 @@ pub enum DirError {
     },
     /// The configuration names a node that the cluster does not have.
     #[error(
-        "E118 --peers names node {node}, which is not a node of cluster {cluster}. Correct --peers; to add a node, start it and run `tercet cluster add-node`"
+        "E118 --peers lists node {node}, which is not a member of cluster {cluster}. Correct --peers. To add a node, start it and run `tercet cluster add-node`"
     )]
     NotAFounder {
         /// The node.
@@ -239,7 +239,7 @@ pub enum DirError {
     },
     /// Something is in it, and a restore makes a new one.
     #[error(
-        "E122 the data directory {path:?} is not empty: it holds {what}. A restore makes a new one: give another --data-dir"
+        "E122 the data directory {path:?} is not empty: it contains {what}. Restore into an empty --data-dir"
     )]
     NotEmpty {
         /// The data directory.
@@ -249,7 +249,7 @@ pub enum DirError {
     },
     /// A restore into it did not come to its end.
     #[error(
-        "E123 a restore into the data directory {path:?} was interrupted, and what is there is not whole. Run `tercetd restore` again, or remove the directory"
+        "E123 the data directory {path:?} is incomplete, because a restore into it was interrupted. Run `tercetd restore` again, or remove the directory"
     )]
     Unfinished {
         /// The data directory.
@@ -257,7 +257,7 @@ pub enum DirError {
     },
     /// It is of a node that was removed from its cluster.
     #[error(
-        "E121 node {node}, of the data directory {path:?}, was removed from cluster {cluster}. To add a node again, give an empty --data-dir, start it and run `tercet cluster add-node`"
+        "E121 node {node} (data directory {path:?}) was removed from cluster {cluster}. To add it again, start it with an empty --data-dir and run `tercet cluster add-node`"
     )]
     Removed {
         /// The data directory.
@@ -269,7 +269,7 @@ pub enum DirError {
     },
     /// It has more engines than the cluster has shards.
     #[error(
-        "E128 the data directory {path:?} was made for {engines} engines, but cluster {cluster} has {shards} shards, and each engine keeps at least one. Give an empty --data-dir and --engines {shards} or fewer"
+        "E128 the data directory {path:?} was created for {engines} engines, but cluster {cluster} has {shards} shards, and each engine needs at least one. Start with an empty --data-dir and --engines {shards} or fewer"
     )]
     IdleEngines {
         /// The data directory.
@@ -283,7 +283,7 @@ pub enum DirError {
     },
     /// The configuration asks for another budget of the cache than the cluster was born with.
     #[error(
-        "E120 --cache-size is {asked}, but the cluster of the data directory {path:?} was born with {kept}, and all its nodes must keep to that. Give {kept}, or leave --cache-size out"
+        "E120 --cache-size is {asked}, but the cluster of the data directory {path:?} was bootstrapped with {kept}, and all its nodes must use that value. Set --cache-size to {kept}, or omit it"
     )]
     OtherCacheSize {
         /// The data directory.
@@ -297,7 +297,7 @@ pub enum DirError {
     #[error("{0}")]
     Halted(String),
     /// Anything else that the system says.
-    #[error("E119 the data directory {path:?} can't be used: {what}. Check the disk")]
+    #[error("E119 cannot use the data directory {path:?}: {what}. Check the disk")]
     Io {
         /// The data directory.
         path: PathBuf,
@@ -328,13 +328,13 @@ impl DataDir {
             Ok(_) => {}
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-                made.map_err(|e| refused(e, "making it"))?;
+                made.map_err(|e| refused(e, "creating it"))?;
                 sync_dir(
                     path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(".".as_ref()),
                 )
                 .map_err(|e| refused(e, "syncing its parent"))?;
             }
-            Err(e) => return Err(refused(e, "looking at it")),
+            Err(e) => return Err(refused(e, "reading its metadata")),
         }
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -351,7 +351,7 @@ impl DataDir {
         let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         written.map_err(|e| refused(e, "writing LOCK"))?;
         // glommio opens a directory by an absolute path only.
-        let path = path.canonicalize().map_err(|e| refused(e, "following its path"))?;
+        let path = path.canonicalize().map_err(|e| refused(e, "resolving its path"))?;
         Ok(DataDir { path, _lock: lock })
     }
 
@@ -392,7 +392,7 @@ impl DataDir {
                 return Ok(None);
             }
             Err(e) if e.kind() == ErrorKind::InvalidData => {
-                return Err(self.damaged("it is no text"));
+                return Err(self.damaged("it is not valid UTF-8"));
             }
             Err(e) => return Err(refuse(&self.path, &e, "reading MANIFEST")),
             Ok(_) => {}
@@ -460,7 +460,9 @@ impl DataDir {
                 true => std::fs::remove_dir_all(path),
                 false => std::fs::remove_file(path),
             };
-            removed.map_err(|e| refuse(&self.path, &e, "removing what a restore left"))?;
+            removed.map_err(|e| {
+                refuse(&self.path, &e, "removing the files of an interrupted restore")
+            })?;
         }
         Ok(())
     }
@@ -472,7 +474,7 @@ impl DataDir {
     pub fn end_restore(&self) -> Result<(), DirError> {
         let removed = std::fs::remove_file(self.path.join(RESTORING));
         let ended = removed.and_then(|()| sync_dir(&self.path));
-        ended.map_err(|e| refuse(&self.path, &e, "ending a restore"))
+        ended.map_err(|e| refuse(&self.path, &e, "finishing a restore"))
     }
 
     fn holds_engines(&self) -> Result<bool, DirError> {
@@ -499,7 +501,7 @@ impl DataDir {
         if sum.trim_end() != format!("{CHECKSUM}\"{:08x}\"", crc32c::crc32c(body.as_bytes())) {
             return Err(self.damaged("its checksum does not match"));
         }
-        let table: toml::Table = body.parse().map_err(|_| self.damaged("it is no TOML"))?;
+        let table: toml::Table = body.parse().map_err(|_| self.damaged("it is not valid TOML"))?;
         let got = table.get("format").and_then(toml::Value::as_integer).unwrap_or(0);
         if got > i64::from(FORMAT) {
             return Err(DirError::NewerFormat { path: self.path.clone(), got });
@@ -508,7 +510,7 @@ impl DataDir {
             .try_into()
             .map_err(|e: toml::de::Error| self.damaged(&e.message().replace('\n', " ")))?;
         let manifest = form.manifest();
-        manifest.ok_or_else(|| self.damaged("an id, a name or the nodes in it are malformed"))
+        manifest.ok_or_else(|| self.damaged("it has a malformed id, name or node list"))
     }
 }
 

@@ -115,7 +115,7 @@ fn export(
         let posted = collector.post(&encoder.json(&batch));
         match &posted {
             Err(why) if !was_failing => warn!(
-                "spans are dropped until the collector at {collector} takes them: {why}. Check it, and --otlp"
+                "spans are dropped until the collector at {collector} accepts them: {why}. Check the collector and --otlp"
             ),
             Ok(()) if was_failing => info!("the collector at {collector} takes spans again"),
             Ok(()) | Err(_) => {}

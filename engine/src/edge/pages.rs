@@ -84,7 +84,7 @@ pub fn save(engine_dir: &Path, group: GroupId, page: u64, bytes: &[u8]) -> io::R
 /// # Errors
 /// What the system says.
 pub fn sync(engine_dir: &Path) -> io::Result<()> {
-    patiently("the directory of pages", || File::open(dir(engine_dir)))?.sync_all()
+    patiently("the page directory", || File::open(dir(engine_dir)))?.sync_all()
 }
 
 /// Reads a page's file.

@@ -59,14 +59,16 @@ pub enum RecoverError {
     #[error(transparent)]
     Dir(#[from] DirError),
     /// There is no node's data in it.
-    #[error("E150 {path:?} holds no data of a node of a cluster: nothing can be recovered from it")]
+    #[error(
+        "E150 {path:?} has no data of a cluster member, so there is nothing to recover. Correct --data-dir"
+    )]
     Nothing {
         /// The data directory.
         path: PathBuf,
     },
     /// Enough nodes are there.
     #[error(
-        "E151 not recovered: {groups} can go on by themselves, since nodes {answer} answer, and with this one are a majority. Start this node instead. To give the others up, stop them first; --others-are-gone asks nobody"
+        "E151 recovery refused: {groups} still have a majority, because {answer}. Start this node instead, or skip this check with --others-are-gone"
     )]
     NotLost {
         /// The groups.
@@ -75,7 +77,9 @@ pub enum RecoverError {
         answer: String,
     },
     /// Nobody said that something may be lost.
-    #[error("E152 nothing is written yet. Where this may be lost, say so: --accept-loss")]
+    #[error(
+        "E152 no file was written, because recovery may lose data. Read the report, then run the command again with --accept-loss"
+    )]
     Unconfirmed,
     /// What a node's engine has can't be read.
     #[error("engine {engine}: {error}. Recover from another node")]
@@ -97,7 +101,7 @@ pub enum RecoverError {
     #[error(transparent)]
     With(#[from] RestoreError),
     /// It is of another cluster.
-    #[error("E154 {file:?} was recovered from another cluster, {cluster}")]
+    #[error("E154 {file:?} is from a different cluster, {cluster}. Omit it from --with")]
     OtherCluster {
         /// The file.
         file: PathBuf,
@@ -154,7 +158,7 @@ pub fn recover(
     let bytes = survivor.write(&plan, &target)?;
     let file = arguments.file.display();
     say(&format!(
-        "\nwrote {file} ({bytes} bytes). Next, with an empty data directory: tercetd restore {file}\n"
+        "\nwrote {file} ({bytes} bytes). Next, restore it into an empty data directory: tercetd restore {file}\n"
     ));
     Ok(())
 }
@@ -219,7 +223,11 @@ impl Survivor {
             return Ok(());
         }
         let answer: Vec<u32> = answer.iter().map(|node| node.0).collect();
-        let answer = if answer.is_empty() { String::from("(none)") } else { list(&answer) };
+        let answer = if answer.is_empty() {
+            String::from("this node is their only voter")
+        } else {
+            format!("nodes {} answer (to abandon those nodes, stop them first)", list(&answer))
+        };
         Err(RecoverError::NotLost { groups: format!("groups {}", list(&groups)), answer })
     }
 
@@ -302,7 +310,7 @@ impl Survivor {
     /// What there is, and what may be missing, for people.
     pub fn table(&self, plan: &Plan) -> String {
         let Manifest { node, cluster, .. } = &self.manifest;
-        let mut out = format!("cluster {cluster}, as node {node} has it:\n\n");
+        let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
         out.push_str("group  shard  term      index     of term   known committed  voters\n");
         let mut gone = Vec::new();
         for (group, kept) in &self.groups {
@@ -310,7 +318,7 @@ impl Survivor {
             let from = self.source(&plan.0[group].0);
             if kept.members.is_empty() && from.is_none() {
                 gone.push(group.0);
-                let _ = writeln!(out, "{group:<5}  {shard:<5}  not kept here");
+                let _ = writeln!(out, "{group:<5}  {shard:<5}  no replica on this node");
                 continue;
             }
             let voters = kept.members.iter().filter(|m| m.suffrage == Suffrage::Voter);
@@ -325,20 +333,20 @@ impl Survivor {
                 writeln!(out, "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {of:<8}  {commit}");
         }
         out.push_str(
-            "\nWhat may be lost: what other nodes acknowledged after the index that stands here. What may be there though\n\
-             nobody was told so: entries after what is known to be committed. Of several survivors take the one with the\n\
-             higher `of term`, then the higher `index`; --with takes for each group the one that has more.\n",
+            "\nWrites that other nodes acknowledged after `index` are lost. Entries after `known committed` are kept, although\n\
+             they may never have been acknowledged. If several nodes survive, prefer the one with the higher `of term`, then\n\
+             the higher `index`; --with makes this choice for each group.\n",
         );
         if gone.contains(&0) {
             out.push_str(
-                "Group 0 is the cluster's own: the list of its nodes, which begins anew anyway.\n",
+                "Group 0 is the meta shard. It stores the list of nodes, which a restore resets anyway.\n",
             );
         }
         gone.retain(|group| *group > 0);
         if !gone.is_empty() {
             let _ = writeln!(
                 out,
-                "GONE: groups {} are not kept here. Their shards begin empty, unless another survivor keeps them: run this\nthere too, and give the file with --with.",
+                "GONE: groups {} have no replica on this node. Their shards start empty, unless another survivor has them: run\n`tercetd recover` there too, and pass its file with --with.",
                 list(&gone)
             );
         }
@@ -403,7 +411,7 @@ impl Survivor {
             written.map_err(failed)?;
             if merged != *planned {
                 let why = format!(
-                    "a page of group {group} read differently the second time. Run it again"
+                    "a page of group {group} changed between two reads. Run the command again"
                 );
                 return Err(failed(io::Error::other(why)));
             }
@@ -427,7 +435,7 @@ impl Plan {
             if *borrowed > 0 {
                 let _ = writeln!(
                     out,
-                    "Group {group}: {borrowed} messages of missing or damaged pages are taken from another survivor."
+                    "Group {group}: {borrowed} messages in missing or damaged pages are taken from another survivor."
                 );
             }
             if !lost.is_empty() {
@@ -435,11 +443,11 @@ impl Plan {
                 let pages = pages.join(", ");
                 let _ = writeln!(
                     out,
-                    "LOST: group {group} has no good copy of pages {pages}. A restore leaves out:"
+                    "LOST: group {group} has no intact copy of pages {pages}. A restore omits:"
                 );
                 lost.iter().for_each(|messages| _ = writeln!(out, "  {messages}"));
                 out.push_str(
-                    "Another survivor's file or a backup may have them: name it with --with.\n",
+                    "Another survivor's file or a backup may have them: pass it with --with.\n",
                 );
             }
         }
@@ -449,7 +457,7 @@ impl Plan {
 
 /// The regular file that the backup becomes. A symbolic link is followed, and anything else is refused rather than replaced.
 fn target(file: &Path) -> io::Result<PathBuf> {
-    let refused = || io::Error::other("it is not a regular file. Name a file on a disk");
+    let refused = || io::Error::other("it is not a regular file. Give the path of a file on disk");
     match std::fs::metadata(file) {
         _ if file == Path::new("-") => Err(refused()),
         Ok(found) if found.is_file() => file.canonicalize(),
@@ -477,7 +485,7 @@ fn open_engine(
         maps.push((slot, map.map_err(|why| failed(io::Error::other(why)))?));
     }
     if maps.is_empty() {
-        let why = io::Error::new(io::ErrorKind::NotFound, "it has no journal");
+        let why = io::Error::new(io::ErrorKind::NotFound, "it has no WAL");
         return Err(failed(why));
     }
     let slices: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();

@@ -56,7 +56,7 @@ impl Repair {
         let dir = engine_dir(self.dir.path(), engine);
         let set_aside = self.set_aside(engine);
         let set_aside =
-            set_aside.map_err(failed(format!("looking for a name for {}", dir.display())))?;
+            set_aside.map_err(failed(format!("choosing a new name for {}", dir.display())))?;
         let steps = match repair::plan(&manifest.record(), engine, &set_aside) {
             Ok(steps) => steps,
             Err(RepairRefusal::TooFewPeers) => return Err(StartError::Damaged { engine, error }),
@@ -69,11 +69,11 @@ impl Repair {
                 let kept = kept.display();
                 tracing::error!(
                     engine,
-                    "E105 an engine's data is damaged and begun anew: {error}. Its groups come from the other nodes. The damaged data is in {kept}: remove it once `tercet cluster status` shows all groups whole"
+                    "E105 an engine's data is damaged: {error}. Rebuilding the engine from the other nodes. The damaged data was moved to {kept}: check the disk, and remove that directory once `tercet cluster status` shows all shards fully replicated"
                 );
             }
         }
-        snapshots::prepare(&dir).map_err(failed(format!("making {}", dir.display())))
+        snapshots::prepare(&dir).map_err(failed(format!("creating {}", dir.display())))
     }
 
     fn perform(
@@ -90,7 +90,7 @@ impl Repair {
                 ("writing MANIFEST".to_owned(), saved)
             }
             RepairStep::RemoveWitness => {
-                ("removing a witness".to_owned(), witness::forget(data_dir, engine))
+                ("removing the WAL's high-water mark".to_owned(), witness::forget(data_dir, engine))
             }
             RepairStep::MoveAside(number) => {
                 let (from, to) = (engine_dir(data_dir, engine), self.aside(engine, *number));

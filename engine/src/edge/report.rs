@@ -131,8 +131,9 @@ impl Gathered {
         }
         // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
         let lacking = self.lacking;
-        (lacking > 0)
-            .then(|| format!("{lacking} groups that belong here are on their way, or catch up"))
+        (lacking > 0).then(|| {
+            format!("{lacking} groups that belong here are still being copied or catching up")
+        })
     }
 
     /// How long requests took on all engines together, in microseconds, by the names of their family and their kind.

@@ -48,7 +48,7 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The file can't be read.
-    #[error("E124 the backup {file:?} can't be read: {why}")]
+    #[error("E124 cannot read the backup {file:?}: {why}. Check its path and permissions")]
     Unreadable {
         /// The file.
         file: PathBuf,
@@ -56,7 +56,7 @@ pub enum RestoreError {
         why: io::Error,
     },
     /// It is not what was written.
-    #[error("E125 the backup {file:?} is refused: {what}. Use another copy, or another backup")]
+    #[error("E125 {file:?} is not a valid backup: {what}. Use another copy or another backup")]
     Damaged {
         /// The file.
         file: PathBuf,
@@ -65,7 +65,7 @@ pub enum RestoreError {
     },
     /// Another version wrote it.
     #[error(
-        "E126 the backup {file:?} is of another version: {what}. Restore it with the version that wrote it"
+        "E126 this version cannot read the backup {file:?}: {what}. Restore it with the version that wrote it"
     )]
     OtherVersion {
         /// The file.
@@ -77,7 +77,9 @@ pub enum RestoreError {
     #[error(transparent)]
     Dir(#[from] DirError),
     /// The disk.
-    #[error("E127 restoring into {path:?} failed: {why}. Run it again once that is mended")]
+    #[error(
+        "E127 restoring into {path:?} failed: {why}. Check the disk and its free space, then run the restore again"
+    )]
     Write {
         /// The data directory.
         path: PathBuf,
@@ -140,7 +142,7 @@ impl Backup {
         let now_us = u64::try_from(now_us).unwrap_or(u64::MAX);
         if now_us < self.head.taken_us {
             warn!(
-                "the backup is from the future by this machine's clock: fences go on from its time"
+                "the backup's timestamp is ahead of this host's clock; fencing tokens continue from the backup's timestamp"
             );
         }
         let (node, incarnation) = (blank.node, blank.incarnation);
@@ -212,7 +214,7 @@ impl Backup {
         read(&self.file, &mut |part| {
             match part {
                 Part::Head(head) if head != self.head => {
-                    return Err(self.damaged("it was changed while it was read"));
+                    return Err(self.damaged("it changed while it was being read"));
                 }
                 Part::Head(_) => {}
                 Part::Section(it) => section = Some(it),
@@ -237,7 +239,7 @@ impl Backup {
                         warn!(%group, "{messages} are left out: no survivor had their bodies");
                     }
                     if index == Index::ZERO {
-                        return Err(self.damaged("a group's snapshot stands for nothing"));
+                        return Err(self.damaged("a group's snapshot has log index 0"));
                     }
                     if group == GroupId::META {
                         nodes = Rebirth::state(&state).unwrap_or_default().to_vec();
@@ -280,7 +282,7 @@ pub(super) fn read(
         }
     };
     if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
-        let why = "it is not a regular file, and a backup is read twice. Save it to a file first";
+        let why = "it is not a regular file, and a restore reads the backup twice. Save it to a file first";
         return Err(unreadable(io::Error::other(why)));
     }
     let mut file = File::open(path).map_err(unreadable)?;
@@ -322,7 +324,7 @@ fn begin_journal(
     let blank: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
     let of_engine = groups.iter().map(|restored| restored.group).collect();
     let config = JournalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: of_engine };
-    let not_blank = |_: JournalError| io::Error::other("a segment that was just made is not blank");
+    let not_blank = |_: JournalError| io::Error::other("a newly created WAL segment is not empty");
     let mut journal =
         Journal::recover(config, random_seed(), &blank, None, &mut |_| {}).map_err(not_blank)?;
     for Restored { group, index, term } in groups {

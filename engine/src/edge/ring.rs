@@ -70,29 +70,29 @@ pub const SMALL_SIZES: Sizes = Sizes { submissions: 64, completions: 256 };
 pub enum RingError {
     /// The kernel is too old.
     #[error(
-        "E301 io_uring as Tercet needs it begins with Linux 6.1; this is {0}. Upgrade the kernel"
+        "E301 Tercet needs the io_uring features of Linux 6.1 or later, but this is {0}. Upgrade the kernel"
     )]
     OldKernel(String),
     /// A sysctl forbids it.
     #[error(
-        "E302 io_uring is disabled on this machine. Allow it: sysctl kernel.io_uring_disabled=0"
+        "E302 io_uring is disabled on this host. Enable it with: sysctl kernel.io_uring_disabled=0"
     )]
     Disabled,
     /// Something else forbids it.
     #[error(
-        "E303 io_uring is forbidden here, most likely by a container's seccomp profile. Use docker/seccomp.json, or --security-opt seccomp=unconfined"
+        "E303 io_uring is forbidden, most likely by a container's seccomp profile. Run the container with the profile docker/seccomp.json, or with --security-opt seccomp=unconfined"
     )]
     Forbidden,
     /// Too little locked memory.
     #[error(
-        "E304 io_uring can't lock enough memory (limit: {limit_kib} KiB). Raise it to 8192 KiB or more: ulimit -l, or LimitMEMLOCK= in a unit"
+        "E304 the locked-memory limit of {limit_kib} KiB is too low for io_uring. Raise it to at least 8192 KiB with ulimit -l, or LimitMEMLOCK= in a systemd unit"
     )]
     Memlock {
         /// The present limit, in KiB.
         limit_kib: u64,
     },
     /// Something else.
-    #[error("E305 io_uring can't be set up: {0}")]
+    #[error("E305 io_uring setup failed: {0}")]
     Other(io::Error),
 }
 

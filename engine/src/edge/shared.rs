@@ -34,7 +34,7 @@ impl SharedNumbers {
     pub fn open(file: File) -> io::Result<SharedNumbers> {
         // A file that became shorter would take the memory away under whoever reads it.
         if !rustix::fs::fcntl_get_seals(&file)?.contains(SealFlags::SHRINK) {
-            return Err(io::Error::other("the file of shared numbers may become shorter"));
+            return Err(io::Error::other("the shared-memory file is not sealed against shrinking"));
         }
         let map = MmapRaw::map_raw(&file)?;
         Ok(SharedNumbers { file, map })

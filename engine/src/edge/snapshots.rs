@@ -65,7 +65,7 @@ const _: () = assert!(PIECE_BYTES.is_multiple_of(PAGE_BYTES) && HEADER_BYTES < P
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// It can't be read.
-    #[error("the snapshot {path:?} can't be read: {why}")]
+    #[error("cannot read the snapshot {path:?}: {why}")]
     Io {
         /// The file.
         path: PathBuf,
@@ -81,7 +81,9 @@ pub enum LoadError {
         why: &'static str,
     },
     /// It is whole, and written by another version.
-    #[error("the snapshot {path:?} has format version {got}; this version reads {VERSION}")]
+    #[error(
+        "the snapshot {path:?} has format version {got}, but this version reads only {VERSION}"
+    )]
     OtherVersion {
         /// The file.
         path: PathBuf,
@@ -154,7 +156,7 @@ pub fn load(
     let failed = |why: io::Error| {
         let path = path.clone();
         match is_lost(&why) {
-            true => LoadError::Damaged { path, why: "the disk can't read it" },
+            true => LoadError::Damaged { path, why: "the disk cannot read it" },
             false => LoadError::Io { path, why },
         }
     };
@@ -199,7 +201,7 @@ fn read_through(
         return Ok(Err("it is a snapshot of something else"));
     }
     if file.metadata()?.len() - HEADER_BYTES as u64 != u64_at(&head, 40) {
-        return Ok(Err("its length is not what the header says"));
+        return Ok(Err("its length does not match its header"));
     }
     let (mut sum, mut length) = (0, 0);
     loop {

@@ -305,7 +305,7 @@ pub struct Torn {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JournalError {
     /// The journal is damaged outside its last sync unit.
-    #[error("E101 the journal is damaged in slot {slot} at byte {offset}: {what}")]
+    #[error("E101 the WAL is damaged in segment {slot} at byte {offset}: {what}")]
     Damaged {
         /// The segment's slot.
         slot: u32,
@@ -316,7 +316,7 @@ pub enum JournalError {
     },
     /// The journal ends before what is known to have been synced.
     #[error(
-        "E109 the journal ends at unit {found}, but unit {synced} was synced: its newest segment is gone, empty, or older than it was"
+        "E109 the WAL ends at batch {found}, but batch {synced} was synced: its newest segment is missing, empty or an older copy"
     )]
     Lost {
         /// The last unit that was found.
@@ -325,11 +325,13 @@ pub enum JournalError {
         synced: Position,
     },
     /// Nothing says how far the journal goes.
-    #[error("E133 both copies of the journal's witness are damaged: nothing says how far it went")]
+    #[error(
+        "E133 both copies of the WAL's high-water mark are damaged, so the last synced position is unknown"
+    )]
     Unwitnessed,
     /// Written by a newer version.
     #[error(
-        "E103 the journal has format version {got}; this version reads up to {known}. Start the newer version"
+        "E103 the WAL has format version {got}, but this version reads only formats up to {known}. Start the newer version"
     )]
     NewerFormat {
         /// The version on the disk.

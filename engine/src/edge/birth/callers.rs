@@ -75,7 +75,7 @@ fn start_caller(address: String, call: RollCall) -> Option<Sender<()>> {
     let thread = std::thread::Builder::new().name("tercet-roll".into());
     let started = thread.spawn(move || keep_calling(&address, &call, &ended));
     if let Err(error) = &started {
-        warn!(%error, node = call.to, "no thread could be started to call an unlinked node");
+        warn!(%error, node = call.to, "cannot start a thread to contact a disconnected peer");
     }
     started.ok().map(|_| sender)
 }
@@ -98,7 +98,7 @@ fn keep_calling(address: &str, call: &RollCall, ended: &Receiver<()>) {
         {
             let (node, restored) = (call.to, ClusterId(reply.cluster));
             warn!(
-                "cluster {restored}, restored from a backup of this cluster, answers at {address}, the address of node {node}. Both clusters serve, and both may grant the same lock. Stop the one that you do not want"
+                "cluster {restored}, restored from a backup of this cluster, answers at {address}, the address of node {node}. Both clusters are running and may grant the same lock. Stop the one that you do not want"
             );
         }
     }

@@ -42,7 +42,7 @@ impl Scouts {
             };
         };
         if let Err(error) = std::thread::Builder::new().name("tercet-scout".into()).spawn(look) {
-            tracing::warn!(%error, "no thread to look at an address: who asked is disconnected");
+            tracing::warn!(%error, "cannot start a thread to probe an address; closing the connection that requested the probe");
         }
     }
 }

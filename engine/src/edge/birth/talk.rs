@@ -125,7 +125,7 @@ pub fn announce(address: &str, hello: &PeerHello, frames: &[u8]) -> Result<(), S
     talk.stream.write_all(frames)?;
     match talk.hear_hello()?.cluster == hello.cluster {
         true => Ok(()),
-        false => Err(malformed("it did not join")),
+        false => Err(malformed("the node did not join the cluster")),
     }
 }
 
@@ -160,7 +160,7 @@ pub struct Talk {
 impl Talk {
     fn open(address: impl ToSocketAddrs, time: Duration) -> io::Result<Talk> {
         let until = Instant::now() + time;
-        let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
+        let mut last = io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
         let addresses = Vec::from_iter(address.to_socket_addrs()?);
         for (untried, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
             // Each gets its share: one that swallows the attempt leaves time for the next.
@@ -203,7 +203,7 @@ impl Talk {
             return Err(Silence::Refused { code: error.code, text });
         }
         if header.kind != kind {
-            return Err(malformed("it answered something else"));
+            return Err(malformed("the reply has an unexpected message type"));
         }
         Ok(body)
     }

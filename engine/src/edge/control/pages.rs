@@ -71,7 +71,7 @@ fn work(
                 }
                 PageJob::Load { group, page } => {
                     let file = pages::load(&dir, group, page).inspect_err(
-                        |why| tracing::debug!(%group, page, "a page was not read: {why}"),
+                        |why| tracing::debug!(%group, page, "cannot read a page of messages: {why}"),
                     );
                     // To the engine an empty file is a damaged one.
                     let file = file.map_or_else(|why| pages::is_damage(&why).then(Vec::new), Some);
@@ -79,11 +79,11 @@ fn work(
                 }
                 PageJob::SetAside { group, page } => pages::set_aside(&dir, group, page)
                     .unwrap_or_else(
-                        |why| tracing::warn!(%group, page, "a page was not renamed: {why}"),
+                        |why| tracing::warn!(%group, page, "cannot rename a page of messages: {why}"),
                     ),
                 // It costs space until the next start, and no more.
                 PageJob::Remove { group, page } => pages::remove(&dir, group, page).unwrap_or_else(
-                    |why| tracing::warn!(%group, page, "a page was not removed: {why}"),
+                    |why| tracing::warn!(%group, page, "cannot remove a page of messages: {why}"),
                 ),
             }
         }

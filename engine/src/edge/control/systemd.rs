@@ -113,7 +113,7 @@ impl Manager {
     fn of_environment() -> Option<Manager> {
         let name = std::env::var_os("NOTIFY_SOCKET")?;
         let made = Manager::at(&name);
-        made.inspect_err(|e| warn!("NOTIFY_SOCKET={name:?} can't be used: {e}")).ok()
+        made.inspect_err(|e| warn!("cannot use NOTIFY_SOCKET={name:?}: {e}")).ok()
     }
 
     fn at(name: &OsStr) -> io::Result<Manager> {
@@ -134,7 +134,9 @@ impl Manager {
         }
         let sent = self.socket.send_to_addr(words.as_bytes(), &self.address);
         if let (Err(e), false) = (&sent, self.fails) {
-            warn!("systemd can't be told how the node is, and may end it: {e}");
+            warn!(
+                "cannot send the node's status to systemd, which may therefore kill the node: {e}"
+            );
         }
         self.fails = sent.is_err();
         sent.is_ok()

@@ -18,7 +18,7 @@ const SLOW_TOLD_EVERY: Duration = Duration::from_secs(1);
 pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
     let exporter = state.facts.settings.otlp.clone().and_then(|collector| {
         Exporter::start(collector, &state.facts, Arc::clone(&state.spans))
-            .inspect_err(|e| error!("no span is exported: there is no thread for it: {e}"))
+            .inspect_err(|e| error!("span export is disabled: cannot start its thread: {e}"))
             .ok()
     });
     let cores = state.cores.clone();

@@ -117,7 +117,7 @@ impl Works {
                     let dir = segments::engine_dir(&self.data_dir, engine);
                     if let Err(e) = snapshots::remove(&dir, group, index).await {
                         // It costs space until the next start, and no more.
-                        tracing::warn!(%group, %index, engine, "a snapshot was not removed: {e}");
+                        tracing::warn!(%group, %index, engine, "cannot remove a snapshot: {e}");
                     }
                 }
             }

@@ -166,7 +166,11 @@ impl Core {
         for (thread, post) in self.common.posts.iter().enumerate() {
             // A hint that is lost costs a client one more redirect.
             if thread != self.thread && post.send(ToCore::News(news.clone())).is_err() {
-                tracing::warn!(thread, ?news, "a leader hint was lost: the mailbox is full");
+                tracing::warn!(
+                    thread,
+                    ?news,
+                    "dropped a leader hint: the receiving thread's mailbox is full"
+                );
             }
         }
     }

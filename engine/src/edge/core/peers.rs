@@ -105,7 +105,10 @@ impl Core {
             (Verdict::Welcome(node), Some(link)) => {
                 let expected = self.links.get(link);
                 if expected.peer != node || expected.engine != hello.engine {
-                    self.note_refusal(link, "another node or engine answered at its address");
+                    self.note_refusal(
+                        link,
+                        "a different node or engine answered at the peer's address",
+                    );
                     return self.lose(now, index);
                 }
                 if !dialed {
@@ -121,7 +124,7 @@ impl Core {
             }
             (Verdict::Unborn(node), link) => {
                 if link.is_none_or(|link| self.links.is_news(link, "unborn")) {
-                    tracing::info!(%node, "telling a node that it belongs to the cluster");
+                    tracing::info!(%node, "telling a bootstrapping node that it is a member of this cluster");
                 }
                 if !dialed {
                     self.say(now, index, |identity, out| identity.write_hello(hello.engine, out));
@@ -197,13 +200,13 @@ impl Core {
         }
         if belonged && !self.identity.belongs() && self.thread == 0 {
             tracing::warn!(
-                "this node does not belong to the cluster any more: it was removed, or another data directory has taken its place. Stop it"
+                "this node is no longer a member of the cluster: it was removed, or replaced by a node with another data directory. Stop this node"
             );
         }
         self.common.addresses.follow(self.identity.addresses());
         for gone in self.links.follow(self.identity.peers()) {
             if gone.was_up {
-                tracing::info!(node = %gone.peer, "link ended: this node or its data directory is none of the cluster's any more");
+                tracing::info!(node = %gone.peer, "link closed: the peer was removed from the cluster or replaced");
                 self.seats[gone.seat].on(now, Input::PeerDown { peer: gone.peer });
             }
             if !self.net.is(gone.conn) {

@@ -55,22 +55,22 @@ impl Seat {
         };
         let (bytes, writer) = (plan.segment_bytes, plan.writer);
         let is_new = segments::list(&dir).map_or(true, |segments| segments.is_empty());
-        let witnesses =
-            witness::load(&plan.data_dir, index).map_err(failed("reading witnesses"))?;
+        let witnesses = witness::load(&plan.data_dir, index)
+            .map_err(failed("reading the WAL's high-water mark"))?;
         let may_be_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
         if is_new && !(may_be_new && witnesses.allow_new()) {
             return Err(StartError::Missing { engine: index, dir });
         }
-        segments::ensure(&dir, bytes, writer).map_err(failed("making segments"))?;
+        segments::ensure(&dir, bytes, writer).map_err(failed("creating WAL segments"))?;
         let mut maps = Vec::new();
-        for (slot, path) in segments::list(&dir).map_err(failed("listing segments"))? {
+        for (slot, path) in segments::list(&dir).map_err(failed("listing WAL segments"))? {
             let map = segments::map(&path, bytes, writer).map_err(|error| match error {
                 ReadError::Lost { offset } => {
-                    let what = "the disk can't read it";
+                    let what = "the disk cannot read it";
                     let error = JournalError::Damaged { slot, offset, what };
                     StartError::Damaged { engine: index, error: error.into() }
                 }
-                ReadError::Io(error) => failed("mapping segments")(error),
+                ReadError::Io(error) => failed("mapping WAL segments")(error),
             });
             maps.push((slot, map?));
         }
@@ -100,11 +100,12 @@ impl Seat {
         tell_start(&mut engine, &dir, &mut effects);
         drop(slices);
         drop(maps);
-        segments::erase(&dir, engine.torn()).map_err(failed("erasing what was torn"))?;
-        let mut wal = Wal::open(&dir, writer, bytes).map_err(failed("opening segments"))?;
+        segments::erase(&dir, engine.torn())
+            .map_err(failed("erasing a torn write from the WAL"))?;
+        let mut wal = Wal::open(&dir, writer, bytes).map_err(failed("opening WAL segments"))?;
         // All that was found was synced before it was read.
         let kept = witness::keep(&plan.data_dir, index, engine.witness());
-        wal.attest(kept.map_err(failed("writing witnesses"))?);
+        wal.attest(kept.map_err(failed("writing the WAL's high-water mark"))?);
         Ok(Seat {
             index,
             engine,
@@ -166,7 +167,11 @@ impl Seat {
         match self.wal.reopen(slot) {
             Ok(()) => self.on(now, Input::SegmentReady { slot }),
             Err(error) if files::is_scarce(&error) => {
-                tracing::warn!(slot, engine = self.index, "a segment waits for a free descriptor");
+                tracing::warn!(
+                    slot,
+                    engine = self.index,
+                    "waiting for a free file descriptor to open a WAL segment"
+                );
                 self.unopened.push((slot, now + files::SCARCE_REST));
             }
             Err(error) => {

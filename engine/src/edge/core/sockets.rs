@@ -22,14 +22,15 @@ use wire::{Code, Header, WireError};
 const WANT_OVER_AFTER: Duration = Duration::from_secs(60);
 /// Why a client is refused that has no seat.
 const FULL: &str =
-    "this node has as many clients as it takes. Try another node, or this one in a second";
+    "this node has reached its limit of client connections. Try another node, or retry in 1 s";
 /// What the log says of that.
-const SEATS_TAKEN: &str = "all seats for clients are taken: further ones are told busy, and nodes still get in. The start's log says how many seats there are";
+const SEATS_TAKEN: &str = "all seats for clients are taken: the client connection limit is reached. New clients are refused with `busy`, and peers can still connect. The limit is logged at startup";
 /// Why a client is disconnected that does not finish a frame.
 const UNFINISHED: &str =
-    "a frame did not arrive within 20 s of its first byte; nothing of it was done";
+    "the frame was not complete within 20 s of its first byte; the request was not executed";
 /// Why a client is disconnected whose unfinished frame takes too much.
-const CROWDING: &str = "the unfinished frames of this node's clients take too much memory; nothing of this one was done";
+const CROWDING: &str =
+    "incomplete frames from this node's clients use too much memory; the request was not executed";
 
 /// A want of something, which is logged once however long it lasts.
 #[derive(Default)]
@@ -69,7 +70,7 @@ impl Core {
             self.counters.accepts_failed.add(1);
             if self.want_of_descriptors.begins(now) {
                 let error = io::Error::from_raw_os_error(-completion.result);
-                tracing::warn!(%error, "connections are not accepted, and wait. Raise the limit of open files: ulimit -n, or LimitNOFILE= in a unit");
+                tracing::warn!(%error, "connections are not accepted and wait in the listen backlog. Raise the open-file limit with ulimit -n, or LimitNOFILE= in a systemd unit");
             }
             return Ok(());
         };
@@ -150,7 +151,7 @@ impl Core {
     /// Bytes that are no frame: an error frame, and the end of that connection alone.
     fn on_bad(&mut self, now: Time, index: u32, error: WireError) {
         self.counters.connections_bad.add(1);
-        tracing::info!(%error, "closing a connection because of what it sent");
+        tracing::info!(%error, "closing a connection that sent an invalid frame");
         self.leave(now, index);
         self.net.refuse(now, index, net::code_of(error), &error.to_string());
     }
@@ -206,7 +207,10 @@ impl Core {
             Greeting::Refused(code, text) => {
                 self.counters.connections_bad.add(1);
                 if let Role::Dialed { link } = self.net.role(index) {
-                    self.note_refusal(link, "what answers at its address is no node");
+                    self.note_refusal(
+                        link,
+                        "the process at the peer's address is not a Tercet node",
+                    );
                 }
                 self.leave(now, index);
                 self.net.refuse(now, index, code, &text);
@@ -237,7 +241,7 @@ impl Core {
             },
             _ => Greeting::Refused(
                 Code::BadMessage,
-                "the first frame of a connection is a Hello; this was none".to_owned(),
+                "the first frame of a connection must be a Hello".to_owned(),
             ),
         }
     }
@@ -247,7 +251,7 @@ impl Core {
         let version = hello.version_max.min(PROTOCOL_MAX);
         if version < hello.version_min.max(VERSION) {
             let text = format!(
-                "the client speaks versions {} to {}, this node {VERSION} to {PROTOCOL_MAX}",
+                "the client supports protocol versions {} to {}, but this node supports {VERSION} to {PROTOCOL_MAX}",
                 hello.version_min, hello.version_max
             );
             return Greeting::Refused(Code::WrongVersion, text);
@@ -259,7 +263,10 @@ impl Core {
         }
         let engines = self.common.plan.engines;
         if hello.engine >= engines {
-            let text = format!("this node has {engines} engines, no engine {}", hello.engine);
+            let text = format!(
+                "this node has {engines} engines, so engine {} does not exist",
+                hello.engine
+            );
             return Greeting::Refused(Code::BadMessage, text);
         }
         let is_operator = matches!(hello.name, b"probe" | b"admin");
@@ -329,7 +336,7 @@ impl Core {
         match (why, self.net.role(index)) {
             (Overdue::Silent, Role::Peer { peer, .. }) => {
                 self.counters.links_silent.add(1);
-                tracing::info!(node = %peer, "the link is silent: it is made anew");
+                tracing::info!(node = %peer, "the peer link timed out; reconnecting");
             }
             (Overdue::Idle, _) => {
                 self.counters.connections_idle.add(1);

@@ -46,16 +46,17 @@ pub async fn converse(stream: TcpStream, seat: Rc<Seat>, site: Rc<Site>, front: 
     let last = match (ended, socket.withheld) {
         (Err(Ousted::Silent), _) => return,
         (Err(Ousted::Slow), _) => {
-            let detail = format!("the request's head was not whole within {HEAD_WITHIN:?}");
+            let detail = format!("the request headers were not complete within {HEAD_WITHIN:?}");
             Some(problem(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, &detail, []))
         }
         (Ok(Err(why)), Some(StatusCode::BAD_REQUEST)) => {
-            let detail = format!("this is no request of HTTP/1.1: {why}");
+            let detail = format!("the request is not valid HTTP/1.1: {why}");
             Some(problem(StatusCode::BAD_REQUEST, Code::BadFrame, &detail, []))
         }
         (Ok(_), Some(status)) => {
-            let detail =
-                format!("a request's head has {HEAD_BYTES_MAX} bytes and 100 headers at most");
+            let detail = format!(
+                "the request line and headers are limited to {HEAD_BYTES_MAX} bytes and 100 headers"
+            );
             Some(problem(status, Code::TooLarge, &detail, []))
         }
         (Ok(_), None) => None,
@@ -76,7 +77,7 @@ async fn answer(seat: &Seat, site: &Site, front: &Front, request: Request<Incomi
     }
     if !seat.occupy() {
         return busy(
-            "all connections have requests under way. Ask another node, or raise --http-connections",
+            "all HTTP connections have requests in progress. Use another node, or raise --http-connections",
         );
     }
     let is_safe = request.method().is_safe();

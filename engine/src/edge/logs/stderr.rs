@@ -100,7 +100,7 @@ fn drain(jobs: &Receiver<Job>) {
                 reported += lines;
                 tracing::warn!(
                     lines,
-                    "log lines were dropped: the standard error was blocked or failed"
+                    "log lines were dropped: writing to standard error blocked or failed"
                 );
             }
             Job::Write(_) => {}

@@ -25,7 +25,7 @@ impl DataDir {
             _ => None,
         };
         let origin = self.read_marker(ORIGIN, parse).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the file {ORIGIN} in {:?} is ignored", self.path);
+            tracing::warn!(%error, "ignoring the file {ORIGIN} in {:?}", self.path);
             None
         });
         origin.unwrap_or_default()
@@ -78,18 +78,18 @@ impl DataDir {
     pub fn explain_halt(&self, halt: Halt, manifest: &Manifest) -> DirError {
         let (path, node, marker) = (&self.path, manifest.node, self.path.join(STOPPED));
         let rejoin = format!(
-            "start it with --peers naming that cluster's nodes and itself, then run `tercet cluster replace-node {node} ADDRESS`"
+            "start it with --peers listing that cluster's nodes and itself, then run `tercet cluster replace-node {node} ADDRESS`"
         );
         DirError::Halted(match halt {
             Halt::IdTaken { cluster, caller } if !manifest.is_born() => format!(
-                "E136 node {caller} of cluster {cluster} expects its node {node} at this address, so this empty node does not found a second cluster. If node {node} has lost its disk, {rejoin}. To found a separate cluster, use another --listen address and remove {marker:?}"
+                "E136 node {caller} of cluster {cluster} expects its node {node} at this address, so this empty node will not bootstrap a second cluster. If node {node} has lost its disk, {rejoin}. To bootstrap a separate cluster, use another --listen address and remove {marker:?}"
             ),
             Halt::IdTaken { cluster, caller } => format!(
                 "E136 node {caller} of cluster {cluster} expects its node {node} at this address, but this node has founded a second cluster, {}, and both may have granted the same lock. If node {node} has lost its disk, move {path:?} away, {rejoin}. To keep the second cluster, use another --listen address or stop the first cluster, and remove {marker:?}",
                 manifest.cluster
             ),
             Halt::Superseded { cluster, member } => format!(
-                "E137 this node's cluster, {}, was restored as cluster {cluster}, which answers at the address of node {member}. The old cluster must not serve beside it. To join the new one, move {path:?} away, start this node with --peers naming that cluster's nodes and itself, then run `tercet cluster add-node ADDRESS`. To go back to the old one, stop the restored cluster and remove {marker:?}",
+                "E137 this node's cluster, {}, was restored as cluster {cluster}, which answers at the address of node {member}. The two clusters must not run at the same time. To join the new cluster, move {path:?} away, start this node with --peers listing that cluster's nodes and itself, then run `tercet cluster add-node ADDRESS`. To return to the old cluster, stop the restored one and remove {marker:?}",
                 manifest.cluster
             ),
         })

@@ -43,14 +43,14 @@ impl Collector {
             Some([b'2', _, _]) if line.starts_with(b"HTTP/") => Ok(()),
             _ => {
                 let said = line.trim_ascii().escape_ascii();
-                Err(io::Error::other(format!("it answers \"{said}\"")))
+                Err(io::Error::other(format!("it responded with \"{said}\"")))
             }
         }
     }
 
     /// To the first of its addresses that answers.
     fn connect(&self) -> io::Result<TcpStream> {
-        let mut connected = Err(io::Error::other("its name has no address"));
+        let mut connected = Err(io::Error::other("its host name resolves to no address"));
         for address in self.address.to_socket_addrs()? {
             connected = connected.or_else(|_| TcpStream::connect_timeout(&address, SILENCE_MAX));
         }
@@ -61,7 +61,9 @@ impl Collector {
 /// The system's words for a socket's timeout say nothing to people.
 fn as_silence(error: io::Error) -> io::Error {
     match error.kind() {
-        io::ErrorKind::WouldBlock => io::Error::other(format!("it is silent for {SILENCE_MAX:?}")),
+        io::ErrorKind::WouldBlock => {
+            io::Error::other(format!("it did not respond within {SILENCE_MAX:?}"))
+        }
         _ => error,
     }
 }
@@ -71,17 +73,19 @@ impl FromStr for Collector {
 
     fn from_str(url: &str) -> Result<Collector, String> {
         let wrong = |why: &str| format!("{url:?} {why}; write http://HOST:{PORT}");
-        let uri: hyper::Uri = url.parse().map_err(|_| wrong("is no URL"))?;
+        let uri: hyper::Uri = url.parse().map_err(|_| wrong("is not a URL"))?;
         let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-            return Err(wrong("is not plain HTTP, and nothing else is spoken"));
+            return Err(wrong("is not a plain HTTP URL, the only kind supported"));
         };
         let (host, port) = (authority.host(), authority.port_u16());
         let address = format!("{host}:{}", port.unwrap_or(PORT));
         if host.is_empty() || ![host, &address].contains(&authority.as_str()) {
-            return Err(wrong("has not just a host and a port"));
+            return Err(wrong("must have a host, an optional valid port and no credentials"));
         }
         if uri.query().is_some() {
-            return Err(wrong("has a query, which the status and the log would show to all"));
+            return Err(wrong(
+                "has a query string, which would be exposed in the status and the log",
+            ));
         }
         let path = Some(uri.path()).filter(|path| *path != "/");
         Ok(Collector { address, path: path.unwrap_or(PATH).to_owned() })

@@ -27,7 +27,7 @@ const LOST: [i32; 5] = [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, l
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The disk can't.
-    #[error("the disk can't read it at byte {offset}")]
+    #[error("the disk cannot read it at byte {offset}")]
     Lost {
         /// Where in the segment, in bytes: near it.
         offset: u64,

@@ -101,12 +101,12 @@ pub fn still(dir: &Path, kept: Writer, configured: bool) -> Writer {
     }
     if configured {
         warn!(
-            "the journal is written by `--wal direct` on a file system that is not known to sync such writes: after a power failure acknowledged writes may be lost"
+            "`--wal direct` is set, but this file system is not known to sync direct writes, so a power failure may lose acknowledged writes"
         );
         return kept;
     }
     warn!(
-        "the journal is written mapped from now on: this file system is not known to sync direct writes, which this directory was made for"
+        "switching to the mapped WAL writer: the data directory was created for direct writes, but this file system is not known to sync them"
     );
     Writer::Mapped
 }
