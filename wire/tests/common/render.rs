@@ -1,11 +1,11 @@
-//! What is written from the declarations: the messages' part of `docs/reference/protocol.md`, and the table of the Python client.
+//! Generates the message sections of `docs/reference/protocol.md` and the Python client's message table from the declarations.
 
 use std::fmt::Write;
 use wire::Request;
 use wire::messages::{self, Message};
 
-/// The document with every message's section as it must be. A message that it lacks comes behind the one whose kind is
-/// the next lower.
+/// The document with every message's section regenerated. A missing message is inserted after the one with the next
+/// lower kind.
 pub fn protocol(is: &str) -> String {
     let mut doc = is.to_string();
     for message in messages::all() {
@@ -25,7 +25,7 @@ pub fn protocol(is: &str) -> String {
     doc
 }
 
-/// Where a message's own part of the document lies: from its heading to the size of its fixed part.
+/// The range of a message's section: from its heading to the line with the size of its fixed part.
 fn span(doc: &str, message: &Message) -> Option<std::ops::Range<usize>> {
     let heading = format!("\n### {:#04x} {}\n", message.kind.0, message.name);
     let start = doc.find(&heading)? + 1;
@@ -45,15 +45,15 @@ fn section(message: &Message) -> String {
             format!("feature level {}", facts.level),
         ];
         said.extend(facts.is_call.then(|| "a [call](#exactly-once)".to_string()));
-        said.extend(facts.reads.then(|| "only reads".to_string()));
-        said.extend(facts.grants.then(|| "what it gives must be given back".to_string()));
+        said.extend(facts.reads.then(|| "read-only".to_string()));
+        said.extend(facts.grants.then(|| "acquires a resource".to_string()));
         let apart = if facts.is_call {
-            "may be [numbered apart](#waits)"
+            "may use the [wait window](#long-waits)"
         } else {
-            "may [wait for long](#waits)"
+            "a [long poll](#long-waits)"
         };
         said.extend(facts.apart.then(|| apart.to_string()));
-        said.extend(facts.gives_back.then(|| "gives something back".to_string()));
+        said.extend(facts.gives_back.then(|| "frees a resource".to_string()));
         said.push(format!("answered with `{answer}`"));
         writeln!(out, "{}.\n", said.join(", ")).unwrap();
     }
@@ -70,15 +70,18 @@ fn section(message: &Message) -> String {
     out
 }
 
-/// With links into the document where the crate's documentation has its own.
+/// Replaces rustdoc paths with links or names of the document.
 fn linked(text: &str) -> String {
     text.replace("`crate::topology`", "[topology rows](#topology-rows)")
         .replace("`crate::locks`", "[lock rows](#lock-rows)")
+        .replace("`crate::past`", "[lock history rows](#lock-history-rows)")
+        .replace("`crate::lines`", "[cache rows](#cache-rows)")
+        .replace("`crate::limits::", "`")
         .replace("`crate::Code`", "[error codes](#error-codes)")
         .replace("`crate::Detail`", "[details](#details)")
 }
 
-/// The Python client with its table as it must be.
+/// The Python client with its message table regenerated.
 pub fn python(is: &str) -> String {
     let (begin, end) = ("\nMESSAGES = {\n", "\n}\n");
     let from = is.find(begin).expect("the client has a table of messages") + begin.len();
