@@ -45,8 +45,8 @@ pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
 pub const QUEUE_MEMORY_MAX: u64 = 128 << 30;
 /// Least of the disk for queues.
 pub const QUEUE_DISK_MIN: u64 = 1 << 20;
-/// Shards of a cluster for each of a node's engines, if nothing else is said at its birth and not more nodes found
-/// it: each engine of three nodes leads one. Twelve cost a fifth more CPU time an operation (ARCHITECTURE.md).
+/// Default number of shards per engine at bootstrap, for up to three initial members: each of their engines then
+/// leads one shard. More shards cost more CPU time per operation.
 pub const SHARDS_PER_ENGINE: u32 = 3;
 /// Replicas of a group, or as many as there are nodes. No setting: all nodes must agree on it.
 pub const REPLICATION: usize = 3;

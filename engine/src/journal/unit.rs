@@ -6,7 +6,7 @@
 //!  at  size  field
 //!   0     4  checksum       CRC-32C of all that follows this field, up to the end of the last page
 //!   4     4  magic          "TCWU"
-//!   8     4  version        1
+//!   8     4  version        2
 //!  12     4  length         of header and records, in bytes
 //!  16     8  journal        random, the same in every unit of a journal
 //!  24     8  seed           random, another one at each use of a segment
