@@ -1,7 +1,8 @@
-//! The cluster's nodes: who joins, who leaves, who leads. Blocking calls, each by connections of its own.
+//! Cluster administration: adding and removing nodes, transferring leadership and reading the
+//! topology. These functions block, and each opens its own connections.
 //!
-//! Asked twice, each of them is done once all the same. So one whose answer was lost is sent again, and a
-//! program that was interrupted may simply start over.
+//! All operations are idempotent. A request whose reply was lost is sent again, and an interrupted
+//! program can simply start over.
 
 pub use crate::watch::{Change, Watch};
 
@@ -20,63 +21,63 @@ use wire::peer::{PeerHello, Reach};
 use wire::topology::{Node, Placement, engine_of_group};
 use wire::{Code, Kind};
 
-/// Who a node says it is.
+/// A node's identity, as reported by the node itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Present {
-    /// Its id.
+    /// The node's id.
     pub node: u32,
-    /// The incarnation of its data directory; `None` from a node that belongs to a cluster: its
-    /// [status](crate::probe()) tells it.
+    /// The incarnation of its data directory. It is `None` from a node that already belongs to a
+    /// cluster; read it from that node's [status](crate::probe()).
     pub incarnation: Option<[u8; 16]>,
-    /// How many engines it has.
+    /// The number of engines in the node.
     pub engines: u32,
-    /// The cluster that it belongs to, if to any.
+    /// The id of its cluster, if it belongs to one.
     pub cluster: Option<[u8; 16]>,
 }
 
-/// Where everything is, as the node knows it that knows most.
+/// The cluster's nodes and shard placement, from the node with the newest view.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topology {
-    /// Rises whenever the cluster's nodes change.
+    /// A counter that increases whenever the cluster's nodes change.
     pub epoch: u64,
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// How many shards the cluster has.
+    /// The number of shards in the cluster.
     pub shards: u32,
-    /// The nodes, by id.
+    /// The nodes, sorted by id.
     pub nodes: Vec<Node>,
-    /// The shards, in order.
+    /// The placement of each shard, in shard order.
     pub placement: Vec<Placement>,
 }
 
-/// A node that is to belong to the cluster.
+/// A node to add to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Joiner<'a> {
-    /// Its id.
+    /// The node's id.
     pub node: u32,
     /// The incarnation of its data directory.
     pub incarnation: [u8; 16],
-    /// How many engines it has.
+    /// The number of engines in the node.
     pub engines: u32,
-    /// Where nodes and clients reach it: "host:port".
+    /// The `host:port` at which other nodes and clients reach it.
     pub address: &'a str,
 }
 
-/// Whether a node may take the place of another.
+/// The mode of adding a node: as a new member, or as a replacement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Joins {
-    /// Its id must be new.
+    /// The node's id must be new.
     New,
-    /// It may take the place of the node of its id, whose data directory is lost.
+    /// The node may replace the member with the same id, whose data directory is lost.
     InPlace,
 }
 
-/// Whom a node meets at an address.
+/// The result of one node's attempt to reach an address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Met {
-    /// This node.
+    /// This node answered at the address.
     Node(Present),
-    /// Nobody, for this reason.
+    /// No node answered, for this reason.
     Nobody(String),
 }
 
@@ -87,10 +88,10 @@ impl From<PeerHello> for Present {
     }
 }
 
-/// Asks the node at `address` who it is, whether it belongs to a cluster yet or not.
+/// Reads the identity of the node at `address`, whether or not it belongs to a cluster.
 ///
 /// # Errors
-/// [`Error::Connect`] when the node does not answer.
+/// [`Error::Connect`] if the node does not answer.
 pub fn present(address: &str) -> Result<Present, Error> {
     meet(address).map_err(|why| Error::Connect { tried: format!("{address}: {why}") })
 }
@@ -112,7 +113,7 @@ fn meet(address: &str) -> Result<Present, String> {
             return Ok(PeerHello::decode(&body).map_err(|e| e.to_string())?.into());
         }
         Ok((Refusal::KIND, body)) => text_of(&Refusal::decode(&body).map_err(|e| e.to_string())?),
-        Ok((kind, _)) => format!("kind {:#x} came where a hello was due", kind.0),
+        Ok((kind, _)) => format!("expected a hello, got message kind {:#x}", kind.0),
         Err(why) => why,
     };
     // A node of a cluster speaks with that cluster's nodes alone; to a client it says who it is.
@@ -120,12 +121,13 @@ fn meet(address: &str) -> Result<Present, String> {
         Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
             Ok(Present { node, incarnation: None, engines, cluster: Some(cluster) })
         }
-        Err(why) => Err(format!("{why}; as a node it was told: {refused}")),
+        Err(why) => Err(format!("{why}; the peer handshake also failed: {refused}")),
     }
 }
 
-/// Asks each of the `nodes`, all at once, whom it meets at `address`. The answers stand in line with them: an
-/// [`Error::Connect`] for a node that does not answer, or whose version does not know the question.
+/// Asks each of `nodes`, concurrently, which node it reaches at `address`. The results are in the
+/// order of `nodes`, with [`Error::Connect`] for a node that does not answer or whose release does
+/// not support the request.
 pub fn reach(nodes: &[Node], address: &str) -> Vec<Result<Met, Error>> {
     let ask = |node: &Node| {
         let failed = |why| Error::Connect { tried: format!("{}: {why}", node.address) };
@@ -152,7 +154,7 @@ fn reach_from(node: &str, address: &str) -> Result<Met, String> {
                 _ => Err(text_of(&refusal)),
             }
         }
-        (kind, _) => Err(format!("kind {:#x} came where a hello was due", kind.0)),
+        (kind, _) => Err(format!("expected a hello, got message kind {:#x}", kind.0)),
     }
 }
 
@@ -170,11 +172,11 @@ pub(crate) fn at_once<T: Sync, R: Send>(all: &[T], each: impl Fn(&T) -> R + Sync
     })
 }
 
-/// Asks the nodes at `addresses` where everything is, all at once, and takes the newest answer.
+/// Requests the topology from all `addresses` concurrently, and returns the newest.
 ///
 /// # Errors
-/// [`Error::Connect`] when none of them answers, and [`Error::Refused`] with [`Code::WrongCluster`] when they answer for
-/// different clusters.
+/// [`Error::Connect`] if no node answers, and [`Error::Refused`] with [`Code::WrongCluster`] if the
+/// addresses belong to different clusters.
 pub fn topology(addresses: &[String]) -> Result<Topology, Error> {
     let maps = ask_maps(addresses);
     let answers = addresses.iter().zip(&maps);
@@ -185,11 +187,11 @@ pub fn topology(addresses: &[String]) -> Result<Topology, Error> {
     }
 }
 
-/// As [`topology`], for a cluster that is known already. Addresses that answer for another cluster are removed from
-/// `addresses`: a member's address may have gone to a stranger.
+/// Like [`topology`], for a cluster whose id is known. Addresses that answer for another cluster
+/// are removed from `addresses`, because a member's address may have been reassigned.
 ///
 /// # Errors
-/// [`Error::Connect`] when no node of the cluster answers.
+/// [`Error::Connect`] if no node of the cluster answers.
 pub fn topology_of(cluster: [u8; 16], addresses: &mut Vec<String>) -> Result<Topology, Error> {
     let mut maps = ask_maps(addresses);
     let asked = addresses.clone();
@@ -222,11 +224,12 @@ fn newest(addresses: &[String], maps: Vec<Result<Map, String>>) -> Result<Topolo
     })
 }
 
-/// Makes a node one of the cluster's, some of whose nodes are at `addresses`. What it is to keep moves to
-/// it afterwards. A node that the cluster knows with this incarnation gets this address.
+/// Adds a node to the cluster. `addresses` lists some of the existing nodes. Replicas move to the
+/// new node afterwards. If the cluster already knows the node with this incarnation, only its
+/// address is updated.
 ///
 /// # Errors
-/// [`Error::Refused`], [`Error::Deadline`] and [`Error::OutcomeUnknown`] after 20 seconds.
+/// [`Error::Refused`], or [`Error::Deadline`] or [`Error::OutcomeUnknown`] after 20 s.
 pub fn node_add(addresses: &[String], joiner: &Joiner<'_>, joins: Joins) -> Result<(), Error> {
     let Joiner { node, incarnation, engines, address } = *joiner;
     let replaces = u8::from(joins == Joins::InPlace);
@@ -235,33 +238,33 @@ pub fn node_add(addresses: &[String], joiner: &Joiner<'_>, joins: Joins) -> Resu
     call(addresses, &format!("add node {node}"), 0, NodeAdd::KIND, |out| add.encode(out))
 }
 
-/// Says that a node is to keep nothing any more: what it keeps moves away afterwards.
+/// Marks a node as drained. Its replicas move to other nodes afterwards.
 ///
 /// # Errors
-/// As [`node_add`].
+/// See [`node_add`].
 pub fn node_drain(addresses: &[String], node: u32) -> Result<(), Error> {
     let drain = NodeDrain { node };
     call(addresses, &format!("drain node {node}"), 0, NodeDrain::KIND, |out| drain.encode(out))
 }
 
-/// Ends a drained node's belonging to the cluster. It must not keep a replica any more, which the cluster
-/// does not check: see each group's members in the nodes' status first.
+/// Removes a drained node from the cluster. The node must have no replicas left. The cluster does
+/// not check this, so first verify each shard's members in the nodes' status.
 ///
 /// # Errors
-/// As [`node_add`].
+/// See [`node_add`].
 pub fn node_forget(addresses: &[String], node: u32) -> Result<(), Error> {
     let forget = NodeForget { node };
     call(addresses, &format!("forget node {node}"), 0, NodeForget::KIND, |out| forget.encode(out))
 }
 
-/// Has the leader of a group (0 is the cluster's own, shard `s` is group `s + 1`) hand leadership to
-/// `node`. Returns once that is under way.
+/// Transfers a shard's leadership to `node`, and returns once the transfer has started. `group` is
+/// 0 for the meta shard, and `s + 1` for shard `s`.
 ///
 /// # Errors
-/// As [`node_add`].
+/// See [`node_add`].
 pub fn leader_move(addresses: &[String], group: u32, node: u32) -> Result<(), Error> {
     let ask = LeaderMove { group, node };
-    let subject = format!("move the lead of group {group} to node {node}");
+    let subject = format!("transfer leadership of group {group} to node {node}");
     call(addresses, &subject, group, LeaderMove::KIND, |out| ask.encode(out))
 }
 
@@ -277,7 +280,7 @@ pub(crate) struct Open {
 fn open(address: &str, engine: u32) -> Result<Open, String> {
     let (stream, welcome, rest) = visit(address, engine, "admin")?;
     if welcome.engines == 0 {
-        return Err(String::from("the node says that it has no engine"));
+        return Err(String::from("the node reports 0 engines"));
     }
     Ok(Open { stream, rest, welcome, request: 0 })
 }
@@ -301,14 +304,14 @@ impl Open {
                 let reply = TopologyReply::decode(&body).map_err(|e| e.to_string())?;
                 let map = Map::read(&reply).map_err(|e| e.to_string())?;
                 match map.nodes.is_empty() {
-                    true => Err(String::from("the node knows no cluster yet")),
+                    true => Err(String::from("the node has not joined a cluster yet")),
                     false => Ok(map),
                 }
             }
             (Refusal::KIND, body) => {
                 Err(text_of(&Refusal::decode(&body).map_err(|e| e.to_string())?))
             }
-            (kind, _) => Err(format!("kind {:#x} came where a topology was due", kind.0)),
+            (kind, _) => Err(format!("expected a topology, got message kind {:#x}", kind.0)),
         }
     }
 }
@@ -365,7 +368,7 @@ pub(crate) fn bring<T>(
             Tried::Done(done) => return Ok(done),
             Tried::Refused(error) => return Err(error),
             Tried::Elsewhere(at) => {
-                let why = format!("{address} says that {at} leads");
+                let why = format!("{address} redirects to the leader at {at}");
                 leader = Some(at);
                 redirects += 1;
                 if redirects <= REDIRECTS_AT_ONCE {
@@ -412,7 +415,7 @@ pub(crate) fn attempt(
     let body = match said {
         Ok((kind, body)) if kind == answer => return Tried::Done((node, body)),
         Ok((Refusal::KIND, body)) => body,
-        Ok((kind, _)) => return Tried::Unanswered(format!("kind {:#x} is no answer", kind.0)),
+        Ok((kind, _)) => return Tried::Unanswered(format!("unexpected reply kind {:#x}", kind.0)),
         Err(why) => return Tried::Unanswered(why),
     };
     let refusal = match Refusal::decode(&body) {

@@ -1,11 +1,12 @@
-//! Backups: a cluster's state in one file, taken while it serves.
+//! Online backups of a cluster's state to one file.
 //!
-//! Each group's leader makes a snapshot of all that it had committed when it was asked, and gives it away piece by piece.
-//! So what was acknowledged before the backup began is in it, and each shard is as it was at one moment; different shards
-//! at different ones. `tercetd restore` makes a new cluster of the file, which [`wire::backup`] draws.
+//! Each shard's leader takes a snapshot of everything that it had committed when asked, and sends
+//! it in pieces. A backup therefore contains every write acknowledged before it began. Each shard
+//! is captured at one instant, but different shards at different instants. `tercetd restore`
+//! creates a new cluster from the file, whose format [`wire::backup`] describes.
 //!
-//! A group whose leader goes away, or whose connection breaks, is asked for again. The file has its name only once it is
-//! whole, on the disk, and was read back.
+//! A shard is read again if its leader changes or its connection breaks. The file gets its final
+//! name only after it is complete, synced to disk and verified.
 
 use crate::admin::{self, Open, Tried, attempt, bring};
 use crate::error::{Error, text_of};
@@ -28,63 +29,64 @@ const SYNC_BYTES: usize = 2 << 20;
 /// Symbolic links that are followed in a row, as many as Linux does.
 const LINKS_MAX: usize = 40;
 
-/// Why there is no backup.
+/// The reason why taking or verifying a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The cluster did not give it.
+    /// A request to the cluster failed.
     #[error(transparent)]
     Cluster(#[from] Error),
-    /// The file can't be written or read.
+    /// The file cannot be written or read.
     #[error("{}: {why}", file.display())]
     File {
-        /// The file.
+        /// The file's path.
         file: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         why: io::Error,
     },
-    /// A stream can't go on.
-    #[error("the backup's stream: {0}")]
+    /// The output stream failed, or would have had to be rewound.
+    #[error("cannot stream the backup: {0}")]
     Stream(io::Error),
-    /// The file is no backup that is whole.
+    /// The file is not a complete, intact backup.
     #[error("{}: {why}", file.display())]
     Damaged {
-        /// The file.
+        /// The file's path.
         file: PathBuf,
-        /// What is wrong.
+        /// The defect that was found.
         why: BackupError,
     },
 }
 
-/// What is in a backup.
+/// A summary of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Summary {
-    /// What it is of.
+    /// The backup's header, which identifies the cluster and the time.
     pub head: Head,
-    /// Size of the file, in bytes.
+    /// The size of the file, in bytes.
     pub bytes: u64,
 }
 
-/// How far a backup has come.
+/// The progress of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// The group that is being read.
+    /// The shard being read: 0 for the meta shard, and `s + 1` for shard `s`.
     pub group: u32,
-    /// How many groups there are.
+    /// The number of shards, including the meta shard.
     pub groups: u32,
-    /// Bytes of its snapshot that are there.
+    /// The bytes of this shard's snapshot received so far.
     pub bytes: u64,
-    /// Size of its snapshot, in bytes.
+    /// The size of this shard's snapshot, in bytes.
     pub total: u64,
 }
 
-/// Takes a backup of the cluster some of whose nodes are at `addresses`, into `file`, which is replaced if it is there.
-/// A group that gives nothing for as long as `patience` ends it.
+/// Backs up a cluster to `file`, replacing any existing file. `addresses` lists some of the
+/// cluster's nodes, and `told` receives progress reports. The backup fails if a shard makes no
+/// progress within the timeout `patience`.
 ///
-/// A symbolic link stays, and its target is replaced. A pipe, a character device and an open descriptor such as `/dev/stdout` are
-/// written in place, as by [`stream`].
+/// A symbolic link is kept, and its target is replaced. A pipe, a character device or an open
+/// descriptor such as `/dev/stdout` is written in place, as by [`stream`].
 ///
 /// # Errors
-/// [`Failure`]; then a regular `file` is as it was.
+/// A [`Failure`]. An existing regular `file` is then unchanged.
 pub fn take(
     addresses: &[String],
     file: &Path,
@@ -163,10 +165,11 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// As [`take`], for whoever has no file: `put` is given the bytes as they come. A group that would have to be begun again ends it.
+/// Like [`take`], but passes the bytes to `put` as they arrive. It fails if a shard has to be read
+/// again.
 ///
 /// # Errors
-/// [`Failure`]; then what was put is no backup, and [`verify`] says so.
+/// A [`Failure`]. The bytes written are then not a valid backup, which [`verify`] detects.
 pub fn stream(
     addresses: &[String],
     put: &mut dyn FnMut(&[u8]) -> io::Result<()>,
@@ -205,10 +208,10 @@ fn read_into(
     Ok(Summary { head, bytes })
 }
 
-/// Reads a backup to its end.
+/// Reads a whole backup file and checks its integrity.
 ///
 /// # Errors
-/// [`Failure::File`], and [`Failure::Damaged`] when it is not whole.
+/// [`Failure::File`] if it cannot be read, and [`Failure::Damaged`] if it is incomplete or corrupt.
 pub fn verify(file: &Path) -> Result<Summary, Failure> {
     let unread = |why| Failure::File { file: file.to_owned(), why };
     let damaged = |why| Failure::Damaged { file: file.to_owned(), why };
@@ -319,7 +322,9 @@ impl Taking<'_> {
             let piece = BackupPiece::decode(&piece).map_err(|e| Trouble::Again(e.to_string()))?;
             let count = piece.bytes.len() as u64;
             if piece.offset != offset || count == 0 || count > total - offset {
-                return Err(Trouble::Again(String::from("a piece that does not fit came")));
+                return Err(Trouble::Again(String::from(
+                    "a snapshot piece has the wrong offset or length",
+                )));
             }
             offset += count;
             writer.bytes(piece.bytes, &mut bytes);
@@ -342,7 +347,7 @@ impl Taking<'_> {
                 let refusal = Refusal::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
                 Err(Trouble::Again(text_of(&refusal)))
             }
-            Ok((kind, _)) => Err(Trouble::Again(format!("kind {:#x} is no piece", kind.0))),
+            Ok((kind, _)) => Err(Trouble::Again(format!("unexpected reply kind {:#x}", kind.0))),
             Err(why) => Err(Trouble::Again(why)),
         }
     }

@@ -23,10 +23,12 @@ use wire::{Call, Code, Detail, Kind};
 const GUARDABLE: [Kind; 5] =
     [CachePut::KIND, CacheDelete::KIND, QueuePush::KIND, QueueAck::KIND, QueueSend::KIND];
 
-/// Up to 64 writes that are done together, or not at all. Made by [`Client::batch`](crate::Client::batch).
+/// A set of up to 64 writes that are applied atomically. Created by
+/// [`Client::batch`](crate::Client::batch).
 ///
-/// All names have one `{tag}`: they live in one shard. All values together may take a megabyte. No two writes are of one line or of one message. If one is refused, nothing is
-/// done, and the error's detail says which it was ([`Detail::InBatch`]).
+/// All names must have the same `{tag}`, which puts them in one shard. The values may total 1 MiB,
+/// and each key or message may appear once. If one write is refused, none is applied, and the
+/// error's detail identifies it ([`Detail::InBatch`]).
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -35,7 +37,7 @@ const GUARDABLE: [Kind; 5] =
 /// let (cache, paid) = (client.cache(), client.queue("paid/{7}"));
 /// let orders = client.queue("orders/{7}");
 /// if let Some(order) = orders.pop(Duration::from_secs(30), Duration::ZERO).wait()? {
-///     // The order is gone, the total is counted and the next step is under way: all of it, or nothing.
+///     // Acknowledge the order, update the keys and queue the next step atomically.
 ///     client
 ///         .batch()
 ///         .ack(&order)
@@ -66,32 +68,32 @@ impl Batch {
         Batch { handle, guard: None, writes: Vec::new(), invalid: None }
     }
 
-    /// Writes a line, as its own conditions say.
+    /// Adds a put, including its conditions.
     pub fn put(self, put: Put) -> Batch {
         self.and(put.op())
     }
 
-    /// Deletes a line. One that is not there refuses the batch.
+    /// Adds a deletion. The batch fails if the key is missing.
     pub fn delete(self, delete: Delete) -> Batch {
         self.and(Ok(delete.op()))
     }
 
-    /// Refuses the batch unless a line has this version; none: unless there is no such line. Near caches drop their copies of it, as if it
-    /// were written.
+    /// Makes the batch conditional on a key having this version or, with `None`, being absent. The
+    /// key is invalidated in near caches as if it were written.
     pub fn check(self, key: impl AsRef<[u8]>, version: impl Into<Option<u64>>) -> Batch {
         let expect = version.into().map_or(Expect::Absent, Expect::Version);
         let ((expect, version), call, key) = (expect.wire(), Call::NONE, key.as_ref());
         self.and(Ok(Op::new(CacheCheck { call, version, expect, key })))
     }
 
-    /// Gives a line another time to live. One that is not there refuses the batch.
+    /// Adds a replacement of a key's TTL. The batch fails if the key is missing.
     pub fn touch(self, key: impl AsRef<[u8]>, ttl: impl Into<Option<Duration>>) -> Batch {
         let (call, key) = (Call::NONE, key.as_ref());
         let ttl_ms = lives(ttl.into()).map_err(|what| invalid("touch", key, what));
         self.and(ttl_ms.map(|ttl_ms| Op::new(CacheTouch { call, ttl_ms, key })))
     }
 
-    /// Adds to a number, as [`Cache::increment`](crate::Cache::increment) does.
+    /// Adds an increment of a counter. See [`Cache::increment`](crate::Cache::increment).
     pub fn increment(
         self,
         key: impl AsRef<[u8]>,
@@ -103,29 +105,32 @@ impl Batch {
         self.and(ttl_ms.map(|ttl_ms| Op::new(CacheIncrement { call, by, ttl_ms, key })))
     }
 
-    /// Appends a message to a queue.
+    /// Adds a push to a plain queue.
     pub fn push(self, queue: &Queue, payload: impl AsRef<[u8]>) -> Batch {
         self.and(Ok(queue.push_op(payload.as_ref())))
     }
 
-    /// Acknowledges a message. One that is not this delivery's any more refuses the batch.
+    /// Adds an acknowledgement of a plain queue's message. The batch fails if the delivery is
+    /// stale.
     pub fn ack(self, message: &Message) -> Batch {
         self.and(Ok(message.ack_op()))
     }
 
-    /// Sends a message to a topic. One that is not unique refuses the batch. Needs feature level 12.
+    /// Adds a send to a topic. The batch fails if the message violates its uniqueness option. Needs
+    /// feature level 12.
     pub fn publish(mut self, topic: &Topic, message: impl Into<Outgoing>) -> Batch {
         self.writes.push(Write::ToTopic(Box::new(Routed::new(topic, message.into()))));
         self
     }
 
-    /// Acknowledges a message of a topic. One that is not this delivery's any more refuses the batch.
+    /// Adds an acknowledgement of a topic's message. The batch fails if the delivery is stale.
     pub fn ack_received(self, message: &Received) -> Batch {
         self.and(Ok(message.ack_op()))
     }
 
-    /// All of it is done only while a lock is held exclusively by this guard. Otherwise the code is `GuardStale`. The batch needs a
-    /// put, a delete or a write to a queue that is under no lock yet.
+    /// Applies the batch only if `guard` still holds its lock exclusively. Otherwise the code is
+    /// `GuardStale`. The batch must contain a put, a deletion or a queue write that is not already
+    /// guarded by a lock.
     pub fn under(mut self, guard: &LockGuard) -> Batch {
         self.guard = Some(guard.guard());
         self
@@ -139,7 +144,8 @@ impl Batch {
         self
     }
 
-    /// Sends it. One that sends to a topic may need other calls first: those are made while it is waited for or awaited.
+    /// Sends the batch without waiting for the result. A batch that sends to a topic may need other
+    /// calls first, which advance only while you wait for the result or await it.
     pub fn send(self) -> Pending<()> {
         match self.invalid {
             Some(invalid) => Pending::failed(invalid),
@@ -183,8 +189,8 @@ impl Batch {
             }
         }
         let what = match (name, guard) {
-            (None, _) => "there is nothing to write: add something, or leave it",
-            (_, Some(_)) => "none of its writes can be done under the lock: add a put",
+            (None, _) => "the batch is empty. Add at least one write",
+            (_, Some(_)) => "the batch has no write that a lock can guard. Add a put or a delete",
             (Some(name), None) => {
                 let op = Op::new(CacheBatch { call: Call::NONE, name: &name, writes: &writes });
                 return self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop));
@@ -193,10 +199,10 @@ impl Batch {
         Pending::failed(Error::Invalid { subject: "write together".into(), what: what.into() })
     }
 
-    /// Sends it and waits until all is done.
+    /// Sends the batch and blocks until it is applied.
     ///
     /// # Errors
-    /// Why nothing was done.
+    /// The batch's error. A refused batch applies none of its writes.
     pub fn wait(self) -> Result<(), Error> {
         self.send().wait()
     }

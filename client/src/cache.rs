@@ -26,18 +26,18 @@ use wire::message::{
 use wire::text::Readable;
 use wire::{Call, Code, name};
 
-/// The cache. Made by [`Client::cache`](crate::Client::cache).
+/// A handle to the cluster's cache. Created by [`Client::cache`](crate::Client::cache).
 #[derive(Clone)]
 pub struct Cache {
     handle: Arc<Handle>,
 }
 
-/// A line of the cache.
+/// A cache entry: a key's value and version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Line {
-    /// Its version: higher than that of any earlier write to its key.
+    /// The version, which is higher than that of any earlier write to the key.
     pub version: u64,
-    /// Its value.
+    /// The value.
     pub value: Bytes,
 }
 
@@ -46,8 +46,8 @@ impl Cache {
         Cache { handle }
     }
 
-    /// Reads a line: the latest write that was acknowledged before this call, or a later one.
-    /// `None` when there is no such line.
+    /// Reads a key, or returns `None` if it does not exist. The read is linearizable: it sees every
+    /// write that was acknowledged before this call.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Pending<Option<Line>> {
         let op = Op::new(CacheGet { key: key.as_ref() });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match found(outcome)? {
@@ -59,8 +59,8 @@ impl Cache {
         })
     }
 
-    /// Reads up to 64 lines of one `{tag}` as they were at one moment, which is as fresh as asked for. Gives one for each key, in
-    /// their order; `None` where there is no such line.
+    /// Reads up to 64 keys with the same `{tag}` as one consistent snapshot with the given
+    /// freshness. Returns one result per key, in order, with `None` for a missing key.
     ///
     /// ```no_run
     /// # use client::Freshness;
@@ -72,8 +72,8 @@ impl Cache {
     /// # }
     /// ```
     ///
-    /// Fails with the code `BatchApart` when the keys have no tag in common, and with `TooLarge` when the values take over a
-    /// megabyte together. Needs feature level 11.
+    /// Fails with the code `BatchApart` if the keys do not share a tag, and with `TooLarge` if the
+    /// values exceed 1 MiB in total. Needs feature level 11.
     pub fn read(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -84,7 +84,7 @@ impl Cache {
         let are_valid = keys.iter().all(|key| name::is_valid(key.as_ref()));
         if !are_valid || !(1..=READ_LINES_MAX).contains(&keys.len()) {
             let what = format!(
-                "a read has 1 to {READ_LINES_MAX} keys, of 1 to {NAME_BYTES_MAX} bytes each"
+                "a read needs 1 to {READ_LINES_MAX} keys of 1 to {NAME_BYTES_MAX} bytes each"
             );
             return Pending::failed(invalid("read", key, what));
         }
@@ -107,7 +107,8 @@ impl Cache {
         })
     }
 
-    /// Shows who has a line, and what a write of it waits for. Nobody has to give it up for that. Needs feature level 11.
+    /// Reports which near caches hold a key and what a write to it is waiting for. It does not
+    /// invalidate or recall the key. Needs feature level 11.
     pub fn show(&self, key: impl AsRef<[u8]>) -> Pending<CacheState> {
         let op = Op::new(CacheShow { key: key.as_ref() });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
@@ -116,12 +117,14 @@ impl Cache {
         })
     }
 
-    /// The policies of namespaces.
+    /// Returns a handle for managing namespace policies.
     pub fn namespaces(&self) -> Namespaces {
         Namespaces::new(Arc::clone(&self.handle))
     }
 
-    /// Reads a line that is dear to make. If it is not there, one caller of all is to make it, and the others wait for that, up to `wait`:
+    /// Reads a key whose value is expensive to compute, and prevents a cache stampede. If the key
+    /// is missing, one caller in the cluster is chosen to fill it, and the others wait for up to
+    /// `wait`:
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -138,22 +141,23 @@ impl Cache {
     /// # }
     /// ```
     ///
-    /// Who is to make it and fails, or drops the filler, leaves it to the next one. Fails with the code `LockTimeout` when nobody made
-    /// it in time, and with `LockHeld` when `wait` is zero.
+    /// If that caller fails or drops its filler, the next one takes over. A waiting caller fails
+    /// with the code `LockTimeout` if the key is not filled in time, or with `LockHeld` if `wait`
+    /// is zero.
     pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Several<Filled> {
         let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
         fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::Waits)
     }
 
-    /// As [`Cache::get_or_fill`]. But while another one makes the line, it gives at once what an earlier filler
-    /// [kept](crate::Filler::keep_stale), if there is that.
+    /// Like [`Cache::get_or_fill`], but while another caller fills the key, it immediately returns
+    /// the stale value that an earlier filler [kept](crate::Filler::keep_stale), if there is one.
     pub fn get_stale_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Several<Filled> {
         let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
         fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::TakesStale)
     }
 
-    /// Gives a line another time to live from now on, up to 30 days; none: until it is replaced or evicted. Gives its new
-    /// version, and `None` when there is no such line.
+    /// Replaces a key's TTL, counted from now and at most 30 days. With `None`, the key stays until
+    /// it is replaced or evicted. Returns the new version, or `None` if the key does not exist.
     pub fn touch(
         &self,
         key: impl AsRef<[u8]>,
@@ -172,9 +176,9 @@ impl Cache {
         })
     }
 
-    /// Adds to the whole number that a line has, as decimal digits, and gives the sum. A line that is not there counts as 0, and
-    /// is made: it lives as long as `ttl` says. One that is there keeps its time to live. So this counts what happens within an
-    /// hour:
+    /// Adds `by` to a counter stored as a decimal integer, and returns the sum. A missing key
+    /// counts as 0 and is created with `ttl`. An existing key keeps its TTL, so this example counts
+    /// within a fixed window of 1 hour:
     ///
     /// ```no_run
     /// # fn main() -> Result<(), client::Error> {
@@ -185,7 +189,8 @@ impl Cache {
     /// # }
     /// ```
     ///
-    /// Fails with the code `NotANumber` when the line is no such number, or the sum would not fit 64 bits.
+    /// Fails with the code `NotANumber` if the value is not a decimal integer or the sum overflows
+    /// a signed 64-bit integer.
     pub fn increment(
         &self,
         key: impl AsRef<[u8]>,
@@ -205,9 +210,10 @@ impl Cache {
         })
     }
 
-    /// Appends to a line's value, and gives its new version. A line that is not there is made; one that is there keeps its time to live.
+    /// Appends to a key's value, and returns the new version. A missing key is created, and an
+    /// existing key keeps its TTL.
     ///
-    /// Fails with the code `TooLarge` when the value would be over a megabyte. Needs feature level 11.
+    /// Fails with the code `TooLarge` if the value would exceed 1 MiB. Needs feature level 11.
     pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Pending<u64> {
         let (call, key, value) = (Call::NONE, key.as_ref(), value.as_ref());
         let op = Op::new(CacheAppend { call, key, value });
@@ -217,24 +223,27 @@ impl Cache {
         })
     }
 
-    /// The lines that there are.
+    /// Begins a listing of keys.
     pub fn list(&self) -> List {
         List::new(Arc::clone(&self.handle))
     }
 
-    /// Watches the lines whose keys begin so: whatever changes once this is there is told, in order. Read what you need after
-    /// that, and nothing is missed.
+    /// Starts watching the keys that begin with `prefix`. Every change after the watch is returned
+    /// is reported, in order within each shard. To miss nothing, start the watch before you read
+    /// the keys.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Several<Watch> {
         Watch::begin(&self.handle, prefix.as_ref())
     }
 
-    /// Goes on where a watch of the same prefix was at [`Watch::position`]: no change is left out, and none is told twice. The
-    /// code is `ChangesForgotten` if the nodes no longer remember that far back.
+    /// Resumes a watch of the same prefix at a [`Watch::position`], without skipping or repeating a
+    /// change. Fails with the code `ChangesForgotten` if the position is older than the retained
+    /// history.
     pub fn watch_from(&self, prefix: impl AsRef<[u8]>, position: &Position) -> Several<Watch> {
         Watch::resume(&self.handle, prefix.as_ref(), position)
     }
 
-    /// Writes a line, and gives its version. It is sent when it is waited for or awaited.
+    /// Prepares a write of a key, whose result is the new version. It is not sent until you wait
+    /// for it, await it or call `send`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Put {
         Put {
             handle: Arc::clone(&self.handle),
@@ -247,8 +256,8 @@ impl Cache {
         }
     }
 
-    /// Deletes a line, and gives the version that it had; `None` when there was none. It is sent
-    /// when it is waited for or awaited.
+    /// Prepares a deletion of a key, whose result is the deleted version, or `None` if the key did
+    /// not exist. It is not sent until you wait for it, await it or call `send`.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
         let key = key.as_ref().to_vec();
         let handle = Arc::clone(&self.handle);
@@ -260,7 +269,7 @@ impl Cache {
 pub(crate) fn lives(ttl: Option<Duration>) -> Result<u32, String> {
     let ttl_ms = ttl.map_or(0, millis);
     match ttl.is_some_and(|ttl| ttl.is_zero()) || ttl_ms > LINE_TTL_MS_MAX {
-        true => Err(format!("a line lives 1 to {LINE_TTL_MS_MAX} ms, not {ttl_ms}")),
+        true => Err(format!("the TTL must be 1 to {LINE_TTL_MS_MAX} ms; got {ttl_ms} ms")),
         false => Ok(ttl_ms),
     }
 }
@@ -278,7 +287,7 @@ pub(crate) fn found(outcome: Result<Answer, Error>) -> Result<Option<Answer>, Er
     }
 }
 
-/// A write to the cache, to be sent by [`Put::send`], [`Put::wait`] or by awaiting it.
+/// A prepared cache write. Send it with [`Put::send`] or [`Put::wait`], or by awaiting it.
 #[must_use = "it is sent when it is waited for, awaited or sent"]
 pub struct Put {
     handle: Arc<Handle>,
@@ -291,45 +300,49 @@ pub struct Put {
 }
 
 impl Put {
-    /// The line is to live this long, up to 30 days; without it, as its namespace says, or until it is replaced or evicted.
+    /// Sets the key's TTL, at most 30 days. Without one, the namespace's default TTL applies, or
+    /// else the key stays until it is replaced or evicted.
     pub fn ttl(mut self, ttl: Duration) -> Put {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Only if there is no such line; otherwise the code is `VersionMismatch`.
+    /// Writes only if the key does not exist. Otherwise the code is `VersionMismatch`.
     pub fn if_absent(mut self) -> Put {
         self.expect = Expect::Absent;
         self
     }
 
-    /// Only if the line has this version; otherwise the code is `VersionMismatch`.
+    /// Writes only if the key has this version (compare-and-set). The code is `VersionMismatch` if
+    /// it has another version, and `KeyUnknown` if the key is missing.
     pub fn if_version(mut self, version: u64) -> Put {
         self.expect = Expect::Version(version);
         self
     }
 
-    /// Only while a lock is held exclusively by this guard: the cluster looks at that when it writes. Otherwise the code is
-    /// `GuardStale`, or `Taken`. The names of the lock and the line have one `{tag}`.
+    /// Writes only if `guard` still holds its lock exclusively, which the cluster checks when it
+    /// applies the write. Otherwise the code is `GuardStale` or `Taken`. The lock and the key must
+    /// have the same `{tag}`.
     pub fn under(self, guard: &LockGuard) -> Put {
         self.under_fence(guard.name(), guard.fence())
     }
 
-    /// The same for whoever works for the holder, and knows the lock's name and its fence.
+    /// Like `under`, but takes the lock's name and fencing token, for a caller that acts on the
+    /// holder's behalf.
     pub fn under_fence(mut self, lock: impl AsRef<[u8]>, fence: u64) -> Put {
         self.guard = Some(Guard { lock: lock.as_ref().to_vec(), fence });
         self
     }
 
-    /// Sends it.
+    /// Sends the write without waiting for the result.
     pub fn send(mut self) -> Pending<u64> {
         self.start()
     }
 
-    /// Sends it and waits for its version.
+    /// Sends the write, blocks until it completes, and returns the new version.
     ///
     /// # Errors
-    /// What the write failed with.
+    /// The write's error.
     pub fn wait(self) -> Result<u64, Error> {
         self.send().wait()
     }
@@ -368,7 +381,7 @@ impl Future for Put {
     }
 }
 
-/// A deletion from the cache, to be sent by [`Delete::send`], [`Delete::wait`] or by awaiting it.
+/// A prepared cache deletion. Send it with [`Delete::send`] or [`Delete::wait`], or by awaiting it.
 #[must_use = "it is sent when it is waited for, awaited or sent"]
 pub struct Delete {
     handle: Arc<Handle>,
@@ -379,32 +392,34 @@ pub struct Delete {
 }
 
 impl Delete {
-    /// Only if the line has this version; otherwise the code is `VersionMismatch`.
+    /// Deletes only if the key has this version. The code is `VersionMismatch` if it has another
+    /// version. A missing key gives the result `None`.
     pub fn if_version(mut self, version: u64) -> Delete {
         self.expect = Expect::Version(version);
         self
     }
 
-    /// As [`Put::under`].
+    /// Deletes only if `guard` still holds its lock exclusively. See [`Put::under`].
     pub fn under(self, guard: &LockGuard) -> Delete {
         self.under_fence(guard.name(), guard.fence())
     }
 
-    /// The same for whoever works for the holder, and knows the lock's name and its fence.
+    /// Like `under`, but takes the lock's name and fencing token, for a caller that acts on the
+    /// holder's behalf.
     pub fn under_fence(mut self, lock: impl AsRef<[u8]>, fence: u64) -> Delete {
         self.guard = Some(Guard { lock: lock.as_ref().to_vec(), fence });
         self
     }
 
-    /// Sends it.
+    /// Sends the deletion without waiting for the result.
     pub fn send(mut self) -> Pending<Option<u64>> {
         self.start()
     }
 
-    /// Sends it and waits for the version that was deleted.
+    /// Sends the deletion, blocks until it completes, and returns the deleted version.
     ///
     /// # Errors
-    /// What the deletion failed with.
+    /// The deletion's error.
     pub fn wait(self) -> Result<Option<u64>, Error> {
         self.send().wait()
     }

@@ -21,47 +21,50 @@ use wire::Call;
 use wire::message::LockRelease;
 use wire::topology::{Node, Placement};
 
-/// A client of a cluster. Its clones are the same client, with the same session.
+/// A client of a cluster. Clones share its session and connections.
 ///
-/// It ends when it is closed, or when its last clone and all that came of it (guards, messages, pending
-/// calls) are dropped; the session is closed then, and what it held is free.
+/// The client stops when it is closed, or when its last clone and everything obtained from it
+/// (guards, messages, pending calls) have been dropped. Its session is then closed, which releases
+/// everything that the session holds.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
 }
 
 impl Client {
-    /// Connects to a cluster, some of whose nodes are at `addresses` ("host:port"), with the
-    /// settings of [`Config::new`].
+    /// Connects to a cluster with the default settings of [`Config::new`]. `addresses` lists some
+    /// of its nodes as `host:port`.
     ///
     /// # Errors
-    /// [`Error::Connect`] when no node answers within the deadline, and [`Error::Refused`] when the addresses answer for
-    /// different clusters.
+    /// [`Error::Connect`] if no node answers within the deadline, and [`Error::Refused`] if the
+    /// addresses belong to different clusters.
     pub fn connect<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Client, Error> {
         Config::new(addresses).connect()
     }
 
-    /// The lock of this name.
+    /// Returns a builder for acquiring the named lock.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), None)
     }
 
-    /// The semaphore of this name, with so many permits.
+    /// Returns a builder for acquiring the named semaphore, which has `permits` permits in total.
     pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Semaphore {
         Semaphore::new(Arc::clone(&self.handle), name.as_ref().to_vec(), permits)
     }
 
-    /// A transaction that begins now: its locks belong together.
+    /// Begins a transaction, which owns several locks and is the unit of deadlock detection.
     pub fn transaction(&self) -> Transaction {
         Transaction::new(Arc::clone(&self.handle))
     }
 
-    /// Acquires all of some locks, each in its own mode, or none: within `wait`, in an order in which nobody who does the same
-    /// waits for this one in a circle. The guards come in the order of the locks.
+    /// Acquires all of `locks` within `wait`, each in its own mode, or none of them. They are taken
+    /// in name order, so two such calls cannot deadlock. The guards are returned in the order of
+    /// `locks`.
     ///
-    /// A lock of a [`Transaction`], or one that is held for a time at least, is refused as [`Error::Invalid`].
+    /// A lock that belongs to a [`Transaction`] or has a minimum hold time is rejected with
+    /// [`Error::Invalid`].
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -80,7 +83,7 @@ impl Client {
         several::all(self.transaction(), locks.into_iter().collect(), wait)
     }
 
-    /// Acquires one of some locks: one that is free, or else the first that becomes so within `wait`.
+    /// Acquires one of `locks`: one that is free, or else the first to become free within `wait`.
     pub fn acquire_any(
         &self,
         locks: impl IntoIterator<Item = Lock>,
@@ -90,58 +93,61 @@ impl Client {
         several::any(locks.into_iter().collect(), wait, first)
     }
 
-    /// Releases a lock that this client's session holds, without a guard. See [`Config::resume`].
+    /// Releases a lock that this client's session holds, by its fencing token instead of a guard.
+    /// See [`Config::resume`].
     pub fn release_lock(&self, name: impl AsRef<[u8]>, fence: u64) -> Pending<()> {
         let op = Op::new(LockRelease { call: Call::NONE, fence, name: name.as_ref() });
         let bound = Some(self.session());
         self.handle.call(op, Duration::ZERO, bound, |_, outcome| outcome.map(|_| ()))
     }
 
-    /// Looks at locks, whoever holds them.
+    /// Returns a handle for inspecting and revoking the locks of any client.
     pub fn locks(&self) -> Locks {
         Locks::new(Arc::clone(&self.handle))
     }
 
-    /// The queue of this name.
+    /// Returns a handle to the named plain queue.
     pub fn queue(&self, name: impl AsRef<[u8]>) -> Queue {
         Queue::new(Arc::clone(&self.handle), name.as_ref().to_vec())
     }
 
-    /// The topic of this name. Its first send or receive makes it. Needs feature level 12.
+    /// Returns a handle to the named topic. The first send or receive creates the topic. Needs
+    /// feature level 12.
     pub fn topic(&self, name: impl AsRef<[u8]>) -> Topic {
         Topic::new(Arc::clone(&self.handle), name.as_ref())
     }
 
-    /// Lists queues and topics, and sets the quotas of their namespaces. Needs feature level 12.
+    /// Returns a handle for listing queues and topics and for setting namespace quotas. Needs
+    /// feature level 12.
     pub fn topics(&self) -> Topics {
         Topics::new(Arc::clone(&self.handle))
     }
 
-    /// The cache.
+    /// Returns a handle to the cache.
     pub fn cache(&self) -> Cache {
         Cache::new(Arc::clone(&self.handle))
     }
 
-    /// Writes that are done together, or not at all. Needs feature level 10.
+    /// Begins a batch of writes that are applied atomically. Needs feature level 10.
     pub fn batch(&self) -> Batch {
         Batch::new(Arc::clone(&self.handle))
     }
 
-    /// A cache in this process, in front of the cluster's: copies of lines that are as fresh as the cluster, and may take so many
-    /// bytes. All threads share it best. Needs feature level 8.
+    /// Creates a near cache, which keeps up to `bytes_max` bytes of entries in this process and is
+    /// as fresh as the cluster. Share one among all threads. Needs feature level 8.
     ///
     /// # Errors
-    /// [`Error::Machine`] when the machine gives no thread or no randomness.
+    /// [`Error::Machine`] if the operating system cannot provide a thread or randomness.
     pub fn near_cache(&self, bytes_max: usize) -> Result<NearCache, Error> {
         NearCache::new(Arc::clone(&self.handle), bytes_max)
     }
 
-    /// The session's id. It changes when the session ends.
+    /// Returns the id of the current session. When a session ends, the next one has a new id.
     pub fn session(&self) -> [u8; 16] {
         self.handle.shared().with(|inner, _| inner.session())
     }
 
-    /// The nodes of the cluster and the placement of its shards, as last heard.
+    /// Returns the cluster's nodes and the placement of its shards, as last received.
     pub fn topology(&self) -> (Vec<Node>, Vec<Placement>) {
         self.handle.shared().with(|inner, _| {
             let map = inner.core.map().expect("a client is handed out with a topology");
@@ -149,21 +155,23 @@ impl Client {
         })
     }
 
-    /// Writes back what near caches own, closes the session, which frees all that it holds, then all connections. Waits for at most the
-    /// deadline. Calls that are still open fail; so do calls on other clones from now on.
+    /// Writes back the keys that near caches own, closes the session and then closes all
+    /// connections. Closing the session releases everything that it holds.
+    ///
+    /// Blocks for at most the deadline. Open calls fail, as do later calls on other clones.
     pub fn close(self) {
         self.handle.close();
     }
 
-    /// As [`Client::close`], but waits for at most `limit`. What the session holds is free after its time to live,
-    /// if it could not be closed within that.
+    /// Like [`Client::close`], but blocks for at most `limit`. If the session cannot be closed in
+    /// that time, what it holds is released when its TTL expires.
     pub fn close_within(self, limit: Duration) {
         self.handle.close_within(limit);
     }
 
-    /// Ends the client but not its session, after a last sign of life: what the session holds stays
-    /// held for its time to live. For processes that end between acquire and release; see
-    /// [`Config::resume`].
+    /// Sends a final heartbeat and stops the client without closing its session, which keeps what
+    /// it holds until its TTL expires. Use this in a process that exits between acquire and
+    /// release; see [`Config::resume`].
     pub fn detach(self) {
         self.handle.detach();
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 use wire::text::{PORT, address, items};
 
-/// How a client is set up. Made with [`Config::new`], changed by its methods, used by
-/// [`Config::connect`].
+/// The settings of a client. Start with [`Config::new`], adjust them with the builder methods, and
+/// finish with [`Config::connect`].
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -30,9 +30,10 @@ pub struct Config {
 }
 
 impl Config {
-    /// The default set-up for a cluster, some of whose nodes are at `addresses`.
+    /// Returns the default settings for a cluster. `addresses` lists some of its nodes.
     ///
-    /// Each is `host:port`, a host alone for port 7400, or a list of these with commas or white space between them.
+    /// Each item is `host:port`, a bare host for port 7400, or a list of these separated by commas
+    /// or white space.
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Config {
         let list = addresses.into_iter().map(Into::into).collect::<Vec<String>>().join(",");
         // A malformed address is kept as written, and `check` reports it.
@@ -47,57 +48,58 @@ impl Config {
         }
     }
 
-    /// How long the session outlives the client's last sign of life: 1 s to 10 min, 10 s by
-    /// default. A lock whose holder dies is free again after that time.
+    /// Sets the session's time to live (TTL) after the client's last heartbeat: 1 s to 10 min, 10 s
+    /// by default. If the client crashes, its locks are released after this time.
     #[must_use]
     pub fn session_ttl(mut self, ttl: Duration) -> Config {
         self.session_ttl = ttl;
         self
     }
 
-    /// How long a call may take, apart from the time that it asks to wait: 5 s by default.
+    /// Sets how long a call may take, 5 s by default. Time spent waiting for a lock or a message is
+    /// added to it.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Config {
         self.deadline = deadline;
         self
     }
 
-    /// A name for people to see in the nodes' list of connections, at most 64 bytes.
+    /// Sets the name shown in the nodes' lists of connections, at most 64 bytes.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Config {
         self.name = name.into();
         self
     }
 
-    /// How many connections to make to each engine that is used: 1 by default, which is pipelined
-    /// and serves thousands of calls at a time.
+    /// Sets the number of connections to each engine in use. The default of 1 is pipelined and
+    /// carries thousands of concurrent calls.
     #[must_use]
     pub fn connections_per_engine(mut self, connections: u32) -> Config {
         self.connections = connections;
         self
     }
 
-    /// Goes on with a session that another process left behind with
-    /// [`Client::detach`](crate::Client::detach), instead of opening one.
+    /// Continues a session that another process left open with
+    /// [`Client::detach`](crate::Client::detach), instead of opening a new one.
     ///
-    /// The session is used, never opened: if it has ended, calls fail with
-    /// [`Error::SessionLost`]. One process at a time may use a session.
+    /// The session is never reopened: if it has ended, calls fail with [`Error::SessionLost`]. Only
+    /// one process at a time may use a session.
     #[must_use]
     pub fn resume(mut self, session: [u8; 16]) -> Config {
         self.resume = Some(session);
         self
     }
 
-    /// Makes a client and waits until a node has told it where everything is.
+    /// Creates a client and blocks until it has received the cluster's topology.
     ///
     /// # Errors
-    /// [`Error::Connect`] when no node answers within the deadline, [`Error::Invalid`] when an
-    /// address is malformed or a setting is out of its range.
+    /// [`Error::Connect`] if no node answers within the deadline, and [`Error::Invalid`] if an
+    /// address is malformed or a setting is out of range.
     pub fn connect(self) -> Result<Client, Error> {
         self.start().wait()
     }
 
-    /// As [`Config::connect`], for those who would rather await it.
+    /// Like [`Config::connect`], but returns a future instead of blocking.
     pub fn start(self) -> Pending<Client> {
         match self.check() {
             Ok(()) => crate::handle::start(self),
@@ -115,18 +117,16 @@ impl Config {
             return wrong(why);
         }
         if ttl < u128::from(SESSION_TTL_MS_MIN) || ttl > u128::from(SESSION_TTL_MS_MAX) {
-            return wrong(format!(
-                "a session lives 1 s to 10 min after a sign of life, not {ttl} ms"
-            ));
+            return wrong(format!("the session TTL must be 1 s to 10 min; got {ttl} ms"));
         }
         if self.deadline.is_zero() {
-            return wrong(String::from("the deadline must be longer than nothing"));
+            return wrong(String::from("the deadline must be greater than 0"));
         }
         if self.name.len() > 64 {
             return wrong(String::from("the client's name must have at most 64 bytes"));
         }
         if self.connections == 0 || self.connections > CONNECTIONS_MAX {
-            return wrong(format!("1 to {CONNECTIONS_MAX} connections per engine"));
+            return wrong(format!("connections per engine must be 1 to {CONNECTIONS_MAX}"));
         }
         Ok(())
     }

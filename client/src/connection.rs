@@ -129,7 +129,7 @@ fn open(
 
 /// Connects to "host:port".
 pub(crate) fn dial(address: &str) -> Result<TcpStream, String> {
-    let mut last = String::from("the name has no address");
+    let mut last = String::from("the host name resolves to no address");
     for target in address.to_socket_addrs().map_err(|e| e.to_string())? {
         match TcpStream::connect_timeout(&target, CONNECT_MAX) {
             Ok(stream) => {
@@ -168,11 +168,11 @@ fn greet(mut stream: &TcpStream, hello: &Hello<'_>) -> Result<(Welcome, Vec<u8>)
         return Err(text_of(&refusal));
     }
     if header.kind != Welcome::KIND {
-        return Err(format!("kind {:#x} came where a welcome was due", header.kind.0));
+        return Err(format!("expected a welcome, got message kind {:#x}", header.kind.0));
     }
     let welcome = Welcome::decode(&body).map_err(|e| e.to_string())?;
     if !(wire::header::VERSION..=wire::header::PROTOCOL_MAX).contains(&welcome.version) {
-        return Err(format!("the node chose protocol version {}", welcome.version));
+        return Err(format!("the node chose unsupported protocol version {}", welcome.version));
     }
     bytes.drain(..used);
     Ok((welcome, bytes))
@@ -199,7 +199,7 @@ fn write_all(mut stream: TcpStream, outbox: &Outbox) -> String {
     let mut bytes = Vec::new();
     loop {
         if !outbox.take(&mut bytes) {
-            return String::from("the connection was given up");
+            return String::from("the client closed the connection");
         }
         if let Err(error) = stream.write_all(&bytes) {
             return error.to_string();

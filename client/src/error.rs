@@ -9,99 +9,104 @@ use std::time::Duration;
 use wire::message::Error as Refusal;
 use wire::{Code, Detail};
 
-/// Why a call has no result.
+/// The reason why a call failed.
 ///
-/// The difference that matters: after [`Error::OutcomeUnknown`] the call may have been applied;
-/// after any other error it was not.
+/// After [`Error::OutcomeUnknown`] the call may have been applied. After any other error it was
+/// not.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// A node refused the call.
     #[error("{subject}: {text}{} [{}, from {node}]", Beside(detail), code.slug())]
     Refused {
-        /// Why: a stable number with advice.
+        /// The stable error code, which also provides advice.
         code: Code,
-        /// What was called, with which name.
+        /// The operation and the name that it was called with.
         subject: String,
         /// The address of the node that refused.
         node: String,
-        /// What the node said.
+        /// The node's explanation.
         text: String,
-        /// How things stood that it refused the call for, if it says so.
+        /// The state that caused the refusal, if the node reported it.
         detail: Option<Detail<'static>>,
     },
-    /// The deadline passed and the call was certainly not applied.
+    /// The deadline passed, and the call was not applied.
     #[error(
-        "{subject}: not done within {waited:?}, and certainly not applied; last: {last}. Try again, or give it a longer deadline"
+        "{subject}: timed out after {waited:?} and was not applied; last error: {last}. Retry, or raise the deadline"
     )]
     Deadline {
-        /// What was called, with which name.
+        /// The operation and the name that it was called with.
         subject: String,
-        /// How long it was tried.
+        /// The time spent on attempts.
         waited: Duration,
-        /// What stood in the way last.
+        /// The reason why the last attempt failed.
         last: String,
     },
     /// The call may or may not have been applied.
     #[error(
-        "{subject}: it is not known whether it was applied ({why}). Look before you do it again"
+        "{subject}: it is not known whether it was applied ({why}). Check the current state before retrying"
     )]
     OutcomeUnknown {
-        /// What was called, with which name.
+        /// The operation and the name that it was called with.
         subject: String,
-        /// Why the outcome is not known.
+        /// The reason why the outcome is unknown.
         why: String,
     },
-    /// The session that the call belongs to has ended, and the call was not applied. All locks
-    /// and messages that the session held are lost. The next call opens a new session by itself.
-    #[error("{subject}: the session has ended ({why}); whatever it held is lost. Acquire it anew")]
+    /// The call's session has ended, and the call was not applied. All locks and messages that the
+    /// session held are lost. The next call opens a new session automatically.
+    #[error(
+        "{subject}: the session has ended ({why}); its locks and deliveries are lost. Acquire them again"
+    )]
     SessionLost {
-        /// What was called, with which name.
+        /// The operation and the name that it was called with.
         subject: String,
-        /// Why the session ended.
+        /// The reason why the session ended.
         why: String,
     },
     /// None of the addresses answered.
     #[error(
-        "no node of the cluster could be reached: {tried}. Check the addresses, and that the nodes run"
+        "no node of the cluster could be reached: {tried}. Check the addresses, and that the nodes are running"
     )]
     Connect {
-        /// Each address, and what happened there.
+        /// Each address that was tried, with its error.
         tried: String,
     },
-    /// An argument is out of its range; nothing was sent.
+    /// An argument is invalid. Nothing was sent.
     #[error("{subject}: {what}")]
     Invalid {
-        /// What was called.
+        /// The operation.
         subject: String,
-        /// What is wrong, and what would be right.
+        /// A description of the problem and of valid arguments.
         what: String,
     },
-    /// Too many calls are open in this client; nothing was sent.
-    #[error("{subject}: {what} are open in this client. Wait for some of them first")]
+    /// The client has too many open calls. Nothing was sent.
+    #[error(
+        "{subject}: {what} are open in this client, which is the limit. Wait for some to finish"
+    )]
     TooManyCalls {
-        /// What was called.
+        /// The operation.
         subject: String,
-        /// Which limit was reached.
+        /// The limit that was reached.
         what: String,
     },
-    /// The client was closed; nothing was sent.
+    /// The client is closed. Nothing was sent.
     #[error("{subject}: the client is closed")]
     Closed {
-        /// What was called.
+        /// The operation.
         subject: String,
     },
-    /// The machine gave no randomness or no thread.
-    #[error("the machine refused: {what}")]
+    /// An operating system error: no thread or no randomness was available, or a near cache was
+    /// used in a forked child process.
+    #[error("operating system error: {what}")]
     Machine {
-        /// What was refused.
+        /// A description of the failure.
         what: String,
     },
 }
 
 impl Error {
-    /// The code that says what happened, as the wire and the HTTP interface number it; `None` for
-    /// what never reached a node.
+    /// Returns the error code, as numbered in the binary protocol and the HTTP API. `Closed` and
+    /// `Machine` have none.
     pub fn code(&self) -> Option<Code> {
         match self {
             Error::Refused { code, .. } => Some(*code),
@@ -115,7 +120,8 @@ impl Error {
         }
     }
 
-    /// How things stood that a node refused the call for, if it says so: the version that a line has, who holds a lock.
+    /// Returns the state that caused a refusal, if the node reported it, such as a key's current
+    /// version or a lock's holder.
     ///
     /// ```
     /// # use client::{Code, Detail, Error};
@@ -133,7 +139,7 @@ impl Error {
         }
     }
 
-    /// What to do about it.
+    /// Returns the suggested remedy.
     pub fn advice(&self) -> &'static str {
         match self.code() {
             Some(code) => code.advice(),
@@ -141,7 +147,7 @@ impl Error {
         }
     }
 
-    /// Whether the call may have been applied all the same.
+    /// Returns whether the call may have been applied despite the error.
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Error::OutcomeUnknown { .. })
     }

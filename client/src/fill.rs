@@ -27,20 +27,22 @@ use wire::{Code, name};
 /// How long one wait for a lock lasts at most.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 
-/// A line, or who is to make it. Given by [`Cache::get_or_fill`].
+/// The result of [`Cache::get_or_fill`]: an entry, or the duty to compute it.
 pub enum Filled {
-    /// The line is there.
+    /// The key exists, and this is its entry.
     Line(Line),
-    /// It is not, and another one makes it. This is what a filler made before. Only [`Cache::get_stale_or_fill`] gives it.
+    /// The key is missing and another caller is filling it. This is the previous entry, which only
+    /// [`Cache::get_stale_or_fill`] returns.
     Stale(Line),
-    /// It is not, and a filler found lately that there is nothing to make: [`Filler::put_absent`].
+    /// The key is missing, and a negative result is cached; see [`Filler::put_absent`].
     Absent,
-    /// There is none, and the caller is to make it. The others wait.
+    /// The key is missing, and this caller must fill it while the others wait.
     Missing(Filler),
 }
 
-/// The right to make a line that many may want. Dropping it gives it to the next one.
-#[must_use = "others wait for the line: put it, or drop this"]
+/// The exclusive right to fill a missing key. Dropping it passes the right to the next waiting
+/// caller.
+#[must_use = "other callers wait for this key: put its value, or drop the filler"]
 pub struct Filler {
     cache: Cache,
     key: Vec<u8>,
@@ -59,14 +61,16 @@ pub(crate) enum Meanwhile {
 }
 
 impl Filler {
-    /// What is put is kept a second time, for [`Cache::get_stale_or_fill`]: so long from then on, as far as there is room. Make that
-    /// longer than the line lives. It outlasts a delete of the line. A later filler that keeps none removes it.
+    /// Also stores a stale copy of the value for [`Cache::get_stale_or_fill`]. The copy lasts for
+    /// `ttl` from the put unless it is evicted, so choose a longer TTL than the key's. It survives
+    /// deletion of the key. A later filler that does not keep a copy removes it.
     pub fn keep_stale(mut self, ttl: Duration) -> Filler {
         self.stale_ttl = Some(ttl);
         self
     }
 
-    /// There is nothing to make. For so long, whoever finds no line is given [`Filled::Absent`]. Fails as [`Filler::put`] does.
+    /// Caches a negative result: for `ttl`, callers that find the key missing get
+    /// [`Filled::Absent`]. Fails like [`Filler::put`].
     pub fn put_absent(self, ttl: Duration) -> Several<()> {
         Several::new(async move {
             let Filler { cache, note, guard, .. } = self;
@@ -74,9 +78,11 @@ impl Filler {
         })
     }
 
-    /// Writes the line, for all who wait for it. It lives as long as `ttl` says; without one, as its namespace says.
+    /// Writes the value, and releases the callers that wait for it. With a `ttl` of `None`, the
+    /// namespace's default applies.
     ///
-    /// Fails with the code `GuardStale` when this client's session ended meanwhile: then somebody else makes the line.
+    /// Fails with the code `GuardStale` if this client's session has ended in the meantime. Another
+    /// caller then fills the key.
     pub fn put(self, value: impl Into<Vec<u8>>, ttl: impl Into<Option<Duration>>) -> Several<Line> {
         let (value, ttl) = (value.into(), ttl.into());
         Several::new(async move {
@@ -114,7 +120,7 @@ pub(crate) fn get_or_fill(
         let until = Moment::now() + wait;
         let left = || until.since(Moment::now()).min(LOCK_WAIT_MAX);
         let Some((name, note)) = lock_of(&key).zip(note_of(&key)) else {
-            let what = "a line that others wait for has a key of at most 505 bytes, and no } without a { before it";
+            let what = "a key to fill must have at most 505 bytes, and no } without a { before it";
             return Err(invalid("fill", &key, what.into()));
         };
         let lock = Lock::new(handle, name, None);

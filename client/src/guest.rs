@@ -1,7 +1,9 @@
-//! For gateways: calls in sessions whose owners keep no client, and may come to another gateway each time.
+//! Proxied sessions, for gateways. A proxied session's owner runs no client, and may use a
+//! different gateway for each call.
 //!
-//! The owner has its session opened, and renewed within its time to live. It lives on when a gateway dies. How gateways keep their
-//! calls apart is told in `core/guests.rs`.
+//! The owner has the session opened and renewed within its TTL, so the session survives the failure
+//! of a gateway. `core/guests.rs` describes how gateways avoid reusing each other's sequence
+//! numbers.
 
 use crate::call::Op;
 use crate::clock::millis;
@@ -20,14 +22,15 @@ use wire::Call;
 use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 use wire::message::{CallCancel, LockRelease, LockWatch, SessionClose, SessionOpen};
 
-/// A client that serves others. Made by [`Client::gateway`].
+/// A client that makes calls on behalf of others. Created by [`Client::gateway`].
 #[derive(Clone)]
 pub struct Gateway {
     handle: Arc<Handle>,
     node: u32,
 }
 
-/// A session that somebody else keeps alive. Made by [`Gateway::guest`].
+/// A proxied session, which its owner keeps alive instead of this client. Created by
+/// [`Gateway::guest`].
 #[derive(Clone)]
 pub struct Guest {
     handle: Arc<Handle>,
@@ -37,7 +40,8 @@ pub struct Guest {
 }
 
 impl Client {
-    /// From now on other gateways may call in this client's session, and it in theirs. Each has a `node` of its own.
+    /// Makes this client a gateway. Other gateways may then make calls in its session, and it in
+    /// theirs. Each gateway needs a distinct `node` id.
     pub fn gateway(&self, node: u32) -> Gateway {
         self.handle.shared().with(|inner, now| inner.read_calendar(now, node));
         Gateway { handle: Arc::clone(&self.handle), node }
@@ -45,7 +49,7 @@ impl Client {
 }
 
 impl Gateway {
-    /// The session of this id, in all shards.
+    /// Returns a handle to the proxied session with this id, in all shards.
     pub fn guest(&self, id: SessionId, numbering: Numbering) -> Guest {
         let key = self.handle.shared().with(|inner, now| {
             inner.read_calendar(now, self.node);
@@ -56,20 +60,21 @@ impl Gateway {
 }
 
 impl Guest {
-    /// It is opened, renewed and closed only in the shard of this name.
+    /// Restricts opening, renewing and closing the session to the shard of `name`.
     #[must_use]
     pub fn only_for(self, name: &[u8]) -> Guest {
         let shard = wire::name::shard(name, self.handle.shards());
         Guest { shards: shard..shard + 1, ..self }
     }
 
-    /// Opens the session. It lives for `ttl` from now on at least: 1 s to 10 min. One that is open is renewed.
+    /// Opens the session, or renews it if it is already open. It lasts for at least `ttl` from now,
+    /// which must be 1 s to 10 min.
     ///
-    /// The id of a session that ended lately is refused with the code `SessionUnknown`.
+    /// The id of a recently ended session is refused with the code `SessionUnknown`.
     pub fn open(&self, ttl: Duration) -> Several<()> {
         let (session, ttl_ms) = (self.id, millis(ttl));
         if !(SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX).contains(&ttl_ms) {
-            let what = format!("a session lives 1 s to 10 min after a renewal, not {ttl_ms} ms");
+            let what = format!("the session TTL must be 1 s to 10 min; got {ttl_ms} ms");
             return Several::new(Pending::failed(Error::Invalid {
                 subject: "open session".into(),
                 what,
@@ -78,8 +83,8 @@ impl Guest {
         self.everywhere(&Op::new(SessionOpen { session, ttl_ms }))
     }
 
-    /// The session lives for its time to live from now on at least. If it has ended in any shard, it is closed in all, and the error
-    /// is [`Error::SessionLost`].
+    /// Renews the session for at least its TTL from now. If it has ended in any shard, it is closed
+    /// in all, and the error is [`Error::SessionLost`].
     pub fn renew(&self) -> Several<()> {
         // An opening alone would make a session anew whose end is forgotten. This call does nothing, and only in one that lives.
         let (lives, guest) = (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
@@ -95,42 +100,46 @@ impl Guest {
         })
     }
 
-    /// Ends the session: what it holds is free. One that is not there has ended already.
+    /// Closes the session, which releases everything that it holds. Closing an unknown session
+    /// succeeds.
     pub fn close(&self) -> Several<()> {
         self.everywhere(&Op::new(SessionClose { session: self.id }))
     }
 
-    /// The lock of this name. Each guard is by itself.
+    /// Returns a builder for acquiring the named lock outside any transaction.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), None)
     }
 
-    /// The same, to be held by the transaction of a number, from 1. Of those that wait for each other the one is refused with the
-    /// highest `begun_ms`; 0 says that it holds one lock at most.
+    /// Like `lock`, but within the transaction with this number, which starts at 1. In a deadlock,
+    /// the transaction with the highest `begun_ms` is refused. A `begun_ms` of 0 declares that it
+    /// holds at most one lock.
     pub fn lock_in(&self, name: impl AsRef<[u8]>, transaction: u64, begun_ms: u64) -> Lock {
         let owner = Some(Owner { transaction, begun_ms });
         Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), owner)
     }
 
-    /// Whether the session holds a lock under a fence. If not, the error is what a release would have.
+    /// Checks that the session holds a lock with this fencing token. If it does not, the error is
+    /// the one that a release would return.
     pub fn holds(&self, name: impl AsRef<[u8]>, fence: u64) -> Pending<()> {
         let (session, name) = (self.id, name.as_ref());
         let look = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
         self.handle.call(Op::new(look), Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
-    /// Releases a lock.
+    /// Releases a lock by its fencing token.
     pub fn release(&self, name: impl AsRef<[u8]>, fence: u64) -> Pending<()> {
         let op = Op::new(LockRelease { call: Call::NONE, fence, name: name.as_ref() });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
-    /// The topic of this name. What it delivers goes back when the session ends.
+    /// Returns a handle to the named topic. Its unacknowledged deliveries return to the topic when
+    /// the session ends.
     pub fn topic(&self, name: impl AsRef<[u8]>) -> Topic {
         Topic::new(Arc::clone(&self.handle), name.as_ref())
     }
 
-    /// The cache.
+    /// Returns a handle to the cache.
     pub fn cache(&self) -> Cache {
         Cache::new(Arc::clone(&self.handle))
     }

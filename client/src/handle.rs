@@ -109,7 +109,7 @@ impl Shared {
             OURS.set(Ours::Yes);
             run();
         });
-        thread.map(drop).map_err(|e| format!("no thread could be made: {e}"))
+        thread.map(drop).map_err(|e| format!("could not start a thread: {e}"))
     }
 
     /// The driver: everything that happens because time passes.
@@ -397,7 +397,7 @@ fn check(op: &Op) -> Result<(), Error> {
     // Drafts are measured where they are made: the largest payload fits with all that is said of it.
     if payload > VALUE_BYTES_MAX && op.facts().kind() != QueueSend::KIND {
         return invalid(format!(
-            "a value has at most {VALUE_BYTES_MAX} bytes, not {payload}. Store it elsewhere and keep a reference"
+            "the value must have at most {VALUE_BYTES_MAX} bytes; got {payload}. Store it elsewhere and keep a reference"
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Tercet's client: locks, queues and a cache, blocking or awaited.
+//! The Tercet client: distributed locks, queues and a cache, with blocking and async calls.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -20,39 +20,43 @@
 //! }
 //! ```
 //!
-//! Each call gives a [`Pending`], which can be waited for (`.wait()`) or awaited (`.await`) with any
-//! executor: the client's own threads do the I/O.
+//! Most calls return a [`Pending`] or a [`Several`]. Block on either with `.wait()`, or `.await` it
+//! on any executor: the client's own threads do the I/O.
 //!
 //! # How it works
-//! A call goes to the leader of its name's shard, straight to the core that serves it, pipelined on one
-//! connection per core. All that is known and decided is in [`core`], which is told what happened
-//! and when; threads around it carry bytes (`connection`) and time (`handle`). Redirects are
-//! followed, refusals that pass are waited out, lost connections are made again, all within the
-//! call's deadline.
+//! A call goes directly to the engine that leads its name's shard. Calls are pipelined, by default
+//! on one connection per engine. All protocol state and decisions are in [`core`], which receives
+//! events and the time as arguments. Threads around it do the network I/O (`connection`) and run
+//! its timers (`handle`). Within a call's deadline, the client follows redirects, retries transient
+//! errors and reconnects.
 //!
 //! # Guarantees
-//! - A call that changes something is applied at most once, however often it is sent: each try carries
-//!   the same session and sequence. When the client can't tell whether it was, the error is
-//!   [`Error::OutcomeUnknown`]; after any other error it was not.
-//! - A [`LockGuard`] that says it is valid was confirmed, by the shard's own leader, by a heartbeat
-//!   not older than the session's time to live.
-//! - A call that is given up (its [`Pending`] dropped, its deadline passed) leaves nothing held: a
-//!   lock or a message that it still brings is given back.
-//! - What gives something back (a release, an acknowledgement, a dropped guard) is tried until it is answered
-//!   or the session ends, whatever became of its caller. A place in the window and on the connection is kept for it.
-//! - Nothing grows without bound, and closing or dropping the client at any point ends its
-//!   threads: `limits` names every limit.
+//! - A call that changes state is applied at most once, however often it is sent, because every
+//!   attempt carries the same session and sequence number. If the client cannot determine whether
+//!   it was applied, the error is [`Error::OutcomeUnknown`]. After any other error it was not
+//!   applied.
+//! - A [`LockGuard`] is valid only if its shard's leader has confirmed a heartbeat that is no older
+//!   than the session's time to live (TTL).
+//! - An abandoned call (its [`Pending`] was dropped, or its deadline passed) leaves nothing held.
+//!   The client returns any lock or message that the call later obtains.
+//! - A call that returns something (a release, an acknowledgement, a dropped guard) is retried
+//!   until it is answered or the session ends, even if its caller stops waiting. Capacity is
+//!   reserved for such calls in the call window and on the connection.
+//! - All resource use is bounded, and `limits` names every bound. Closing or dropping the client
+//!   stops its threads at any point.
 //!
-//! # Left out
-//! - A waiting upgrade keeps a place in its shard's window of 256 calls, which can't run ahead of it by more, 64 of them for
-//!   what gives something back. (A waiting acquire has a window of its own, and a waiting pop gives its place away and pops
-//!   anew.)
-//! - A waiting pop that is given up keeps its place until it is served or its wait runs out; what it brings is given
-//!   back at once. (A waiting acquire or upgrade leaves the line at once.)
+//! # Limitations
+//! - A session has a window of 256 calls per shard, of which 64 are reserved for calls that return
+//!   something. A waiting upgrade keeps its slot, so later calls cannot get further ahead of it
+//!   than the window allows. Waiting acquires have a separate window, and a waiting pop gives up
+//!   its slot and is sent again.
+//! - An abandoned pop keeps waiting in its shard until it is served or times out, and its message
+//!   is then returned immediately. An abandoned acquire or upgrade leaves the wait queue
+//!   immediately.
 //!
 //! # Sources
-//! Exactly-once by session and sequence: Ongaro, Consensus: Bridging Theory and Practice, section
-//! 6.3. Fencing: Kleppmann, How to do distributed locking, 2016.
+//! Exactly-once calls by session and sequence number: Ongaro, Consensus: Bridging Theory and
+//! Practice, section 6.3. Fencing: Kleppmann, How to do distributed locking, 2016.
 #![cfg_attr(not(feature = "edge"), no_std)]
 
 extern crate alloc;

@@ -1,88 +1,93 @@
-//! Every limit of the client, by name.
+//! The client's limits and timeouts.
 
 use core::time::Duration;
 
-/// Calls that may be open at a time in one client, waiting ones included.
+/// The maximum number of open calls per client, including waiting calls.
 pub const CALLS_MAX: usize = 16_384;
-/// Bytes of the open calls' names and payloads, in one client.
+/// The maximum total size of the names and payloads of a client's open calls, in bytes.
 pub const CALL_BYTES_MAX: usize = 64 << 20;
-/// How long a connection may take to be made, and again to be welcomed.
+/// The timeout for establishing a connection, and separately for its handshake.
 pub const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// How long a node may take to say where everything is before another one is asked.
+/// The timeout for a topology request, after which another node is asked.
 pub const TOPOLOGY_MAX: Duration = Duration::from_secs(1);
-/// A connection on which nothing was heard for this long, while an answer is due, is given up.
-/// A third of the session's time to live, if that is less.
+/// The time after which a silent connection with an outstanding request is closed. One third of the
+/// session's TTL applies if that is shorter.
 pub const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The first pause before a call is tried again; it doubles up to [`BACKOFF_MAX`].
+/// The initial delay before a call is retried. It doubles up to [`BACKOFF_MAX`].
 pub const BACKOFF_MIN: Duration = Duration::from_millis(5);
-/// The longest pause before a call is tried again.
+/// The maximum delay before a call is retried.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// For how long a call is tried again whose feature level the cluster has not reached.
+/// The time for which a call is retried while the cluster is below the call's feature level.
 pub const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(3);
-/// The longest pause before an address that failed is tried again.
+/// The maximum delay before a failed address is tried again.
 pub const REST_MAX: Duration = Duration::from_secs(1);
-/// Redirects that a call follows at once; further ones wait for the backoff.
+/// The number of redirects that a call follows immediately. Further redirects wait for the backoff.
 pub const REDIRECTS_AT_ONCE: u32 = 3;
-/// How long dropping the last handle waits for the session to be closed.
+/// The maximum time that dropping the last handle waits for the session to close.
 pub const DROP_LINGER: Duration = Duration::from_millis(200);
-/// How long closing waits for the threads to end, once their sockets are shut.
+/// The maximum time that closing waits for threads to exit after their sockets are shut down.
 pub const THREADS_END_MAX: Duration = Duration::from_secs(3);
-/// How long closing waits for threads that are still making a connection.
+/// The maximum time that closing waits for threads that are still connecting.
 pub const DIALS_END_MAX: Duration = Duration::from_millis(100);
-/// Places in a shard's window that only what gives something back may take: as many as a server keeps frames for it
-/// past a connection's credit.
+/// The slots in a shard's call window that are reserved for releases and acknowledgements. It
+/// equals the number of such frames that a server accepts beyond a connection's credit.
 pub const SEATS_RESERVED: u64 = 64;
-/// How long a call that may wait for long does so while it has a number as all others have, in milliseconds: until it is over
-/// those may find no room. Then it is asked anew.
+/// The maximum time that a long-waiting call waits in the ordinary call window, where it can block
+/// later calls, in milliseconds. It is then sent again as a new call.
 pub const WAIT_AMONG_OTHERS_MS_MAX: u32 = 1_000;
-/// Frames past a connection's credit that the client sends of what gives something back. A server takes
-/// 64 of them, of 64 KiB in all.
+/// The number of release and acknowledgement frames that the client sends beyond a connection's
+/// credit. A server accepts 64 of them, 64 KiB in total.
 pub const CREDIT_GIVE_BACK: usize = 48;
-/// Calls of it that may be open beyond [`CALLS_MAX`].
+/// The number of releases and acknowledgements that may be open beyond [`CALLS_MAX`].
 pub const GIVE_BACKS_MAX: usize = CALLS_MAX;
-/// The shortest pause between two askings for the topology. It doubles up to [`FETCH_PAUSE_MAX`] while they
-/// tell nothing new.
+/// The minimum interval between topology requests. It doubles up to [`FETCH_PAUSE_MAX`] while the
+/// topology is unchanged.
 pub const FETCH_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// The longest pause between two askings for the topology.
+/// The maximum interval between topology requests.
 pub const FETCH_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Frames of a connection's credit that calls leave to heartbeats and openings.
+/// The frames of a connection's credit that are reserved for heartbeats and for opening sessions.
 pub const CREDIT_RESERVED: usize = 16;
-/// Bytes of it that calls leave to them: each is far below this many.
+/// The bytes of a connection's credit that are reserved for heartbeats and for opening sessions.
+/// Each such frame is much smaller than its share.
 pub const CREDIT_RESERVED_BYTES: usize = CREDIT_RESERVED * 256;
-/// A call's frame beside its name and payload, at most: its header and its fixed part, in bytes.
+/// The maximum size of a call frame's header and fixed fields, in bytes. The name and payload are
+/// additional.
 pub const CALL_FRAME_BYTES_MAX: usize = 128;
-/// How long a call about the cluster's nodes is tried.
+/// The deadline of an administrative call, including retries.
 pub const ADMIN_CALL_MAX: Duration = Duration::from_secs(20);
-/// How long the answer to one sending of it may take.
+/// The timeout of one attempt of an administrative call.
 pub const ADMIN_ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How long a node may take to say whom it meets at an address: it may ask a name server, and connects twice.
+/// The timeout for a node to check whether it can reach an address. The check may need a DNS
+/// lookup, and connects twice.
 pub const REACH_MAX: Duration = Duration::from_secs(20);
-/// How often a group is begun again in a backup.
+/// The maximum number of attempts to read one shard during a backup.
 pub const BACKUP_TRIES_MAX: u32 = 20;
-/// Heartbeats within a session's time to live. A node vouches for a whole time to live only while the
-/// last renewal is at most a quarter of it old.
+/// The number of heartbeats per session TTL. A node confirms a full TTL only while the last renewal
+/// is at most a quarter of the TTL old.
 pub const HEARTBEATS_PER_TTL: u32 = 6;
-/// Locks that are acquired in one go.
+/// The maximum number of locks in one `acquire_all` or `acquire_any`.
 pub const LOCKS_AT_ONCE_MAX: usize = 64;
-/// News that guards of one client wait for, each with a call of its own: some of [`CALLS_MAX`] are left to others.
+/// The maximum number of lock notifications that a client's guards wait for. Each uses an open
+/// call, so this leaves part of [`CALLS_MAX`] for other calls.
 pub const NOTICES_MAX: usize = CALLS_MAX / 2;
-/// How long a node keeps the request of a guard for which there is nothing to tell; then it is asked again.
+/// The duration of one long poll for a lock notification.
 pub const NOTICE_WAIT: Duration = Duration::from_secs(60);
-/// How long such a request waits that no node takes, as in a cluster of an older version.
+/// The delay before a lock notification request that no node accepted is retried.
 pub const NOTICE_REST: Duration = Duration::from_secs(1);
-/// How often whoever uses a topic reads its policy again.
+/// The interval at which a topic's producers and consumers refresh its policy.
 pub const POLICY_READ_EVERY: Duration = Duration::from_millis(500);
-/// How often one call begins anew because its topic's policy changed.
+/// The maximum number of times that a call restarts because its topic's policy changed.
 pub const POLICY_CHANGES_MAX: u32 = 16;
-/// How long a consumer's receive waits in its shard; then it is asked again.
+/// The duration of one long poll by a consumer.
 pub const RECEIVE_WAIT: Duration = Duration::from_secs(20);
-/// How long a consumer waits for one partition's answer before it turns to the others.
+/// The time that a consumer waits for one partition's reply before it tries the others.
 pub const TAKE_PATIENCE: Duration = Duration::from_millis(250);
-/// How long an overflow consumer leaves a message that just came to others.
+/// The time for which an overflow consumer leaves a new message to other consumers.
 pub const OVERFLOW_GRACE: Duration = Duration::from_millis(250);
-/// Pages of a partition's transitions that are read in one go: more than a leader remembers.
+/// The maximum number of pages of a partition's message transitions that are read at once. It
+/// covers more than a leader retains.
 pub const TRANSITION_PAGES_MAX: u32 = 6;
-/// The most connections to one engine.
+/// The maximum number of connections to one engine.
 pub const CONNECTIONS_MAX: u32 = 64;
 
 const _: () = assert!(HEARTBEATS_PER_TTL > 4);

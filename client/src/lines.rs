@@ -1,10 +1,10 @@
-//! Many lines of the cache at a time: which there are, and what changes.
+//! Listing cache keys and watching them for changes. A *line* is a cache entry.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), client::Error> {
 //! # let client = client::Client::connect(["127.0.0.1:7400"])?;
 //! let changes = client.cache().watch("config/").wait()?;
-//! // What is there now was there before, or is told as a change.
+//! // The watch started first, so each key is listed here or reported as a change.
 //! for line in client.cache().list().prefix("config/").each() {
 //!     println!("{}", line?.key.escape_ascii());
 //! }
@@ -37,34 +37,35 @@ use wire::message::CacheList;
 /// Its rows are right: whoever took the answer looked at them.
 const LOOKED_AT: &str = "the rows of an answer are looked at when it comes";
 
-/// A line in a list.
+/// A cache entry in a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
-    /// Its key.
+    /// The key.
     pub key: Vec<u8>,
-    /// Its version.
+    /// The version.
     pub version: u64,
-    /// When its time to live is over, from now on; none: it has none.
+    /// The remaining TTL, or `None` if the entry has no TTL.
     pub left: Option<Duration>,
-    /// How long its value is, in bytes.
+    /// The length of the value, in bytes.
     pub value_bytes: u32,
 }
 
-/// Lines that are to be listed, shard by shard and page by page. Made by [`Cache::list`](crate::Cache::list).
+/// A listing of cache entries, read shard by shard and page by page. Created by
+/// [`Cache::list`](crate::Cache::list).
 ///
-/// What is there as long as the list takes stands in it once, also when leaders change meanwhile. What comes or goes meanwhile
-/// may be in it or not.
+/// It is not a snapshot. A key that exists throughout appears exactly once, even across leader
+/// changes. One that is created or removed during the listing may be missing.
 #[derive(Clone)]
 #[must_use = "it asks nothing before a page is asked for"]
 pub struct List {
     pages: Pages,
 }
 
-/// Some of what a list has.
+/// One page of a cache listing.
 pub struct Page {
-    /// The lines, in no order that means something; perhaps none although others follow.
+    /// The entries, in no particular order. A page can be empty even if more pages follow.
     pub lines: Vec<Listed>,
-    /// The list from here on; none: this was all.
+    /// The remainder of the listing, or `None` after the last page.
     pub rest: Option<List>,
 }
 
@@ -73,30 +74,30 @@ impl List {
         List { pages: Pages::new(handle) }
     }
 
-    /// Only lines whose keys begin so.
+    /// Lists only keys that start with `prefix`.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> List {
         self.pages.prefix = prefix.as_ref().to_vec();
         self
     }
 
-    /// Where it goes on.
+    /// Returns the position of the next page.
     pub fn cursor(&self) -> Cursor {
         self.pages.cursor()
     }
 
-    /// From where a list of the same kind was.
+    /// Resumes at a cursor from a listing of the same kind.
     pub fn from(mut self, cursor: Cursor) -> List {
         self.pages.seek(cursor);
         self
     }
 
-    /// Only what lies in one of the cluster's shards. So one that does not answer can be left out.
+    /// Lists only one shard. Listing shard by shard lets you skip an unavailable one.
     pub fn shard(mut self, shard: u32) -> List {
         self.pages.shard = Some(shard);
         self
     }
 
-    /// Asks for the next page.
+    /// Fetches the next page.
     pub fn page(mut self) -> Pending<Page> {
         let (shard, cursor) = self.pages.next();
         let list = CacheList { cursor, rows_max: LINE_ROWS_MAX, prefix: &self.pages.prefix };
@@ -119,7 +120,7 @@ impl List {
         })
     }
 
-    /// All that it has, one after the other, waiting for each page.
+    /// Returns an iterator over all entries, which blocks to fetch each page.
     pub fn each(self) -> impl Iterator<Item = Result<Listed, Error>> {
         paging::each(self, |list: List| list.page().wait().map(|page| (page.lines, page.rest)))
     }

@@ -26,13 +26,13 @@ use wire::message::{
 use wire::text::Readable;
 use wire::{Call, Code};
 
-/// A lock that may be acquired. Made by [`Client::lock`](crate::Client::lock).
+/// A builder for acquiring a lock. Created by [`Client::lock`](crate::Client::lock).
 ///
-/// Without further words: exclusive, as long as the session, waiting up to the client's deadline.
+/// By default the lock is exclusive, has no lease, and is waited for up to the client's deadline.
 ///
-/// Guards exclude each other whoever holds them: another client, or another thread, task or clone of this one. A
-/// thread that asks again for what it holds exclusively waits for itself, unless it does so within one
-/// [`Transaction`].
+/// Guards exclude each other even within one client, across its threads, tasks and clones. A thread
+/// that requests a lock that it already holds exclusively waits for itself, unless both requests
+/// belong to one [`Transaction`].
 #[derive(Clone)]
 #[must_use = "it does nothing before it is acquired"]
 pub struct Lock {
@@ -79,13 +79,15 @@ impl Lock {
     pub(crate) fn stands_alone(&self) -> Option<&'static str> {
         if !self.hold_min.is_zero() {
             return Some(
-                "one that is held for a time at least stays closed if the others can't be had",
+                "a lock with a minimum hold time would stay closed if the others were unavailable. Acquire it separately",
             );
         }
-        self.owner.is_some().then_some("they are one transaction: name none that is of another")
+        self.owner.is_some().then_some(
+            "a lock belongs to a transaction, but this call begins its own. Use Client::lock",
+        )
     }
 
-    /// As a [semaphore](crate::Semaphore): so many permits, of so many.
+    /// Requests `weight` permits of a [semaphore](crate::Semaphore) that has `permits` in total.
     pub fn counted(self, weight: u32, permits: u32) -> Lock {
         Lock { mode: Mode::Counted, weight, permits, ..self }
     }
@@ -100,66 +102,69 @@ impl Lock {
         Lock { owner: Some(transaction.owner()), grants: Some(transaction.grants()), ..self }
     }
 
-    /// To be held beside others that hold it shared.
+    /// Requests shared mode, which admits other shared holders.
     pub fn shared(mut self) -> Lock {
         self.mode = Mode::Shared;
         self
     }
 
-    /// To be held by nobody else.
+    /// Requests exclusive mode, which admits no other holder. This is the default.
     pub fn exclusive(mut self) -> Lock {
         self.mode = Mode::Exclusive;
         self
     }
 
-    /// How long to wait for it, at most 10 min. Whoever asked first gets it first.
+    /// Sets how long to wait for the lock, at most 10 min. Waiters are served in arrival order.
     pub fn wait(mut self, wait: Duration) -> Lock {
         self.wait = wait;
         self
     }
 
-    /// Not to wait: it is free, or the answer is [`wire::Code::LockHeld`].
+    /// Fails with [`wire::Code::LockHeld`] instead of waiting if the lock is not available.
     pub fn try_once(mut self) -> Lock {
         self.wait = Duration::ZERO;
         self
     }
 
-    /// Not to wait behind more than so many others: then the answer is [`wire::Code::WaitersFull`] at once. With 0 whoever
-    /// comes first waits, and all others are refused.
+    /// Fails immediately with [`wire::Code::WaitersFull`] if more than `others` requests are
+    /// already waiting. With 0, only the first waiter is queued and later ones are refused.
     pub fn behind_at_most(mut self, others: u32) -> Lock {
         self.ahead_max = others;
         self
     }
 
-    /// To be held for at most this long, up to 12 hours, however long the session lives.
+    /// Sets a lease: the grant ends after this time, at most 12 hours, even if the session
+    /// continues.
     ///
-    /// The lease begins with the grant, however long that was waited for. Within a [`Transaction`], acquiring the lock again
-    /// with a longer lease extends it for all guards of the grant.
+    /// The lease starts at the grant, however long the wait took. Within a [`Transaction`],
+    /// acquiring the lock again with a longer lease extends it for all guards of the grant.
     pub fn lease(mut self, lease: Duration) -> Lock {
         self.lease = Some(lease);
         self
     }
 
-    /// Nobody else gets the lock for so long after its grant, up to 30 days, even if it is released earlier or its holder
-    /// dies. For what is to run once in a period, however quickly it is done. Only for exclusive locks.
+    /// Sets a minimum hold time of up to 30 days. The lock stays closed for this long after the
+    /// grant, even if it is released earlier or its holder crashes. Use it for a job that must run
+    /// at most once per period. It requires exclusive mode.
     ///
-    /// More than 12 hours need feature level 14. [`Locks::reopen`](crate::locks::Locks::reopen) ends the time early.
+    /// More than 12 hours needs feature level 14. [`Locks::reopen`](crate::locks::Locks::reopen)
+    /// ends the period early.
     pub fn hold_at_least(mut self, hold_min: Duration) -> Lock {
         self.hold_min = hold_min;
         self
     }
 
-    /// What it is for. People see that beside the machine and the process when they ask who holds the lock or waits for it:
-    /// 128 bytes in all.
+    /// Sets a note that is shown, after the host name and process id, to anyone who inspects the
+    /// lock. The three together are truncated to 128 bytes.
     pub fn note(mut self, note: impl AsRef<str>) -> Lock {
         self.note = String::from(note.as_ref());
         self
     }
 
-    /// Acquires it.
+    /// Acquires the lock.
     ///
-    /// Fails with [`Error::Refused`] and the code `LockHeld` or `LockTimeout` when somebody else
-    /// holds it. When the pending call is dropped, the lock is released as soon as it is granted.
+    /// Fails with [`Error::Refused`] and the code `LockHeld` or `LockTimeout` if another holder has
+    /// it. If the pending call is dropped, any grant that it obtains is released immediately.
     pub fn acquire(self) -> Pending<LockGuard> {
         let owner = self.owner.unwrap_or_else(|| by_itself(&self.handle));
         let Some(lease) = self.lease.filter(|_| !self.wait.is_zero()) else {
@@ -179,7 +184,7 @@ impl Lock {
         let note = full_note(&handle.shared().whoami, &self.note);
         let subject = || format!("acquire lock \"{}\"", name.readable());
         if wait_ms > WAIT_MS_MAX {
-            let what = format!("the wait is at most {WAIT_MS_MAX} ms, not {wait_ms}");
+            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         if let Some(what) = wrong_lease(lease) {
@@ -216,18 +221,22 @@ impl Lock {
         })
     }
 
-    /// Goes on with a lock that a session of before holds: who was restarted has it again at once, and nobody in line gets
-    /// between. `token` is what [`LockGuard::resume_token`] gave. The guard has another fence. Whoever still uses the one of
-    /// before is refused with the code `Taken`.
+    /// Takes over a lock from an earlier session, ahead of all waiters, for example after a
+    /// restart. `token` comes from [`LockGuard::resume_token`]. The new guard has a new fencing
+    /// token, and calls that use the old one fail with the code `Taken`. Of this builder's options,
+    /// only the lease, the note and the transaction apply.
     ///
-    /// Fails with [`Error::Refused`] and the code `NotHolder`, `StaleFence` or `Taken` when that session does not hold the lock
-    /// any more: acquire it as others do. The same holds after a deadline: if the resuming came to pass after it, the lock is
-    /// released to who is next. Of what was said of the lock only the lease, the note and the transaction count.
+    /// Fails with [`Error::Refused`] and the code `NotHolder`, `StaleFence` or `Taken` if that
+    /// session no longer holds the lock. In that case, acquire the lock normally. Do the same after
+    /// a missed deadline: if the takeover is applied later, the lock is released to the next
+    /// waiter.
     pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, lease, .. } = self;
         let subject = || format!("resume lock \"{}\"", name.readable());
         let Some(Token { session: from, fence, mode }) = Token::read(token.as_ref()) else {
-            let what = String::from("this is no token that a guard gave");
+            let what = String::from(
+                "the resume token is malformed. Pass the whole text from resume_token",
+            );
             return Pending::failed(Error::Invalid { subject: subject(), what });
         };
         if let Some(what) = wrong_lease(lease) {
@@ -260,7 +269,7 @@ fn by_itself(handle: &Handle) -> Owner {
 
 fn wrong_lease(lease: Option<Duration>) -> Option<String> {
     let wrong = lease.filter(|lease| lease.is_zero() || millis(*lease) > LEASE_MS_MAX)?;
-    Some(format!("a lease lasts 1 to {LEASE_MS_MAX} ms, not {}", millis(wrong)))
+    Some(format!("the lease must be 1 to {LEASE_MS_MAX} ms; got {} ms", millis(wrong)))
 }
 
 /// Who asks, and what for: as much of it as a note takes.
@@ -272,14 +281,16 @@ fn full_note(whoami: &str, what_for: &str) -> String {
     note
 }
 
-/// A lock that is held, until it is released, dropped, or lost.
+/// A held lock. Dropping the guard releases it.
 ///
-/// The lock can be lost while the guard lives: when no heartbeat was confirmed for the session's time
-/// to live, when the session ended, when the lease ran out. The guard notices by its own clock, never
-/// later than the cluster. That somebody [took the lock away](crate::locks::Locks::take) it hears at once if it was asked
-/// for [`LockGuard::until_lost`]; else when it is released or writes something. Between a look at
-/// [`LockGuard::is_valid`] and the next step of a program any time may pass, though: what must be safe gives the
-/// [fence](LockGuard::fence) along, and the resource refuses a fence lower than one it has seen.
+/// The lock can be lost while the guard exists: the session ends, no heartbeat is confirmed within
+/// the session's TTL, or the lease expires. The guard detects expiry by its own clock, never later
+/// than the cluster does. It learns of a [revocation](crate::locks::Locks::take) immediately if
+/// [`LockGuard::until_lost`] has been called, and otherwise at its release or next guarded write.
+///
+/// A process can pause for any time after checking [`LockGuard::is_valid`]. For safety, pass the
+/// [fencing token](LockGuard::fence) to the protected resource, and make the resource reject tokens
+/// below the highest that it has seen.
 #[must_use = "dropping it releases the lock"]
 pub struct LockGuard {
     handle: Arc<Handle>,
@@ -331,7 +342,7 @@ impl LockGuard {
         self
     }
 
-    /// The fencing token: higher than that of any earlier grant of this lock.
+    /// Returns the fencing token, which is higher than that of any earlier grant of this lock.
     pub fn fence(&self) -> u64 {
         self.held.fence
     }
@@ -341,33 +352,34 @@ impl LockGuard {
         Guard { lock: self.held.name.clone(), fence: self.held.fence }
     }
 
-    /// The lock's name.
+    /// Returns the lock's name.
     pub fn name(&self) -> &[u8] {
         &self.held.name
     }
 
-    /// The session that holds it.
+    /// Returns the id of the session that holds the lock.
     pub fn session(&self) -> SessionId {
         self.held.tenure.life.id
     }
 
-    /// With this another process of the same owner [goes on](Lock::resume) with the lock, as long as this one's session lives: after
-    /// a crash that is up to the session's time to live. Who ends in peace and leaves locks to a successor calls
-    /// [`LockGuard::leave`] and [`Client::detach`](crate::Client::detach).
+    /// Returns a token with which another process can [take over](Lock::resume) the lock. It is
+    /// valid while this session lasts, which after a crash is up to the session's TTL. For a
+    /// planned restart, call [`LockGuard::leave`] and [`Client::detach`](crate::Client::detach)
+    /// before exiting.
     ///
-    /// Keep it as a secret: whoever has it may do all that this client may do with what it holds. After an upgrade or a
-    /// downgrade it is another one.
+    /// Keep the token secret, because it lets anyone act as this session. It changes after an
+    /// upgrade or a downgrade.
     pub fn resume_token(&self) -> String {
         let (session, fence, mode) = (self.session(), self.fence(), self.mode);
         Token { session, fence, mode }.to_string()
     }
 
-    /// Whether the lock is surely still held, as far as the last confirmed heartbeat says.
+    /// Returns whether the lock is certain to be still held, based on the last confirmed heartbeat.
     pub fn is_valid(&self) -> bool {
         !self.remaining().is_zero()
     }
 
-    /// How long the lock is surely held from now on if no further heartbeat is confirmed.
+    /// Returns how much longer the lock is certain to be held if no further heartbeat is confirmed.
     pub fn remaining(&self) -> Duration {
         let now = Moment::now();
         match self.held.lost(now) {
@@ -376,18 +388,19 @@ impl LockGuard {
         }
     }
 
-    /// Why the lock is lost; `None` while it is held.
+    /// Returns the reason why the lock was lost, or `None` while it is held.
     pub fn lost(&self) -> Option<Error> {
         self.held.lost(Moment::now())
     }
 
-    /// Waits until the lock is lost, for whatever reason, and gives that: the session ended or was not confirmed in time, the
-    /// lease ran out, or somebody took the lock away, which is told at once. Of a guard that was released or upgraded it is
-    /// [`Error::Refused`] with the code `NotHolder`, in a minute at most.
+    /// Waits until the lock is lost, and returns the reason: the session ended or was not confirmed
+    /// in time, the lease expired, or the lock was revoked. A revocation is reported immediately.
+    /// If the guard was released or upgraded, the result is [`Error::Refused`] with the code
+    /// `NotHolder`, within 1 min.
     ///
-    /// Dropping the pending call costs nothing, and a later one goes on with it: so it may stand in a loop of `select!`.
-    /// From the first one on [`LockGuard::lost`] knows at once, too, when the lock is taken away. A cluster below feature
-    /// level 7 does not tell that.
+    /// Dropping the pending call is free, and a later call continues the same watch, so it is safe
+    /// in a `select!` loop. After the first call, [`LockGuard::lost`] also reports a revocation
+    /// immediately. A cluster below feature level 7 sends no notification of a revocation.
     ///
     /// ```no_run
     /// # fn main() -> Result<(), client::Error> {
@@ -410,10 +423,12 @@ impl LockGuard {
         })
     }
 
-    /// Waits until somebody waits for what this guard holds: at once, if it is so already. Whoever can do without the lock may
-    /// then release it, and acquire it again behind the others.
+    /// Waits until another request is waiting for this lock, and completes immediately if one
+    /// already is. The holder can then yield by releasing the lock and acquiring it again behind
+    /// the waiters.
     ///
-    /// Fails as soon as the lock is lost, with what [`LockGuard::until_lost`] gives. Needs feature level 7.
+    /// Fails as soon as the lock is lost, with the error that [`LockGuard::until_lost`] returns.
+    /// Needs feature level 7.
     ///
     /// ```no_run
     /// # fn main() -> Result<(), client::Error> {
@@ -432,16 +447,17 @@ impl LockGuard {
         })
     }
 
-    /// Holds the lock alone that this guard shares, as soon as all others have released it. Whoever waits for the lock
-    /// waits behind that. The guard has another fence then.
+    /// Converts a shared lock to an exclusive one once all other holders have released it. Other
+    /// waiters queue behind the upgrade. The returned guard has a new fencing token.
     ///
-    /// If it can't be, the lock is released, and the error is [`Error::Refused`] with the code `LockTimeout`, or `Deadlock`
-    /// when another one waits for the same: what was read under this guard may change before the lock is held again.
+    /// On failure the lock is released, so data read under this guard may change before you hold
+    /// the lock again. The error is [`Error::Refused`] with the code `LockTimeout`, or `Deadlock`
+    /// if another holder is already waiting to upgrade.
     pub fn upgrade(self, wait: Duration) -> Pending<LockGuard> {
         self.convert(Mode::Exclusive, wait)
     }
 
-    /// Lets others share the lock that this guard holds alone, without releasing it.
+    /// Converts an exclusive lock to a shared one without releasing it.
     pub fn downgrade(self) -> Pending<LockGuard> {
         self.convert(Mode::Shared, Duration::ZERO)
     }
@@ -450,7 +466,7 @@ impl LockGuard {
         let wait_ms = millis(wait);
         if wait_ms > WAIT_MS_MAX {
             let subject = format!("convert lock \"{}\"", self.held.name.readable());
-            let what = format!("the wait is at most {WAIT_MS_MAX} ms, not {wait_ms}");
+            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
             return Pending::failed(Error::Invalid { subject, what });
         }
         let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
@@ -488,28 +504,32 @@ impl LockGuard {
         pending
     }
 
-    /// Releases the lock, and says whether it was held to the end: otherwise
-    /// [`Error::SessionLost`], or [`Error::Refused`] with `NotHolder`, `StaleFence`, or `Taken` and the reason.
+    /// Releases the lock. Success means that it was held until now. Otherwise the error is
+    /// [`Error::SessionLost`], or [`Error::Refused`] with the code `NotHolder`, `StaleFence` or
+    /// `Taken`. The last includes the reason for the revocation.
     ///
-    /// After [`Error::OutcomeUnknown`], and when the pending call is dropped, the client goes on trying for as
-    /// long as its session lives.
+    /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps
+    /// retrying for as long as its session lasts.
     pub fn release(mut self) -> Pending<()> {
         let op = self.back.take().expect("a guard is released once");
         let bound = Some(self.held.tenure.life.id);
         self.handle.call(op, Duration::ZERO, bound, |_, outcome| outcome.map(|_| ()))
     }
 
-    /// Releases the lock to one of those who wait for it, ahead of all others. `to` is the [`owner`](crate::locks::Party::owner) of a
-    /// waiter that [`Locks::show`](crate::locks::Locks::show) shows.
+    /// Passes the lock to a chosen waiter, ahead of all others. `to` is the
+    /// [`owner`](crate::locks::Party::owner) of a waiter listed by
+    /// [`Locks::show`](crate::locks::Locks::show).
     ///
-    /// If that one does not wait any more, the guard comes back, and the lock is still held. Only who holds it exclusively,
-    /// may, and not by a [`Transaction`], which may hold it several times. After any other error the lock is released to who is
-    /// next.
+    /// If that waiter has left, the guard is returned and the lock is still held. After any error
+    /// the lock is released to the next waiter. The lock must be held exclusively, and not by a
+    /// [`Transaction`], which may hold it several times.
     pub fn hand_over(self, to: u64) -> Pending<Option<LockGuard>> {
         let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
         if !self.stands_alone {
             let subject = format!("hand lock \"{}\" over", name.readable());
-            let what = String::from("what a transaction holds is released, not handed over");
+            let what = String::from(
+                "a transaction's lock cannot be handed over. Acquire it outside a transaction",
+            );
             return Pending::failed(Error::Invalid { subject, what });
         }
         let op = Op::new(LockHandOver { call, fence, to, name });
@@ -525,8 +545,8 @@ impl LockGuard {
         })
     }
 
-    /// The value that the last exclusive holder left with the lock; empty if none did. It stays as it is while this guard
-    /// holds the lock.
+    /// Reads the value that an exclusive holder last stored with the lock, which is empty if there
+    /// is none. The value does not change while this guard holds the lock.
     pub fn value(&self) -> Pending<Bytes> {
         let op = Op::new(LockValue { name: &self.held.name });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
@@ -535,16 +555,20 @@ impl LockGuard {
         })
     }
 
-    /// Releases the lock, and leaves a value of up to 256 bytes with it for whoever holds it next. Only who holds it
-    /// exclusively may; none takes away the one before.
+    /// Releases an exclusive lock and stores a value of up to 256 bytes for later holders. An empty
+    /// value removes the stored one.
     ///
-    /// If the lock was lost, no value is left: that is the error, as of [`LockGuard::release`]. Whoever shares the lock is
-    /// refused with `HeldShared`, and the lock is released without a value.
+    /// If the lock was lost, nothing is stored and the error is as for [`LockGuard::release`]. A
+    /// shared holder gets the code `HeldShared`, and its lock is released without storing the
+    /// value.
     pub fn release_with(mut self, value: impl AsRef<[u8]>) -> Pending<()> {
         let (call, fence, value) = (Call::NONE, self.held.fence, value.as_ref());
         if value.len() > LOCK_VALUE_BYTES_MAX {
             let subject = format!("release lock \"{}\" with a value", self.held.name.readable());
-            let what = format!("it has at most {LOCK_VALUE_BYTES_MAX} bytes, not {}", value.len());
+            let what = format!(
+                "the value must have at most {LOCK_VALUE_BYTES_MAX} bytes; got {}",
+                value.len()
+            );
             return Pending::failed(Error::Invalid { subject, what });
         }
         let op = Op::new(LockReleaseWith { call, fence, name: &self.held.name, value });
@@ -580,8 +604,9 @@ impl LockGuard {
         self.back = self.back.take().or(back);
     }
 
-    /// Keeps the lock held without this guard: until its lease or its session ends, or somebody
-    /// releases it with [`Client::release_lock`](crate::Client::release_lock).
+    /// Discards the guard without releasing the lock. The lock stays held until its lease expires,
+    /// its session ends, or it is released with
+    /// [`Client::release_lock`](crate::Client::release_lock).
     pub fn leave(mut self) {
         self.back = None;
     }

@@ -1,6 +1,7 @@
-//! Looking at locks: who holds one and since when, who waits for it, and which there are.
+//! Lock inspection: holders, waiters, listings, history and revocation.
 //!
-//! Whoever holds or waits stands here as a number that means its session, and can't be used in its place.
+//! Holders and waiters are identified by an owner number, which is derived from the session's id
+//! but cannot be used in its place.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), client::Error> {
@@ -39,88 +40,91 @@ use wire::message::{self, LockList, LockMode, LockRows, LockShow, LockState, Loc
 use wire::text::Readable;
 use wire::{Call, Code};
 
-/// Looks at locks. Made by [`Client::locks`](crate::Client::locks).
+/// A handle for inspecting and revoking locks. Created by [`Client::locks`](crate::Client::locks).
 #[derive(Clone)]
 pub struct Locks {
     handle: Arc<Handle>,
 }
 
-/// A lock as it is at one moment.
+/// A snapshot of a lock's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Seen {
-    /// How many hold it; 0 = it is free.
+    /// The number of holders.
     pub holders: u32,
-    /// How many wait for it.
+    /// The number of waiters.
     pub waiters: u32,
-    /// Of a semaphore: how many permits it has; 0 = it is a lock.
+    /// The total number of permits of a semaphore, or 0 for a lock.
     pub permits: u32,
-    /// How many of them are taken.
+    /// The number of permits in use.
     pub taken: u32,
-    /// For how long nobody is granted it although nobody holds it.
+    /// The remaining time for which a minimum hold time keeps the released lock closed.
     pub closed: Duration,
-    /// The value that it keeps.
+    /// The value stored with the lock.
     pub value: Vec<u8>,
-    /// Who holds it, the oldest grant first: the first 64.
+    /// The first 64 holders, oldest grant first.
     pub held: Vec<Party>,
-    /// Who waits for it, the next one first: the first 64.
+    /// The wait queue: the first 64 waiters, in the order in which they will be served.
     pub line: Vec<Party>,
 }
 
-/// Who holds a lock, or waits for it.
+/// A holder or waiter of a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Party {
-    /// Stands for its session: [`owner`].
+    /// The number that identifies its session; see [`owner`].
     pub owner: u64,
-    /// Its transaction's number in the session; 0 = the session itself.
+    /// Its transaction's number within the session, or 0 for the session itself.
     pub transaction: u64,
-    /// Of a grant the fence. Of a wait its number: who came later has a higher one.
+    /// A holder's fencing token, or a waiter's number, which increases in arrival order.
     pub number: u64,
-    /// For how long it has held the lock or waited for it; none: the cluster does not know.
+    /// The time for which it has held or waited for the lock, or `None` if the cluster does not
+    /// know it.
     pub since: Option<Duration>,
-    /// When the lease or the wait is over, from now on; none: the grant lasts as long as the session.
+    /// The remaining time of the lease or wait, or `None` for a grant without a lease.
     pub left: Option<Duration>,
-    /// How many acquires the grant stands for; 0 = it waits.
+    /// The number of reentrant acquires in the grant, or 0 for a waiter.
     pub acquires: u32,
-    /// How many permits of a semaphore it has, or wants; 0 = it is a lock.
+    /// The number of semaphore permits held or requested, or 0 for a lock.
     pub weight: u32,
-    /// How the lock is held, or is to be held.
+    /// The mode held or requested.
     pub mode: LockMode,
-    /// What its client said of it, for people.
+    /// The client's human-readable note.
     pub note: Vec<u8>,
 }
 
-/// A lock in a list.
+/// A lock in a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
-    /// Its name.
+    /// The lock's name.
     pub name: Vec<u8>,
-    /// How many hold it.
+    /// The number of holders.
     pub holders: u32,
-    /// How many wait for it.
+    /// The number of waiters.
     pub waiters: u32,
-    /// Its oldest grant; in a list of waits the one who waits. Owner 0 is nobody: [`Listed::closed`].
+    /// The oldest holder or, in a listing of waits, the waiter. Owner 0 means that the lock has no
+    /// holder; see [`Listed::closed`].
     pub party: Party,
 }
 
 impl Listed {
-    /// For how long nobody is granted it although nobody holds it, if that is so.
+    /// Returns the remaining time for which a minimum hold time keeps the released lock closed, if
+    /// it does.
     pub fn closed(&self) -> Option<Duration> {
         self.party.left.filter(|_| self.party.owner == 0)
     }
 }
 
-/// Some of what a list has.
+/// One page of a lock listing.
 pub struct Page {
-    /// The locks, in no order that means something; perhaps none although others follow.
+    /// The locks, in no particular order. A page can be empty even if more pages follow.
     pub locks: Vec<Listed>,
-    /// The list from here on; none: this was all.
+    /// The remainder of the listing, or `None` after the last page.
     pub rest: Option<List>,
 }
 
-/// Locks that are to be listed, shard by shard and page by page.
+/// A listing of locks, read shard by shard and page by page.
 ///
-/// What is held or waits as long as the list takes stands in it once, also when leaders change meanwhile. What comes or
-/// goes meanwhile may be in it or not.
+/// It is not a snapshot. A lock or wait that exists throughout appears exactly once, even across
+/// leader changes. One that starts or ends during the listing may be missing.
 #[derive(Clone)]
 #[must_use = "it asks nothing before a page is asked for"]
 pub struct List {
@@ -129,7 +133,7 @@ pub struct List {
     owner: u64,
 }
 
-/// The number that stands for a session where locks are shown.
+/// Returns the owner number that identifies a session in lock inspection results.
 pub fn owner(session: [u8; 16]) -> u64 {
     wire::detail::owner(session)
 }
@@ -139,7 +143,7 @@ impl Locks {
         Locks { handle }
     }
 
-    /// Who holds a lock and who waits for it: as it is now, or later.
+    /// Reads a lock's holders and waiters. The read is linearizable.
     pub fn show(&self, name: impl AsRef<[u8]>) -> Pending<Seen> {
         let op = Op::new(LockShow { name: name.as_ref() });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
@@ -148,18 +152,18 @@ impl Locks {
         })
     }
 
-    /// Takes a lock away from whoever holds it, for when somebody must go on: who is next in line gets it. Gives the fence that
-    /// was taken.
+    /// Revokes a grant, which admits the next waiter, and returns the revoked fencing token.
     ///
-    /// `fence` says whose grant, of those that [`Locks::show`] shows; none: the oldest. If nobody holds the lock so, the code is
-    /// `NotHolder`.
+    /// `fence` selects one of the grants listed by [`Locks::show`], and `None` selects the oldest.
+    /// If there is no such grant, the code is `NotHolder`. `reason` must have 1 to 128 bytes.
     ///
-    /// The holder goes on until it notices: at once if it [waits for that](crate::LockGuard::until_lost). Else its next release,
-    /// or write under its guard, is refused with the code `Taken` and the reason, which has 1 to 128 bytes. So make sure that the holder is gone, or that what the lock protects refuses
-    /// old fences.
+    /// Revocation does not stop the holder, so make sure that it is gone or that the protected
+    /// resource rejects old fencing tokens. The holder is notified immediately if it
+    /// [watches for the loss](crate::LockGuard::until_lost). Otherwise its next release or guarded
+    /// write fails with the code `Taken` and the reason.
     ///
-    /// From feature level 14 on, this also ends a [minimum hold time](crate::Lock::hold_at_least), and reopens a lock that one
-    /// keeps closed.
+    /// From feature level 14 on, this also ends a [minimum hold time](crate::Lock::hold_at_least),
+    /// and reopens a lock that is closed by one.
     pub fn take(
         &self,
         name: impl AsRef<[u8]>,
@@ -169,7 +173,8 @@ impl Locks {
         let (name, reason) = (name.as_ref(), reason.as_ref().as_bytes());
         if reason.is_empty() || reason.len() > NOTE_BYTES_MAX {
             let subject = format!("take away lock \"{}\"", name.readable());
-            let what = format!("a reason has 1 to {NOTE_BYTES_MAX} bytes, not {}", reason.len());
+            let what =
+                format!("the reason must have 1 to {NOTE_BYTES_MAX} bytes; got {}", reason.len());
             return Pending::failed(Error::Invalid { subject, what });
         }
         let (call, fence) = (Call::NONE, fence.unwrap_or(0));
@@ -180,10 +185,11 @@ impl Locks {
         })
     }
 
-    /// Reopens a lock that a [minimum hold time](crate::Lock::hold_at_least) keeps closed, and gives the fence of its last grant.
-    /// Unlike [`Locks::take`] it never revokes a grant.
+    /// Reopens a lock that a [minimum hold time](crate::Lock::hold_at_least) keeps closed, and
+    /// returns the fencing token of its last grant. Unlike [`Locks::take`], it never revokes a
+    /// grant.
     ///
-    /// None: the lock is not closed, or the cluster is below feature level 14.
+    /// Returns `None` if the lock is not closed or the cluster is below feature level 14.
     pub fn reopen(&self, name: impl AsRef<[u8]>, reason: impl AsRef<str>) -> Several<Option<u64>> {
         let (name, reason) = (name.as_ref().to_vec(), String::from(reason.as_ref()));
         let shard = wire::name::shard(&name, self.handle.shards());
@@ -206,7 +212,7 @@ impl Locks {
         })
     }
 
-    /// The locks that are held, or are kept from others after their grant.
+    /// Begins a listing of the locks that are held, or closed by a minimum hold time.
     pub fn list(&self) -> List {
         let pages = Pages::new(Arc::clone(&self.handle));
         List { pages, listed: message::Listed::Held, owner: 0 }
@@ -214,48 +220,49 @@ impl Locks {
 }
 
 impl List {
-    /// Only locks whose names begin so.
+    /// Lists only locks whose names start with `prefix`.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> List {
         self.pages.prefix = prefix.as_ref().to_vec();
         self
     }
 
-    /// Only locks that somebody waits for.
+    /// Lists only locks that have waiters.
     pub fn awaited(mut self) -> List {
         self.listed = message::Listed::Awaited;
         self
     }
 
-    /// Each call that waits for a lock, in place of the locks.
+    /// Lists each waiting request instead of each lock.
     pub fn waits(mut self) -> List {
         self.listed = message::Listed::Waits;
         self
     }
 
-    /// Only what this [`owner`] holds as the oldest of its lock, or waits for.
+    /// Lists only the locks whose oldest holder is this [`owner`] or, in a listing of waits, that
+    /// owner's waits.
     pub fn owner(mut self, owner: u64) -> List {
         self.owner = owner;
         self
     }
 
-    /// Where it goes on.
+    /// Returns the position of the next page.
     pub fn cursor(&self) -> Cursor {
         self.pages.cursor()
     }
 
-    /// From where a list of the same kind was.
+    /// Resumes at a cursor from a listing of the same kind.
     pub fn from(mut self, cursor: Cursor) -> List {
         self.pages.seek(cursor);
         self
     }
 
-    /// Only what lies in one of the cluster's shards. So one that does not answer can be left out.
+    /// Lists only one shard. Listing shard by shard lets you skip an unavailable one.
     pub fn shard(mut self, shard: u32) -> List {
         self.pages.shard = Some(shard);
         self
     }
 
-    /// Asks for the next page.
+    /// Fetches the next page.
     pub fn page(mut self) -> Pending<Page> {
         let (shard, cursor) = self.pages.next();
         let list = LockList {
@@ -281,7 +288,7 @@ impl List {
         })
     }
 
-    /// The first so many of what it has, or all if there are fewer.
+    /// Fetches the first `count` items, or all of them if there are fewer.
     pub fn first(self, count: usize) -> Several<Vec<Listed>> {
         Several::new(async move {
             let (mut locks, mut rest) = (Vec::new(), Some(self));
@@ -295,7 +302,7 @@ impl List {
         })
     }
 
-    /// All that it has, one after the other, waiting for each page.
+    /// Returns an iterator over all items, which blocks to fetch each page.
     pub fn each(self) -> impl Iterator<Item = Result<Listed, Error>> {
         paging::each(self, |list: List| list.page().wait().map(|page| (page.locks, page.rest)))
     }
@@ -305,7 +312,8 @@ impl List {
 const LOOKED_AT: &str = "the rows of an answer are looked at when it comes";
 
 impl Seen {
-    /// Whether whoever asks for it is granted it at once.
+    /// Returns whether the lock has no holder and is not closed, so that any request is granted
+    /// immediately.
     pub fn is_free(&self) -> bool {
         self.holders == 0 && self.closed.is_zero()
     }
@@ -326,7 +334,7 @@ impl Seen {
 }
 
 impl Party {
-    /// Who it is.
+    /// Returns its owner and transaction numbers.
     pub fn who(&self) -> Who {
         (self.owner, self.transaction)
     }

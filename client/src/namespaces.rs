@@ -1,4 +1,4 @@
-//! The policies of the cache's namespaces. A key's namespace is what stands before its first `/`.
+//! Policies of cache namespaces. A key's namespace is the part before its first `/`.
 
 use crate::cache::invalid;
 use crate::call::{Given, Op};
@@ -15,7 +15,8 @@ pub use wire::namespaces::Policy;
 use wire::namespaces::{Row, read_rows};
 use wire::{Call, Code};
 
-/// Sets and lists policies. Made by [`Cache::namespaces`](crate::Cache::namespaces). Needs feature level 11.
+/// A handle for setting and listing namespace policies. Created by
+/// [`Cache::namespaces`](crate::Cache::namespaces). Needs feature level 11.
 ///
 /// ```no_run
 /// use client::namespaces::{Policy, Sharing};
@@ -30,20 +31,21 @@ pub struct Namespaces {
     handle: Arc<Handle>,
 }
 
-/// A namespace that has a policy, summed over the shards.
+/// A namespace's policy and its statistics, summed over all shards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Namespace {
-    /// Its name.
+    /// The namespace's name.
     pub name: Vec<u8>,
-    /// Its policy in the first shard that has one.
+    /// The policy in the first shard that has one.
     pub policy: Policy,
-    /// How many shards have another one, or none: it was not set to the end. Set it again.
+    /// The number of shards with a different policy or none. If it is not 0, an update is
+    /// incomplete; set the policy again.
     pub shards_apart: u32,
-    /// What its lines take of its own budgets, in bytes.
+    /// The memory that its entries use of its own budgets, in bytes.
     pub bytes: u64,
-    /// Reads that found their line, as far as today's leaders answered them.
+    /// The number of reads that found their key, as counted by the current leaders.
     pub hits: u64,
-    /// Those that did not.
+    /// The number of reads that did not find their key, as counted by the current leaders.
     pub misses: u64,
 }
 
@@ -52,19 +54,22 @@ impl Namespaces {
         Namespaces { handle }
     }
 
-    /// Sets a namespace's policy, in one shard after the other. [`Policy::DEFAULT`] takes it away. Its TTL is a default for later
-    /// writes. From feature level 14 on its budget also covers the keys that exist, and its [`OnFull`] stays as it is.
-    /// After a failure some shards may have it and others not: set it again.
+    /// Sets a namespace's policy. [`Policy::DEFAULT`] removes it. Its TTL is a default for later
+    /// writes. From feature level 14 on, its budget also covers existing keys, and the namespace's
+    /// [`OnFull`] setting is unchanged.
     ///
-    /// Fails with the code `BudgetUnfit` when the shards can't give its budget, and with `StateFull` beside 128 other namespaces.
+    /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
+    /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
+    /// namespaces have a policy.
     pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Several<()> {
         self.configure(namespace.as_ref(), policy, None)
     }
 
-    /// As [`Namespaces::set`], and also sets what the namespace does when its budget is used up. Needs feature level 14.
+    /// Like [`Namespaces::set`], but also sets the behaviour when the budget is full. Needs feature
+    /// level 14.
     ///
-    /// With [`OnFull::Refuse`] none of its keys is ever evicted, and a write that would grow it past its budget fails with the code
-    /// `StateFull`. That needs a budget.
+    /// [`OnFull::Refuse`] requires a budget. With it, the namespace's keys are never evicted, and a
+    /// write that would exceed the budget fails with the code `StateFull`.
     ///
     /// ```no_run
     /// use client::namespaces::{OnFull, Policy};
@@ -88,11 +93,12 @@ impl Namespaces {
         let (handle, name) = (Arc::clone(&self.handle), name.to_vec());
         Several::new(async move {
             if name.contains(&b'/') {
-                let what = "a namespace is what stands before a key's first /: leave that out";
+                let what =
+                    "a namespace cannot contain /. Use only the part of the key before its first /";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
             if policy.ttl_ms > LINE_TTL_MS_MAX || policy.jitter_ms > LEASE_MS_MAX {
-                let what = "a line lives 30 days at most, and its jitter is 12 hours at most";
+                let what = "the TTL must be at most 30 days, and the jitter at most 12 hours";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
             for shard in 0..handle.shards() {
@@ -108,14 +114,14 @@ impl Namespaces {
         })
     }
 
-    /// All that have a policy, by name.
+    /// Lists the namespaces that have a policy, sorted by name.
     pub fn list(&self) -> Several<Vec<Namespace>> {
         let op = Op::new(CacheNamespaces { reserved: 0 });
         Several::new(list(Arc::clone(&self.handle), op))
     }
 
-    /// The same, each with what it does when it is full. [`OnFull::Refuse`] is reported if any shard has it, and the other shards count as
-    /// apart.
+    /// Like `list`, but includes each namespace's behaviour when full. [`OnFull::Refuse`] is
+    /// reported if any shard has it, and the other shards count towards `shards_apart`.
     pub fn list_with_on_full(&self) -> Several<Vec<(Namespace, OnFull)>> {
         let handle = Arc::clone(&self.handle);
         Several::new(async move {

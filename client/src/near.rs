@@ -29,14 +29,18 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How often it is looked whether there is still somebody who uses the copies.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// A cache in this process, in front of the cluster's. Made by [`Client::near_cache`](crate::Client::near_cache). Its clones are the same
-/// cache: threads share it.
+/// An in-process cache in front of the cluster's cache. Created by
+/// [`Client::near_cache`](crate::Client::near_cache). Clones share the same entries, so threads can
+/// share one near cache.
 ///
-/// What it reads is as fresh as what the cluster answers: nobody can have seen a newer version before. A write waits until all near
-/// caches have dropped the line; one that is dead or cut off delays it for half a second, once, and answers nothing from memory then.
+/// A local read is as fresh as a read from the cluster: no client can have seen a newer version
+/// before it. A write waits until all near caches have invalidated the key. A crashed or
+/// disconnected near cache delays writes once, by about 0.5 s, and serves nothing from memory after
+/// that.
 ///
-/// Reading a copy takes no lock, and threads do not slow each other down. After a `fork` the child has no copies, and needs a client of
-/// its own: this one's threads are its parent's.
+/// Reading a cached entry takes no lock, and threads do not contend. A child process created by
+/// `fork` has no cached entries and needs its own client, because this client's threads stay in the
+/// parent.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), client::Error> {
@@ -101,21 +105,23 @@ impl NearCache {
         Ok(NearCache { _last, handle, near })
     }
 
-    /// The number that stands for it in `tercet cache why`.
+    /// Returns the number that identifies this near cache in `tercet cache why`.
     pub fn agent(&self) -> u64 {
         wire::lines::agent_number(self.near.shelf.with(|copies| copies.agent()))
     }
 
-    /// Its hits by the state of their lines, its misses and its writes. `tercet cache stats` has what the cluster saw.
+    /// Returns the local counts of hits by entry state, misses and writes. `tercet cache stats`
+    /// shows the cluster's counts.
     pub fn stats(&self) -> NearStats {
         self.near.shelf.tally.stats()
     }
 
-    /// Reads a line: from memory if there is a copy of it or it is owned here, else from the cluster. `None` when there is no such line.
+    /// Reads a key from memory if it is cached or owned here, and otherwise from the cluster.
+    /// Returns `None` if the key does not exist. Needs feature level 8.
     ///
     /// # Errors
-    /// As of [`Cache::get`](crate::Cache::get), the code `NotOwner` as of [`NearCache::put`], and [`Error::Machine`] in the child of a `fork`.
-    /// Needs feature level 8.
+    /// Those of [`Cache::get`](crate::Cache::get), the code `NotOwner` as described for
+    /// [`NearCache::put`], and [`Error::Machine`] in a child process created by `fork`.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Line>, Error> {
         match self.copy(&key) {
             Some(line) => Ok(Some(line)),
@@ -123,13 +129,14 @@ impl NearCache {
         }
     }
 
-    /// A line of which there is a copy here. Asks nobody and waits for nobody.
+    /// Returns a key's read-only cached entry, if there is a valid one. It never blocks or contacts
+    /// the cluster.
     #[inline]
     pub fn copy(&self, key: impl AsRef<[u8]>) -> Option<Line> {
         self.near.shelf.get(key.as_ref())
     }
 
-    /// Reads a line from the cluster, and keeps a copy if it may.
+    /// Reads a key from the cluster, and caches it if the cluster permits that.
     pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Line>> {
         let (near, key) = (&self.near, key.as_ref());
         near.shelf.tally.count(Counted::Miss);

@@ -20,14 +20,14 @@ use wire::Code;
 use wire::message::{LockMode, LockNotice, LockWatch};
 use wire::text::Readable;
 
-/// Others wait for what a guard holds.
+/// A notification that other requests are waiting for a guard's lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Awaited {
-    /// How many.
+    /// The number of waiters.
     pub waiters: u32,
-    /// For how long the next of them has waited; none: the cluster does not know.
+    /// The time that the first waiter has waited, or `None` if the cluster does not know it.
     pub since: Option<Duration>,
-    /// How that one wants to hold the lock.
+    /// The mode that the first waiter requests.
     pub mode: LockMode,
 }
 
@@ -163,7 +163,7 @@ impl Notices {
         }
         if self.watches.len() >= NOTICES_MAX {
             let subject = format!("watch lock \"{}\"", held.name.readable());
-            let what = format!("{NOTICES_MAX} waits for news of locks");
+            let what = format!("{NOTICES_MAX} lock watches");
             return ways.done.push((slot, Err(Error::TooManyCalls { subject, what })));
         }
         self.watches.insert(key, Watch { held: Arc::clone(held), slots: vec![slot] });

@@ -7,12 +7,13 @@ use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
-/// Where a list goes on, for whoever can't keep the list itself. What stood in earlier pages may come again then.
+/// A position from which a listing can be resumed, for callers that cannot keep the list value
+/// itself. A resumed listing may repeat items of earlier pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cursor {
     /// The shard.
     pub shard: u32,
-    /// The place there.
+    /// The position within the shard.
     pub place: u64,
 }
 

@@ -118,11 +118,11 @@ pub(crate) enum Next<T> {
     Steps(Several<T>),
 }
 
-/// A call that is under way. It was sent, or will be, whether or not anybody looks at this.
+/// A call in progress. It is sent whether or not this value is polled.
 ///
-/// [`Pending::wait`] blocks; as a [`Future`] it works with any executor, or none. Dropping it gives the
-/// call up: what was not sent yet is forgotten, and a lock or message that it still brings is
-/// given back by the client.
+/// Block on it with [`Pending::wait`], or use it as a [`Future`] on any executor. Dropping it
+/// abandons the call: a request that has not been sent is discarded, and the client returns any
+/// lock or message that the call later obtains.
 #[must_use = "wait for it or await it; dropping it gives the call up"]
 pub struct Pending<T> {
     stage: Option<Under<T>>,
@@ -185,10 +185,10 @@ impl<T> Pending<T> {
         Pending { stage: Some(Under::News { shared, slot, finish: Box::new(finish) }) }
     }
 
-    /// Waits for the result: at most the deadline, and the time that the call itself waits.
+    /// Blocks until the call completes, for at most the deadline plus the call's own wait time.
     ///
     /// # Errors
-    /// What the call failed with.
+    /// The call's error.
     pub fn wait(mut self) -> Result<T, Error> {
         match self.stage.take().expect("a pending call is waited for once") {
             Under::Failed(error) => Err(error),

@@ -9,27 +9,27 @@ use std::time::{Duration, Instant};
 use wire::message::{Error as Refusal, Heartbeat, Status, StatusReply, Welcome};
 use wire::{Header, Kind};
 
-/// What one node answered.
+/// One node's response to a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Probe {
     /// The node's id.
     pub node: u32,
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// How many engines the node has.
+    /// The number of engines in the node.
     pub engines: u32,
-    /// How many shards the cluster has.
+    /// The number of shards in the cluster.
     pub shards: u32,
-    /// The fastest of three round trips of a small frame.
+    /// The lowest of three round-trip times of a small frame.
     pub round_trip: Duration,
-    /// The node's state as JSON; `None` when it does not tell.
+    /// The node's status as JSON, or `None` if it did not report one.
     pub status: Option<String>,
 }
 
-/// Looks at one node, by a connection of its own.
+/// Queries one node's identity, round-trip time and status over a dedicated connection.
 ///
 /// # Errors
-/// [`Error::Connect`] when the node does not answer.
+/// [`Error::Connect`] if the node does not answer.
 pub fn probe(address: &str) -> Result<Probe, Error> {
     look(address).map_err(|why| Error::Connect { tried: format!("{address}: {why}") })
 }

@@ -14,10 +14,11 @@ use wire::message::{QueueAck, QueueNack, QueuePop, QueuePush};
 use wire::text::Readable;
 use wire::{Call, Code};
 
-/// The priority of a message for which none was named: 0 is delivered first, 255 last.
+/// The default priority of a message. Priority 0 is delivered first and 255 last.
 pub const PRIORITY: u8 = 128;
 
-/// A queue. Made by [`Client::queue`](crate::Client::queue).
+/// A handle to a plain queue, which is durable and delivers each message at least once. Created by
+/// [`Client::queue`](crate::Client::queue).
 #[derive(Clone)]
 pub struct Queue {
     handle: Arc<Handle>,
@@ -31,27 +32,28 @@ impl Queue {
         Queue { handle, name, priority: PRIORITY, guard: None }
     }
 
-    /// The priority of what is pushed from now on: 0 is delivered first, 255 last, 128 by default.
+    /// Sets the priority of this handle's pushes: 0 is delivered first and 255 last. The default
+    /// is 128.
     #[must_use]
     pub fn priority(mut self, priority: u8) -> Queue {
         self.priority = priority;
         self
     }
 
-    /// What is pushed, acknowledged and given back by this handle from now on is done only while a lock is held exclusively
-    /// by this guard: the cluster looks at that when it does it. Otherwise the code is `GuardStale`. The names of the lock and
-    /// the queue have one `{tag}`.
+    /// Makes this handle's pushes, acks and nacks conditional on `guard` still holding its lock
+    /// exclusively, which the cluster checks when it applies them. Otherwise the code is
+    /// `GuardStale`. The lock and the queue must have the same `{tag}`.
     #[must_use]
     pub fn under(mut self, guard: &LockGuard) -> Queue {
         self.guard = Some(guard.guard());
         self
     }
 
-    /// Appends a message, and gives its id. It is on the disks of a majority when this is done, and
-    /// there once, however often the client had to send it.
+    /// Appends a message, and returns its id. On success the message is on disk at a majority of
+    /// replicas, and is stored once however often the client retried.
     ///
-    /// Messages of one priority are delivered in the order of their pushes when each push is waited
-    /// for before the next. Pushes that are under way at once may pass each other on a retry.
+    /// Messages of equal priority are delivered in push order if each push completes before the
+    /// next starts. Concurrent pushes may be reordered by a retry.
     pub fn push(&self, payload: impl Into<Vec<u8>>) -> Pending<u64> {
         self.handle.call(self.push_op(&payload.into()), Duration::ZERO, None, |_, outcome| {
             match outcome?.given {
@@ -73,22 +75,25 @@ impl Queue {
         op.guarded(self.guard.as_ref())
     }
 
-    /// Takes the first message that is ready, waiting up to `wait` for one; `None` when there was
+    /// Receives the first ready message, waiting up to `wait` for one. Returns `None` if there is
     /// none.
     ///
-    /// It stays hidden from others for `visibility`, up to 12 hours: acknowledge it within that time, or
-    /// it is delivered again, as it is when the client's session ends. When the pending call is
-    /// dropped, the message is given back as soon as it arrives.
+    /// The message is hidden from other consumers for the visibility timeout `visibility`, at most
+    /// 12 hours. It is delivered again if it is not acknowledged in that time, or if the client's
+    /// session ends. If the pending call is dropped, the message is returned to the queue as soon
+    /// as it arrives.
     pub fn pop(&self, visibility: Duration, wait: Duration) -> Pending<Option<Message>> {
         let (wait_ms, visibility_ms) = (millis(wait), millis(visibility));
         let (name, guard) = (self.name.clone(), self.guard.clone());
         let subject = || format!("pop from queue \"{}\"", self.name.readable());
         if wait_ms > WAIT_MS_MAX {
-            let what = format!("the wait is at most {WAIT_MS_MAX} ms, not {wait_ms}");
+            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         if visibility_ms == 0 || visibility_ms > LEASE_MS_MAX {
-            let what = format!("the visibility is 1 to {LEASE_MS_MAX} ms, not {visibility_ms}");
+            let what = format!(
+                "the visibility timeout must be 1 to {LEASE_MS_MAX} ms; got {visibility_ms} ms"
+            );
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         let call = Call::NONE;
@@ -107,21 +112,23 @@ impl Queue {
         })
     }
 
-    /// Acknowledges a delivery by its numbers: the message is gone for good.
+    /// Acknowledges a delivery by its message id and delivery number, which removes the message
+    /// permanently.
     ///
-    /// After [`Error::OutcomeUnknown`], and when the pending call is dropped, the client goes on trying for as
-    /// long as its session lives. So it does with [`Queue::nack`].
+    /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps
+    /// retrying for as long as its session lasts. The same applies to [`Queue::nack`].
     pub fn ack(&self, id: u64, delivery: u32) -> Pending<()> {
         let op = self.ack_op(id, delivery);
         self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(|_| ()))
     }
 
-    /// Gives a delivery back by its numbers: the message is ready again after `delay`.
+    /// Negatively acknowledges a delivery by its message id and delivery number. The message is
+    /// ready again after `delay`.
     pub fn nack(&self, id: u64, delivery: u32, delay: Duration) -> Pending<()> {
         let delay_ms = millis(delay);
         if delay_ms > LEASE_MS_MAX {
             let subject = format!("give back to queue \"{}\"", self.name.readable());
-            let what = format!("the delay is at most {LEASE_MS_MAX} ms, not {delay_ms}");
+            let what = format!("the delay must be at most {LEASE_MS_MAX} ms; got {delay_ms} ms");
             return Pending::failed(Error::Invalid { subject, what });
         }
         let call = Call::NONE;
@@ -131,19 +138,20 @@ impl Queue {
     }
 }
 
-/// A message that was popped, and is hidden from others until its visibility runs out.
+/// A message received from a plain queue. It is hidden from other consumers until its visibility
+/// timeout expires.
 ///
-/// Dropping it does nothing: the message comes back by itself when its visibility runs out.
+/// Dropping it has no effect: the message is delivered again after the timeout.
 #[derive(Clone)]
 pub struct Message {
     queue: Queue,
-    /// The message's id, the same in each delivery.
+    /// The message's id, which is the same in every delivery.
     pub id: u64,
-    /// How many times it has been delivered, this time included.
+    /// The delivery number: the count of deliveries, including this one.
     pub delivery: u32,
-    /// Its priority: 0 is delivered first.
+    /// The priority; 0 is delivered first.
     pub priority: u8,
-    /// What was pushed.
+    /// The payload.
     pub payload: Bytes,
 }
 
@@ -153,12 +161,12 @@ impl Message {
         self.queue.ack_op(self.id, self.delivery)
     }
 
-    /// The message was handled: it is gone for good.
+    /// Acknowledges the message, which removes it permanently.
     pub fn ack(self) -> Pending<()> {
         self.queue.ack(self.id, self.delivery)
     }
 
-    /// The message was not handled: it is ready again after `delay`.
+    /// Negatively acknowledges the message. It is ready again after `delay`.
     pub fn nack(self, delay: Duration) -> Pending<()> {
         self.queue.nack(self.id, self.delivery, delay)
     }

@@ -6,17 +6,18 @@ use crate::pending::Pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Permits of a semaphore, to be acquired. Made by [`Client::semaphore`](crate::Client::semaphore).
+/// A builder for acquiring permits of a semaphore. Created by
+/// [`Client::semaphore`](crate::Client::semaphore).
 ///
-/// A semaphore is a lock that may be held as long as there are permits. How many there are is what the newest acquire
-/// said. So the number changes while the semaphore is used, and all who use it should agree: with more permits who waits is
-/// served at once, with fewer those who have some keep them.
+/// A semaphore is a lock that admits holders while permits remain. The most recent acquire sets the
+/// total number of permits, so all users should agree on it. After an increase, waiters are served
+/// immediately. After a reduction, holders keep their permits.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), client::Error> {
 /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
 /// let converter = client.semaphore("converters", 4).acquire().wait()?;
-/// // At most four are here at a time.
+/// // At most 4 holders run this code concurrently.
 /// converter.release().wait()?;
 /// # Ok(())
 /// # }
@@ -32,35 +33,35 @@ impl Semaphore {
         Semaphore { lock: Lock::new(handle, name, None).counted(1, permits) }
     }
 
-    /// How many permits to take: 1 by default, and at most as many as there are.
+    /// Sets the number of permits to take: 1 by default, and at most the semaphore's total.
     pub fn weight(self, weight: u32) -> Semaphore {
         Semaphore { lock: self.lock.with_weight(weight) }
     }
 
-    /// As [`Lock::wait`].
+    /// Sets how long to wait. See [`Lock::wait`].
     pub fn wait(self, wait: Duration) -> Semaphore {
         Semaphore { lock: self.lock.wait(wait) }
     }
 
-    /// As [`Lock::try_once`].
+    /// Fails instead of waiting. See [`Lock::try_once`].
     pub fn try_once(self) -> Semaphore {
         Semaphore { lock: self.lock.try_once() }
     }
 
-    /// As [`Lock::lease`].
+    /// Sets a lease. See [`Lock::lease`].
     pub fn lease(self, lease: Duration) -> Semaphore {
         Semaphore { lock: self.lock.lease(lease) }
     }
 
-    /// As [`Lock::note`].
+    /// Sets a note for inspection. See [`Lock::note`].
     pub fn note(self, note: impl AsRef<str>) -> Semaphore {
         Semaphore { lock: self.lock.note(note) }
     }
 
-    /// Acquires the permits, all at once. The guard gives them back.
+    /// Acquires the permits atomically. Releasing the guard returns them.
     ///
-    /// Fails with [`Error::Refused`](crate::Error::Refused) and the code `WeightTooLarge` when there are not so many, taken
-    /// or not. Permits are neither upgraded nor downgraded.
+    /// Fails with [`Error::Refused`](crate::Error::Refused) and the code `WeightTooLarge` if the
+    /// weight exceeds the total number of permits. Permits cannot be upgraded or downgraded.
     pub fn acquire(self) -> Pending<LockGuard> {
         self.lock.acquire()
     }

@@ -23,8 +23,10 @@ use wire::text::Readable;
 /// How long locks are tried one after the other. Then the rest are asked for at once.
 const TRIES_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Several calls that are one to their caller: wait for it, or await it. Dropping it gives all of it up, and what it had
-/// acquired goes back.
+/// A future for an operation that consists of several calls. Block on it with `wait`, or await it.
+/// It advances from one call to the next only while you do so.
+///
+/// Dropping it abandons the whole operation and releases what it has acquired.
 #[must_use = "wait for it or await it; dropping it gives it up"]
 pub struct Several<T> {
     steps: Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>,
@@ -48,10 +50,10 @@ impl<T> Several<T> {
         }
     }
 
-    /// Waits for the result.
+    /// Blocks until the operation completes.
     ///
     /// # Errors
-    /// What the first call failed with that did.
+    /// The error of the first call that failed.
     pub fn wait(mut self) -> Result<T, Error> {
         let waker = waker_of_this_thread();
         let mut context = Context::from_waker(&waker);
@@ -186,7 +188,7 @@ fn check(locks: &[Lock]) -> Result<(), Error> {
         Err(Error::Invalid { subject, what })
     };
     if !(1..=LOCKS_AT_ONCE_MAX).contains(&locks.len()) {
-        return invalid(format!("name 1 to {LOCKS_AT_ONCE_MAX} of them"));
+        return invalid(format!("the number of locks must be 1 to {LOCKS_AT_ONCE_MAX}"));
     }
     if let Some(what) = locks.iter().find_map(Lock::stands_alone) {
         return invalid(String::from(what));
@@ -194,7 +196,9 @@ fn check(locks: &[Lock]) -> Result<(), Error> {
     let mut names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => invalid(format!("\"{}\" is named twice", pair[0].readable())),
+        Some(pair) => {
+            invalid(format!("\"{}\" is named twice. Name each lock once", pair[0].readable()))
+        }
         None => Ok(()),
     }
 }

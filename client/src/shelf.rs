@@ -1,22 +1,26 @@
-//! Where all threads find the copies of a near cache: a hit takes no lock.
+//! The concurrent table of a near cache's entries. A hit takes no lock.
+//!
+//! This module is public only so that `client/benches/near.rs` can measure it without a cluster.
 //!
 //! # How it works
-//! [`Copies`] decides about everything, for one thread at a time. What came and went is then put into a table of slots, by the keys'
-//! hashes. A slot is a pointer to a short list that never changes: a change makes a new list. Who reads takes the list as it is. A table
-//! that is late is harmless: a copy that was dropped says so itself ([`LineCopy::read`]).
+//! [`Copies`] makes all decisions, under a mutex. Its insertions and removals are then published to
+//! a hash table. Each slot points to a short immutable list, and a change replaces the list. A
+//! reader that sees an outdated list is safe, because an invalidated entry is itself marked as
+//! invalid ([`LineCopy::read`]).
 //!
-//! A hit writes to no memory that other threads read, but for the count of users of the value that it gives out.
+//! A hit writes to no memory that other threads read, except the returned value's reference count.
 //!
 //! # Invariants
-//! - After [`Shelf::with`], the table has what [`Copies`] has. What was dropped takes no memory, once nobody reads it any more.
-//! - A forked process uses no copy. Its parent would say that one is dropped, and the child would not know.
+//! - After [`Shelf::with`], the table has the same entries as [`Copies`]. An invalidated entry is
+//!   freed when its last reader finishes.
+//! - A forked process uses no cached entry, because it would not see the invalidations that its
+//!   parent acknowledges.
 //!
-//! # Left out
-//! - A cheaper clock. The kernel's coarse one may be late by as long as a virtual machine stood still, and that is what it is asked for.
-//!   So a hit costs one exact look at the clock, more than all the rest.
-//! - A process made by a bare `clone` or `vfork` and not by `fork` is not noticed.
-//!
-//! It is public so that it can be timed without a cluster: `client/benches/near.rs`.
+//! # Limitations
+//! - Each hit reads the precise clock, which costs more than the rest of the hit. The kernel's
+//!   coarse clock can lag by the length of a virtual machine's pause, which is the case that the
+//!   check must detect.
+//! - A process created by a raw `clone` or `vfork` instead of `fork` is not detected.
 
 use crate::cache::Line;
 use crate::clock::Moment;
@@ -33,7 +37,7 @@ const SLOT_BYTES: usize = 512;
 /// Past so many slots the lists grow longer.
 const SLOTS_MAX: usize = 1 << 20;
 
-/// Copies of lines, for all threads.
+/// A table of cached entries that all threads can read concurrently.
 pub struct Shelf {
     copies: Mutex<Copies<Bytes>>,
     /// A power of two.
@@ -53,7 +57,7 @@ struct Listed {
 }
 
 impl Shelf {
-    /// An empty one, as of [`Copies::new`].
+    /// Creates an empty table. See [`Copies::new`] for the arguments.
     pub fn new(agent: SessionId, bytes_max: usize) -> Shelf {
         let slots = (bytes_max / SLOT_BYTES).clamp(1, SLOTS_MAX).next_power_of_two();
         let slots = (0..slots).map(|_| ArcSwapOption::empty()).collect();
@@ -67,7 +71,7 @@ impl Shelf {
         }
     }
 
-    /// A line of which there is a copy that may be used now. Waits for nobody.
+    /// Returns a key's cached entry, if it is currently valid. It never blocks.
     pub fn get(&self, key: &[u8]) -> Option<Line> {
         if self.is_forked() {
             return None;
@@ -83,7 +87,8 @@ impl Shelf {
         None
     }
 
-    /// Changes the copies, one thread at a time. When it comes back, every thread finds them as they are.
+    /// Runs `change` with exclusive access to the entries. When it returns, the changes are visible
+    /// to all threads.
     pub fn with<R>(&self, change: impl FnOnce(&mut Copies<Bytes>) -> R) -> R {
         let mut copies = self.copies.lock().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut copies);
@@ -91,7 +96,7 @@ impl Shelf {
         result
     }
 
-    /// Whether this process is a fork of the one that has the copies.
+    /// Returns whether this process is a fork of the one that created the table.
     #[inline]
     pub fn is_forked(&self) -> bool {
         self.process.clone().detected_fork()

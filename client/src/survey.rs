@@ -1,6 +1,9 @@
-//! The cluster as all its nodes tell it: who keeps which group, and what is still under way.
+//! A cluster-wide view assembled from every node's status: replica placement, health and changes in
+//! progress.
 //!
-//! [`look`] asks the nodes and blocks. A [`View`] is worked out from their answers, which may have come in any other way.
+//! [`look`] queries the nodes and blocks. A [`View`] is computed from their responses, which may
+//! also be obtained in any other way. In this module a *group* is a shard's Raft group: group 0 is
+//! the meta shard, and shard `s` is group `s + 1`.
 
 use crate::Probe;
 use crate::admin::Topology;
@@ -8,80 +11,83 @@ use crate::words::ranges;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The cluster at one moment.
+/// The state of the cluster, as reported by its nodes.
 #[derive(Clone, PartialEq, Debug)]
 pub struct View {
     /// The cluster's id, as hexadecimal digits.
     pub cluster: String,
-    /// Rises whenever the cluster's nodes change.
+    /// A counter that increases whenever the cluster's nodes change.
     pub epoch: u64,
-    /// The feature level, if some node tells it: the highest that one does.
+    /// The highest feature level that any node reports, if one does.
     pub level: Option<u64>,
-    /// The nodes, by id.
+    /// The nodes, sorted by id.
     pub nodes: Vec<Node>,
-    /// Every group, in order: 0 is the cluster's own, shard `s` is group `s + 1`.
+    /// All groups, in order: 0 is the meta shard, and shard `s` is group `s + 1`.
     pub groups: Vec<Group>,
 }
 
-/// A node, as it tells itself.
+/// The state of one node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Node {
-    /// Its id.
+    /// The node's id.
     pub id: u32,
-    /// Where nodes and clients reach it.
+    /// The address at which other nodes and clients reach it.
     pub address: String,
-    /// Why it does not answer, if it does not.
+    /// The reason why it did not answer, if it did not.
     pub error: Option<String>,
-    /// Its data directory's incarnation, if it tells its status.
+    /// The incarnation of its data directory, if it reported its status.
     pub incarnation: Option<String>,
-    /// The newest feature level that it knows, if its status tells.
+    /// The highest feature level that it supports, if reported.
     pub level_max: Option<u64>,
-    /// How surely it is dead, by the node that says so most.
+    /// The failure detector's suspicion level for this node: the highest that any peer reports.
     pub phi: Option<f64>,
-    /// How long a word from another node to it and back takes, in microseconds, by the farthest of them.
+    /// The highest round-trip time from any peer, in microseconds.
     pub round_trip_us: Option<f64>,
-    /// Whether it is to keep replicas ("in" or "drained"), if the status of some node tells.
+    /// Its membership state, `in` or `drained`, if any node reports it. A drained node is assigned
+    /// no replicas.
     pub standing: Option<String>,
-    /// The epoch of the topology that it knows, if its status tells.
+    /// The epoch of the topology that it knows, if reported.
     pub epoch: Option<u64>,
-    /// The groups that it keeps a replica of, by its own status.
+    /// The groups of which it reports a replica.
     pub keeps: BTreeSet<u32>,
 }
 
-/// A group, as its leader tells it; without one, as the newest of its replicas does.
+/// The state of a shard's Raft group, as reported by its leader or, without one, by its most
+/// up-to-date replica.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Group {
-    /// Its number.
+    /// The group's number.
     pub group: u32,
-    /// The node that leads it and serves: by its own word it has committed in its term, and a majority followed it
-    /// just now.
+    /// The serving leader: a node that reports that it has committed in its term and that a
+    /// majority has just acknowledged it.
     pub leader: Option<u32>,
-    /// Who keeps a replica of it.
+    /// The replicas.
     pub members: Vec<Member>,
-    /// The voters that are not there: that their leader does not hear, or that lack what it has; without a leader,
-    /// those whose node does not tell that it keeps the group. The leader itself is listed while it can't read a page of messages.
+    /// The unavailable voters. With a leader, these are the voters that it cannot reach or that lag
+    /// behind it. Without one, they are the voters whose node does not report the replica. The
+    /// leader itself is listed while it cannot read a page of messages.
     pub missing: Vec<u32>,
-    /// Whether somebody who does not lead it knows a leader, who may not answer the tool.
+    /// True if a follower knows a leader, even if that leader did not answer the probe.
     pub hears_of_leader: bool,
-    /// Who is to keep it, if the status tells.
+    /// The nodes that should have a replica, if reported.
     pub wanted: Option<BTreeSet<u32>>,
-    /// Who is to lead it.
+    /// The preferred leader.
     pub preferred: Option<u32>,
-    /// A change of its members is not committed yet, if the status tells.
+    /// True if the status reports an uncommitted membership change.
     pub changing: bool,
 }
 
 /// A replica of a group.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Member {
-    /// The node that keeps it.
+    /// The node that has the replica.
     pub node: u32,
-    /// Whether it counts. A learner does not.
+    /// True for a voter, and false for a learner.
     pub voter: bool,
 }
 
 impl View {
-    /// What `probes` say of the topology's nodes, which they stand in line with.
+    /// Builds a view from `probes`, which must be in the order of the topology's nodes.
     pub fn new(topology: &Topology, probes: &[Result<Probe, crate::Error>]) -> View {
         let own = |probe: &Result<Probe, crate::Error>| match probe {
             Ok(probe) if probe.cluster != topology.cluster => {
@@ -118,63 +124,65 @@ impl View {
         }
     }
 
-    /// A node.
+    /// Returns the node with this id.
     pub fn node(&self, id: u32) -> Option<&Node> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// The groups for which `holds`.
+    /// Returns the numbers of the groups that satisfy the predicate `holds`.
     pub fn groups(&self, holds: impl Fn(&Group) -> bool) -> Vec<u32> {
         self.groups.iter().filter(|group| holds(group)).map(|group| group.group).collect()
     }
 
-    /// The groups that count a node among their members, as voter or learner.
+    /// Returns the groups in which a node is a voter or learner.
     pub fn groups_of(&self, node: u32) -> Vec<u32> {
         self.groups(|group| group.member(node).is_some())
     }
 
-    /// The groups that are in a state.
+    /// Returns the groups that are in `state`.
     pub fn those(&self, state: State) -> Vec<u32> {
         self.groups(|group| group.state() == state)
     }
 
-    /// The worst state of any group.
+    /// Returns the worst state of any group.
     pub fn state(&self) -> State {
         self.groups.iter().map(Group::state).max().unwrap_or(State::Settled)
     }
 
-    /// Why the cluster's own group can't take a change of the nodes, if it can't.
+    /// Returns the reason why the meta shard cannot accept a membership change, or `None` if it
+    /// can.
     pub fn frozen(&self) -> Option<String> {
         let own = self.groups.first().filter(|group| group.state() >= State::NoLeader)?;
         let (voters, missing) = (own.those(Vote::Voters), &own.missing);
         Some(match own.state() {
             State::NoMajority if voters.is_empty() => String::from(
-                "no node that answers keeps the cluster's own group (group 0), which has to agree to it. Start its nodes; if they are gone for good, see `tercetd recover --help`",
+                "no reachable node has a replica of the meta shard (group 0), which must commit the change. Start its nodes; if they are permanently lost, see `tercetd recover --help`",
             ),
             State::NoMajority => format!(
-                "the cluster's own group (group 0), which has to agree to it, is without a majority: of its voters, nodes {}, nodes {} do not answer. Start them; if they are gone for good, see `tercetd recover --help`",
+                "the meta shard (group 0), which must commit the change, is without a majority: its voters are nodes {}, and nodes {} do not answer. Start them; if they are permanently lost, see `tercetd recover --help`",
                 ranges(&sorted(voters)),
                 ranges(&sorted(missing.clone()))
             ),
             _ => String::from(
-                "the cluster's own group (group 0), which has to agree to it, has no leader just now. Run the same again",
+                "the meta shard (group 0), which must commit the change, has no leader. Run the command again",
             ),
         })
     }
 
-    /// The groups that no node says it leads.
+    /// Returns the groups for which no node reports being the serving leader.
     pub fn leaderless(&self) -> Vec<u32> {
         self.groups(|group| group.leader.is_none())
     }
 
-    /// The leaders that do not know of the last change of the cluster's nodes yet.
+    /// Returns the nodes that lead a group but have not yet seen the latest membership change.
     pub fn behind(&self) -> Vec<u32> {
         let leads = |node: &&Node| self.groups.iter().any(|group| group.leader == Some(node.id));
         let behind = |node: &&Node| node.epoch.is_some_and(|epoch| epoch < self.epoch);
         self.nodes.iter().filter(leads).filter(behind).map(|node| node.id).collect()
     }
 
-    /// Whether each node tells who is to keep what, so that a view needs no guess.
+    /// Returns whether the target placement of every group was reported, so that none has to be
+    /// inferred.
     pub fn is_exact(&self) -> bool {
         self.groups.iter().all(|group| group.wanted.is_some())
     }
@@ -233,23 +241,24 @@ impl Group {
         }
     }
 
-    /// Whether its leader can't read a page of messages. Those messages are not delivered, and backups and new replicas wait.
+    /// Returns whether the leader cannot read a page of messages. Those messages are not delivered,
+    /// and backups and new replicas wait.
     pub fn lacks_pages(&self) -> bool {
         self.leader.is_some_and(|leader| self.missing.contains(&leader))
     }
 
-    /// The node's place in it.
+    /// Returns the node's replica in this group, if it has one.
     pub fn member(&self, node: u32) -> Option<&Member> {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// The members that vote, or those that do not yet.
+    /// Returns the node ids of the voters or of the learners.
     pub fn those(&self, vote: Vote) -> Vec<u32> {
         let wanted = |member: &&Member| member.voter == (vote == Vote::Voters);
         self.members.iter().filter(wanted).map(|member| member.node).collect()
     }
 
-    /// How it is.
+    /// Returns the group's health.
     pub fn state(&self) -> State {
         let voters = self.those(Vote::Voters);
         let there = voters.len() - self.missing.len();
@@ -263,8 +272,8 @@ impl Group {
         }
     }
 
-    /// Whether it has a leader, and nothing more is to be done for its members, as far as can be seen. One of them may
-    /// be down all the same.
+    /// Returns whether the group has a leader and no membership change is known to be pending. A
+    /// member may still be down.
     pub fn is_placed(&self) -> bool {
         let members: BTreeSet<u32> = self.members.iter().map(|member| member.node).collect();
         let preferred_is_there = self.preferred.is_none_or(|node| members.contains(&node));
@@ -276,23 +285,23 @@ impl Group {
     }
 }
 
-/// How a group is, the worst last.
+/// The health of a group, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum State {
-    /// It is led, all its replicas are there, and they are where they are to be.
+    /// Healthy: the group has a leader, and all replicas are available and on their target nodes.
     Settled,
-    /// All are there; replicas move.
+    /// All replicas are available, and some are moving between nodes.
     Moving,
-    /// It serves; replicas that it should have are not there.
+    /// The group serves requests, but some replicas are unavailable.
     Degraded,
-    /// No leader answers, but a majority does, or somebody knows a leader.
+    /// No leader answers, but a majority does, or a follower knows a leader.
     NoLeader,
-    /// Too few of its voters answer for any to lead, and nobody knows a leader.
+    /// Too few voters answer to elect a leader, and no follower knows one.
     NoMajority,
 }
 
 impl State {
-    /// For scripts.
+    /// Returns the state's machine-readable name.
     pub fn name(self) -> &'static str {
         match self {
             State::Settled => "settled",
@@ -304,16 +313,16 @@ impl State {
     }
 }
 
-/// Which members.
+/// A class of group members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// Those that count.
+    /// Members that count towards a majority.
     Voters,
-    /// Those that only receive the log.
+    /// Members that only receive the log.
     Learners,
 }
 
-/// Why one node did not answer.
+/// Describes why a node did not answer.
 pub fn why(error: &crate::Error) -> String {
     match error {
         crate::Error::Connect { tried } => tried.clone(),
@@ -321,24 +330,25 @@ pub fn why(error: &crate::Error) -> String {
     }
 }
 
-/// In order.
+/// Returns the numbers in ascending order.
 pub fn sorted(mut numbers: Vec<u32>) -> Vec<u32> {
     numbers.sort_unstable();
     numbers
 }
 
-/// Looks at all nodes at once, and waits for each.
+/// Probes all nodes concurrently, and blocks until each has answered or failed.
 pub fn look(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
     crate::admin::at_once(nodes, |node| crate::probe(&node.address))
 }
 
-/// What each node tells of itself, if it does.
+/// Parses each probe's status JSON, with `None` for a node that reported none.
 pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
     let told = probes.iter().map(|probe| probe.as_ref().ok()?.status.as_ref());
     told.map(|status| serde_json::from_str(status?).ok()).collect()
 }
 
-/// How many messages each group has removed because no replica could read their page. Groups that lost none are left out.
+/// Returns the number of messages that each group has removed because no replica could read their
+/// page. Groups without losses are omitted.
 pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
     let mut lost = BTreeMap::new();
     for row in statuses.iter().flatten().flat_map(groups) {

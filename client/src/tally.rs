@@ -5,24 +5,25 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 /// More threads than these share their counters.
 const STRIPES: usize = 32;
 
-/// What a near cache did since it was made. Given by [`NearCache::stats`](crate::NearCache::stats).
+/// A near cache's counters since its creation. Returned by
+/// [`NearCache::stats`](crate::NearCache::stats).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NearStats {
-    /// Reads of a copy.
+    /// Reads served from a read-only cached entry.
     pub hits_shared: u64,
-    /// Reads of a line that was owned, as the cluster had it.
+    /// Reads served from an owned entry that matched the cluster's.
     pub hits_exclusive: u64,
-    /// Reads of a line that was owned, and newer than in the cluster.
+    /// Reads served from an owned entry with changes not yet written back.
     pub hits_modified: u64,
-    /// Reads that asked the cluster.
+    /// Reads sent to the cluster.
     pub misses: u64,
-    /// Writes that stayed in memory.
+    /// Writes buffered in memory.
     pub writes_in_memory: u64,
-    /// Writes that went to the cluster, and asked to own their line.
+    /// Writes sent to the cluster with a request to own the key.
     pub claims: u64,
-    /// Other writes that went to the cluster.
+    /// Other writes sent to the cluster.
     pub writes_through: u64,
-    /// How often an owned line was written back or given up.
+    /// Write-backs and releases of owned keys.
     pub write_backs: u64,
 }
 

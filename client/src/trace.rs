@@ -7,11 +7,13 @@ thread_local! {
     static CURRENT: Cell<[u8; 16]> = const { Cell::new([0; 16]) };
 }
 
-/// Runs `calls`. Each call that it makes on this thread, by any client, carries `trace_id` in all its tries. A node that
-/// exports spans puts them into that trace (docs/operate/monitoring.md).
+/// Runs `calls` under a trace id. Every call that the closure makes on this thread, with any
+/// client, carries `trace_id` in all its attempts. Nodes that export spans add them to that trace;
+/// see `docs/operate/monitoring.md`.
 ///
-/// The id is a W3C trace id; all zero is none. It is taken when a call is sent off. Some operations do that only when they are
-/// waited for, and some make further calls then. So wrap the wait too, or each poll of a future.
+/// The id is a W3C trace id, and all zeros means no trace. It is read when a call is submitted.
+/// Some operations submit their call, or further calls, only while they are waited for, so also
+/// wrap the wait, or each poll of the future.
 ///
 /// ```no_run
 /// # let client = client::Client::connect(["127.0.0.1:7400"])?;

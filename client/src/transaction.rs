@@ -5,14 +5,17 @@ use crate::lock::{Grants, Lock};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Locks that belong together. Made by [`Client::transaction`](crate::Client::transaction).
+/// An owner of several locks, and the unit of deadlock detection. It writes no data. Created by
+/// [`Client::transaction`](crate::Client::transaction).
 ///
-/// What a transaction holds it is granted again at once, and the lock is free when each of its guards is gone. Guards of
-/// [`Client::lock`](crate::Client::lock) and of other transactions exclude it, also in the same thread.
+/// Locks are reentrant within a transaction: a repeated acquire succeeds immediately, and the lock
+/// is released with its last guard. Guards from [`Client::lock`](crate::Client::lock) and from
+/// other transactions conflict with it, even in the same thread.
 ///
-/// Transactions may come to wait for each other in a circle. The youngest of them is refused with the code
-/// [`Deadlock`](wire::Code::Deadlock): let it drop its guards, and begin anew. That comes at once if their locks live in one
-/// shard, as names with one `{tag}` do, and a little later if not.
+/// If transactions wait for each other in a cycle, the youngest fails with the code
+/// [`Deadlock`](wire::Code::Deadlock). Drop its guards and begin a new one. A cycle within one
+/// shard, such as among names with the same `{tag}`, is broken immediately. A cross-shard cycle
+/// takes slightly longer.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), client::Error> {
@@ -58,7 +61,7 @@ impl Transaction {
         Arc::clone(&self.grants)
     }
 
-    /// The lock of this name, to be held by the transaction.
+    /// Returns a builder for acquiring the named lock within this transaction.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), None).within(self)
     }

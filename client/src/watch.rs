@@ -16,31 +16,31 @@ use wire::topology::{Node, Placement, read_nodes, read_placement};
 /// Pushes that may be unread.
 const CREDIT: u32 = 32;
 
-/// What changed, as the node that tells it knows it.
+/// A change in the cluster's topology, as known to the reporting node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// This node tells from now on.
+    /// The watch has connected to this node, which reports the following changes.
     Told {
-        /// Its id.
+        /// The node's id.
         node: u32,
-        /// Where it is.
+        /// The node's address.
         address: String,
     },
-    /// A node belongs to the cluster, or is elsewhere now.
+    /// A node is newly known, or its details, such as its address, have changed.
     Node(Node),
-    /// A node belongs to it no more.
+    /// A node has left the cluster.
     Gone(Node),
-    /// A shard is led or kept by others.
+    /// A shard's leader or replicas have changed.
     Shard {
-        /// How it was; none: nothing was known of it.
+        /// The previous placement, or `None` if it was unknown.
         was: Option<Placement>,
-        /// How it is. Leader 0: none is known.
+        /// The current placement. Leader 0 means that no leader is known.
         is: Placement,
     },
 }
 
-/// Watches where everything is. A node that falls silent is left, and another one is asked: what it tells then is
-/// compared with what was known.
+/// A watch of the cluster's topology. If the reporting node falls silent, the watch switches to
+/// another node and reports the differences from the last known state.
 ///
 /// ```no_run
 /// let mut watch = client::admin::Watch::new(vec!["127.0.0.1:7400".into()]);
@@ -67,26 +67,28 @@ struct Subscription {
 }
 
 impl Watch {
-    /// Watches at the first of `addresses` that answers.
+    /// Creates a watch that uses the first of `addresses` that answers.
     pub fn new(addresses: Vec<String>) -> Watch {
         let (nodes, placement) = (BTreeMap::new(), BTreeMap::new());
         Watch { addresses, feed: None, nodes, placement }
     }
 
-    /// The nodes, as far as they are known.
+    /// Returns the known nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values()
     }
 
-    /// Where each shard is, as far as that is known.
+    /// Returns the known placement of each shard.
     pub fn placement(&self) -> impl Iterator<Item = &Placement> {
         self.placement.values()
     }
 
-    /// Waits for what changes next, at most so long. None of it in that time: an empty list.
+    /// Blocks until the next changes arrive. Returns an empty list if there are none within the
+    /// timeout.
     ///
     /// # Errors
-    /// [`Error::Connect`] once none of the nodes answers any more. It may be called again, and waits until one does.
+    /// [`Error::Connect`] when no node answers any more. You can call it again, and it then waits
+    /// until a node answers.
     pub fn next(&mut self, within: Duration) -> Result<Vec<Change>, Error> {
         let until = Instant::now() + within;
         let mut changes = Vec::new();

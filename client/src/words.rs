@@ -1,18 +1,19 @@
-//! How things are said to people, so that the tool and the console say them alike.
+//! Human-readable formatting and parsing, shared by the command-line tool and the console.
 
 use crate::LockMode;
 use crate::locks::{Ended, Party, Seen};
 use std::time::Duration;
 
-/// Reads a duration as people write it: `250ms`, `1.5s`, `1h30m`, or seconds. See [`wire::text::duration`].
+/// Parses a duration such as `250ms`, `1.5s`, `1h30m` or a bare number of seconds. See
+/// [`wire::text::duration`].
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A human-readable description of the problem.
 pub fn duration(text: &str) -> Result<Duration, String> {
     wire::text::duration(text)
 }
 
-/// A time for people: two numbers at most.
+/// Formats a duration with at most two components, such as `1.2s` or `2m03s`.
 pub fn span(span: Duration) -> String {
     let (seconds, millis) = (span.as_secs(), span.subsec_millis());
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
@@ -25,7 +26,7 @@ pub fn span(span: Duration) -> String {
     }
 }
 
-/// Numbers in order, as "0-3, 7".
+/// Formats sorted numbers as ranges, such as `0-3, 7`.
 pub fn ranges(numbers: &[u32]) -> String {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for n in numbers {
@@ -44,7 +45,7 @@ pub fn ranges(numbers: &[u32]) -> String {
     }
 }
 
-/// The word for a choice: `TimedOut` is `timed-out`.
+/// Formats an enum variant in kebab case: `TimedOut` becomes `timed-out`.
 pub fn word(choice: impl std::fmt::Debug) -> String {
     let mut word = String::new();
     for letter in format!("{choice:?}").chars() {
@@ -54,7 +55,7 @@ pub fn word(choice: impl std::fmt::Debug) -> String {
     word
 }
 
-/// Whether a lock is held, or why nobody gets it all the same.
+/// Describes a lock's state: free, held, or closed by a minimum hold time.
 pub fn state(seen: &Seen) -> String {
     match seen.holders {
         0 if seen.is_free() => String::from("free"),
@@ -67,7 +68,8 @@ pub fn state(seen: &Seen) -> String {
     }
 }
 
-/// The numbers that stand for somebody.
+/// Formats the owner number of a holder or waiter, followed by its transaction number if it has
+/// one.
 pub fn who(party: &Party) -> String {
     match party.transaction {
         0 => format!("{:016x}", party.owner),
@@ -75,7 +77,7 @@ pub fn who(party: &Party) -> String {
     }
 }
 
-/// How a lock is held.
+/// Describes the lock mode or the number of permits of a holder or waiter.
 pub fn how(party: &Party) -> String {
     match party.weight {
         0 if party.mode == LockMode::Shared => String::from("shared"),
@@ -85,7 +87,7 @@ pub fn how(party: &Party) -> String {
     }
 }
 
-/// How a grant or a wait ended, for people.
+/// Describes how a grant or a wait ended.
 pub fn ended(end: Ended) -> &'static str {
     match end {
         Ended::Released => "released",

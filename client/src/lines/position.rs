@@ -4,8 +4,9 @@ use crate::error::Error;
 use std::fmt;
 use std::str::FromStr;
 
-/// How far a [`Watch`](super::Watch) has come: [`Cache::watch_from`](crate::Cache::watch_from) goes on from there, in any
-/// process. Store it as the text that it displays as, and parse that.
+/// The position of a [`Watch`](super::Watch), from which any process can resume with
+/// [`Cache::watch_from`](crate::Cache::watch_from). Store it with `to_string`, and restore it with
+/// `parse`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Position {
     /// The start of the cluster's id. Another cluster numbers other changes alike.
@@ -40,7 +41,7 @@ impl FromStr for Position {
         };
         read().ok_or_else(|| Error::Invalid {
             subject: String::from("read the position of a watch"),
-            what: format!("{text:?} is not a position; give the whole text that a watch gave"),
+            what: format!("{text:?} is not a position. Pass the whole text of a watch's position"),
         })
     }
 }

@@ -23,28 +23,28 @@ use wire::text::Readable;
 /// forgotten what is much older.
 const WATCH_WAIT: Duration = Duration::from_secs(2);
 
-/// A change of a line.
+/// A change to a cache entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// The line's key.
+    /// The key.
     pub key: Vec<u8>,
     /// The kind of change.
     pub became: Became,
-    /// Of a write it is the line's version. Later changes of a shard have higher numbers.
+    /// The change's number, which increases within a shard. For a write, it is the new version.
     pub number: u64,
-    /// The written value. Absent if the key has changed again since: that change follows.
+    /// The written value. It is empty if the key has changed again since; that change follows.
     pub value: Bytes,
 }
 
-/// Tells what changes of some lines. Made by [`Cache::watch`](crate::Cache::watch) or
-/// [`Cache::watch_from`](crate::Cache::watch_from).
+/// A stream of changes to the keys with a prefix. Created by [`Cache::watch`](crate::Cache::watch)
+/// or [`Cache::watch_from`](crate::Cache::watch_from).
 ///
-/// - Changes of one line come in their order, and so do those of all lines with one `{tag}`. None is left out, also when leaders
-///   change. Shards take turns, one change each.
-/// - It waits for changes as an iterator, or with [`Watch::changed`].
-/// - A node remembers the last changes of a shard: of a megabyte of keys at least, and older ones of prefixes that change little.
-///   A watcher that is further behind is refused with the code `ChangesForgotten`. Then read what you need again, and begin another
-///   watch: this one has ended.
+/// - Changes to one key, and to all keys with the same `{tag}`, arrive in order. None is skipped,
+///   even across leader changes. Shards are served in turn, one change each.
+/// - Use it as a blocking iterator, or await [`Watch::changed`].
+/// - A node retains a shard's recent changes: at least 1 MiB of keys, plus older changes of quiet
+///   prefixes. A watch that falls further behind ends with the code `ChangesForgotten`. Start a new
+///   watch, then read the keys again.
 ///
 /// Needs feature level 9.
 pub struct Watch {
@@ -81,13 +81,11 @@ impl Watch {
         let (first, last) = shards_of(handle, prefix);
         let subject = format!("resume the watch of \"{}\"", prefix.readable());
         let error = if from.cluster != cluster_of(handle) {
-            let text =
-                "the position is of another cluster. Read the keys again, and watch from now on";
+            let text = "the position belongs to another cluster. Start a new watch, then read the keys again";
             let (text, node) = (String::from(text), String::from("this client"));
             Error::Refused { code: Code::ChangesForgotten, subject, node, text, detail: None }
         } else if (from.first, from.cursors.len()) != (first, (first..=last).count()) {
-            let what =
-                "the position is of other shards; give the prefix of the watch that it is from";
+            let what = "the position covers different shards. Use the prefix of the original watch";
             Error::Invalid { subject, what: String::from(what) }
         } else {
             return Watch::at(handle, prefix, (first..=last).zip(from.cursors.iter().copied()));
@@ -114,25 +112,27 @@ impl Watch {
         })
     }
 
-    /// The position behind the last change that was handed out. It also moves on while nothing is told.
+    /// Returns the position after the last change returned. It also advances while there are no
+    /// changes.
     pub fn position(&self) -> Position {
         let next = |it: &Watched| it.told.front().map_or(it.cursor, |change| change.number);
         let cursors = self.shards.iter().map(next).collect();
         Position { cluster: self.cluster, first: self.shards[0].shard, cursors }
     }
 
-    /// The next change, to be awaited. What is dropped before it came is told by the next one.
+    /// Returns a future for the next change. Dropping the future loses no change.
     ///
     /// # Errors
-    /// Code `ChangesForgotten`: changes are missing. Else what a shard could not be asked for; then it may be tried again.
+    /// The code `ChangesForgotten` if changes were missed. Any other error comes from a request to
+    /// a shard, and the call can be retried.
     pub fn changed(&mut self) -> impl Future<Output = Result<Change, Error>> {
         poll_fn(|context| self.poll(context))
     }
 
-    /// Waits for the next change, at most so long. None: there was none.
+    /// Blocks until the next change, or returns `None` if there is none within `timeout`.
     ///
     /// # Errors
-    /// As [`Watch::changed`].
+    /// See [`Watch::changed`].
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Change>, Error> {
         let (begun, waker) = (Instant::now(), waker_of_this_thread());
         let mut context = Context::from_waker(&waker);
@@ -186,7 +186,7 @@ impl Watched {
 impl Iterator for Watch {
     type Item = Result<Change, Error>;
 
-    /// Waits for the next change. None after an error that ended the watch.
+    /// Blocks until the next change. Returns `None` after an error that ended the watch.
     fn next(&mut self) -> Option<Result<Change, Error>> {
         if self.has_ended { None } else { self.next_within(Duration::MAX).transpose() }
     }

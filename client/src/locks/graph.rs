@@ -9,22 +9,24 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Locks that are looked at at a time.
 const LOOKS_AT_ONCE: usize = 64;
 
-/// Who somebody is: an owner and its transaction.
+/// The identity of a holder or waiter: its owner number and transaction number.
 pub type Who = (u64, u64);
 
-/// Who waits for whom.
+/// A wait-for graph across all locks and shards. Each lock is read separately, so the graph is not
+/// a snapshot, and a cycle in it may never have existed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Graph {
-    /// The locks that somebody waits for, by name. Their lines go on past the first 64.
+    /// The locks that have waiters, by name. Their wait queues are not limited to the first 64
+    /// waiters.
     pub locks: BTreeMap<Vec<u8>, Seen>,
-    /// Those who wait for each other, directly or by way of others.
+    /// The parties that are in a deadlock cycle.
     pub circles: BTreeSet<Who>,
-    /// Whether there are more waits than were asked for.
+    /// True if the graph was truncated because there are more waits than requested.
     pub is_cut: bool,
 }
 
 impl Locks {
-    /// Looks at who waits, at most at so many waits, and at the locks for which they do.
+    /// Builds the wait-for graph from at most `waits_max` waits and the locks that they wait for.
     pub fn graph(&self, waits_max: usize) -> Several<Graph> {
         let looks = self.clone();
         Several::new(async move {
@@ -50,8 +52,9 @@ impl Locks {
 }
 
 impl Graph {
-    /// The same, as if each client had one transaction. A circle of clients is no deadlock that the cluster breaks: another thread of
-    /// one of them may go on. If none does, it lasts until a wait's time is over.
+    /// Merges each client's transactions into one party. The cluster does not break a cycle of
+    /// clients, because another thread of one of them may still make progress. If none does, the
+    /// cycle lasts until a wait times out.
     #[must_use]
     pub fn by_client(mut self) -> Graph {
         let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
@@ -59,7 +62,7 @@ impl Graph {
         Graph { circles: circles(&edges(&self.locks)), ..self }
     }
 
-    /// Who waits, for whom, and for which lock.
+    /// Returns the edges as (waiter, holder, lock name).
     pub fn waits(&self) -> impl Iterator<Item = (&Party, &Party, &[u8])> {
         self.locks.iter().flat_map(|(name, lock)| {
             let line = lock.line.iter();
@@ -70,19 +73,20 @@ impl Graph {
         })
     }
 
-    /// Whether a wait is part of a circle.
+    /// Returns whether the edge from a waiter to a holder is part of a deadlock cycle.
     pub fn is_caught(&self, waits: &Party, holds: &Party) -> bool {
         let caught = |party: &Party| self.circles.contains(&party.who());
         caught(waits) && caught(holds) && is_needed(waits, holds)
     }
 
-    /// Everybody who holds something that is waited for, or waits.
+    /// Returns all holders and waiters in the graph.
     pub fn parties(&self) -> BTreeMap<Who, &Party> {
         let parties = self.locks.values().flat_map(|lock| lock.held.iter().chain(&lock.line));
         parties.map(|party| (party.who(), party)).collect()
     }
 
-    /// A column and a row for everybody: whoever waits stands left of whom it waits for, as far as that goes.
+    /// Lays out the graph, returning a column and a row for each party. Where possible, a waiter is
+    /// to the left of the holders that it waits for.
     pub fn places(&self) -> BTreeMap<Who, (usize, usize)> {
         let mut depths: BTreeMap<Who, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();

@@ -9,21 +9,23 @@ use wire::detail::Detail;
 use wire::message::{LockJournal, LockMode, Told};
 use wire::past::{self, Ended, Rows};
 
-/// What happened to a lock lately. What is still going on stands in [`Seen`](super::Seen).
+/// A lock's recent history of finished grants and waits. For current ones, see
+/// [`Seen`](super::Seen).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Journal {
-    /// How far back it goes: what was before that may be missing. None: nothing was noted yet.
+    /// The age of the oldest part of the history; earlier events may be missing. `None` if nothing
+    /// has been recorded yet.
     pub reaches: Option<Duration>,
-    /// The grants and waits that are over, the last one first: at most 32.
+    /// Up to 32 finished grants and waits, most recent first.
     pub stays: Vec<Stay>,
 }
 
 impl Journal {
-    /// How long who stands at a place in the line may have to wait, if it goes on as it did lately. The next one stands at place 1.
-    /// None: no grant is known that is over.
+    /// Estimates the wait at position `place` in the wait queue, where 1 is the next waiter.
+    /// Returns `None` if no finished grant is known.
     ///
-    /// It is the time in which the last grants were held, by how many they were. So those who share a lock, or a semaphore,
-    /// count as they overlapped.
+    /// The estimate per position is the time during which recent grants held the lock, divided by
+    /// their number. Overlapping grants of a shared lock or semaphore count their common time once.
     pub fn expected_wait(&self, place: u32) -> Option<Duration> {
         let grants = self.stays.iter().filter(|stay| !stay.end.is_of_wait());
         let spans = grants.filter_map(|stay| Some((stay.ended, stay.ended + stay.lasted?)));
@@ -39,74 +41,74 @@ impl Journal {
     }
 }
 
-/// A grant or a wait that is over.
+/// A history record: one finished grant or wait.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stay {
-    /// How long ago it ended.
+    /// The time since it ended.
     pub ended: Duration,
-    /// How long it lasted; none: the cluster does not know.
+    /// Its duration, or `None` if the cluster does not know it.
     pub lasted: Option<Duration>,
-    /// Stands for its session: [`owner`](super::owner).
+    /// The number that identifies its session; see [`owner`](super::owner).
     pub owner: u64,
-    /// Its transaction's number in the session; 0 = the session itself.
+    /// Its transaction's number within the session, or 0 for the session itself.
     pub transaction: u64,
-    /// Of a grant the fence. Of a wait its number.
+    /// A grant's fencing token, or a wait's number.
     pub number: u64,
-    /// How many permits of a semaphore it had, or wanted; 0 = it is a lock.
+    /// The number of semaphore permits held or requested, or 0 for a lock.
     pub weight: u32,
-    /// How the lock was held, or was to be held.
+    /// The mode held or requested.
     pub mode: LockMode,
-    /// How it ended.
+    /// The way in which it ended.
     pub end: Ended,
-    /// What its client said of it, for people: the first 47 bytes.
+    /// The first 47 bytes of the client's note.
     pub note: Vec<u8>,
 }
 
-/// How busy a lock is.
+/// A lock's recent activity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Busy {
-    /// Its name: the first 39 bytes.
+    /// The first 39 bytes of the lock's name.
     pub name: Vec<u8>,
-    /// Whether its name is longer.
+    /// True if the name was truncated.
     pub is_cut: bool,
-    /// How many grants of it ended within this time up to now.
+    /// The number of grants that ended during the period.
     pub grants: u32,
-    /// How many waits for it ended.
+    /// The number of waits that ended during the period.
     pub waits: u32,
-    /// How long these waits took together.
+    /// The total duration of those waits.
     pub waited: Duration,
-    /// The time within which that was.
+    /// The length of the period, which ends now.
     pub within: Duration,
 }
 
-/// A deadlock that was broken.
+/// A record of a deadlock that was broken.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deadlock {
-    /// How long ago that was.
+    /// The time since it was broken.
     pub ended: Duration,
-    /// Who waited for whom: [`Detail::Circle`]. The first was refused.
+    /// The deadlock cycle, as a [`Detail::Circle`]. Its first member is the one that was refused.
     pub circle: Detail<'static>,
 }
 
-/// A lock that was taken away by force.
+/// A record of a lock revocation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Forced {
-    /// How long ago that was.
+    /// The time since the revocation.
     pub ended: Duration,
-    /// The lock.
+    /// The lock's name.
     pub name: Vec<u8>,
-    /// The fence under which it was held.
+    /// The fencing token of the revoked grant.
     pub fence: u64,
-    /// The holder that lost it: [`owner`](super::owner). 0: nobody; the lock was closed, and was reopened.
+    /// The [`owner`](super::owner) number of the former holder, or 0 if a closed lock was reopened.
     pub owner: u64,
-    /// Who took it.
+    /// The owner number of the session that revoked it.
     pub by: u64,
-    /// Why, as that one said.
+    /// The reason given for the revocation.
     pub reason: Vec<u8>,
 }
 
 impl Locks {
-    /// What happened to a lock lately, as far as the node that leads its shard remembers.
+    /// Reads a lock's recent history, as far as its shard's leader retains it.
     pub fn journal(&self, name: impl AsRef<[u8]>) -> Pending<Journal> {
         let lock = name.as_ref();
         let shard = wire::name::shard(lock, self.handle.shards());
@@ -117,7 +119,8 @@ impl Locks {
         })
     }
 
-    /// The busiest locks of each shard, as far as the node that leads it remembers what they did. All shards are asked at once.
+    /// Reads each shard's busiest locks from the history that its leader retains. Returns one
+    /// concurrent call per shard.
     pub fn busiest(&self) -> Vec<Pending<Vec<Busy>>> {
         self.look_back_everywhere(Told::Busiest, |rows| {
             let Rows::Busy(rows) = rows else { unreachable!("{ASKED}") };
@@ -125,7 +128,8 @@ impl Locks {
         })
     }
 
-    /// The deadlocks that were broken lately, by the shard in which somebody was refused. All shards are asked at once.
+    /// Reads recently broken deadlocks, each from the shard in which a request was refused. Returns
+    /// one concurrent call per shard.
     pub fn deadlocks(&self) -> Vec<Pending<Vec<Deadlock>>> {
         self.look_back_everywhere(Told::Deadlocks, |rows| {
             let Rows::Broken(rows) = rows else { unreachable!("{ASKED}") };
@@ -137,7 +141,7 @@ impl Locks {
         })
     }
 
-    /// The locks that were [taken away](Locks::take) lately, by shard. All shards are asked at once.
+    /// Reads recent [revocations](Locks::take). Returns one concurrent call per shard.
     pub fn taken(&self) -> Vec<Pending<Vec<Forced>>> {
         self.look_back_everywhere(Told::Taken, |rows| {
             let Rows::Forced(rows) = rows else { unreachable!("{ASKED}") };
@@ -205,12 +209,12 @@ impl Busy {
         }
     }
 
-    /// Grants a second.
+    /// Returns the number of grants per second.
     pub fn rate(&self) -> f64 {
         f64::from(self.grants) / self.within.as_secs_f64().max(0.001)
     }
 
-    /// How long a wait took on average, if there were any.
+    /// Returns the mean duration of a wait, or `None` if there were no waits.
     pub fn wait(&self) -> Option<Duration> {
         self.waited.checked_div(self.waits)
     }

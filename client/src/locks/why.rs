@@ -17,69 +17,72 @@ const HOLDERS_MAX: usize = 8;
 /// A holder's transaction may wait for nothing while others of its client do: so many of these are followed.
 const OTHER_WAITS_MAX: usize = 4;
 
-/// What was found on the way from a lock to those who keep it from others.
+/// An explanation of why a lock is unavailable: the chain of holders and the locks that they wait
+/// for.
 #[derive(Clone, Debug)]
 pub struct Why {
-    /// In the order in which it was found. The first is the lock that was asked for.
+    /// The findings, in the order of the search. The first is the requested lock.
     pub steps: Vec<Step>,
-    /// The last deadlock in which somebody waited for the lock, as far as the nodes remember; or why that is not known.
+    /// The most recent retained deadlock that involved a wait for the lock, or the error that
+    /// prevented reading it.
     pub broken: Result<Option<Deadlock>, Error>,
 }
 
-/// One thing that was found.
+/// One step of the search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// Over how many waits the way came here.
+    /// The number of waits followed to reach this step.
     pub depth: usize,
-    /// What it is.
+    /// The finding.
     pub found: Found,
 }
 
-/// What may be found.
+/// A finding of the search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// A lock, and how it is.
+    /// A lock's name and state.
     Lock(Vec<u8>, Seen),
-    /// Somebody who holds it.
+    /// A holder of that lock.
     Holder(Party),
-    /// So many others hold it, who are not followed.
+    /// The number of further holders, which are not followed.
     OtherHolders(usize),
-    /// The holder waits for no lock.
+    /// The holder is not waiting for any lock.
     NoWait,
-    /// The holder waits to have the same lock alone.
+    /// The holder is waiting to upgrade the same lock to exclusive mode.
     Upgrade(Hop),
-    /// The holder, or its client, waits for a lock.
+    /// The holder, or its client, is waiting for a lock.
     Wait(Hop),
-    /// That lock stands in an earlier step.
+    /// The awaited lock appears in an earlier step.
     Earlier(Vec<u8>),
-    /// That lock is not looked at: the way is too long.
+    /// The awaited lock is not inspected, because the search has reached its limit of 32 locks.
     TooFar(Vec<u8>),
-    /// That wait closes a circle.
+    /// The wait closes a deadlock cycle, which a second read confirmed.
     Circle(Circle),
-    /// That wait closed a circle that was gone at the second look.
+    /// The wait closed a cycle that had dissolved by the second read.
     CircleGone,
 }
 
-/// Somebody who holds a lock and waits for another one.
+/// A link in a wait chain: a holder of one lock that is waiting for another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hop {
-    /// The lock that is held.
+    /// The name of the held lock.
     pub lock: Vec<u8>,
-    /// Who holds it.
+    /// The holder.
     pub holder: Party,
-    /// What is waited for.
+    /// The awaited lock, with the waiting request.
     pub wait: Listed,
 }
 
-/// Those who wait for each other: each for the lock of the next.
+/// A deadlock cycle, in which each holder waits for the next one's lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Circle {
-    /// From the first lock that the way came back to.
+    /// The links, starting with the lock to which the search returned.
     pub hops: Vec<Hop>,
 }
 
 impl Locks {
-    /// Who holds a lock, what they wait for, who holds that, and so on.
+    /// Explains why a lock is unavailable by following its holders, the locks that they wait for,
+    /// the holders of those locks, and so on.
     pub fn why(&self, name: impl AsRef<[u8]>) -> Several<Why> {
         let (looks, lock) = (self.clone(), name.as_ref().to_vec());
         Several::new(async move {
@@ -93,12 +96,12 @@ impl Locks {
 }
 
 impl Why {
-    /// Whether the lock is free.
+    /// Returns whether the requested lock is free.
     pub fn is_free(&self) -> bool {
         self.locks().next().is_none_or(|(_, seen)| seen.is_free())
     }
 
-    /// The locks that were looked at.
+    /// Returns the locks that were inspected.
     pub fn locks(&self) -> impl Iterator<Item = (&[u8], &Seen)> {
         self.steps.iter().filter_map(|step| match &step.found {
             Found::Lock(name, seen) => Some((&name[..], seen)),
@@ -106,7 +109,7 @@ impl Why {
         })
     }
 
-    /// The waits that were followed.
+    /// Returns the waits that were followed.
     pub fn hops(&self) -> impl Iterator<Item = &Hop> {
         self.steps.iter().filter_map(|step| match &step.found {
             Found::Wait(hop) => Some(hop),
@@ -114,7 +117,7 @@ impl Why {
         })
     }
 
-    /// The circles that stood.
+    /// Returns the confirmed deadlock cycles.
     pub fn circles(&self) -> impl Iterator<Item = &Circle> {
         self.steps.iter().filter_map(|step| match &step.found {
             Found::Circle(circle) => Some(circle),
@@ -124,19 +127,20 @@ impl Why {
 }
 
 impl Hop {
-    /// Whether one transaction does both. If not, the same client does, and perhaps the same thread.
+    /// Returns whether the same transaction both holds and waits. Otherwise only the client is the
+    /// same, and possibly the thread.
     pub fn is_one(&self) -> bool {
         self.holder.transaction == self.wait.party.transaction
     }
 
-    /// Whether any of those who have permits may end the wait, and not each of them must.
+    /// Returns whether the wait is for semaphore permits, so that any holder's release may end it.
     pub fn is_for_any(&self) -> bool {
         self.wait.party.weight > 0
     }
 }
 
 impl Circle {
-    /// What it means for those in it, for people.
+    /// Returns a human-readable explanation of the cycle and of what can end it.
     pub fn meaning(&self) -> &'static str {
         match (self.hops.len(), self.hops.iter().all(Hop::is_one)) {
             _ if self.hops.iter().any(Hop::is_for_any) => {

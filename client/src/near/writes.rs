@@ -73,23 +73,28 @@ impl Admitted<'_> {
 }
 
 impl NearCache {
-    /// Writes a line. The next read sees it, from any thread and any client.
+    /// Writes a key. The next read from any thread or client sees the value. Needs feature
+    /// level 11.
     ///
-    /// It is durable when this comes back, unless its namespace is [write-back](crate::namespaces::Sharing::WriteBack). There the first
-    /// write makes this near cache the line's owner, and the next ones stay in memory for up to 0.4 seconds. If this process dies, stands
-    /// still or is cut off for two seconds, the cluster removes the lines that it owns: nobody reads an old value.
-    /// The next call here for such a key fails with the code `NotOwner`, and does nothing.
+    /// The write is durable on return, unless the namespace is
+    /// [write-back](crate::namespaces::Sharing::WriteBack). In that case the first write makes this
+    /// near cache the key's owner, and later writes stay in memory for up to 0.4 s. If this process
+    /// crashes, pauses or is disconnected for 2 s, the cluster removes the keys that it owns, so
+    /// that no client reads a stale value. This near cache's next call for such a key fails with
+    /// the code `NotOwner` and does nothing.
     ///
     /// # Errors
-    /// That, those of [`Cache::put`], and [`Error::Machine`] in the child of a `fork`. Needs feature level 11.
+    /// The code `NotOwner`, those of [`Cache::put`], and [`Error::Machine`] in a child process
+    /// created by `fork`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Result<(), Error> {
         let _turn = self.take_turn(key.as_ref())?;
         drop(self.admit(key.as_ref(), Access::Put)?);
         self.write(key.as_ref(), &Bytes::from(value.into()), Expect::Anything, Access::Put)
     }
 
-    /// Writes a line with what `next` makes of its value, and gives that. Nobody writes in between. `next` may be called more than
-    /// once, and must not use this near cache. From feature level 14 on, a key that exists keeps its TTL. Otherwise as [`NearCache::put`].
+    /// Atomically replaces a key's value with the result of `next`, and returns the new value.
+    /// `next` may be called more than once, and must not use this near cache. From feature level 14
+    /// on, an existing key keeps its TTL. Otherwise it behaves like [`NearCache::put`].
     ///
     /// ```no_run
     /// # fn main() -> Result<(), client::Error> {
@@ -103,7 +108,8 @@ impl NearCache {
     /// ```
     ///
     /// # Errors
-    /// As of [`NearCache::put`], and the code `VersionMismatch` when others were quicker until the deadline.
+    /// Those of [`NearCache::put`], and the code `VersionMismatch` if concurrent writes won every
+    /// attempt until the deadline.
     pub fn update(
         &self,
         key: impl AsRef<[u8]>,
@@ -132,11 +138,12 @@ impl NearCache {
         }
     }
 
-    /// Writes back and gives up all lines that are owned here, and waits for that. Dropping the last clone does the same, and tells
-    /// nobody. So does [`Client::close`](crate::Client::close).
+    /// Writes back and releases all keys that this near cache owns, and blocks until that is done.
+    /// Dropping the last clone and [`Client::close`](crate::Client::close) also do this, but report
+    /// no losses.
     ///
     /// # Errors
-    /// The lines that may have been lost since the last flush.
+    /// The keys that may have been lost since the last flush.
     pub fn flush(&self) -> Result<(), Lost> {
         self.near.flush()
     }
@@ -189,7 +196,7 @@ impl NearCache {
             return Err(Error::Deadline {
                 subject,
                 waited,
-                last: "other threads write the line".into(),
+                last: "other threads are writing the key".into(),
             });
         }
         Ok(turn)
@@ -197,7 +204,11 @@ impl NearCache {
 
     fn writes(&self) -> Result<&Writes, Error> {
         match self.near.shelf.is_forked() {
-            true => Err(Error::Machine { what: String::from("a client after fork: connect anew") }),
+            true => Err(Error::Machine {
+                what: String::from(
+                    "a near cache cannot be used after fork. Create a new client in the child",
+                ),
+            }),
             false => Ok(&self.near.writes),
         }
     }

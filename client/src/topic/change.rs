@@ -14,7 +14,7 @@ use wire::queues::{Action, Receipt};
 /// In how many steps a second a redrive keeps its rate.
 const STEPS_A_SECOND: u32 = 10;
 
-/// Some messages of a topic. Each condition narrows it.
+/// A filter that selects messages of a topic. Each condition narrows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use = "it only says which messages are meant"]
 pub struct Selection {
@@ -26,30 +26,30 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// All of a side.
+    /// Selects all messages of a sub-queue: live, dead-letter or retained.
     pub fn of(side: Side) -> Selection {
         Selection { side, id: None, states: Stage::ANY, group: Vec::new(), tag: Vec::new() }
     }
 
-    /// Only this one.
+    /// Selects only the message with this id.
     pub fn id(mut self, id: MessageId) -> Self {
         self.id = Some(id);
         self
     }
 
-    /// Only those that wait for this.
+    /// Selects only messages in this state.
     pub fn stage(mut self, stage: Stage) -> Self {
         self.states &= stage.bit();
         self
     }
 
-    /// Only those of a group. An empty name selects nothing.
+    /// Selects only messages of this group. An empty name selects nothing.
     pub fn group(self, group: impl Into<Vec<u8>>) -> Self {
         let group = group.into();
         Selection { states: if group.is_empty() { 0 } else { self.states }, group, ..self }
     }
 
-    /// Only those with a tag. An empty one selects nothing.
+    /// Selects only messages with this tag. An empty tag selects nothing.
     pub fn tag(self, tag: impl Into<Vec<u8>>) -> Self {
         let tag = tag.into();
         Selection { states: if tag.is_empty() { 0 } else { self.states }, tag, ..self }
@@ -62,27 +62,30 @@ impl Selection {
 }
 
 impl Topic {
-    /// Removes messages, also those in flight, and says how many. Like all changes it leaves alone what comes meanwhile.
+    /// Removes the selected messages, including those in flight, and returns their number. Like the
+    /// other bulk changes, it does not affect messages that arrive while it runs.
     pub fn purge(&self, which: Selection) -> Several<u64> {
         self.steps(|topic| topic.change(which, Action::Remove, 0, None))
     }
 
-    /// Removes messages that no consumer has, and says how many.
+    /// Removes the selected messages that are not in flight, and returns their number.
     pub fn cancel(&self, which: Selection) -> Several<u64> {
         self.purge(Selection { states: which.states & !Stage::InFlight.bit(), ..which })
     }
 
-    /// Messages that no consumer has are ready after a delay from now on. Says how many.
+    /// Makes the selected messages that are not in flight ready after `delay` from now, and returns
+    /// their number.
     pub fn reschedule(&self, which: Selection, delay: Duration) -> Several<u64> {
         self.steps(|topic| topic.change(which, Action::Delay, millis(delay), None))
     }
 
-    /// Messages that no consumer has get another priority. Says how many.
+    /// Sets the priority of the selected messages that are not in flight, and returns their number.
     pub fn reprioritize(&self, which: Selection, priority: u8) -> Several<u64> {
         self.steps(|topic| topic.change(which, Action::Prioritize, priority.into(), None))
     }
 
-    /// Dead letters go to the end of their queue, at most `rate` a second. Says how many.
+    /// Moves the selected dead letters to the end of their queue, at most `rate` per second, and
+    /// returns their number.
     pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Several<u64> {
         let which = Selection { side: Side::Dead, ..which };
         self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
@@ -96,7 +99,7 @@ impl Topic {
         rate: Option<NonZeroU32>,
     ) -> Result<u64, Error> {
         if amount > DELAY_MS_MAX {
-            return Err(self.invalid("change queue", "a delay is 30 days at most"));
+            return Err(self.invalid("change queue", "the delay must be at most 30 days"));
         }
         let most = rate
             .map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND)

@@ -9,26 +9,30 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How a consumer receives.
+/// The options of a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Consume {
-    /// How long a message stays hidden from when it reaches the client, 1 ms to 12 hours.
+    /// The visibility timeout, 1 ms to 12 hours, counted from when the message reaches the client.
     pub visibility: Duration,
-    /// So many messages are pushed to the client ahead of its work, in equal shares of the partitions, 256 at most of each.
-    /// With less than one for each, a message is taken only when it is asked for. That costs a round trip.
+    /// The number of messages fetched ahead of the application, divided equally among the
+    /// partitions, with at most 256 per partition. Below one per partition, each message is fetched
+    /// on demand, which costs a round trip.
     ///
-    /// One that waited in the client for half of its visibility is given back, not handed out.
+    /// A prefetched message is given back instead of delivered once half of its visibility timeout
+    /// has passed.
     pub prefetch: u32,
-    /// With `Group` a batch is of one group, in its order. If one of it fails, give the later ones back. Nothing is prefetched.
+    /// The composition of a batch. With `Group`, a batch has messages of one group in order, and
+    /// nothing is prefetched. If one of them fails, give the later ones back.
     pub fill: Fill,
-    /// It gets only what other consumers leave. Nothing is prefetched.
+    /// True for an overflow consumer, which receives only messages that other consumers leave.
+    /// Nothing is prefetched.
     pub overflow: bool,
-    /// `Live`, or `Dead` for the dead letters.
+    /// The sub-queue to consume: `Live`, or `Dead` for dead letters.
     pub side: Side,
 }
 
 impl Consume {
-    /// Live messages, each hidden for 30 seconds, none ahead.
+    /// The default options: live messages, a visibility timeout of 30 s, and no prefetch.
     pub const DEFAULT: Consume = Consume {
         visibility: Duration::from_secs(30),
         prefetch: 0,
@@ -38,27 +42,30 @@ impl Consume {
     };
 }
 
-/// Receives from all partitions of a topic in turn, also from new ones. Made by [`Topic::consumer`].
+/// A consumer that receives from all partitions of a topic in turn, including partitions added
+/// later. Created by [`Topic::consumer`].
 ///
-/// It serves one receive at a time. It outlasts elections and the end of the client's session. When it is dropped, what it has
-/// not handed out goes back. Before the client is closed, [`Consumer::drain`] waits for that.
+/// It serves one receive at a time, and survives leader elections and session loss. Dropping it
+/// gives back its prefetched messages. Call [`Consumer::drain`] to wait for that before you close
+/// the client.
 pub struct Consumer {
     lanes: Arc<Mutex<Lanes>>,
 }
 
 impl Topic {
-    /// A consumer. It begins with its first receive.
+    /// Creates a consumer. It sends no request until its first receive.
     pub fn consumer(&self, how: Consume) -> Consumer {
         Consumer { lanes: Arc::new(Mutex::new(Lanes::new(self.clone(), how))) }
     }
 
-    /// Takes one message of any partition, waiting up to `wait`; none if all are empty. For many a [`Consumer`] is much cheaper.
+    /// Receives one message from any partition, waiting up to `wait`. Returns `None` if all
+    /// partitions are empty. For many messages, a [`Consumer`] is much cheaper.
     pub fn pop(&self, how: Consume, wait: Duration) -> Several<Option<Received>> {
         let batch = self.pop_batch(how, 1, wait);
         Several::new(async move { Ok(batch.await?.pop()) })
     }
 
-    /// The same for up to `most` messages. It waits for the first one only.
+    /// Like `pop`, but receives up to `most` messages. It waits only for the first.
     pub fn pop_batch(&self, how: Consume, most: usize, wait: Duration) -> Several<Vec<Received>> {
         let mut consumer = self.consumer(Consume { prefetch: 0, ..how });
         Several::new(async move {
@@ -69,25 +76,27 @@ impl Topic {
 }
 
 impl Consumer {
-    /// The next message; none if none came within `wait`. Answers that are due are waited for beyond that.
+    /// Receives the next message, or returns `None` if none arrives within `wait`. It may take
+    /// longer than `wait` while replies are outstanding.
     pub fn next(&mut self, wait: Duration) -> Several<Option<Received>> {
         let batch = self.next_batch(1, wait);
         Several::new(async move { Ok(batch.await?.pop()) })
     }
 
-    /// The same for up to `most` messages. It waits for the first one only.
+    /// Like `next`, but receives up to `most` messages. It waits only for the first.
     pub fn next_batch(&mut self, most: usize, wait: Duration) -> Several<Vec<Received>> {
         let (lanes, wish) = (Arc::clone(&self.lanes), Wish { most, until: Moment::now() + wait });
         Several::new(poll_fn(move |context| lock(&lanes).poll(context, wish)))
     }
 
-    /// The last failure that it went on from, if there was one since this was asked: a partition without a leader, a session's end,
-    /// a queue without memory for more deliveries.
+    /// Returns and clears the last transient error that the consumer continued after, such as a
+    /// leaderless partition, a lost session, or a queue without memory for more deliveries.
     pub fn take_trouble(&mut self) -> Option<Error> {
         lock(&self.lanes).trouble.take()
     }
 
-    /// Stops receiving, and gives back what was not handed out. That counts as no failure.
+    /// Stops receiving and gives back the prefetched messages, without counting a failure against
+    /// them.
     pub fn drain(self) -> Several<()> {
         lock(&self.lanes).drain()
     }

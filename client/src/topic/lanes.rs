@@ -148,10 +148,12 @@ impl Lanes {
 
     fn vet(&self, wish: Wish) -> Result<(), Error> {
         let what = match millis(self.how.visibility) {
-            _ if wish.most == 0 => "ask for one message at least",
-            _ if self.how.side == Side::Kept => "kept messages are read, not received",
+            _ if wish.most == 0 => "request at least 1 message",
+            _ if self.how.side == Side::Kept => {
+                "retained messages cannot be consumed. Read them with a replay"
+            }
             1..=LEASE_MS_MAX => return Ok(()),
-            _ => "the visibility is 1 ms to 12 hours",
+            _ => "the visibility timeout must be 1 ms to 12 hours",
         };
         Err(self.topic.invalid("receive from queue", what))
     }

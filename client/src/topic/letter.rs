@@ -19,7 +19,7 @@ use wire::{Call, Code};
 
 const SETTLE: &str = "settle in queue";
 
-/// Which message of a topic. It is written `PARTITION:ID`, and in partition 0 as the bare id.
+/// The id of a message in a topic. Its text form is `PARTITION:ID`, or just `ID` in partition 0.
 ///
 /// ```
 /// use client::topic::MessageId;
@@ -28,46 +28,48 @@ const SETTLE: &str = "settle in queue";
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct MessageId {
-    /// Its partition.
+    /// The partition.
     pub partition: u32,
-    /// Its id there.
+    /// The id within the partition.
     pub id: u64,
 }
 
-/// A message, and how things stood with it when it was read.
+/// A message of a topic, with its state at the time when it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Letter {
-    /// Its id on its side.
+    /// The id in its current sub-queue: live, dead-letter or retained.
     pub id: MessageId,
-    /// The id under which it was sent.
+    /// The original id, assigned when it was sent.
     pub first: MessageId,
-    /// How many times it was delivered on its side.
+    /// The number of deliveries from its current sub-queue.
     pub delivery: u32,
-    /// How many deliveries failed.
+    /// The number of failed deliveries.
     pub failures: u32,
-    /// 0 is delivered first.
+    /// The priority; 0 is delivered first.
     pub priority: u8,
-    /// What it waits for.
+    /// The delivery state.
     pub stage: Stage,
-    /// For how long it has been on its side; zero = not known.
+    /// The time spent in its current sub-queue, or zero if that is unknown.
     pub age: Duration,
-    /// What is left of its delay or its visibility.
+    /// The remaining delay or visibility timeout.
     pub due: Duration,
-    /// Its group, or nothing.
+    /// The message group, which is empty if there is none.
     pub group: Bytes,
-    /// Its tag, or nothing.
+    /// The tag, which is empty if there is none.
     pub tag: Bytes,
-    /// Its headers, as names and values.
+    /// The headers, as names and values.
     pub headers: Vec<(Bytes, Bytes)>,
-    /// Its last eight failures. The last one says why it is a dead letter.
+    /// The last 8 failures. For a dead letter, the last one is the reason why it was dead-lettered.
     pub history: Vec<Failure>,
-    /// What was sent.
+    /// The payload.
     pub payload: Bytes,
 }
 
-/// A [`Letter`] that is hidden from others until it is settled, its visibility runs out, or the client's session ends.
+/// A delivered message, which dereferences to a [`Letter`]. It is hidden from other consumers until
+/// the consumer ends the delivery, its visibility timeout expires, or the client's session ends.
 ///
-/// Dropping it does nothing. What settles it goes on when the pending call is dropped.
+/// Dropping it has no effect. An ack, nack or other verdict is still sent if its pending call is
+/// dropped.
 #[derive(Clone)]
 pub struct Received {
     pub(super) topic: Topic,
@@ -75,20 +77,21 @@ pub struct Received {
     pub(super) tenure: Arc<Tenure>,
 }
 
-/// What a consumer says of a delivery. A time is 12 hours at most.
+/// A consumer's response to a delivery, such as an ack or a nack. Each duration is at most 12
+/// hours.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It was handled.
+    /// Acknowledges the message as processed.
     Ack,
-    /// It failed, and is ready again after a delay.
+    /// Records a failure, and makes the message ready again after the delay.
     Nack(Duration),
-    /// It failed, and is ready again after the policy's backoff.
+    /// Records a failure, and makes the message ready again after the policy's backoff.
     Backoff,
-    /// It was not begun: it is ready again, and has not failed.
+    /// Makes an unprocessed message ready again, without recording a failure.
     GiveBack,
-    /// It stays hidden for so long from now on.
+    /// Restarts the visibility timeout with this duration.
     Extend(Duration),
-    /// It is a dead letter at once. A plain queue has none.
+    /// Dead-letters the message immediately. A plain queue has no dead letters.
     Reject,
 }
 
@@ -111,7 +114,7 @@ impl std::str::FromStr for MessageId {
 }
 
 impl Letter {
-    /// The value of its first header of this name.
+    /// Returns the value of the first header with this name.
     pub fn header(&self, name: impl AsRef<[u8]>) -> Option<&[u8]> {
         self.headers.iter().find(|(it, _)| it == name.as_ref()).map(|(_, value)| &value[..])
     }
@@ -153,13 +156,14 @@ impl fmt::Debug for Received {
 }
 
 impl Received {
-    /// The session that received it.
+    /// Returns the id of the session that received the message.
     pub fn session(&self) -> [u8; 16] {
         self.tenure.life.id
     }
 
-    /// How long the session that received it surely lives if no further heartbeat is confirmed. At zero another consumer may have the
-    /// message, whatever is left of its visibility: a session that ends in one shard is closed in all.
+    /// Returns how much longer the receiving session is certain to last if no further heartbeat is
+    /// confirmed. At zero, another consumer may have the message even if its visibility timeout has
+    /// not expired, because a session that ends in one shard is closed in all.
     pub fn session_remaining(&self) -> Duration {
         let now = Moment::now();
         if self.tenure.lost(now).is_some() {
@@ -169,42 +173,43 @@ impl Received {
         }
     }
 
-    /// It was handled.
+    /// Acknowledges the message as processed.
     pub fn ack(&self) -> Pending<()> {
         self.settle(Verdict::Ack)
     }
 
-    /// It failed, and is ready again after a delay.
+    /// Records a failure, and makes the message ready again after `delay`.
     pub fn nack(&self, delay: Duration) -> Pending<()> {
         self.settle(Verdict::Nack(delay))
     }
 
-    /// It failed, and is ready again after the policy's backoff.
+    /// Records a failure, and makes the message ready again after the policy's backoff.
     pub fn backoff(&self) -> Pending<()> {
         self.settle(Verdict::Backoff)
     }
 
-    /// It was not begun: it is ready again, and has not failed.
+    /// Makes an unprocessed message ready again, without recording a failure.
     pub fn give_back(&self) -> Pending<()> {
         self.settle(Verdict::GiveBack)
     }
 
-    /// It stays hidden for so long from now on.
+    /// Restarts the visibility timeout: the message stays hidden for `visibility` from now.
     pub fn extend(&self, visibility: Duration) -> Pending<()> {
         self.settle(Verdict::Extend(visibility))
     }
 
-    /// It is a dead letter at once. A plain queue has none.
+    /// Dead-letters the message immediately. A plain queue has no dead letters.
     pub fn reject(&self) -> Pending<()> {
         self.settle(Verdict::Reject)
     }
 
-    /// Ends or extends the delivery. After its visibility the code is `StaleDelivery`, or `MessageUnknown` once the message is gone or a dead letter.
+    /// Acks, nacks or otherwise ends or extends the delivery. After the visibility timeout the code
+    /// is `StaleDelivery`, or `MessageUnknown` if the message has been removed or dead-lettered.
     pub fn settle(&self, verdict: Verdict) -> Pending<()> {
         self.topic.settle(self.id, self.delivery, verdict)
     }
 
-    /// The same for many, with one call for each partition. Says of each how it went.
+    /// Like `settle` for many messages, batched by partition. Returns one result per message.
     pub fn settle_all(messages: &[Received], verdict: Verdict) -> Several<Vec<Result<(), Error>>> {
         let mut parts = BTreeMap::<_, Vec<usize>>::new();
         for (at, Received { topic, letter, .. }) in messages.iter().enumerate() {
@@ -235,7 +240,8 @@ impl Received {
 }
 
 impl Topic {
-    /// As [`Received::settle`], by the numbers of a delivery to this session.
+    /// Like [`Received::settle`], but identifies a delivery to this session by its message id and
+    /// delivery number.
     pub fn settle(&self, id: MessageId, delivery: u32, verdict: Verdict) -> Pending<()> {
         self.settle_together(&[(id, delivery)], verdict, |mut results| results.remove(0))
     }
@@ -257,7 +263,9 @@ impl Topic {
             Verdict::Reject => (Settlement::Reject, 0),
         };
         if time_ms > LEASE_MS_MAX {
-            return Pending::failed(topic.invalid(SETTLE, "the time is 12 hours at most"));
+            return Pending::failed(
+                topic.invalid(SETTLE, "the delay or visibility timeout must be at most 12 hours"),
+            );
         }
         let (call, name, mut receipts) = (Call::NONE, &topic.partition(partition), Vec::new());
         for (message, delivery) in part {

@@ -1,15 +1,19 @@
-//! Topics: queues with a policy and partitions. docs/guide/queues.md says what they promise, and shows how they are used.
+//! Topics: partitioned work queues with a policy for retries, dead letters and retention. Each
+//! message goes to one consumer. `docs/guide/queues.md` describes their use and guarantees.
 //!
 //! # How it works
-//! The client picks a message's partition, and receives from all. Below feature level 14 it also carries the policy from partition 0
-//! to the others. No thread does that. A [`Several`] goes on while it is waited for or awaited.
+//! The client chooses each message's partition, and a consumer receives from all partitions. Below
+//! feature level 14, the client also copies the policy from partition 0 to the others. No
+//! background thread does this work: a [`Several`] advances only while it is waited for or awaited.
 //!
 //! # Invariants
-//! - A partition adopts only a policy that was just read from partition 0, never one that was kept.
-//! - A message goes to another partition only after one said that it did not take it.
+//! - A partition adopts only a policy that was just read from partition 0, never a cached one.
+//! - A message is sent to another partition only after the previous one has reported that it did
+//!   not accept it.
 //!
-//! # Left out
-//! - Messages are not purged or changed in all partitions at one moment. After any failure a part may be done: do it again.
+//! # Limitations
+//! - Purging or changing messages is not atomic across partitions. A failed operation may be partly
+//!   applied, so repeat it.
 
 mod policy;
 mod outgoing;
@@ -51,7 +55,8 @@ use wire::queues::{Row, Shown, partition};
 use wire::text::Readable;
 use wire::{Code, Request};
 
-/// A topic. Made by [`Client::topic`](crate::Client::topic). Keep it: it and its clones remember the policy.
+/// A handle to a topic. Created by [`Client::topic`](crate::Client::topic). Reuse it, because the
+/// handle and its clones cache the topic's policy.
 #[derive(Clone)]
 pub struct Topic {
     handle: Arc<Handle>,
@@ -73,13 +78,14 @@ impl Topic {
         Topic { handle, name: name.into(), creates: true, memory }
     }
 
-    /// Uses the name as it is, and makes no topic of it. A plain queue is then a topic of one partition.
+    /// Returns a handle that never creates the topic. It treats a plain queue as a topic with one
+    /// partition.
     #[must_use]
     pub fn as_it_is(self) -> Topic {
         Topic { creates: false, ..self }
     }
 
-    /// Its name.
+    /// Returns the topic's name.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -146,7 +152,7 @@ impl Page {
 }
 
 fn unreadable() -> Error {
-    let why = "the rows of its answer can't be read".into();
+    let why = "the node's reply is malformed".into();
     Error::OutcomeUnknown { subject: "a call to a queue".into(), why }
 }
 

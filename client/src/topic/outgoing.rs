@@ -8,7 +8,7 @@ use wire::Code;
 use wire::limits::{HEADERS_BYTES_MAX, LABEL_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::queues::{Draft, Header, Row, partition};
 
-/// A message that is to be sent. Text and bytes turn into one by themselves.
+/// A message to send, with its options. Strings and byte vectors convert into one automatically.
 #[derive(Clone, Debug)]
 #[must_use = "it is to be sent"]
 pub struct Outgoing {
@@ -33,7 +33,7 @@ impl<P: Into<Vec<u8>>> From<P> for Outgoing {
 }
 
 impl Outgoing {
-    /// One that says nothing but its payload. With its headers that has 1 MiB at most.
+    /// Creates a message with default options. The payload and headers may total 1 MiB.
     pub fn new(payload: impl Into<Vec<u8>>) -> Outgoing {
         let (delay, not_before, ttl, group, key, dedup, tag, headers) = Default::default();
         Outgoing {
@@ -52,25 +52,25 @@ impl Outgoing {
         }
     }
 
-    /// 0 is delivered first, 255 last, 128 by default.
+    /// Sets the priority: 0 is delivered first and 255 last. The default is 128.
     pub fn priority(mut self, priority: u8) -> Self {
         self.priority = priority;
         self
     }
 
-    /// It is ready after so long, 30 days at most.
+    /// Makes the message ready only after `delay`, at most 30 days.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
         self
     }
 
-    /// It is not ready before then, by this machine's calendar.
+    /// Makes the message ready no earlier than `time`, by this host's wall clock.
     pub fn not_before(mut self, time: SystemTime) -> Self {
         self.not_before = Some(time);
         self
     }
 
-    /// It may be delivered for so long after its delay; zero = as the policy says.
+    /// Sets the TTL, counted from the end of the delay. Zero selects the policy's default.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
@@ -82,44 +82,48 @@ impl Outgoing {
         self
     }
 
-    /// Messages of a group are delivered in their order. Groups take turns.
+    /// Sets the message group. A group's messages are delivered in order, and groups take turns.
     pub fn group(mut self, group: impl Into<Vec<u8>>) -> Self {
         self.group = group.into();
         self
     }
 
-    /// Its group has so many deliveries in each turn from now on; 1 by default.
+    /// Sets the number of deliveries that the message's group gets per turn from now on. The
+    /// default is 1.
     pub fn weight(mut self, weight: u8) -> Self {
         self.weight = weight;
         self
     }
 
-    /// Messages of a key go to one partition until the topic grows. A group or a deduplication id is a key already.
+    /// Sets the partition key. Messages with the same key go to one partition until the topic
+    /// grows. A group or deduplication id already selects the partition, and cannot be combined
+    /// with a key.
     pub fn key(mut self, key: impl Into<Vec<u8>>) -> Self {
         self.key = key.into();
         self
     }
 
-    /// Another message of this id and group is not queued within the policy's `dedup_ms`.
-    /// Use an id for one group only: the groups of a partition share their ids.
+    /// Sets the deduplication id. Within the policy's `dedup_ms`, another message with this id and
+    /// group is not queued. Use each id with only one group, because a partition's groups share
+    /// their ids.
     pub fn dedup(mut self, id: impl Into<Vec<u8>>) -> Self {
         self.dedup = id.into();
         self
     }
 
-    /// Its deduplication id is its producer's id with a sequence.
+    /// Sets the deduplication id from a producer's id and a sequence number.
     pub fn sequence(mut self, producer: impl AsRef<[u8]>, sequence: u64) -> Self {
         self.dedup = [producer.as_ref(), format!("\0{sequence}").as_bytes()].concat();
         self
     }
 
-    /// What becomes of it beside a queued message of its group. It needs a group.
+    /// Sets what happens if the message's group already has a queued message. It requires a group.
     pub fn unique(mut self, unique: Unique) -> Self {
         self.unique = unique;
         self
     }
 
-    /// By this it is found, to be cancelled or changed.
+    /// Sets a tag by which the message can be selected, for example to cancel or reschedule it.
     pub fn tag(mut self, tag: impl Into<Vec<u8>>) -> Self {
         self.tag = tag.into();
         self
@@ -149,16 +153,16 @@ impl Outgoing {
         match draft.vet() {
             Ok(()) if self.key.is_empty() || draft.key().is_empty() => None,
             Ok(()) => {
-                Some("its group or deduplication id picks its partition: leave the key out".into())
+                Some("the message's group or deduplication id already selects its partition. Remove the key".into())
             }
             Err(Code::TooLarge) => Some(format!(
-                "payload and headers have at most {VALUE_BYTES_MAX} bytes, headers {HEADERS_BYTES_MAX}, a group, id or tag {LABEL_BYTES_MAX}"
+                "the message is too large. The limits are {VALUE_BYTES_MAX} bytes for payload and headers together, {HEADERS_BYTES_MAX} for headers, and {LABEL_BYTES_MAX} for a group, deduplication id or tag"
             )),
-            Err(_) if self.weight == 0 => Some("a weight is 1 at least".into()),
+            Err(_) if self.weight == 0 => Some("the weight must be at least 1".into()),
             Err(_) if self.unique != Unique::No && self.group.is_empty() => {
                 Some("a unique message needs a group".into())
             }
-            Err(_) => Some("a delay or a time to live is 30 days at most".into()),
+            Err(_) => Some("the delay and the TTL must each be at most 30 days".into()),
         }
     }
 }

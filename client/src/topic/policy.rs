@@ -55,7 +55,8 @@ impl Memory {
 }
 
 impl Topic {
-    /// Its policy; none if the name is no topic's. Below feature level 12 no name is.
+    /// Reads the topic's policy. Returns `None` if the name is not a topic, which is always the
+    /// case below feature level 12.
     pub fn policy(&self) -> Pending<Option<Policy>> {
         let op = Op::new(QueueShow { cursor: 0, shown: Shown::Standing, name: &self.name });
         let topic = self.clone();
@@ -69,8 +70,10 @@ impl Topic {
         })
     }
 
-    /// Makes the topic. A plain queue of its name becomes its partition 0. If the topic is there with another policy, the code is `TopicChanged`.
-    /// If another queue has the name of a partition, such as `NAME#3`, the code is `PolicyUnfit`.
+    /// Creates the topic. A plain queue with the same name becomes its partition 0.
+    ///
+    /// The code is `TopicChanged` if the topic exists with a different policy, and `PolicyUnfit` if
+    /// another queue has the name of a partition, such as `NAME#3`.
     pub fn create(&self, policy: Policy) -> Several<()> {
         let policy = Policy { settled: policy.partitions, ..policy };
         self.steps(|topic| async move {
@@ -86,8 +89,11 @@ impl Topic {
         })
     }
 
-    /// Changes the policy in all partitions, and gives it. `change` is called again if somebody else was faster. `settled` is not the caller's to change.
-    /// With [`Topic::as_it_is`] a plain queue becomes a topic, and a name without messages or consumers is `TopicUnknown`.
+    /// Applies `change` to the policy in all partitions, and returns the new policy. `change` is
+    /// called again after a concurrent update. Changes to the field `settled` are ignored.
+    ///
+    /// With [`Topic::as_it_is`], a plain queue becomes a topic, and a name without messages or
+    /// consumers fails with the code `TopicUnknown`.
     pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Several<Policy> {
         self.steps(|topic| async move {
             for _ in 0..POLICY_CHANGES_MAX {
@@ -109,23 +115,25 @@ impl Topic {
         })
     }
 
-    /// It has so many partitions from now on. With fewer than before, or if another queue has the name of a new one, the code is `PolicyUnfit`.
+    /// Increases the number of partitions to `partitions`. The code is `PolicyUnfit` if that is
+    /// fewer than before, or if another queue has the name of a new partition.
     pub fn grow(&self, partitions: u32) -> Several<Policy> {
         self.configure(move |policy| policy.partitions = partitions)
     }
 
-    /// Nothing is delivered from now on. Messages are still taken.
+    /// Pauses delivery. Sends are still accepted.
     pub fn pause(&self) -> Several<Policy> {
         self.configure(|policy| policy.paused = true)
     }
 
-    /// Ends a pause.
+    /// Resumes delivery after a pause.
     pub fn resume(&self) -> Several<Policy> {
         self.configure(|policy| policy.paused = false)
     }
 
-    /// Removes its schedules, all messages of all sides, and the topic. While somebody still sends the code may be `TopicInUse`.
-    /// After any failure messages and schedules may be gone.
+    /// Deletes the topic, with its schedules and its live, dead-letter and retained messages. With
+    /// an active producer it can fail with the code `TopicInUse`. After any failure, messages and
+    /// schedules may already be gone.
     pub fn delete(&self) -> Several<()> {
         self.steps(|topic| async move {
             topic.vet_no_partition().await?;

@@ -11,7 +11,8 @@ use wire::Call;
 use wire::limits::RECEIVE_MESSAGES_MAX;
 use wire::message::{QueueMark, QueuePeek};
 
-/// Reads messages and leaves them, each partition in the order of its ids. Made by [`Topic::peek`] and [`Topic::replay`].
+/// A reader that returns messages without consuming them, in id order within each partition.
+/// Created by [`Topic::peek`] and [`Topic::replay`].
 #[must_use = "it reads when it is asked for the next ones"]
 pub struct Reader {
     source: Source,
@@ -35,7 +36,7 @@ struct Place {
 }
 
 impl Topic {
-    /// Reads some messages.
+    /// Creates a reader of the selected messages.
     pub fn peek(&self, which: Selection) -> Reader {
         let topic = self.clone().as_it_is();
         Reader {
@@ -43,32 +44,34 @@ impl Topic {
         }
     }
 
-    /// Reads the acknowledged messages that the policy's `retain_ms` keeps.
+    /// Creates a reader of the acknowledged messages that are retained for the policy's
+    /// `retain_ms`.
     pub fn replay(&self) -> Reader {
         self.peek(Selection::of(Side::Kept))
     }
 }
 
 impl Reader {
-    /// A replay begins behind the position that was last committed under this name.
+    /// Names a replay, which then starts after the position last committed under this name.
     pub fn named(mut self, name: impl Into<Vec<u8>>) -> Self {
         self.source.name = name.into();
         self
     }
 
-    /// Only what came to its side since then, by this machine's calendar.
+    /// Reads only messages that entered their sub-queue since `time`, by this host's wall clock.
     pub fn since(mut self, time: SystemTime) -> Self {
         self.source.since = Some(time);
         self
     }
 
-    /// The partition of this id is read from it on.
+    /// Starts reading the partition of `first` at that id.
     pub fn from(self, first: MessageId) -> Self {
         self.source.place().passed.insert(first.partition, first.id.saturating_sub(1));
         self
     }
 
-    /// Up to `most` further messages, of one partition. None: all was read, for now.
+    /// Reads up to `most` further messages from one partition. An empty result means that the
+    /// reader has caught up.
     pub fn next(&mut self, most: u32) -> Several<Vec<Letter>> {
         let (source, most) = (self.source.clone(), most.clamp(1, RECEIVE_MESSAGES_MAX));
         Several::new(async move {
@@ -85,15 +88,16 @@ impl Reader {
         })
     }
 
-    /// Makes the position of a named replay durable: behind all that it has given.
+    /// Durably stores a named replay's position, after all messages returned so far.
     pub fn commit(&self) -> Several<()> {
         let Source { topic, name: reader, which, .. } = self.source.clone();
         let passed = self.source.place().passed.clone();
         Several::new(async move {
             if reader.is_empty() || which.side != Side::Kept {
-                return Err(
-                    topic.invalid("mark position in queue", "only a replay with a name has one")
-                );
+                return Err(topic.invalid(
+                    "mark position in queue",
+                    "only a named replay can commit a position",
+                ));
             }
             let (call, reader) = (Call::NONE, &reader);
             let mark = |(partition, id)| {

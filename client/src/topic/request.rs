@@ -6,19 +6,20 @@ use crate::several::Several;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The header that names the queue for a request's reply.
+/// The header that names a request's reply queue.
 pub const REPLY_TO: &str = "reply-to";
-/// The header that a request and its reply have in common.
+/// The header whose value matches a reply to its request.
 pub const CORRELATION: &str = "correlation-id";
-/// The header that says how long a request's sender waits, in milliseconds from its push on.
+/// The header with a request's timeout, in milliseconds from when it was sent.
 pub const DEADLINE: &str = "deadline-ms";
 
 /// Where replies go, and nowhere else: a request does not make its consumer push to any queue.
 const REPLIES: &str = "replies/";
 
 impl Topic {
-    /// Sends a request and gives its first reply; none if none came within the time. The request may have been handled all the same.
-    /// It is not delivered after that time.
+    /// Sends a request and returns its first reply, or `None` if none arrives within the timeout. A
+    /// request without a reply may still have been processed, but it is not delivered after the
+    /// timeout.
     pub fn request(
         &self,
         request: impl Into<Outgoing>,
@@ -48,7 +49,8 @@ impl Topic {
 }
 
 impl Letter {
-    /// Of a request: how much longer its sender was to wait when it was delivered.
+    /// Returns how much of a request's timeout remained when it was delivered, or `None` if the
+    /// message is not a request.
     pub fn time_left(&self) -> Option<Duration> {
         let deadline_ms = std::str::from_utf8(self.header(DEADLINE)?).ok()?.parse().ok()?;
         Some(Duration::from_millis(deadline_ms).saturating_sub(self.age))
@@ -56,8 +58,8 @@ impl Letter {
 }
 
 impl Received {
-    /// Replies to a request, and then acknowledges it. A reply that nobody takes expires.
-    /// If the acknowledgement fails, the reply was sent all the same.
+    /// Sends a reply to a request, then acknowledges the request. An unread reply expires. If the
+    /// acknowledgement fails, the reply has still been sent.
     pub fn reply(&self, reply: impl Into<Outgoing>) -> Several<()> {
         let (request, reply) = (self.clone(), reply.into());
         Several::new(async move {
@@ -66,7 +68,7 @@ impl Received {
             let (Some(to), Some(correlation), Some(left)) = said else {
                 return Err(request.topic.invalid(
                     "reply in queue",
-                    "the message is no request, or wants its reply outside of replies/",
+                    "the message is not a request, or its reply-to queue is outside replies/. Acknowledge it without a reply",
                 ));
             };
             if !left.is_zero() {

@@ -18,50 +18,53 @@ const NEXT_TICK_WITHIN: Duration = Duration::from_secs(2);
 /// How long it pauses between two reads.
 const NEXT_TICK_PAUSE: Duration = Duration::from_millis(10);
 
-/// When a message is sent, and which.
+/// A schedule, by which the cluster sends a message at each tick.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {
-    /// Five fields of cron, a nickname such as `@daily`, or `@every` and an interval such as `5m`. A number alone is milliseconds.
+    /// Five cron fields, a nickname such as `@daily`, or `@every` with an interval such as `5m`. A
+    /// bare number is in milliseconds.
     pub when: String,
-    /// A name such as `Europe/Berlin`, or the rule of a POSIX `TZ`; nothing = UTC. The nodes know all transitions of a named zone.
-    /// Below feature level 14 a name becomes the last rule that this machine has for it.
+    /// A time zone name such as `Europe/Berlin`, a POSIX `TZ` rule, or empty for UTC. The nodes
+    /// know all transitions of a named zone. Below feature level 14, a name is replaced by the
+    /// latest rule that this host has for it.
     pub zone: String,
-    /// What is sent for ticks that were missed.
+    /// The handling of missed ticks.
     pub missed: Missed,
-    /// That of the messages.
+    /// The priority of the messages.
     pub priority: u8,
-    /// That of the messages, 4 KiB at most.
+    /// The payload of the messages, at most 4 KiB.
     pub payload: Vec<u8>,
 }
 
-/// A schedule that a topic has.
+/// A topic's stored schedule, with its status.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scheduled {
-    /// What it is called.
+    /// The schedule's name.
     pub label: Vec<u8>,
-    /// What it does.
+    /// The schedule's definition.
     pub schedule: Schedule,
-    /// Its next tick, once that is worked out.
+    /// The time of the next tick, once the leader has computed it.
     pub next: Option<SystemTime>,
-    /// Messages that it sent.
+    /// The number of messages sent.
     pub pushed: u64,
-    /// Times that it sent nothing.
+    /// The number of times that it was due and sent nothing.
     pub skipped: u64,
 }
 
 impl Schedule {
-    /// By five fields of cron, in UTC, with one message for all missed ticks.
+    /// Creates a schedule from five cron fields, in UTC. It sends one message for all missed ticks.
     pub fn cron(line: impl Into<String>, payload: impl Into<Vec<u8>>) -> Schedule {
         let (when, payload) = (line.into(), payload.into());
         Schedule { when, zone: String::new(), missed: Missed::Once, priority: PRIORITY, payload }
     }
 
-    /// The same at each multiple of an interval.
+    /// Like `cron`, but ticks at each multiple of `interval`.
     pub fn every(interval: Duration, payload: impl Into<Vec<u8>>) -> Schedule {
         Schedule::cron(format!("@every {}", interval.as_millis()), payload)
     }
 
-    /// Warnings about spellings that are valid but often meant otherwise, for a program that takes schedules from people.
+    /// Returns warnings about syntax that is valid but often unintended, for programs that accept
+    /// schedules from users.
     pub fn warnings(&self) -> Vec<String> {
         [bare_interval(&self.when), inverted_offset(&self.zone)].into_iter().flatten().collect()
     }
@@ -91,14 +94,18 @@ fn inverted_offset(zone: &str) -> Option<String> {
 }
 
 impl Topic {
-    /// Sets a schedule, in place of one of the same label. If it can't be read the code is `BadSchedule`.
+    /// Stores a schedule, replacing any with the same label. The code is `BadSchedule` if it cannot
+    /// be parsed.
     pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Several<()> {
         let label = label.into();
         let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
         let (rule, schedule) = (rule_of(&zone), Schedule { zone, ..schedule });
         self.steps(|topic| async move {
             if schedule.when.is_empty() {
-                return Err(topic.invalid("schedule in queue", "say when it ticks"));
+                return Err(topic.invalid(
+                    "schedule in queue",
+                    "the schedule is empty. Give a cron expression or an interval",
+                ));
             }
             topic.known().await?;
             match (topic.set_schedule(&label, &schedule).await, rule) {
@@ -111,11 +118,12 @@ impl Topic {
         })
     }
 
-    /// Blocks until the leader has computed a schedule's next tick, which it does right after the schedule is set. None: there is no
-    /// such schedule, or two seconds have passed.
+    /// Blocks until the leader has computed a schedule's next tick, which it does right after the
+    /// schedule is stored, and returns that time. Returns `None` if there is no such schedule, or
+    /// after 2 s.
     ///
     /// # Errors
-    /// As [`Topic::schedules`].
+    /// See [`Topic::schedules`].
     pub fn wait_for_next_tick(&self, label: impl AsRef<[u8]>) -> Result<Option<SystemTime>, Error> {
         let begun = Instant::now();
         loop {
@@ -128,12 +136,12 @@ impl Topic {
         }
     }
 
-    /// Ends a schedule. If there is none the code is `ScheduleUnknown`.
+    /// Removes a schedule. The code is `ScheduleUnknown` if it does not exist.
     pub fn unschedule(&self, label: impl AsRef<[u8]>) -> Pending<()> {
         self.set_schedule(label.as_ref(), &Schedule::cron("", ""))
     }
 
-    /// Its schedules.
+    /// Lists the topic's schedules.
     pub fn schedules(&self) -> Several<Vec<Scheduled>> {
         self.steps(|topic| async move {
             let (mut all, mut cursor) = (Vec::new(), 0);

@@ -13,34 +13,37 @@ use wire::Call;
 use wire::message::{QueueList, QueueQuota};
 use wire::queues::{Row, Shown, Tally, partition};
 
-/// All queues and topics. Made by [`Client::topics`](crate::Client::topics).
+/// A handle for listing queues and topics and for managing namespace quotas. Created by
+/// [`Client::topics`](crate::Client::topics).
 pub struct Topics {
     handle: Arc<Handle>,
 }
 
-/// How things stand with a topic or a plain queue.
+/// The statistics of a topic or plain queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stats {
-    /// Its name.
+    /// The name of the topic or queue.
     pub name: Vec<u8>,
-    /// The sum of its partitions, with the first one's policy, the oldest age, and why any of them halts.
+    /// The totals over all partitions, with the first partition's policy, the greatest age, and the
+    /// reason why delivery is halted in any partition.
     pub total: Standing<'static>,
-    /// Each partition, without its name.
+    /// The statistics of each partition, without its name.
     pub partitions: Vec<Standing<'static>>,
 }
 
-/// The messages of a priority, a consumer or a group.
+/// The statistics of the messages of one priority, consumer or group.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Share {
-    /// How many there are.
+    /// The number of messages.
     pub messages: u64,
-    /// The age of a consumer's oldest, or of the first that waits in a group.
+    /// The age of a consumer's oldest message, or of a group's first waiting message.
     pub oldest: Duration,
-    /// Of a group: how long its messages waited lately.
+    /// A group's recent dwell time, from push to delivery.
     pub dwell: Duration,
 }
 
-/// Follows what happens to a topic's messages, as far as the leaders remember it. Made by [`Topic::tail`].
+/// A reader of the state transitions of a topic's messages, as far as the leaders retain them.
+/// Created by [`Topic::tail`].
 pub struct Tail {
     topic: Topic,
     cursors: Arc<Mutex<Vec<u64>>>,
@@ -51,15 +54,15 @@ impl Topics {
         Topics { handle }
     }
 
-    /// Those whose names begin so, by name.
+    /// Lists the queues and topics whose names start with `prefix`, sorted by name.
     pub fn list(&self, prefix: impl Into<Vec<u8>>) -> Several<Vec<Stats>> {
         let prefix = prefix.into();
         let (first, last) = shards_of(&self.handle, &prefix);
         self.list_some(prefix, (first..=last).collect(), usize::MAX)
     }
 
-    /// The same of some of the cluster's shards. It ends with the page that brings `partitions_max` partitions together. A topic's
-    /// sum is of the partitions that were found.
+    /// Like `list`, but reads only `shards`, and stops after the page that brings the number of
+    /// partitions to `partitions_max`. A topic's totals cover only the partitions that were found.
     pub fn list_some(
         &self,
         prefix: impl Into<Vec<u8>>,
@@ -88,13 +91,14 @@ impl Topics {
         })
     }
 
-    /// What holds for the queues of a namespace in each shard, as one shard has it.
+    /// Reads a namespace's per-shard queue quota from one shard.
     pub fn quota(&self, namespace: impl AsRef<[u8]>) -> Several<Quota> {
         let any = Topic::new(Arc::clone(&self.handle), &[namespace.as_ref(), b"/"].concat());
         Several::new(async move { any.show(0, Shown::Quota, 0).await?.only() })
     }
 
-    /// Sets that in all shards. [`Quota::NONE`] takes it away. After a failure some shards may have it: set it again.
+    /// Sets a namespace's queue quota in all shards. [`Quota::NONE`] removes it. After a failure
+    /// only some shards may have it, so repeat the call.
     pub fn set_quota(&self, namespace: impl Into<Vec<u8>>, mut quota: Quota) -> Several<()> {
         let (handle, namespace) = (Arc::clone(&self.handle), namespace.into());
         quota.policy.settled = quota.policy.partitions;
@@ -103,7 +107,7 @@ impl Topics {
             let op = Op::new(QueueQuota { call: Call::NONE, namespace: &namespace, quota: &quota });
             if namespace.contains(&b'/') {
                 let what =
-                    "a namespace is what stands before a name's first /: leave that out".into();
+                    "a namespace cannot contain /. Use only the part of the name before its first /".into();
                 return Err(Error::Invalid { subject: op.to_string(), what });
             }
             let set =
@@ -135,7 +139,7 @@ impl Stats {
 }
 
 impl Topic {
-    /// How things stand with it.
+    /// Reads the topic's statistics.
     pub fn stats(&self) -> Several<Stats> {
         self.steps(|topic| async move {
             let partitions = topic.standings(topic.read().await?.policy.partitions).await?;
@@ -143,22 +147,25 @@ impl Topic {
         })
     }
 
-    /// What is ready, by priority.
+    /// Counts the ready messages by priority.
     pub fn priorities(&self) -> Several<BTreeMap<u64, Share>> {
         self.shares(Shown::Priorities, |tally| tally.number)
     }
 
-    /// What is in flight, by a number that stands for the consumer's session. Many are counted in several reads, while they come and go.
+    /// Counts the messages in flight by consumer, identified by its session's owner number. Large
+    /// counts take several reads, so they are not a snapshot.
     pub fn consumers(&self) -> Several<BTreeMap<u64, Share>> {
         self.shares(Shown::Consumers, |tally| tally.number)
     }
 
-    /// All groups that have messages.
+    /// Reads the statistics of every group that has messages.
     pub fn groups(&self) -> Several<BTreeMap<Vec<u8>, Share>> {
         self.shares(Shown::Groups, |tally| tally.name.to_vec())
     }
 
-    /// What happened to a message, also under its later ids, as far as its shard's leader remembers it. The policy's `trace_one_in` says of which.
+    /// Reads a message's state transitions, including those under its later ids, as far as its
+    /// shard's leader retains them. The policy's `trace_one_in` determines which messages are
+    /// traced.
     pub fn trace(&self, message: MessageId) -> Several<Vec<Transition>> {
         self.steps(|topic| async move {
             let (mut all, mut ids) =
@@ -174,7 +181,7 @@ impl Topic {
         })
     }
 
-    /// Follows what happens to its messages, from the oldest transition that is remembered.
+    /// Creates a reader of the topic's message transitions, starting at the oldest one retained.
     pub fn tail(&self) -> Tail {
         Tail { topic: self.clone(), cursors: Arc::default() }
     }
@@ -243,7 +250,8 @@ impl Topic {
 }
 
 impl Tail {
-    /// What happened since the last look, partition by partition. It does not wait for more.
+    /// Reads the transitions since the previous call, partition by partition. It does not wait for
+    /// new ones.
     pub fn look(&mut self) -> Several<Vec<(MessageId, Transition)>> {
         let kept = Arc::clone(&self.cursors);
         self.topic.steps(|topic| async move {

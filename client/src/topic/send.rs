@@ -16,12 +16,12 @@ use wire::{Call, Code};
 
 const SEND: &str = "send to queue";
 
-/// A message that is on the disks of a majority.
+/// The result of a successful send. The message is on disk at a majority of replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sent {
-    /// Its id, or that of the message that stands for it.
+    /// The message's id or, for a duplicate or coalesced message, the existing message's id.
     pub id: MessageId,
-    /// `Queued`, `Duplicate` or `Coalesced`.
+    /// The send status: `Queued`, `Duplicate` or `Coalesced`.
     pub fate: Fate,
 }
 
@@ -45,16 +45,20 @@ pub(crate) struct Routed {
 }
 
 impl Topic {
-    /// Sends a message. One that is not unique is refused with the code `NotUnique`.
+    /// Sends a message. The code is `NotUnique` if it violates its uniqueness option.
     ///
-    /// Sends that are under way at once may pass each other. To keep an order, wait for each, or use [`Topic::send_all`].
+    /// Concurrent sends may be reordered. To preserve order, wait for each send or use
+    /// [`Topic::send_all`].
     pub fn send(&self, message: impl Into<Outgoing>) -> Several<Sent> {
         let sent = self.send_all([message]);
         Several::new(async move { sent.await?.pop().expect("each message has a result") })
     }
 
-    /// Sends up to 1,000 messages or 1 MiB, and says of each what became of it: one partition may take its part while another fails.
-    /// A group keeps its order. Those without a key go to one partition together. If the call itself fails, nothing was sent.
+    /// Sends up to 1,000 messages or 1 MiB, and returns one result per message, because one
+    /// partition may accept its share while another fails. If the call itself fails, nothing was
+    /// sent.
+    ///
+    /// Each group keeps its order. Messages without a key all go to the same partition.
     pub fn send_all<M: Into<Outgoing>>(
         &self,
         messages: impl IntoIterator<Item = M>,
@@ -83,7 +87,7 @@ impl Topic {
         };
         if count > SEND_MESSAGES_MAX || (count > 1 && messages.iter().any(is_over)) {
             let what = format!(
-                "a send has at most {SEND_MESSAGES_MAX} messages and {VALUE_BYTES_MAX} bytes"
+                "a send has at most {SEND_MESSAGES_MAX} messages and {VALUE_BYTES_MAX} bytes. Split it into several"
             );
             return Err(self.invalid(SEND, what));
         }
