@@ -1,4 +1,4 @@
-//! What a node answers.
+//! The replies that a node sends to clients.
 
 use crate::choices::{LockMode, Sharing, Told};
 use crate::declare::messages;
@@ -11,276 +11,280 @@ use crate::{lines, locks, namespaces, past};
 use alloc::vec::Vec;
 
 messages! { ANSWERS:
-    /// The answer to [`Hello`].
+    /// The reply to [`Hello`].
     0x81 Welcome {
         /// The cluster's id.
         cluster: id = id(0x10),
         /// This node's id.
         node: u32 = 2,
-        /// The engine that this connection speaks to from now on.
+        /// The engine that serves this connection.
         engine: u32 = 3,
-        /// How many engines the node has.
+        /// The node's number of engines.
         engines: u32 = 4,
-        /// How many shards the cluster has.
+        /// The cluster's number of shards.
         shards: u32 = 12,
         /// The placement epoch.
         epoch: u64 = 9,
-        /// How many frames may be unanswered on this connection.
+        /// The maximum number of unanswered frames on this connection.
         credit_frames: u32 = 1024,
-        /// How many bytes may be unanswered on this connection.
+        /// The maximum total size of unanswered frames on this connection, in bytes.
         credit_bytes: u32 = 4_194_304,
-        /// The protocol version that both speak from now on.
+        /// The negotiated protocol version.
         version: u8 = 1,
     }
 
-    /// The answer to [`Heartbeat`].
+    /// The reply to [`Heartbeat`].
     0x82 Alive<'a> {
-        /// The shards that this engine leads and whose state gives the session a whole time to
-        /// live from now on, each a little-endian u32. Only their guards move on in the client.
+        /// The shards, each a little-endian u32, that this engine leads and whose replicated state guarantees the session a full
+        /// TTL from now. The client may extend the validity of its locks only in these shards.
         shards: bytes = &[0, 0, 0, 0, 11, 0, 0, 0],
     }
 
-    /// Where everything is. The rows are read with [`crate::topology`].
+    /// The cluster's nodes, and each shard's replicas and leader. For the row format, see [`crate::topology`].
     0x83 TopologyReply<'a> {
         /// The placement epoch.
         epoch: u64 = 9,
         /// The cluster's id.
         cluster: id = id(0x10),
-        /// How many shards the cluster has.
+        /// The cluster's number of shards.
         shards: u32 = 1,
-        /// The nodes, one row after the other.
+        /// The nodes, one row each.
         nodes: bytes = b"\x02\0\0\0\x04\0\0\0\x0e\x00127.0.0.1:7001",
-        /// The shards' replicas and leaders, one row after the other.
+        /// The shards with their replicas and leaders, one row each.
         placement: bytes = b"\0\0\0\0\x02\0\0\0\x01\x02\0\0\0",
     }
 
-    /// A node's state: the same JSON document as `GET /status`.
+    /// A node's status: the same JSON document as `GET /status`.
     0x84 StatusReply<'a> {
-        /// UTF-8 JSON.
+        /// The document, in UTF-8.
         json: bytes = b"{\"node\":2}",
     }
 
-    /// A subscription stands.
+    /// The confirmation that a subscription is active.
     0x85 Watching {
-        /// The cursor of the newest push that was sent to it, or from which it goes on; 0 = it begins anew.
+        /// The cursor of the last notification sent, or the one from which the subscription resumes; 0 = it starts with the full
+        /// state.
         cursor: u64 = 0x0a0b_0c0d_0000_0007,
     }
 
-    /// Something went wrong. On a request's id it answers that request; on request id 0 it is
-    /// about the connection, which closes after it.
+    /// An error. With a request's id, it is the reply to that request. With request id 0, it concerns the connection, which is
+    /// then closed.
     0x8f Error<'a> {
-        /// What happened, by number: [`crate::Code`].
+        /// The error number: see [`crate::Code`].
         code: u16 = 7,
-        /// When to try again, in milliseconds; 0 = no advice.
+        /// The suggested delay before a retry, in milliseconds; 0 = no suggestion.
         retry_ms: u32 = 50,
-        /// The node to go to instead; 0 = not known.
+        /// The node to send the request to instead; 0 = unknown.
         node: u32 = 3,
-        /// The engine of that node.
+        /// The engine to use on that node.
         engine: u32 = 1,
-        /// What happened, to what, and what to do: UTF-8 for people.
+        /// A human-readable UTF-8 description of the object, the cause and the remedy.
         text: bytes = b"node 3 leads shard 4",
     }
 
-    /// [`Error`] with a detail for programs: how things stood that the request was refused for. Only on connections of
-    /// protocol version 2, and only with a detail.
+    /// An [`Error`] with a machine-readable detail about the state that caused it. It is sent only on connections with protocol
+    /// version 2, and only if there is a detail.
     0x8e DetailedError<'a> {
-        /// What happened, by number: [`crate::Code`].
+        /// The error number: see [`crate::Code`].
         code: u16 = 41,
-        /// When to try again, in milliseconds; 0 = no advice.
+        /// The suggested delay before a retry, in milliseconds; 0 = no suggestion.
         retry_ms: u32 = 0,
-        /// The node to go to instead; 0 = not known.
+        /// The node to send the request to instead; 0 = unknown.
         node: u32 = 0,
-        /// The engine of that node.
+        /// The engine to use on that node.
         engine: u32 = 0,
-        /// What happened, to what, and what to do: UTF-8 for people.
+        /// A human-readable UTF-8 description of the object, the cause and the remedy.
         text: bytes = b"the line has another version",
-        /// A detail: read with [`crate::Detail`].
+        /// The encoded detail: see [`crate::Detail`].
         detail: bytes = b"\x01\x50\0\0\0\0\0\0\0",
     }
 
-    /// The answer to a call that changed something.
+    /// The reply to a successful call that changes state.
     0x90 Done {
-        /// What the call made: a lock's fence, a pushed message's id, a line's version; 0 = nothing.
+        /// The call's result, such as a fencing token, a message id or an entry's version; 0 = none.
         token: u64 = 0x1122_3344_5566_7788,
-        /// The index up to which the shard's log was applied when this was answered.
+        /// The shard's applied log index at the time of the reply.
         index: u64 = 0xffff_ffff_ffff_fffe,
     }
 
-    /// A lock as it is at one moment. The rows are read with [`crate::locks`].
+    /// The state of a lock at one point in time. For the row format, see [`crate::locks`].
     0xa8 LockState<'a> {
-        /// How many hold it; 0 = it is free.
+        /// The number of holders; 0 = the lock is free.
         holders: u32 = 1,
-        /// How many wait for it.
+        /// The number of waiters.
         waiters: u32 = 1,
-        /// Of a semaphore: how many permits it has; 0 = it is a lock.
+        /// The total number of permits of a semaphore; 0 = this is a lock.
         permits: u32 = 0,
-        /// How many of them are taken.
+        /// The number of permits in use.
         taken: u32 = 0,
-        /// For how long nobody is granted it although nobody holds it, in milliseconds.
+        /// The time for which the lock stays closed although it has no holder, in milliseconds.
         closed_ms: u64 = 0,
-        /// The value that it keeps.
+        /// The value stored with the lock.
         value: bytes = b"",
-        /// Who holds it, the oldest grant first, one row after the other: as many as are shown.
+        /// The holders, one row each, oldest grant first. A long list is truncated.
         held: bytes = &locks::example_party(1),
-        /// Who waits for it, the next one first: as many as are shown.
+        /// The wait queue, one row per waiter, next waiter first. A long list is truncated.
         line: bytes = &locks::example_party(0),
     }
 
-    /// Some of a shard's locks. The rows are read with [`crate::locks`].
+    /// One page of a shard's locks. For the row format, see [`crate::locks`].
     0xa9 LockRows<'a> {
-        /// Where the next page begins; 0 = this was the last.
+        /// The cursor of the next page; 0 = this is the last page.
         cursor: u64 = 0x0000_0005_0000_0800,
-        /// 1 = another node leads since the page before, and the list begins anew with this one: what stood in earlier pages
-        /// comes again.
+        /// The restart flag: 1 = the leader has changed since the previous page, so the listing restarts with this page and
+        /// repeats earlier rows.
         anew: u8 = 0,
-        /// The locks, one row after the other.
+        /// The locks, one row each.
         rows: bytes = &locks::example_row(),
     }
 
-    /// What the holder of a lock is told.
+    /// A notification to a lock's holder about its waiters.
     0xab LockNotice {
-        /// How many wait for the lock, beside the holder itself; 0 = nothing came up in the time to wait.
+        /// The number of waiters, excluding the holder itself; 0 = the wait ended with nothing to report.
         waiters: u32 = 2,
-        /// For how long the next of them has waited, in milliseconds; 0 = not known.
+        /// The time for which the next waiter has waited, in milliseconds; 0 = unknown.
         since_ms: u64 = 1_500,
-        /// How that one wants to hold it.
+        /// The mode that the next waiter requests.
         mode: LockMode = LockMode::Exclusive,
     }
 
-    /// What happened to locks lately. The rows are read with [`crate::past`].
+    /// The recent history of a shard's locks. For the row format, see [`crate::past`].
     0xae LockPast<'a> {
-        /// What is told: as in [`LockJournal`].
+        /// The report that the rows belong to, as in [`LockJournal`].
         told: Told = Told::Lock,
-        /// How far back it goes, in milliseconds; 0 = nothing was noted yet.
+        /// The time that the history covers, in milliseconds; 0 = nothing has been recorded yet.
         reaches_ms: u64 = 7_200_000,
-        /// One row after the other, the last that happened first.
+        /// The rows, newest first.
         rows: bytes = &past::example(),
     }
 
-    /// A message, on its way to whoever popped it.
+    /// A message delivered to the consumer that popped it.
     0xb1 Delivery<'a> {
         /// The message's id.
         id: u64 = 78,
-        /// How many times it has been delivered, this time included.
+        /// The delivery number: the count of the message's deliveries, including this one.
         delivery: u32 = 1,
-        /// Its priority.
+        /// The message's priority.
         priority: u8 = 9,
-        /// The message.
+        /// The message's payload.
         payload: bytes = b"hello",
     }
 
-    /// Rows of queues. The request says which; `docs/reference/protocol-queues.md` draws them.
+    /// The rows of a reply to a queue request. The request determines their type, and `docs/reference/protocol-queues.md` gives
+    /// their formats.
     0xb4 QueueRows<'a> {
-        /// Of what comes in pages: where the next one begins.
+        /// The cursor of the next page, if the result has pages.
         cursor: u64 = 0,
-        /// One row after the other.
+        /// The rows, concatenated.
         rows: bytes = &crate::queues::example_receipt(),
     }
 
-    /// The value of a line or a lock.
+    /// The value of a cache entry or a lock.
     0xc0 Value<'a> {
-        /// The line's version; of a lock's value the fence under which it was written.
+        /// The entry's version, or the fencing token with which the lock's value was written.
         version: u64 = 79,
         /// The value.
         value: bytes = b"Ada",
     }
 
-    /// Some of a shard's lines. The rows are read with [`crate::lines`].
+    /// One page of a shard's cache entries. For the row format, see [`crate::lines`].
     0xc5 CacheRows<'a> {
-        /// Where the next page begins; 0 = this was the last.
+        /// The cursor of the next page; 0 = this is the last page.
         cursor: u64 = 0x0000_0005_0000_0800,
-        /// 1 = another node leads since the page before, and the list begins anew with this one: what stood in earlier pages
-        /// comes again.
+        /// The restart flag: 1 = the leader has changed since the previous page, so the listing restarts with this page and
+        /// repeats earlier rows.
         anew: u8 = 0,
-        /// The lines, one row after the other.
+        /// The entries, one row each.
         rows: bytes = &lines::example_row(),
     }
 
-    /// What changed of a shard's lines. The rows are read with [`crate::lines`].
+    /// Changes to a shard's cache entries. For the row format, see [`crate::lines`].
     0xc6 CacheChanges<'a> {
-        /// Where the next changes begin.
+        /// The cursor to send with the next request.
         cursor: u64 = 82,
-        /// The changes, one row after the other, the first one first; perhaps none.
+        /// The changes, one row each, oldest first. There may be none.
         rows: bytes = &lines::example_change(),
     }
 
-    /// A line, for an agent that is to keep a copy of it.
+    /// An entry for a near cache.
     0xc8 CacheCopy<'a> {
-        /// The line's version.
+        /// The entry's version.
         version: u64 = 79,
-        /// For how long the copy may be used, in milliseconds from when the line was asked for; 0 = it is not to be kept. It is void
-        /// earlier if the agent's copies are, or if it is told to drop this one.
+        /// The maximum time for which the entry may be cached, in milliseconds from when the request was sent; 0 = do not cache
+        /// it. It becomes invalid earlier if it is invalidated, or if all the near cache's entries from this shard are.
         keep_ms: u64 = 60_000,
         /// The value.
         value: bytes = b"Ada",
     }
 
-    /// Which copies an agent has to drop. It says so with its next [`CacheFollow`]: whoever writes such a line waits for that.
+    /// Invalidations for a near cache, and a renewal of its lease. The near cache acknowledges them with its next
+    /// [`CacheFollow`], and writes to these keys wait for that.
     0xc9 CacheNews<'a> {
-        /// Stands for the leader that tells it. If it is another one than before, all copies of the shard are void.
+        /// An identifier of the sender's leadership. When it changes, all cached entries from this shard are invalid.
         tenure: u64 = 5,
-        /// For how long its copies are good, in milliseconds from when it sent the request. Then all of them are void.
+        /// The lease, in milliseconds from when the request was sent. When it expires, all cached entries from this shard are
+        /// invalid.
         lease_ms: u32 = 500,
-        /// The number of the last of these news; that of before if there are none.
+        /// The number of the last invalidation in this reply, or the previous number if there are none.
         last: u64 = 18,
-        /// The keys of the lines, each behind its length, a u16.
+        /// The invalidated keys, each preceded by its length as a u16.
         keys: bytes = b"\x06\0user/1",
     }
 
-    /// Lines as they were at one moment. The rows are read with [`crate::lines`].
+    /// Cache entries read at a single point in time. For the row format, see [`crate::lines`].
     0xcc CacheLines<'a> {
-        /// Stands for that moment: a replica that has come so far knows all that was written before it.
+        /// The watermark of the read. A replica that has reached it has applied all writes that preceded the read.
         mark: u64 = 83,
-        /// One row for each key, in their order: u64 version, which is 0 where there is no line; u32 length of the value; value.
+        /// The entries, one row per key in request order: u64 version (0 = no entry), u32 value length, value.
         rows: bytes = b"\x4f\0\0\0\0\0\0\0\x03\0\0\0Ada",
     }
 
-    /// A group's snapshot is there, and is kept as long as it is read.
+    /// The confirmation that a shard's snapshot is ready. The node keeps the snapshot while it is being read.
     0xe0 BackupReady {
-        /// The index of the group's log that it stands for.
+        /// The last log index that the snapshot includes.
         index: u64 = 120_034,
-        /// The term of the entry at that index.
+        /// The term of the log entry at that index.
         term: u64 = 5,
-        /// Its size, in bytes.
+        /// The snapshot's size, in bytes.
         total: u64 = 300_000,
-        /// What the cache lines of one shard may take in this cluster, in bytes.
+        /// The cluster's cache budget per shard, in bytes.
         cache_bytes_max: u64 = 64 << 20,
     }
 
-    /// A piece of a group's snapshot.
+    /// A chunk of a shard's snapshot.
     0xe1 BackupPiece<'a> {
-        /// Where it begins in the snapshot, in bytes.
+        /// The chunk's offset in the snapshot, in bytes.
         offset: u64 = 262_144,
-        /// As much from there as fits, at least a byte.
+        /// The data from that offset: as much as fits, and at least 1 byte.
         bytes: bytes = b"abc",
     }
 
-    /// The namespaces that have a policy in a shard. The rows are read with [`crate::namespaces`].
+    /// The namespaces that have a policy in a shard. For the row format, see [`crate::namespaces`].
     0xf1 CachePolicies<'a> {
-        /// One row after the other: u64 budget, u32 time to live, u32 jitter, u8 sharing, u8 eviction, u64 bytes taken of the
-        /// budget, u64 hits, u64 misses, u16 length of the name, name.
+        /// The namespaces, one row each: u64 budget, u32 TTL, u32 jitter, u8 sharing, u8 eviction, u64 bytes used of the budget,
+        /// u64 hits, u64 misses, u16 name length, name.
         rows: bytes = &namespaces::example_row(),
     }
 
-    /// How things stand with a line, as the leader of its shard knows.
+    /// The state of a cache entry, as its shard's leader sees it.
     0xf2 CacheState {
-        /// The line's version; 0 = the shard has no such line.
+        /// The entry's version; 0 = the shard has no such entry.
         version: u64 = 79,
-        /// When its time to live is over, in milliseconds from now; 0 = it has none.
+        /// The remaining TTL, in milliseconds; 0 = no expiry.
         left_ms: u64 = 58_500,
-        /// When the lease of its owner is over, in milliseconds from now; 0 = nobody owns it.
+        /// The remaining ownership lease, in milliseconds; 0 = the entry has no owner.
         owned_ms: u64 = 0,
-        /// Stands for its owner, or for one of those who have a copy; 0 = nobody.
+        /// The public number of the owner, or of one near cache that holds the entry; 0 = none.
         agent: u64 = 0x0123_4567_89ab_cdef,
-        /// For how long a write has waited for its copies to be dropped, in milliseconds; 0 = none waits.
+        /// The time for which a write has waited for invalidations to be acknowledged, in milliseconds; 0 = no write is waiting.
         waited_ms: u64 = 2,
-        /// For how much longer writes wait at most for agents of the leader before, in milliseconds.
+        /// The maximum remaining time for which writes wait for the previous leader's lease holders, in milliseconds.
         closed_ms: u64 = 0,
-        /// How many agents have a copy.
+        /// The number of near caches that hold the entry.
         copies: u32 = 3,
-        /// 1 = no copy is given out, since it was written more often than asked for lately.
+        /// The write-hot flag: 1 = the entry is not cacheable, because it has recently been written more often than fetched.
         restless: u8 = 0,
-        /// What its namespace lets agents do.
+        /// The near cache mode of the entry's namespace.
         sharing: Sharing = Sharing::WriteThrough,
     }
 }

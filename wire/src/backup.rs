@@ -1,64 +1,65 @@
-//! A backup's file: the snapshots of all groups of a cluster, one after the other.
+//! The backup file format: the snapshots of all of a cluster's Raft groups, in sequence.
 //!
 //! ```text
-//!  at  size  field of the head
+//!  at  size  field of the header
 //!   0     8  magic            "TCTBACK1"
-//!   8     4  checksum         CRC-32C of the head from byte 12 to its end
+//!   8     4  checksum         CRC-32C of the header from byte 12 to its end
 //!  12     4  version          1 or 2
 //!  16    16  cluster          the id of the cluster that was backed up
-//!  32     4  shards           how many; as many groups and one more follow
+//!  32     4  shards           the number of shards; the file has 1 more section, for the meta shard
 //!  36     4  zero
-//!  40     8  cache_bytes_max  what the cache lines of one shard may take, in bytes
-//!  48     8  taken_us         when it was begun: Unix time in microseconds, by the clock of who wrote it
+//!  40     8  cache_bytes_max  the cache budget per shard, in bytes
+//!  48     8  taken_us         the start time: Unix time in microseconds, by the writer's clock
 //!  56     8  zero
-//!  64        sections, one for each group, from group 0 on
+//!  64        sections, one per Raft group, starting with group 0
 //!
 //!  at  size  field of a section
 //!   0     4  checksum         CRC-32C of the next 28 bytes
 //!   4     4  group
-//!   8     8  index            that the snapshot stands for
-//!  16     8  term             of the entry at that index
-//!  24     8  length           of the snapshot, in bytes
+//!   8     8  index            the last log index that the snapshot includes
+//!  16     8  term             the term of the log entry at that index
+//!  24     8  length           the snapshot's size, in bytes
 //!  32        the snapshot: the group's members, then its state
 //!         4  CRC-32C of the snapshot
 //!
-//!  at  size  field of the end
+//!  at  size  field of the trailer
 //!   0     8  magic            "TCTBEND1"
-//!   8     8  length           of the whole file, in bytes
-//!  16     4  CRC-32C of all of the file before
+//!   8     8  length           the size of the whole file, in bytes
+//!  16     4  CRC-32C of all preceding bytes of the file
 //! ```
 //!
-//! Both versions have this layout. They differ in what a snapshot may contain: version 1 has formats of feature levels up to 13.
+//! Both versions have this layout. They differ in what a snapshot may contain: version 1 is limited to the formats of
+//! feature levels up to 13.
 //!
 //! # How it works
 //!
-//! [`Writer`] gives the bytes as the snapshots come in; a copy of it, taken before a section, begins that section again.
-//! [`Parser`] is fed the file in pieces of any size and hands out its parts. What it has handed out is to be believed
-//! only once [`Parser::finish`] said so: a sum comes after what it covers.
+//! [`Writer`] produces the file's bytes as the snapshots arrive. A copy of the writer, taken before a section, can restart that
+//! section. [`Parser`] accepts the file in chunks of any size and emits its parts. Trust them only after [`Parser::finish`]
+//! succeeds, because a checksum follows the data that it covers.
 //!
 //! # Invariants
 //!
-//! - Any bytes at all are an error or a backup; they never panic, and nothing is kept of them but a section's head.
-//! - A file that lacks its end, whole sections too, is no backup.
+//! - Any input is parsed as a backup or rejected with an error. The parser never panics, and buffers at most one header.
+//! - A file without its trailer is rejected, even if it ends at a section boundary.
 
 use crate::bytes::{
     Put, Reader, array_at, put_u32_at, put_u64_at, u32_at, u32_bytes, u64_at, u64_bytes,
 };
 use alloc::vec::Vec;
 
-/// The newest format that is known here.
+/// The newest format version that this release supports.
 pub const VERSION: u32 = 2;
-/// The format of backups of a cluster up to feature level 13.
+/// The format version of backups of clusters at feature level 13 or lower.
 pub const VERSION_OLDEST: u32 = 1;
 /// The highest feature level whose backups have [`VERSION_OLDEST`].
 const LEVEL_OF_OLDEST_MAX: u32 = 13;
-/// Size of the head, in bytes.
+/// The size of the file header, in bytes.
 pub const HEAD_BYTES: usize = 64;
-/// Size of what stands before a section's snapshot, in bytes.
+/// The size of the section header that precedes each snapshot, in bytes.
 pub const SECTION_BYTES: usize = 32;
-/// Size of a checksum, in bytes.
+/// The size of a checksum, in bytes.
 pub const SUM_BYTES: usize = 4;
-/// Size of the end, in bytes.
+/// The size of the trailer, in bytes.
 pub const END_BYTES: usize = 20;
 
 const MAGIC: &[u8; 8] = b"TCTBACK1";
@@ -70,67 +71,67 @@ const _: () = assert!(8 + 4 + 4 + 16 + 4 + 4 + 8 + 8 + 8 == HEAD_BYTES);
 const _: () = assert!(4 + 4 + 8 + 8 + 8 == SECTION_BYTES);
 const _: () = assert!(8 + 8 + SUM_BYTES == END_BYTES);
 
-/// What a backup is of.
+/// The file header, which describes the cluster that was backed up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Head {
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// How many shards it has.
+    /// The cluster's number of shards.
     pub shards: u32,
-    /// What the cache lines of one shard may take, in bytes.
+    /// The cache budget per shard, in bytes.
     pub cache_bytes_max: u64,
-    /// When it was begun: Unix time in microseconds.
+    /// The backup's start time, in microseconds since the Unix epoch.
     pub taken_us: u64,
 }
 
-/// A group's snapshot in a backup.
+/// The header of one Raft group's snapshot in a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Section {
-    /// The group: 0 is the cluster's own, shard `s` is group `s + 1`.
+    /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
     pub group: u32,
-    /// The index that it stands for.
+    /// The last log index that the snapshot includes.
     pub index: u64,
-    /// The term of the entry at that index.
+    /// The term of the log entry at that index.
     pub term: u64,
-    /// Its size, in bytes.
+    /// The snapshot's size, in bytes.
     pub length: u64,
 }
 
-/// Why some bytes are no backup.
+/// The reason why a file is not a valid backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BackupError {
-    /// They do not begin as a backup does.
+    /// The file does not start with the backup magic number.
     #[error("it is no backup: it does not begin with \"TCTBACK1\"")]
     NoBackup,
-    /// Written by a newer version.
+    /// The file was written by a newer release.
     #[error("it has format version {got}; this version reads up to {VERSION}")]
     NewerFormat {
-        /// The version that it names.
+        /// The file's format version.
         got: u32,
     },
-    /// They are not what was written.
+    /// The file is corrupt.
     #[error("it is damaged before byte {at}: {what}")]
     Damaged {
-        /// Where that was noticed, in bytes.
+        /// The offset at which the damage was detected, in bytes.
         at: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
-    /// The end is missing.
+    /// The end of the file is missing.
     #[error("it ends at byte {at}, and is not whole")]
     Truncated {
-        /// Where it ends, in bytes.
+        /// The offset at which the file ends, in bytes.
         at: u64,
     },
 }
 
-/// The version of a backup of a cluster at a feature level.
+/// Returns the format version for a backup of a cluster at this feature level.
 pub fn version_of_level(level: u32) -> u32 {
     if level <= LEVEL_OF_OLDEST_MAX { VERSION_OLDEST } else { VERSION }
 }
 
-/// The version of a backup whose snapshot of group 0 begins with these bytes. That snapshot has the cluster's feature level.
-/// One that is not laid out as those up to level 13 are has the newest version.
+/// Returns the format version for a backup whose meta shard snapshot, which records the feature level, starts with `front`. A
+/// snapshot that does not have the layout of feature levels up to 13 gets the newest version.
 pub fn version_of_snapshot(front: &[u8]) -> u32 {
     let level = || {
         // The members: their count, 24 bytes each, and 8 more bytes if the count's highest bit is set.
@@ -209,47 +210,47 @@ impl Section {
 
 // ---- Writing ----
 
-/// Gives a backup's bytes, in their order. A copy goes on from where it was taken.
+/// A streaming encoder of a backup file. A copy of it resumes from the position at which it was taken.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer {
-    /// Bytes so far, and their sum.
+    /// The number of bytes written so far. `sum` is their checksum.
     at: u64,
     sum: u32,
-    /// The sum of the snapshot so far.
+    /// The checksum of the current snapshot so far.
     section: u32,
 }
 
 impl Writer {
-    /// Begins a backup of version 1: appends its head.
+    /// Starts a backup of format version 1 by appending its header.
     pub fn begin(head: &Head, out: &mut Vec<u8>) -> Writer {
         Writer::begin_version(head, VERSION_OLDEST, out)
     }
 
-    /// Begins a backup of a version: see [`version_of_level`] and [`version_of_snapshot`].
+    /// Starts a backup of the given format version: see [`version_of_level`] and [`version_of_snapshot`].
     pub fn begin_version(head: &Head, version: u32, out: &mut Vec<u8>) -> Writer {
         let mut writer = Writer { at: 0, sum: 0, section: 0 };
         writer.put(&head.encode(version), out);
         writer
     }
 
-    /// Begins a group's section. The groups come from 0 on.
+    /// Starts a Raft group's section. Groups must be written in order, starting with 0.
     pub fn section(&mut self, section: &Section, out: &mut Vec<u8>) {
         self.section = 0;
         self.put(&section.encode(), out);
     }
 
-    /// Goes on with the section's snapshot.
+    /// Appends the next chunk of the current section's snapshot.
     pub fn bytes(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
         self.section = crc32c::crc32c_append(self.section, bytes);
         self.put(bytes, out);
     }
 
-    /// Ends the section, once it has as many bytes as its head said.
+    /// Ends the section. Call it after writing as many bytes as the section's header declares.
     pub fn end_section(&mut self, out: &mut Vec<u8>) {
         self.put(&u32_bytes(self.section), out);
     }
 
-    /// Ends the backup.
+    /// Ends the backup by appending its trailer.
     pub fn finish(mut self, out: &mut Vec<u8>) {
         let length = self.at + END_BYTES as u64;
         self.put(MAGIC_END, out);
@@ -257,7 +258,7 @@ impl Writer {
         out.put_u32(self.sum);
     }
 
-    /// How many bytes were given so far.
+    /// Returns the number of bytes written so far.
     pub fn at(&self) -> u64 {
         self.at
     }
@@ -271,20 +272,20 @@ impl Writer {
 
 // ---- Reading ----
 
-/// A part of a backup.
+/// A part of a backup, as emitted by the parser.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part<'a> {
-    /// What it is of.
+    /// The file header.
     Head(Head),
-    /// A group's snapshot begins.
+    /// The start of a Raft group's snapshot.
     Section(Section),
-    /// It goes on.
+    /// The next chunk of the current snapshot.
     Bytes(&'a [u8]),
-    /// It is whole, and its sum is right.
+    /// The end of the current snapshot, whose checksum matched.
     SectionEnd,
 }
 
-/// What comes next.
+/// The element that the parser expects next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     Head,
@@ -295,18 +296,18 @@ enum Next {
     Nothing,
 }
 
-/// Reads a backup that comes piece by piece.
+/// A streaming decoder of a backup file.
 #[derive(Debug)]
 pub struct Parser {
     next: Next,
-    /// What is too short to be read yet.
+    /// The buffer for a header, checksum or trailer that is still incomplete.
     kept: [u8; HEAD_BYTES],
     kept_bytes: usize,
-    /// Bytes so far, kept ones included, and the sum of those that were read.
+    /// The number of bytes received, including buffered ones. `sum` is the checksum of those already parsed.
     at: u64,
     sum: u32,
     section: u32,
-    /// The group whose section comes next, and how many groups there are.
+    /// The group whose section comes next. `groups` is the total number.
     group: u32,
     groups: u32,
 }
@@ -327,10 +328,10 @@ impl Default for Parser {
 }
 
 impl Parser {
-    /// Takes the next bytes of the file, and hands out the parts that they make whole.
+    /// Consumes the next bytes of the file, and calls `each` for every part that they complete.
     ///
     /// # Errors
-    /// [`BackupError`]: then nothing of it is to be used.
+    /// [`BackupError`] if the file is invalid. Discard all parts emitted so far.
     pub fn feed(
         &mut self,
         mut bytes: &[u8],
@@ -372,10 +373,10 @@ impl Parser {
         Ok(())
     }
 
-    /// Says whether that was all, and right.
+    /// Checks that the file was complete and valid.
     ///
     /// # Errors
-    /// [`BackupError::Truncated`].
+    /// [`BackupError::Truncated`] if the trailer has not been read.
     pub fn finish(self) -> Result<(), BackupError> {
         if self.next == Next::Nothing {
             Ok(())
@@ -388,7 +389,7 @@ impl Parser {
         if left == 0 { Next::Sum } else { Next::Bytes { left } }
     }
 
-    /// Takes what is whole now.
+    /// Parses a completed header, checksum or trailer.
     fn take(&mut self, whole: &[u8], each: &mut dyn FnMut(Part<'_>)) -> Result<(), BackupError> {
         let before = self.sum;
         let covered = if self.next == Next::End { END_BYTES - SUM_BYTES } else { whole.len() };

@@ -1,4 +1,4 @@
-//! How a [`CacheBatch`](crate::message::CacheBatch) carries its writes.
+//! The encoding of the writes in a [`CacheBatch`](crate::message::CacheBatch).
 //!
 //! ```text
 //! each:  kind u16 | length u32 | body
@@ -8,14 +8,15 @@ use crate::bytes::{Put, Reader, Short};
 use crate::{Code, Kind, Request};
 use alloc::vec::Vec;
 
-/// Appends a write.
+/// Appends a write, given its kind and encoded body.
 pub fn put(kind: Kind, body: &[u8], out: &mut Vec<u8>) {
     out.put_u16(kind.0);
     out.put_u32(u32::try_from(body.len()).expect("limits keep a body under 4 GiB"));
     out.put(body);
 }
 
-/// The writes, in their order. One that can't be read is the last, and a refusal.
+/// Iterates over the decoded writes in order, without validating their fields. A write that cannot be decoded yields an error,
+/// and a truncated one also ends the iteration.
 ///
 /// ```
 /// # use wire::message::CacheTouch;
@@ -30,7 +31,7 @@ pub fn read(writes: &[u8]) -> impl Iterator<Item = Result<Request<'_>, Code>> {
     split(writes).map(|write| write.and_then(|(kind, body)| Request::read(kind, body)))
 }
 
-/// The same as kinds and bodies.
+/// Iterates over the writes as kinds and undecoded bodies.
 pub fn split(writes: &[u8]) -> impl Iterator<Item = Result<(Kind, &[u8]), Code>> {
     fn next<'a>(from: &mut Reader<'a>) -> Result<(Kind, &'a [u8]), Short> {
         let (kind, length) = (from.u16()?, from.u32()?);

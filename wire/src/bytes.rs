@@ -1,18 +1,17 @@
-//! Little-endian numbers in bytes: the one reader and the one writer of what is laid out by hand.
+//! Little-endian encoding and decoding of integers, shared by all formats that do not use rkyv.
 //!
-//! What has a fixed layout, drawn as a table above its constants, is read and written where the
-//! constants say ([`u32_at`], [`put_u32_at`], ...): whoever calls them has the whole of it. What
-//! varies in length, or comes from outside, is taken off the front by a [`Reader`], which never reads
-//! past the end, and appended by [`Put`].
+//! Fixed layouts are accessed at constant offsets ([`u32_at`], [`put_u32_at`], ...), and the caller must
+//! supply the complete structure. Variable-length or untrusted data is decoded with a [`Reader`], which
+//! never reads past the end, and encoded with [`Put`].
 
 use alloc::vec::Vec;
 
-/// The bytes end before what is to be read.
+/// The error for input that ends before the requested data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the bytes end too early")]
 pub struct Short;
 
-/// Takes numbers off the front of some bytes.
+/// A cursor that consumes integers and byte strings from the front of a slice.
 ///
 /// ```
 /// use wire::bytes::{Put, Reader, Short};
@@ -30,25 +29,25 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads these bytes.
+    /// Creates a reader at the start of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }
 
-    /// What was not taken yet.
+    /// Returns the bytes that have not been consumed.
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// Whether all is taken.
+    /// Returns whether all bytes have been consumed.
     pub const fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Takes so many bytes.
+    /// Consumes `length` bytes.
     ///
     /// # Errors
-    /// [`Short`]; nothing is taken then. So it is with every other take.
+    /// [`Short`] if too few bytes remain. As with every other method, nothing is consumed then.
     #[inline]
     pub fn take(&mut self, length: usize) -> Result<&'a [u8], Short> {
         let (first, rest) = self.rest.split_at_checked(length).ok_or(Short)?;
@@ -56,10 +55,10 @@ impl<'a> Reader<'a> {
         Ok(first)
     }
 
-    /// Takes as many bytes as the array has.
+    /// Consumes `N` bytes as an array.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if too few bytes remain.
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Short> {
         let (first, rest) = self.rest.split_first_chunk::<N>().ok_or(Short)?;
@@ -67,67 +66,67 @@ impl<'a> Reader<'a> {
         Ok(*first)
     }
 
-    /// Takes a number of 1 byte.
+    /// Consumes a `u8`.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if too few bytes remain.
     #[inline]
     pub fn u8(&mut self) -> Result<u8, Short> {
         self.array().map(u8::from_le_bytes)
     }
 
-    /// Takes a number of 2 bytes.
+    /// Consumes a little-endian `u16`.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if too few bytes remain.
     #[inline]
     pub fn u16(&mut self) -> Result<u16, Short> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// Takes a number of 4 bytes.
+    /// Consumes a little-endian `u32`.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if too few bytes remain.
     #[inline]
     pub fn u32(&mut self) -> Result<u32, Short> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// Takes a number of 8 bytes.
+    /// Consumes a little-endian `u64`.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if too few bytes remain.
     #[inline]
     pub fn u64(&mut self) -> Result<u64, Short> {
         self.array().map(u64::from_le_bytes)
     }
 }
 
-/// Appends numbers to some bytes.
+/// A buffer to which bytes and little-endian integers can be appended.
 pub trait Put {
     /// Appends these bytes.
     fn put(&mut self, bytes: &[u8]);
 
-    /// Appends a number of 1 byte.
+    /// Appends a `u8`.
     #[inline]
     fn put_u8(&mut self, number: u8) {
         self.put(&number.to_le_bytes());
     }
 
-    /// Appends a number of 2 bytes.
+    /// Appends a little-endian `u16`.
     #[inline]
     fn put_u16(&mut self, number: u16) {
         self.put(&number.to_le_bytes());
     }
 
-    /// Appends a number of 4 bytes.
+    /// Appends a little-endian `u32`.
     #[inline]
     fn put_u32(&mut self, number: u32) {
         self.put(&number.to_le_bytes());
     }
 
-    /// Appends a number of 8 bytes.
+    /// Appends a little-endian `u64`.
     #[inline]
     fn put_u64(&mut self, number: u64) {
         self.put(&number.to_le_bytes());
@@ -141,10 +140,10 @@ impl Put for Vec<u8> {
     }
 }
 
-/// The number of 2 bytes at `at`.
+/// Reads the little-endian `u16` at offset `at`.
 ///
 /// # Panics
-/// When it does not lie in `bytes`.
+/// If the value extends past the end of `bytes`.
 #[inline]
 pub fn u16_at(bytes: &[u8], at: usize) -> u16 {
     let mut number = [0; 2];
@@ -152,10 +151,10 @@ pub fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes(number)
 }
 
-/// The number of 4 bytes at `at`.
+/// Reads the little-endian `u32` at offset `at`.
 ///
 /// # Panics
-/// When it does not lie in `bytes`.
+/// If the value extends past the end of `bytes`.
 #[inline]
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut number = [0; 4];
@@ -163,10 +162,10 @@ pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(number)
 }
 
-/// The number of 8 bytes at `at`.
+/// Reads the little-endian `u64` at offset `at`.
 ///
 /// # Panics
-/// When it does not lie in `bytes`.
+/// If the value extends past the end of `bytes`.
 #[inline]
 pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let mut number = [0; 8];
@@ -174,22 +173,22 @@ pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(number)
 }
 
-/// A number's eight bytes.
+/// Returns the 8 little-endian bytes of a `u64`.
 #[inline]
 pub const fn u64_bytes(number: u64) -> [u8; 8] {
     number.to_le_bytes()
 }
 
-/// A number's four bytes.
+/// Returns the 4 little-endian bytes of a `u32`.
 #[inline]
 pub const fn u32_bytes(number: u32) -> [u8; 4] {
     number.to_le_bytes()
 }
 
-/// The array of bytes at `at`: an id, say.
+/// Reads `N` bytes at offset `at`, for example an id.
 ///
 /// # Panics
-/// When it does not lie in `bytes`.
+/// If the value extends past the end of `bytes`.
 #[inline]
 pub fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut array = [0; N];
@@ -197,28 +196,28 @@ pub fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     array
 }
 
-/// Writes a number of 2 bytes at `at`.
+/// Writes a little-endian `u16` at offset `at`.
 ///
 /// # Panics
-/// When it does not fit into `bytes` there.
+/// If the value would extend past the end of `bytes`.
 #[inline]
 pub fn put_u16_at(bytes: &mut [u8], at: usize, number: u16) {
     bytes[at..at + 2].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Writes a number of 4 bytes at `at`.
+/// Writes a little-endian `u32` at offset `at`.
 ///
 /// # Panics
-/// When it does not fit into `bytes` there.
+/// If the value would extend past the end of `bytes`.
 #[inline]
 pub fn put_u32_at(bytes: &mut [u8], at: usize, number: u32) {
     bytes[at..at + 4].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Writes a number of 8 bytes at `at`.
+/// Writes a little-endian `u64` at offset `at`.
 ///
 /// # Panics
-/// When it does not fit into `bytes` there.
+/// If the value would extend past the end of `bytes`.
 #[inline]
 pub fn put_u64_at(bytes: &mut [u8], at: usize, number: u64) {
     bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());

@@ -1,106 +1,106 @@
-//! What a field of a message offers to choose from.
+//! The enumerations used in message fields.
 
 use crate::declare::choice;
 use crate::layout::{Field, WireError};
 use alloc::vec::Vec;
 
 choice! {
-    /// How a lock is held.
+    /// The mode in which a lock is held.
     LockMode {
-        /// Others may hold it, too, in this mode.
+        /// Other holders may hold the lock in shared mode at the same time.
         1 Shared level 1,
-        /// Nobody else may hold it.
+        /// The lock has a single holder.
         2 Exclusive level 1,
-        /// Others may hold it, too, as long as there are permits: it is a semaphore.
+        /// The lock is a semaphore, which admits holders while it has free permits.
         3 Counted level 6,
     }
 }
 
 impl LockMode {
-    /// Whether who holds a lock in this mode may do what `other` allows.
+    /// Returns whether holding a lock in this mode includes the rights of mode `other`.
     pub fn covers(self, other: LockMode) -> bool {
         self == other || (self, other) == (LockMode::Exclusive, LockMode::Shared)
     }
 }
 
 choice! {
-    /// What is listed of a shard's locks.
+    /// The rows that a listing of a shard's locks contains.
     Listed {
-        /// Each lock that is held, or closed after its grant, with its oldest grant.
+        /// Each lock that is held or closed by a minimum hold time, with its oldest grant.
         0 Held level 6,
-        /// Each lock that somebody waits for, with its oldest grant.
+        /// Each lock that has waiters, with its oldest grant.
         1 Awaited level 6,
-        /// Each call that waits for a lock.
+        /// Each call that is waiting for a lock.
         2 Waits level 6,
     }
 }
 
 choice! {
-    /// What a journal of locks tells.
+    /// A report from a shard's lock history.
     Told {
-        /// What happened to one lock.
+        /// The history of one lock.
         0 Lock level 7,
-        /// Which locks are the busiest.
+        /// The busiest locks.
         1 Busiest level 7,
         /// The deadlocks that were broken.
         2 Deadlocks level 7,
-        /// The locks that were taken away by force.
+        /// The grants that were revoked.
         3 Taken level 7,
     }
 }
 
 choice! {
-    /// What a line must be for a write to be done.
+    /// The condition that a cache entry must meet for a write to be applied.
     Expect {
-        /// Whatever is there.
+        /// No condition.
         0 Any level 1,
-        /// Nothing may be there.
+        /// The entry must not exist.
         1 Absent level 1,
-        /// The version that the request names must be there.
+        /// The entry must have the version given in the request.
         2 Version level 1,
     }
 }
 
 choice! {
-    /// What agents may do with the lines of a namespace.
+    /// The near cache mode of a namespace.
     Sharing {
-        /// They keep copies. A write is durable before it is answered.
+        /// Near caches cache reads. A write is durable before it is acknowledged.
         0 WriteThrough level 11,
-        /// Who writes a line may also own it: it writes the line in its own memory, and back later.
+        /// A near cache may also own an entry that it writes. It then buffers writes in memory and writes them back later.
         1 WriteBack level 11,
-        /// Nobody keeps a copy, so no write waits for an agent.
+        /// Entries are not cached, so writes never wait for a near cache.
         2 Uncopied level 11,
     }
 }
 
 choice! {
-    /// Which lines go when a budget runs out.
+    /// The algorithm that chooses the entries to evict when a budget is used up.
     Eviction {
-        /// New lines that nobody read, before old ones. A scan does not push out what is wanted.
+        /// S3-FIFO: new entries that were never read are evicted before older ones, so a scan does not displace the working set.
         0 S3Fifo level 11,
-        /// Those that nobody read for longest, about.
+        /// Approximate LRU: the least recently read entries are evicted first.
         1 Lru level 11,
     }
 }
 
 choice! {
-    /// What a cache namespace does when its budget is used up.
+    /// The behaviour of a cache namespace whose budget is used up.
     OnFull {
-        /// It evicts entries, as its [`Eviction`] says.
+        /// The namespace evicts entries with its [`Eviction`] algorithm.
         0 Evict level 14,
-        /// It never evicts, and refuses the writes that would grow it.
+        /// The namespace never evicts, and rejects writes that would grow it.
         1 Refuse level 14,
     }
 }
 
 choice! {
-    /// What the owner of a line does with it.
+    /// The action of a write-back by an entry's owner.
     Back {
-        /// It gives the line up, as the shard has it.
+        /// Releases ownership and leaves the shard's value unchanged.
         0 Unchanged level 11,
-        /// It writes the line, and gives it up.
+        /// Writes the value and releases ownership.
         1 Written level 11,
-        /// It writes the line, and owns it for another lease.
+        /// Writes the value and renews the ownership lease.
         2 Kept level 11,
     }
 }

@@ -1,10 +1,10 @@
-//! How a message is declared: once, field by field, and all that anybody needs of it follows.
+//! The macros that declare messages. Each message is declared once, and its code and documentation are generated from that.
 //!
-//! `messages!` declares what is read and written; `requests!` declares what a client may ask for, by family.
-//! A declaration reads as `docs/reference/protocol.md` does:
+//! `messages!` declares plain messages, and `requests!` declares client requests by family.
+//! A declaration mirrors its section in `docs/reference/protocol.md`:
 //!
 //! ```text
-//! /// The message was not handled: make it ready again, after a delay. Answered with [`Done`].
+//! /// Negatively acknowledges a delivery. Answered with [`Done`].
 //! 0x33 QueueNack<'a> "give back to queue": level 1, gives_back -> Done {
 //!     call: call = call(11, 9),
 //!     delay_ms: u32 in (0..=LEASE_MS_MAX) = 1_000,
@@ -12,22 +12,22 @@
 //! }
 //! ```
 //!
-//! A field is `name: word in (range) = example`. The words:
+//! A field is written `name: word in (range) = example`, where `word` is one of these types:
 //!
 //! | word | on the wire | in Rust | must be |
 //! |---|---|---|---|
-//! | `u8` `u16` `u32` `u64` | an integer | the same | in its range, if one is named |
+//! | `u8` `u16` `u32` `u64` | an integer | the same | in its range, if one is given |
 //! | `id` | 16 bytes | `[u8; 16]` | anything |
 //! | `session` | 16 bytes | `[u8; 16]` | not all zero |
-//! | `call` | `session`, `sequence`, `answered_below` | [`Call`](crate::request::Call) | [what makes a call](crate::request::Call::vet) |
-//! | `name` | a byte string | `&[u8]` | 1 to [`NAME_BYTES_MAX`](crate::limits::NAME_BYTES_MAX) bytes; it decides the shard |
+//! | `call` | `session`, `sequence`, `answered_below` | [`Call`](crate::request::Call) | [a valid call identity](crate::request::Call::vet) |
+//! | `name` | a byte string | `&[u8]` | 1 to [`NAME_BYTES_MAX`](crate::limits::NAME_BYTES_MAX) bytes; it selects the shard |
 //! | `value` | a byte string | `&[u8]` | at most [`VALUE_BYTES_MAX`](crate::limits::VALUE_BYTES_MAX) bytes |
-//! | `bytes` | a byte string | `&[u8]` | in its range of lengths, if one is named |
-//! | a choice | a `u8` | its enum | one of its numbers, or of those named |
+//! | `bytes` | a byte string | `&[u8]` | in its range of lengths, if one is given |
+//! | an enumeration | a `u8` | its enum | one of its variants, or of those listed |
 //!
-//! From a declaration follow the struct with `encode`, `decode` and `view`, and its row in
-//! [`messages::all`](crate::messages::all): what documents, golden vectors and other languages are written from. From that
-//! of a request follow also its variant of [`Request`](crate::Request) and its [`Facts`](crate::request::Facts).
+//! A declaration generates a struct with `encode`, `decode` and `view`, and its description in
+//! [`messages::all`](crate::messages::all), the source of the protocol reference, the golden vectors and tables for other languages.
+//! A request's declaration also generates its variant of [`Request`](crate::Request) and its [`Facts`](crate::request::Facts).
 
 /// Declares messages.
 macro_rules! messages {
@@ -43,7 +43,7 @@ macro_rules! messages {
                 $($(#[doc = $fdoc])* $field: $word $(in $range)? = $example,)*
             }
         })*
-        /// What was declared here, in its order.
+        /// The messages declared here, in declaration order.
         pub(crate) static $all: &[&$crate::messages::Message] = &[$($name::MESSAGE,)*];
     };
 }
@@ -69,14 +69,14 @@ macro_rules! requests {
                 $($(#[doc = $fdoc])* $field: $word $(in $range)? = $example,)*
             }
         })*)*
-        /// What was declared here, in its order.
+        /// The messages declared here, in declaration order.
         pub(crate) static $all: &[&$crate::messages::Message] = &[$($($name::MESSAGE,)*)*];
 
-        /// Every request, in the order of the declarations.
+        /// The properties of every request kind, in declaration order.
         pub static FACTS: &[&$crate::request::Facts] = &[$($($name::FACTS,)*)*];
 
         $($(impl $(<$lt>)? $name $(<$lt>)? {
-            /// What is known of the kind.
+            /// The static properties of this request kind.
             pub const FACTS: &'static $crate::request::Facts = &$crate::request::Facts {
                 family: $crate::request::Family::$family,
                 level: $level,
@@ -96,7 +96,7 @@ macro_rules! requests {
             pub enum $group $(<$glt>)? { $($name($name $(<$lt>)?),)* }
         )*
 
-        /// A request, vetted: what is right or wrong by itself was looked at.
+        /// A client request of any kind. `decode` and `view` return it validated, as far as that needs no server state.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each variant is its family")]
         // The family has a byte of its own. Folded into a kind's spare values, it is worked out anew by each `match`.
@@ -111,22 +111,22 @@ macro_rules! requests {
 
         #[allow(unused_variables, reason = "not each field has a say in each question")]
         impl<'a> Request<'a> {
-            /// Reads and vets a body by hand, as a client does.
+            /// Decodes and validates a body without rkyv, as a client does.
             ///
             /// # Errors
-            /// [`Code::UnknownKind`], [`Code::BadMessage`] for a malformed body or a field out of its range,
-            /// [`Code::TooLarge`] for a name or a value over its limit, [`Code::Busy`] for a call too far ahead of
-            /// what was answered.
+            /// [`Code::UnknownKind`] for an unknown kind, [`Code::BadMessage`] for a malformed body or a field out of range,
+            /// [`Code::TooLarge`] for a name or a value over its limit, and [`Code::Busy`] for a call whose
+            /// sequence number is beyond the window.
             pub fn decode(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
                 let request = Request::read(kind, body)?;
                 request.vet()?;
                 Ok(request)
             }
 
-            /// Reads a body by hand that is not to be vetted: the reader's own, which waits to be sent.
+            /// Decodes a body without validating its fields, for example the caller's own request that is waiting to be sent.
             ///
             /// # Errors
-            /// [`Code::UnknownKind`], and [`Code::BadMessage`] for a malformed body.
+            /// [`Code::UnknownKind`] for an unknown kind, and [`Code::BadMessage`] for a malformed body.
             pub fn read(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
                 match kind {
                     $($($name::KIND => {
@@ -137,10 +137,10 @@ macro_rules! requests {
                 }
             }
 
-            /// Reads and vets a body in place through rkyv's checked access, as the server does.
+            /// Reads and validates a body in place through rkyv's checked access, as the server does.
             ///
             /// # Errors
-            /// Those of [`Request::decode`].
+            /// The same as for [`Request::decode`].
             // Within its callers it crowds out what is small: measured, 4 % of a put.
             #[cfg(feature = "archive")]
             #[inline(never)]
@@ -156,10 +156,10 @@ macro_rules! requests {
                 }
             }
 
-            /// Looks at what is right or wrong by itself, of a request that was [read](Request::read).
+            /// Validates a request that was decoded with [`read`](Request::read), as far as that needs no server state.
             ///
             /// # Errors
-            /// Those of [`Request::decode`].
+            /// The same as for [`Request::decode`].
             pub fn vet(&self) -> Result<(), Code> {
                 match self {
                     $($(Request::$family($group::$name(it)) => {
@@ -170,19 +170,19 @@ macro_rules! requests {
                 Ok(())
             }
 
-            /// What is known of the request's kind.
+            /// Returns the static properties of the request's kind.
             #[inline]
             pub fn facts(&self) -> &'static $crate::request::Facts {
                 match self { $($(Request::$family($group::$name(_)) => $name::FACTS,)*)* }
             }
 
-            /// The same, of a kind. None: it is no request.
+            /// Returns the static properties of a kind, or `None` if the kind is not a request.
             #[inline]
             pub fn facts_of(kind: Kind) -> Option<&'static $crate::request::Facts> {
                 match kind { $($($name::KIND => Some($name::FACTS),)*)* _ => None }
             }
 
-            /// What makes it exactly-once; none for what is no call.
+            /// Returns the call's identity, or `None` if the request is not a call.
             #[inline]
             pub fn call(&self) -> Option<$crate::request::Call> {
                 match self {
@@ -192,7 +192,7 @@ macro_rules! requests {
                 }
             }
 
-            /// Sets what makes it exactly-once, if it is a call.
+            /// Sets the call's identity. It has no effect if the request is not a call.
             pub fn set_call(&mut self, call: $crate::request::Call) {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
@@ -201,17 +201,17 @@ macro_rules! requests {
                 }
             }
 
-            /// The name that decides the shard; none where none does.
+            /// Returns the name that selects the shard, if the request has one.
             pub fn name(&self) -> Option<&'a [u8]> {
                 self.route().name
             }
 
-            /// From which feature level on its kind exists and all that its fields say has that meaning.
+            /// Returns the lowest feature level that supports the request's kind and the values of all its fields.
             pub fn level(&self) -> u32 {
                 self.route().level
             }
 
-            /// What routing needs, at once.
+            /// Returns the name, call identity and feature level together, for routing.
             #[inline]
             pub fn route(&self) -> $crate::request::Route<'a> {
                 match self {
@@ -223,7 +223,7 @@ macro_rules! requests {
                 }
             }
 
-            /// How long its answer may wait for others, in milliseconds.
+            /// Returns the request's maximum wait, in milliseconds, or 0 if its kind cannot wait.
             pub fn wait_ms(&self) -> u32 {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
@@ -232,7 +232,7 @@ macro_rules! requests {
                 }
             }
 
-            /// Has its answer wait for others no longer than that, if it may wait at all.
+            /// Sets the request's maximum wait, in milliseconds. It has no effect if its kind cannot wait.
             pub fn set_wait_ms(&mut self, to_ms: u32) {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
@@ -241,12 +241,12 @@ macro_rules! requests {
                 }
             }
 
-            /// Appends its body.
+            /// Appends the encoded body to `out`.
             pub fn encode(&self, out: &mut Vec<u8>) {
                 match self { $($(Request::$family($group::$name(it)) => it.encode(out),)*)* }
             }
 
-            /// A request of a kind, drawn field by field. None: the kind is no request.
+            /// Generates a request of this kind with field values from `from`, or returns `None` if the kind is not a request.
             pub fn draw(kind: Kind, from: &mut impl $crate::request::Draw<'a>) -> Option<Request<'a>> {
                 Some(match kind {
                     $($($name::KIND => Request::$family($group::$name($name {
@@ -272,11 +272,11 @@ macro_rules! message {
         }
 
         impl $(<$lt>)? $name $(<$lt>)? {
-            /// The kind that a header names for this message.
+            /// The kind that identifies this message in a frame header.
             pub const KIND: Kind = Kind($kind);
-            /// Bytes of the fixed part, at the end of a body.
+            /// The size of the fixed part at the end of the body, in bytes.
             pub const FIXED: usize = 0 $(+ <$crate::declare::plain!($word) as Field>::FIXED)*;
-            /// How it is declared.
+            /// The description of this message.
             pub const MESSAGE: &'static $crate::messages::Message = &$crate::messages::Message {
                 kind: Kind($kind),
                 name: stringify!($name),
@@ -297,7 +297,7 @@ macro_rules! message {
                 archived: |body| $name::decode(body).map(|it| it.archived()),
             };
 
-            /// Appends the message's body.
+            /// Appends the encoded body to `out`.
             pub fn encode(&self, out: &mut Vec<u8>) {
                 let start = out.len();
                 $(let $field = self.$field.write_out(start, out);)*
@@ -312,7 +312,7 @@ macro_rules! message {
                 out.extend_from_slice(&fixed);
             }
 
-            /// Whether each field is within its range.
+            /// Checks that each field is within its range.
             #[inline(always)]
             #[allow(clippy::absurd_extreme_comparisons, unused_comparisons, dead_code, reason = "a range may begin at 0")]
             pub(crate) fn vet(&self) -> Result<(), $crate::Code> {
@@ -320,7 +320,7 @@ macro_rules! message {
                 Ok(())
             }
 
-            /// Shows each field.
+            /// Passes each field's name and value to `each`.
             fn show(&self, each: &mut dyn FnMut(&'static str, $crate::messages::Value<'_>)) {
                 $(self.$field.show(stringify!($field), each);)*
             }
@@ -330,10 +330,10 @@ macro_rules! message {
     };
     (@decode $name:ident <$lt:lifetime> { $($field:ident: $word:ident,)* }) => {
         impl<$lt> $name<$lt> {
-            /// Reads a body by hand, as a client does.
+            /// Decodes a body without rkyv, as a client does.
             ///
             /// # Errors
-            /// [`WireError::Malformed`] when the bytes are no such message.
+            /// [`WireError::Malformed`] if the bytes are not a valid message of this kind.
             #[inline]
             pub fn decode(body: &$lt [u8]) -> Result<Self, WireError> {
                 $crate::declare::message!(@fields body, $($field: $word,)*);
@@ -344,10 +344,10 @@ macro_rules! message {
     };
     (@decode $name:ident { $($field:ident: $word:ident,)* }) => {
         impl $name {
-            /// Reads a body by hand, as a client does.
+            /// Decodes a body without rkyv, as a client does.
             ///
             /// # Errors
-            /// [`WireError::Malformed`] when the bytes are no such message.
+            /// [`WireError::Malformed`] if the bytes are not a valid message of this kind.
             #[inline]
             pub fn decode(body: &[u8]) -> Result<Self, WireError> {
                 $crate::declare::message!(@fields body, $($field: $word,)*);
@@ -376,7 +376,7 @@ macro_rules! message {
                 /// Reads a body in place through rkyv's checked access, as the server does.
                 ///
                 /// # Errors
-                /// [`WireError::Malformed`] when the bytes are no such message.
+                /// [`WireError::Malformed`] if the bytes are not a valid message of this kind.
                 #[inline]
                 pub fn view(body: & $($lt)? [u8]) -> Result<Self, WireError> {
                     let it = rkyv::access::<ArchivedOwned, rkyv::rancor::Failure>(body)
@@ -384,7 +384,7 @@ macro_rules! message {
                     Ok($name { $($field: it.$field.get().ok_or(WireError::Malformed)?,)* })
                 }
 
-                /// The body as rkyv itself serializes it. Tests hold it equal to `encode`'s.
+                /// Returns the body as rkyv serializes it. Tests verify that it equals the output of `encode`.
                 pub fn archived(&self) -> Vec<u8> {
                     let owned = Owned { $($field: self.$field.own(),)* };
                     let bytes = rkyv::to_bytes::<rkyv::rancor::Failure>(&owned);
@@ -396,7 +396,7 @@ macro_rules! message {
 }
 pub(crate) use message;
 
-/// Declares a choice: numbers with names, each from a feature level on.
+/// Declares an enumeration, with a wire number and a feature level for each variant.
 macro_rules! choice {
     ($(#[doc = $doc:literal])* $name:ident { $($(#[doc = $vdoc:literal])* $number:literal $variant:ident level $level:literal,)* }) => {
         $(#[doc = $doc])*
@@ -405,22 +405,22 @@ macro_rules! choice {
         pub enum $name { $($(#[doc = $vdoc])* $variant = $number,)* }
 
         impl $name {
-            /// Every one, in the order of their numbers.
+            /// All variants, ordered by their wire numbers.
             pub const ALL: &'static [$name] = &[$($name::$variant,)*];
 
-            /// The one of a number.
+            /// Returns the variant with this wire number, if there is one.
             #[inline]
             pub fn from_number(number: u8) -> Option<$name> {
                 match number { $($number => Some($name::$variant),)* _ => None }
             }
 
-            /// Its number on the wire.
+            /// Returns the wire number.
             #[inline]
             pub fn number(self) -> u8 {
                 self as u8
             }
 
-            /// From which feature level on it has its meaning.
+            /// Returns the feature level that introduced this variant.
             #[inline]
             pub fn level(self) -> u32 {
                 match self { $($name::$variant => $level,)* }
@@ -494,7 +494,7 @@ macro_rules! owned {
 #[cfg(feature = "archive")]
 pub(crate) use owned;
 
-/// Refuses a field that is out of its range.
+/// Rejects a field that is out of its range.
 macro_rules! vet {
     (session [] $field:expr) => { $crate::request::vet_session($field)? };
     (call [] $field:expr) => { $field.vet()? };
@@ -512,7 +512,7 @@ macro_rules! vet {
 }
 pub(crate) use vet;
 
-/// Refuses a number that a call of its kind may not have.
+/// Rejects a sequence number in a range that this kind of call may not use.
 macro_rules! vet_number {
     (call $field:expr, $facts:expr) => {
         $field.vet_number($facts)?
@@ -521,7 +521,7 @@ macro_rules! vet_number {
 }
 pub(crate) use vet_number;
 
-/// The numbers that a field may have, if it is a choice.
+/// The variants of a field, if it is an enumeration.
 macro_rules! choices {
     (u8 $range:tt) => {
         &[]
@@ -559,7 +559,7 @@ macro_rules! choices {
 }
 pub(crate) use choices;
 
-/// What makes a request a call.
+/// The call identity, if the field is one.
 macro_rules! call_of {
     (call $field:ident) => {
         Some(*$field)
@@ -570,7 +570,7 @@ macro_rules! call_of {
 }
 pub(crate) use call_of;
 
-/// Whether a field makes its request a call.
+/// True if the field makes its request a call.
 macro_rules! is_call {
     (call) => {
         true
@@ -581,7 +581,7 @@ macro_rules! is_call {
 }
 pub(crate) use is_call;
 
-/// Sets it.
+/// Sets the call identity, if the field is one.
 macro_rules! set_call {
     (call $field:ident $call:ident) => {
         *$field = $call
@@ -590,7 +590,7 @@ macro_rules! set_call {
 }
 pub(crate) use set_call;
 
-/// The name that decides the shard.
+/// The name that selects the shard, if the field is one.
 macro_rules! name_of {
     (name $field:ident) => {
         Some(*$field)
@@ -601,7 +601,7 @@ macro_rules! name_of {
 }
 pub(crate) use name_of;
 
-/// From which level on what a field says has its meaning; of all but choices and long minimum hold times: from the first.
+/// The feature level that a field's value needs. It is 1 except for enumerations and minimum hold times above 12 h.
 macro_rules! level_of {
     (u32 hold_min_ms $field:ident) => {
         if *$field > $crate::limits::LEASE_MS_MAX { 14 } else { 1 }
@@ -645,7 +645,7 @@ macro_rules! level_of {
 }
 pub(crate) use level_of;
 
-/// How long a request's answer may wait: the field of that name says so.
+/// The request's maximum wait, if the field is `wait_ms`.
 macro_rules! wait_of {
     (wait_ms $field:ident) => {
         *$field
@@ -656,7 +656,7 @@ macro_rules! wait_of {
 }
 pub(crate) use wait_of;
 
-/// Sets it.
+/// Sets the maximum wait, if the field is `wait_ms`.
 macro_rules! set_wait {
     (wait_ms $field:ident $to:ident) => {
         *$field = $to
@@ -665,7 +665,7 @@ macro_rules! set_wait {
 }
 pub(crate) use set_wait;
 
-/// Draws a field.
+/// Generates a value for a field.
 macro_rules! draw {
     (u8 [] $field:ident $from:ident) => { $crate::declare::draw!(@ u8 (0..=u8::MAX) $field $from) };
     (u16 [] $field:ident $from:ident) => { $crate::declare::draw!(@ u16 (0..=u16::MAX) $field $from) };

@@ -1,20 +1,20 @@
-//! What a refusal says beside its code, for programs: how things stood that it was refused for.
+//! The machine-readable detail of an error, which describes the state that caused it.
 //!
 //! ```text
 //! u8 tag, then
-//! 1  version: u64                 the line's version
+//! 1  version: u64                 the entry's version
 //! 2  fence: u64 | mode u8         the oldest grant of the lock
-//! 3  members: u16 | rows          who waits for whom in a circle, each for the next, and the last for the first:
-//!      owner u64 | transaction u64 | length u16 | name     the lock that it waits for
-//! 4  taken: u32 | permits: u32    of a semaphore
-//! 5  reason                       why the lock was taken away: UTF-8
-//! 6  place: u16 | version: u64    which write of a batch was refused, from 0 on; the version that its line has, or 0
+//! 3  members: u16 | rows          a deadlock cycle: each member waits for the next, and the last for the first:
+//!      owner u64 | transaction u64 | length u16 | name     the lock that the member waits for
+//! 4  taken: u32 | permits: u32    a semaphore's permits in use, and its total
+//! 5  reason                       the reason for a revocation, in UTF-8
+//! 6  place: u16 | version: u64    the index of a batch's rejected write, from 0; its entry's version, or 0
 //! ```
 //!
-//! An owner is a number that stands for a session ([`owner`]). A circle may have more members than there are rows.
+//! An owner number is the public identifier of a session ([`owner`]). A cycle may have more members than rows.
 //!
-//! Who does not know a tag leaves the detail alone. A detail never names a session: who knows a session's id can act
-//! for it.
+//! A client ignores a detail whose tag it does not know. A detail never contains a session id, because anyone who knows the id
+//! can act as that session.
 
 use crate::bytes::{Put, Reader};
 use crate::layout::WireError;
@@ -31,26 +31,27 @@ const CIRCLE: u8 = 3;
 const PERMITS: u8 = 4;
 const REASON: u8 = 5;
 const IN_BATCH: u8 = 6;
-/// What a row of a circle takes besides its name.
+/// The size of a cycle member's row, excluding the lock's name, in bytes.
 const MEMBER_BYTES: usize = 8 + 8 + 2;
 
-/// The number that stands for a session where it must not be named: who knows the number can't act for it.
+/// Returns a session's owner number. Unlike the session id, it is safe to show, because it does not let anyone act as the
+/// session.
 pub fn owner(session: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&session, 0)
 }
 
-/// A transaction that waits for the next one of its circle.
+/// A transaction in a deadlock cycle, which waits for the next member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member<'a> {
-    /// Stands for its session: [`owner`].
+    /// The owner number of the transaction's session: see [`owner`].
     pub owner: u64,
-    /// Its number in the session.
+    /// The transaction's number within the session.
     pub transaction: u64,
-    /// The lock that it waits for.
+    /// The name of the lock that the transaction waits for.
     pub lock: Cow<'a, [u8]>,
 }
 
-/// How things stood that a call was refused for. It is remembered with the call.
+/// The state that caused a call to be rejected. The shard stores it with the call's result, so a retry gets the same detail.
 ///
 /// ```
 /// # use wire::Detail;
@@ -61,49 +62,49 @@ pub struct Member<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Detail<'a> {
-    /// The version that the line has.
+    /// The entry's current version.
     Version(u64),
-    /// Somebody holds the lock.
+    /// The lock is held.
     Holder {
-        /// The fence of the oldest grant.
+        /// The fencing token of the oldest grant.
         fence: u64,
-        /// How it is held.
+        /// The mode in which the lock is held.
         mode: LockMode,
     },
-    /// Transactions wait for each other, each for the next and the last for the first. The first was refused.
+    /// A deadlock cycle: each transaction waits for the next, and the last for the first. The first is the one that was rejected.
     Circle {
-        /// How many they are.
+        /// The number of transactions in the cycle.
         length: u16,
-        /// The first of them: as many as fit.
+        /// The first members of the cycle, as many as fit in a detail.
         members: Vec<Member<'a>>,
     },
-    /// It is a semaphore, and lacks the permits.
+    /// The semaphore has too few free permits.
     Permits {
-        /// How many of them are taken.
+        /// The number of permits in use.
         taken: u32,
-        /// How many there are.
+        /// The total number of permits.
         permits: u32,
     },
-    /// Why the lock was taken away, as whoever did it says.
+    /// The reason given for revoking the lock.
     Reason(Cow<'a, [u8]>),
-    /// Of several writes that are done together this one was refused, and none was done.
+    /// One write of a batch was rejected, so none was applied.
     InBatch {
-        /// Its place among them, from 0 on.
+        /// The index of the rejected write, from 0.
         place: u16,
-        /// The version that its line has; 0 = none, or it was not refused for that.
+        /// The entry's current version; 0 = there is no entry, or its version was not the cause.
         version: u64,
     },
-    /// What only a later version knows.
+    /// A detail that only a later release can decode.
     Later {
-        /// What it is.
+        /// The detail's tag.
         tag: u8,
-        /// What it says.
+        /// The undecoded bytes after the tag.
         bytes: Cow<'a, [u8]>,
     },
 }
 
 impl<'a> Detail<'a> {
-    /// A circle, with as many of its members as fit in [`DETAIL_BYTES_MAX`].
+    /// Creates a deadlock cycle with as many of its members as fit in [`DETAIL_BYTES_MAX`].
     pub fn circle(all: Vec<Member<'a>>) -> Detail<'a> {
         let length = u16::try_from(all.len()).unwrap_or(u16::MAX);
         let mut left = DETAIL_BYTES_MAX - 3;
@@ -115,7 +116,7 @@ impl<'a> Detail<'a> {
         Detail::Circle { length, members: all.into_iter().take_while(fits).collect() }
     }
 
-    /// Appends its bytes, at most [`DETAIL_BYTES_MAX`].
+    /// Appends the encoding to `out`: at most [`DETAIL_BYTES_MAX`] bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Detail::Version(version) => {
@@ -158,10 +159,10 @@ impl<'a> Detail<'a> {
         }
     }
 
-    /// Reads the bytes of one; no bytes are none.
+    /// Decodes a detail. Empty input gives `None`.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when a known tag has other bytes than it must.
+    /// [`WireError::Malformed`] if the bytes after a known tag are invalid.
     pub fn decode(bytes: &'a [u8]) -> Result<Option<Detail<'a>>, WireError> {
         if bytes.is_empty() {
             return Ok(None);
@@ -193,7 +194,7 @@ impl<'a> Detail<'a> {
         if from.is_empty() { Ok(Some(detail)) } else { Err(WireError::Malformed) }
     }
 
-    /// The same, with bytes of its own.
+    /// Converts the detail into one that owns its bytes.
     pub fn into_owned(self) -> Detail<'static> {
         match self {
             Detail::Version(version) => Detail::Version(version),

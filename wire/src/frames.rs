@@ -1,29 +1,29 @@
-//! Frames out of a byte stream, and into one, without copying.
+//! Functions that split frames from a byte stream and append frames to one, without copying.
 
 use crate::bytes::{put_u32_at, u32_at};
 use crate::header::{CHECKED_FROM, HEADER_BYTES, Header};
 use crate::layout::WireError;
 use alloc::vec::Vec;
 
-/// A whole frame at the front of some bytes.
+/// A complete frame at the front of a buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
-    /// The checked header.
+    /// The validated header.
     pub header: Header,
-    /// The body, its checksum verified; what it says is not.
+    /// The body. Its checksum has been verified, but its contents have not been validated.
     pub body: &'a [u8],
-    /// How many bytes the frame took: the next one begins there.
+    /// The frame's size in bytes, which is also the offset of the next frame.
     pub used: usize,
 }
 
-/// Splits the first frame off `bytes`, or `None` when more bytes are needed.
+/// Splits the first frame off `bytes`, or returns `None` if more bytes are needed.
 ///
 /// `frame_bytes_max` is [`crate::limits::FRAME_BYTES_MAX`] for clients and
-/// [`crate::limits::PEER_FRAME_BYTES_MAX`] between nodes. A bad header is noticed as soon as its
-/// bytes are there, before any body is waited for.
+/// [`crate::limits::PEER_FRAME_BYTES_MAX`] between nodes. An invalid header is reported as soon as
+/// it is complete, without waiting for the body.
 ///
 /// # Errors
-/// [`WireError`]; the stream can't be followed any further.
+/// [`WireError`] if the frame is invalid. The rest of the stream cannot be read after that.
 ///
 /// ```
 /// use wire::{Header, message::Heartbeat};
@@ -56,7 +56,7 @@ pub fn split(bytes: &[u8], frame_bytes_max: usize) -> Result<Option<Frame<'_>>, 
     Ok(Some(Frame { header, body: &frame[HEADER_BYTES..], used }))
 }
 
-/// Starts a frame at the end of `out` and says where: give that to [`finish`].
+/// Starts a frame at the end of `out`, and returns its offset for [`finish`].
 #[inline]
 pub fn begin(out: &mut Vec<u8>, header: &Header) -> usize {
     let start = out.len();
@@ -64,7 +64,7 @@ pub fn begin(out: &mut Vec<u8>, header: &Header) -> usize {
     start
 }
 
-/// Ends the frame that [`begin`] started at `start`: fills in its length and its checksum.
+/// Completes the frame that [`begin`] started at `start` by filling in its length and checksum.
 #[inline]
 pub fn finish(out: &mut [u8], start: usize) {
     let frame = &mut out[start..];
@@ -75,7 +75,7 @@ pub fn finish(out: &mut [u8], start: usize) {
     put_u32_at(frame, 4, sum);
 }
 
-/// Writes a whole frame: header, then what `body` writes.
+/// Appends a complete frame: the header, followed by the bytes that `body` writes.
 #[inline]
 pub fn frame(out: &mut Vec<u8>, header: &Header, body: impl FnOnce(&mut Vec<u8>)) {
     let start = begin(out, header);

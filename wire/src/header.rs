@@ -1,17 +1,17 @@
-//! The header that opens every frame.
+//! The header at the start of every frame.
 //!
 //! ```text
 //!  at  size  field
 //!   0     4  magic        "TCT1", 0x31544354 little-endian
-//!   4     4  checksum     CRC-32C of all that follows this field, body included
-//!   8     4  length       of the body, in bytes
+//!   4     4  checksum     CRC-32C of everything after this field, including the body
+//!   8     4  length       body length, in bytes
 //!  12     1  version      1
 //!  13     1  flags        0; every bit is reserved
-//!  14     2  kind         of the message
-//!  16     8  request      chosen by the client, given back in the reply
-//!  24     4  shard        where the client believes the name lives; a hint that the owner checks
+//!  14     2  kind         message kind
+//!  16     8  request      request id, chosen by the client and echoed in the reply
+//!  24     4  shard        the name's shard as computed by the client; the node verifies it
 //!  28     4  deadline_ms  time left for the request when it was sent; 0 = none
-//!  32     8  epoch        placement epoch that the client acts on; 0 = not known
+//!  32     8  epoch        placement epoch that the client is using; 0 = unknown
 //!  40    16  trace        trace id (W3C trace-id bytes); all zero = none
 //!  56        body
 //! ```
@@ -19,46 +19,45 @@
 use crate::bytes::{array_at, put_u16_at, put_u32_at, put_u64_at, u16_at, u32_at, u64_at};
 use crate::layout::WireError;
 
-/// Size of a header, in bytes.
+/// The size of a header, in bytes.
 pub const HEADER_BYTES: usize = 56;
-/// The first four bytes of every frame: "TCT1".
+/// The first 4 bytes of every frame: "TCT1".
 pub const MAGIC: u32 = u32::from_le_bytes(*b"TCT1");
-/// The version of the header, and the lowest of the protocol that this crate speaks.
+/// The header's version, which is also the lowest protocol version that this crate supports.
 pub const VERSION: u8 = 1;
-/// The highest version of the protocol that this crate speaks: from 2 on a refusal may come with a
-/// [`Detail`](crate::Detail).
+/// The highest protocol version that this crate supports. From version 2 on, an error may carry a [`Detail`](crate::Detail).
 pub const PROTOCOL_MAX: u8 = 2;
-/// Where the bytes that the checksum covers begin.
+/// The offset of the first byte that the checksum covers.
 pub(crate) const CHECKED_FROM: usize = 8;
 
-/// The kind of a message, which says how to read the body. See [`crate::message`].
+/// The kind of a message, which determines the layout of its body. See [`crate::message`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord)]
 pub struct Kind(pub u16);
 
-/// What stands in front of every body, checked by [`crate::split`].
+/// The header that precedes every body, as validated by [`crate::split`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     /// The kind of the message.
     pub kind: Kind,
-    /// Chosen by the sender of a request; its reply carries it back.
+    /// The request id, which the sender chooses and the reply echoes.
     pub request: u64,
-    /// The shard that the sender believes to own the name. The owner recomputes it.
+    /// The name's shard, as computed by the sender. The receiving node recomputes it.
     pub shard: u32,
-    /// Milliseconds left for the request when it was sent; 0 = none.
+    /// The time left for the request when it was sent, in milliseconds; 0 = no deadline.
     pub deadline_ms: u32,
-    /// The placement epoch that the sender acts on; 0 = not known.
+    /// The placement epoch that the sender is using; 0 = unknown.
     pub epoch: u64,
-    /// Trace id; all zero = none.
+    /// The trace id; all zero = none.
     pub trace: [u8; 16],
 }
 
 impl Header {
-    /// A header of `kind` for `request`, with every other field zero.
+    /// Creates a header with this kind and request id, and all other fields 0.
     pub const fn new(kind: Kind, request: u64) -> Header {
         Header { kind, request, shard: 0, deadline_ms: 0, epoch: 0, trace: [0; 16] }
     }
 
-    /// The header's bytes, with length and checksum still zero: [`crate::finish`] fills them in.
+    /// Encodes the header with its length and checksum set to 0. [`crate::finish`] fills them in.
     #[inline]
     pub fn to_bytes(&self) -> [u8; HEADER_BYTES] {
         let mut b = [0u8; HEADER_BYTES];
@@ -73,10 +72,10 @@ impl Header {
         b
     }
 
-    /// Reads a header and the length of its body. The checksum is [`crate::split`]'s to verify.
+    /// Decodes a header and the length of its body. It does not verify the checksum; [`crate::split`] does.
     ///
     /// # Errors
-    /// [`WireError`] when magic, version or flags are not what this version writes.
+    /// [`WireError`] if the magic, version or flags differ from those that this release writes.
     #[inline]
     pub fn parse(b: &[u8; HEADER_BYTES]) -> Result<(Header, usize), WireError> {
         if u32_at(b, 0) != MAGIC {

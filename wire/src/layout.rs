@@ -1,36 +1,36 @@
-//! How a message lies in a body: rkyv's layout, written and read by hand.
+//! The layout of a message body. It is rkyv's layout, encoded and decoded here without rkyv.
 //!
 //! The byte strings come first, in field order, without padding. The fixed part is the last bytes
 //! of the body: each field in its order, integers little-endian, ids as their 16 bytes, and a
-//! byte string as a signed 32-bit offset from that very field to its bytes and an unsigned 32-bit
+//! byte string as a signed 32-bit offset from that field to its bytes and an unsigned 32-bit
 //! length.
 
 use crate::bytes::Short;
 use crate::messages::Value;
 use alloc::vec::Vec;
 
-/// What is wrong with some bytes.
+/// An error in a received frame or body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
-    /// The frame does not begin with the magic.
+    /// The frame does not start with the magic number.
     #[error("the frame does not begin with \"TCT1\": the peer does not speak Tercet's protocol")]
     Magic,
-    /// Another version of the protocol.
+    /// The header has an unsupported version.
     #[error("protocol version {got} is not spoken here; use version 1")]
     Version {
-        /// The version that the header names.
+        /// The version in the header.
         got: u8,
     },
     /// A reserved bit is set.
     #[error("reserved flags {got:#04x} are set; every flag bit must be zero")]
     Flags {
-        /// The flags that the header carries.
+        /// The flags in the header.
         got: u8,
     },
     /// The body is longer than the limit.
     #[error("a body of {length} bytes is over the limit of {max}")]
     TooLarge {
-        /// The length that the header names, in bytes.
+        /// The body length in the header, in bytes.
         length: usize,
         /// The limit, in bytes.
         max: usize,
@@ -38,7 +38,7 @@ pub enum WireError {
     /// The checksum does not match.
     #[error("the frame's checksum does not match its bytes")]
     Checksum,
-    /// The body is not a message of its kind.
+    /// The body is not a valid message of its kind.
     #[error("the body is not a well-formed message of its kind")]
     Malformed,
 }
@@ -49,17 +49,18 @@ impl From<Short> for WireError {
     }
 }
 
-/// A field of a message: how it is written and read by hand.
+/// A message field that can be encoded and decoded without rkyv.
 pub(crate) trait Field<'a>: Sized {
-    /// Bytes in the fixed part.
+    /// The field's size in the fixed part, in bytes.
     const FIXED: usize;
-    /// Writes what lies outside the fixed part and says where it begins in the body.
+    /// Writes the field's data outside the fixed part, and returns its offset in the body.
     fn write_out(&self, body_start: usize, out: &mut Vec<u8>) -> usize;
-    /// Writes the fixed part into its place, which begins at `pos` of the body; `at` is what [`Field::write_out`] gave.
+    /// Writes the field's fixed part into `place`, which is at offset `pos` of the body. `at` is the result of
+    /// [`Field::write_out`].
     fn write_fixed(&self, at: usize, pos: usize, place: &mut [u8]);
     /// Reads the field whose fixed part begins at `pos` of `body`.
     fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError>;
-    /// Shows what it holds, under its name.
+    /// Passes the field's name and value to `each`.
     fn show(&self, name: &'static str, each: &mut dyn FnMut(&'static str, Value<'_>));
 }
 
@@ -134,7 +135,7 @@ impl<'a> Field<'a> for &'a [u8] {
     }
 }
 
-/// How a plain field and an archived one become each other.
+/// Conversions between plain fields and archived ones.
 #[cfg(feature = "archive")]
 pub(crate) mod archive {
     use crate::request::Call;
@@ -147,7 +148,7 @@ pub(crate) mod archive {
         type Owned;
         fn own(&self) -> Self::Owned;
     }
-    /// The plain field out of an archived one. None: it is none of its choices.
+    /// The conversion of an archived field to a plain one. `None` means an unknown enumeration value.
     pub trait Get<'a, T> {
         fn get(&'a self) -> Option<T>;
     }
@@ -188,7 +189,7 @@ pub(crate) mod archive {
         }
     }
 
-    /// What rkyv serializes for a [`Call`].
+    /// The type that rkyv serializes for a [`Call`].
     #[derive(rkyv::Archive, rkyv::Serialize)]
     pub struct OwnedCall {
         session: [u8; 16],

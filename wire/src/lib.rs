@@ -1,26 +1,26 @@
-//! Tercet's bytes: what crosses a socket, and nothing else.
+//! Tercet's wire protocol: the frames and messages that clients and nodes exchange.
 //!
 //! A frame is a fixed [`Header`] of 56 bytes and a body. The body is an rkyv archive whose layout
-//! is simple enough to be written by hand in any language: the byte strings of a message one
-//! after the other, then its fixed part, little-endian and unaligned, in the order of its fields.
-//! `docs/reference/protocol.md` draws every byte; `tests/vectors.rs` holds golden vectors for each message.
+//! is simple enough to implement in any language: first the message's byte strings, concatenated,
+//! then its fixed part, with the fields in order, little-endian and unaligned.
+//! `docs/reference/protocol.md` specifies the format, and `tests/vectors.rs` checks golden vectors for each message.
 //!
 //! # How it works
 //!
-//! [`message`] declares every message once. Each declaration gives a plain borrowed struct with
-//! `encode` and `decode` written against the layout, and, with the feature `archive`, the
-//! rkyv type and `view`, the checked access that the server uses. A test holds the two equal.
+//! [`message`] declares every message once. Each declaration generates a struct that borrows its
+//! byte strings, with `encode` and `decode` methods that do not need rkyv. The feature `archive` adds the
+//! rkyv type and `view`, the checked access that the server uses. A test verifies that both agree.
 //!
 //! # Invariants
 //!
-//! - This crate knows nobody: no socket, no clock, no session state.
-//! - Bytes from outside never panic and are never read past their end.
-//! - A released message never changes. A change is a new kind.
+//! - This crate uses no sockets, clocks or session state.
+//! - Untrusted input never causes a panic or a read past its end.
+//! - A released message never changes. A change needs a new message kind.
 //!
-//! # Left out
+//! # Limitations
 //!
-//! Streaming bodies: a frame is whole or absent, so that a body can be read in place. It costs a
-//! limit on a frame's size ([`limits::FRAME_BYTES_MAX`]).
+//! Bodies cannot be streamed. A frame is processed only when it is complete, so that its body can be
+//! read in place. The size of a frame is therefore limited ([`limits::FRAME_BYTES_MAX`]).
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

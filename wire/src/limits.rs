@@ -1,73 +1,75 @@
-//! Every limit of the wire, by name. Each is enforced where a frame is split or a request vetted.
+//! The limits of the protocol. They are enforced when a frame is split from the stream or a request is validated.
 
-/// The longest name of a lock, queue or cache key, in bytes.
+/// The maximum length of a lock name, queue name or cache key, in bytes.
 pub const NAME_BYTES_MAX: usize = 512;
-/// The longest payload of a message or value of a cache line, in bytes.
+/// The maximum size of a message payload or cache value, in bytes (1 MiB).
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// The longest frame that a client may send or receive, header included, in bytes.
+/// The maximum size of a frame to or from a client, including its header, in bytes.
 pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_MAX + NAME_BYTES_MAX + 1024;
-/// The longest frame between nodes, header included, in bytes.
+/// The maximum size of a frame between nodes, including its header, in bytes (4 MiB).
 pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
-/// The shortest session time to live, in milliseconds.
+/// The minimum session TTL, in milliseconds (1 s).
 pub const SESSION_TTL_MS_MIN: u32 = 1_000;
-/// The longest session time to live, in milliseconds.
+/// The maximum session TTL, in milliseconds (10 min).
 pub const SESSION_TTL_MS_MAX: u32 = 600_000;
-/// How long a group refuses the id of a session that ended, in milliseconds (20 minutes). Whoever opens one sends it
-/// again for half as long at most.
+/// The time for which a shard rejects the id of an ended session, in milliseconds (20 min). A client may retry opening a session
+/// for at most half this time.
 pub const SESSION_ENDED_MS: u32 = 1_200_000;
-/// How many replies a group remembers for a session: how far a sequence may run ahead of
-/// `answered_below`.
+/// The number of replies that a shard remembers per session. `sequence - answered_below` must be less than this.
 pub const WINDOW_REPLIES_MAX: u64 = 256;
-/// The same of the calls that are numbered apart, since they may wait for long: also how many of them a connection may
-/// have unanswered.
+/// The size of the wait window, for calls that may wait for a long time. It is also the maximum number of such requests that
+/// may be unanswered on a connection.
 pub const WINDOW_WAITS_MAX: u64 = 16_384;
-/// Frames that a connection may have unanswered beyond [`WINDOW_WAITS_MAX`], if they keep a near cache's leases: write-backs and follows.
+/// The number of unanswered frames that a connection may have beyond [`WINDOW_WAITS_MAX`] for renewing a near cache's leases:
+/// `CacheWriteBack` and `CacheFollow`.
 pub const CREDIT_NEAR_FRAMES: u32 = 2_048;
-/// The same in bytes.
+/// The corresponding credit for renewing a near cache's leases, in bytes (2 MiB).
 pub const CREDIT_NEAR_BYTES: u32 = 2 << 20;
-/// The longest wait of an acquire or a pop, in milliseconds.
+/// The maximum wait of an acquire or a pop, in milliseconds (10 min).
 pub const WAIT_MS_MAX: u32 = 600_000;
-/// The longest lease, visibility timeout or delay, in milliseconds (12 hours).
+/// The maximum lease, visibility timeout or nack delay, in milliseconds (12 h).
 pub const LEASE_MS_MAX: u32 = 43_200_000;
-/// The longest minimum hold time of a lock, in milliseconds (30 days). Below feature level 14 it is [`LEASE_MS_MAX`].
+/// The upper limit of a lock's minimum hold time, in milliseconds (30 days). Below feature level 14 it is [`LEASE_MS_MAX`].
 pub const HOLD_MS_MAX: u32 = 2_592_000_000;
-/// The longest time to live of a cache line, in milliseconds (30 days).
+/// The maximum TTL of a cache entry, in milliseconds (30 days).
 pub const LINE_TTL_MS_MAX: u32 = 2_592_000_000;
-/// The longest note of an acquire, in bytes.
+/// The maximum length of an acquire's note, in bytes.
 pub const NOTE_BYTES_MAX: usize = 128;
-/// The longest value that a lock keeps, in bytes.
+/// The maximum size of the value stored with a lock, in bytes.
 pub const LOCK_VALUE_BYTES_MAX: usize = 256;
-/// The locks that a page of a list has at most.
+/// The maximum number of rows in one page of a lock listing.
 pub const LOCK_ROWS_MAX: u32 = 1024;
-/// The lines that a page of a list has at most.
+/// The maximum number of rows in one page of a cache listing.
 pub const LINE_ROWS_MAX: u32 = 1024;
-/// Pushes of one subscription that may be unread.
+/// The maximum number of unread notifications per subscription.
 pub const PUSHES_UNREAD_MAX: u32 = 256;
-/// How long a subscription may read nothing while more waits for it, in milliseconds. Then it is cut off.
+/// The time after which a subscription is ended if its client reads nothing while more notifications are pending, in milliseconds
+/// (10 s).
 pub const PUSH_READ_MS_MAX: u32 = 10_000;
-/// How long an agent's request to be told which copies to drop waits at most, in milliseconds.
+/// The maximum wait of a near cache's request for invalidations, in milliseconds.
 pub const COPIES_WAIT_MS_MAX: u32 = 200;
-/// For how long an agent owns a line after it wrote it to its shard, in milliseconds. That outlasts a change of leaders.
+/// The duration of a near cache's ownership lease after it writes an entry to the shard, in milliseconds (2 s). The lease
+/// survives a leader change.
 pub const OWNED_LEASE_MS: u32 = 2_000;
-/// Lines that are read together.
+/// The maximum number of keys in a multi-key read.
 pub const READ_LINES_MAX: usize = 64;
-/// Messages that are sent together.
+/// The maximum number of messages in one send.
 pub const SEND_MESSAGES_MAX: usize = 1_000;
-/// Messages that are received, settled, changed or read together.
+/// The maximum number of messages that one request receives, acks, nacks, changes or reads.
 pub const RECEIVE_MESSAGES_MAX: u32 = 256;
-/// The longest group, deduplication id or tag of a message, and the longest name of a schedule or a reader, in bytes.
+/// The maximum length of a message group, deduplication id, message tag, schedule name or reader name, in bytes.
 pub const LABEL_BYTES_MAX: usize = 128;
-/// A message's headers, in bytes. With its payload they are [`VALUE_BYTES_MAX`] at most.
+/// The maximum size of a message's headers, in bytes (16 KiB). Headers and payload together are limited to [`VALUE_BYTES_MAX`].
 pub const HEADERS_BYTES_MAX: usize = 16 << 10;
-/// The longest delay or time to live of a message, and any time of a policy, in milliseconds (30 days).
+/// The maximum delay or TTL of a message, and the maximum of any duration in a topic policy, in milliseconds (30 days).
 pub const DELAY_MS_MAX: u32 = 2_592_000_000;
-/// Partitions of a topic.
+/// The maximum number of partitions of a topic.
 pub const PARTITIONS_MAX: u32 = 256;
-/// The payload of a schedule, in bytes.
+/// The maximum size of a schedule's payload, in bytes (4 KiB).
 pub const SCHEDULE_BYTES_MAX: usize = 4 << 10;
-/// The longest text of an error, in bytes.
+/// The maximum length of an error's text, in bytes.
 pub const ERROR_TEXT_BYTES_MAX: usize = 512;
-/// The longest detail of a refusal, in bytes.
+/// The maximum size of an error's detail, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 512;
 
 const _: () = assert!(FRAME_BYTES_MAX > VALUE_BYTES_MAX + NAME_BYTES_MAX + crate::HEADER_BYTES);

@@ -8,7 +8,8 @@
 //! key:     length u16 | key
 //! ```
 //!
-//! `what` is a number of [`Became`]. A change has a value only if the line still has it.
+//! A *line* is a cache entry. `what` is the number of a [`Became`] value. A change includes the written value only if that is
+//! still the entry's value.
 
 use crate::Kind;
 use crate::bytes::{Put, Reader};
@@ -16,28 +17,28 @@ use crate::layout::WireError;
 use crate::message::{CacheFollow, CacheWriteBack};
 use alloc::vec::Vec;
 
-/// What became of a line.
+/// The kind of a change to a cache entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Became {
-    /// It was written, and is still so.
+    /// The entry was written, and still has this value.
     Written = 1,
-    /// It was written, and changed again since: that change follows.
+    /// The entry was written, and has changed again since. The later change follows.
     Passed = 2,
-    /// A client deleted it.
+    /// A client deleted the entry.
     Deleted = 3,
-    /// Its time to live was over.
+    /// The entry's TTL expired.
     Expired = 4,
-    /// It made room for others.
+    /// The entry was evicted.
     Evicted = 5,
-    /// Its owner did not give it up in time, and may have had a newer value.
+    /// The entry was removed because its owner did not release it in time, and may have had a newer value.
     Lost = 6,
-    /// Something that a later version knows.
+    /// A kind of change that only a later release knows.
     Other = 255,
 }
 
 impl Became {
-    /// Every one that is known, in the order of their numbers, which begin with 1.
+    /// All known kinds, ordered by their numbers, which start at 1.
     pub const ALL: [Became; 6] = [
         Became::Written,
         Became::Passed,
@@ -47,50 +48,50 @@ impl Became {
         Became::Lost,
     ];
 
-    /// The one of a number.
+    /// Returns the kind with this wire number, or `Other` if it is unknown.
     pub fn from_number(number: u8) -> Became {
         Became::ALL.into_iter().find(|became| became.number() == number).unwrap_or(Became::Other)
     }
 
-    /// Its number on the wire.
+    /// Returns the wire number.
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// Whether there was a line after it.
+    /// Returns whether the entry existed after the change.
     pub fn is_there(self) -> bool {
         matches!(self, Became::Written | Became::Passed)
     }
 }
 
-/// A line in a list.
+/// A cache entry in a listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
-    /// The line's key.
+    /// The entry's key.
     pub key: &'a [u8],
-    /// Its version.
+    /// The entry's version.
     pub version: u64,
-    /// When its time to live is over, in milliseconds from now; 0 = it has none.
+    /// The remaining TTL, in milliseconds; 0 = no expiry.
     pub left_ms: u64,
-    /// How long its value is, in bytes.
+    /// The length of the value, in bytes.
     pub value_bytes: u32,
 }
 
-/// A change of a line.
+/// A change to a cache entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Change<'a> {
-    /// Numbers the shard's changes: of a write it is the line's version.
+    /// The change's position in the shard's sequence of changes. For a write, it is the entry's version.
     pub number: u64,
-    /// What became of the line.
+    /// The kind of change.
     pub became: Became,
-    /// The line's key.
+    /// The entry's key.
     pub key: &'a [u8],
-    /// What was written, if the line still has it.
+    /// The written value, if it is still the entry's value.
     pub value: &'a [u8],
 }
 
 impl Row<'_> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64(self.version);
         out.put_u64(self.left_ms);
@@ -100,7 +101,7 @@ impl Row<'_> {
 }
 
 impl Change<'_> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64(self.number);
         out.put_u8(self.became.number());
@@ -110,16 +111,16 @@ impl Change<'_> {
     }
 }
 
-/// Appends a key to a row of keys.
+/// Appends a key, preceded by its length, to a list of keys.
 pub fn put_key(out: &mut Vec<u8>, key: &[u8]) {
     out.put_u16(u16::try_from(key.len()).expect("a name has its limit"));
     out.put(key);
 }
 
-/// Reads a row of keys.
+/// Decodes a list of keys.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such row.
+/// [`WireError::Malformed`] if the bytes are not a valid list.
 pub fn read_keys(row: &[u8]) -> Result<Vec<&[u8]>, WireError> {
     let (mut from, mut keys) = (Reader::new(row), Vec::new());
     while !from.is_empty() {
@@ -129,17 +130,17 @@ pub fn read_keys(row: &[u8]) -> Result<Vec<&[u8]>, WireError> {
     Ok(keys)
 }
 
-/// Appends a line that was read; version 0 = there is none.
+/// Appends one result of a multi-key read. Version 0 means that there is no entry.
 pub fn put_value(out: &mut Vec<u8>, version: u64, value: &[u8]) {
     out.put_u64(version);
     out.put_u32(u32::try_from(value.len()).expect("a value has its limit"));
     out.put(value);
 }
 
-/// Reads the version and the value of each line that was read.
+/// Decodes the version and value of each result of a multi-key read.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_values(rows: &[u8]) -> Result<Vec<(u64, &[u8])>, WireError> {
     let (mut from, mut values) = (Reader::new(rows), Vec::new());
     while !from.is_empty() {
@@ -149,15 +150,16 @@ pub fn read_values(rows: &[u8]) -> Result<Vec<(u64, &[u8])>, WireError> {
     Ok(values)
 }
 
-/// The number that stands for an agent where people see it. Who knew its id could speak for it.
+/// Returns the public number of a near cache. It is shown in place of the id, because anyone who knows the id can act as that
+/// near cache.
 pub fn agent_number(agent: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&agent, 0).max(1)
 }
 
-/// Reads the rows of lines.
+/// Decodes the rows of a cache listing.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
     let (mut from, mut rows) = (Reader::new(rows), Vec::new());
     while !from.is_empty() {
@@ -168,10 +170,10 @@ pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
     Ok(rows)
 }
 
-/// Reads the rows of changes.
+/// Decodes a sequence of changes.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_changes(rows: &[u8]) -> Result<Vec<Change<'_>>, WireError> {
     let (mut from, mut changes) = (Reader::new(rows), Vec::new());
     while !from.is_empty() {
@@ -183,21 +185,22 @@ pub fn read_changes(rows: &[u8]) -> Result<Vec<Change<'_>>, WireError> {
     Ok(changes)
 }
 
-/// The row of a line in an example.
+/// The encoded row of an example entry.
 pub(crate) fn example_row() -> Vec<u8> {
     let mut out = Vec::new();
     Row { key: b"user/1", version: 79, left_ms: 58_500, value_bytes: 3 }.write(&mut out);
     out
 }
 
-/// The row of a change in an example.
+/// The encoded row of an example change.
 pub(crate) fn example_change() -> Vec<u8> {
     let mut out = Vec::new();
     Change { number: 81, became: Became::Written, key: b"user/1", value: b"Ada" }.write(&mut out);
     out
 }
 
-/// Whether a request keeps a near cache's leases, and so has [credit of its own](crate::limits::CREDIT_NEAR_FRAMES).
+/// Returns whether this kind of request renews a near cache's leases, and therefore has [its own
+/// credit](crate::limits::CREDIT_NEAR_FRAMES).
 pub fn renews_lease(kind: Kind) -> bool {
     matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND)
 }

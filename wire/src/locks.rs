@@ -6,52 +6,53 @@
 //! row:    holders u32 | waiters u32 | length u16 | name | party
 //! ```
 //!
-//! A party holds a lock or waits for it. Its session is never named: who knows a session's id can act for it. Owner 0 is
-//! nobody: the lock is closed after its last grant, whose fence is the number, until the time left is over.
+//! A *party* is a holder or a waiter. Rows never contain a session id, because anyone who knows the id can act as that session.
+//! Owner 0 means that the lock has no holder but is closed by a minimum hold time. `number` is then the last grant's fencing
+//! token, and `left_ms` is the time until the lock reopens.
 
 use crate::bytes::{Put, Reader};
 use crate::layout::WireError;
 use crate::message::LockMode;
 use alloc::vec::Vec;
 
-/// Who holds a lock, or waits for it.
+/// A holder of a lock, or a waiter for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Party<'a> {
-    /// Stands for its session: [`owner`](crate::detail::owner).
+    /// The owner number of the party's session: see [`owner`](crate::detail::owner).
     pub owner: u64,
-    /// Its transaction's number in the session; 0 = the session itself.
+    /// The transaction's number within the session; 0 = the session itself.
     pub transaction: u64,
-    /// Of a grant the fence. Of a wait its number: who came later has a higher one.
+    /// The fencing token of a grant, or the ticket number of a wait. Later waiters have higher numbers.
     pub number: u64,
-    /// How long it has held the lock or waited for it, in milliseconds; 0 = not known.
+    /// The time for which the party has held the lock or waited for it, in milliseconds; 0 = unknown.
     pub since_ms: u64,
-    /// When the lease or the wait is over, in milliseconds from now; 0 = the grant lasts as long as the session.
+    /// The remaining lease or wait, in milliseconds; 0 = the grant lasts as long as the session.
     pub left_ms: u64,
-    /// How many acquires the grant stands for; 0 = it waits.
+    /// The number of reentrant acquires that share the grant; 0 = the party is waiting.
     pub acquires: u32,
-    /// How many permits of a semaphore it has, or wants; 0 = it is a lock.
+    /// The number of semaphore permits held or requested; 0 = this is a lock.
     pub weight: u32,
-    /// How the lock is held, or is to be held.
+    /// The mode held or requested.
     pub mode: LockMode,
-    /// What its client said of it, for people: at most [`NOTE_BYTES_MAX`](crate::limits::NOTE_BYTES_MAX) bytes.
+    /// The client's descriptive note, of at most [`NOTE_BYTES_MAX`](crate::limits::NOTE_BYTES_MAX) bytes.
     pub note: &'a [u8],
 }
 
-/// A lock in a list, with one of its parties.
+/// A lock in a listing, with one of its holders or waiters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
     /// The lock's name.
     pub name: &'a [u8],
-    /// How many hold it.
+    /// The number of holders.
     pub holders: u32,
-    /// How many wait for it.
+    /// The number of waiters.
     pub waiters: u32,
-    /// Whom the row is about.
+    /// The holder or waiter that this row describes.
     pub party: Party<'a>,
 }
 
 impl<'a> Party<'a> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let length = u8::try_from(self.note.len()).expect("a note is short");
         out.put_u64(self.owner);
@@ -80,7 +81,7 @@ impl<'a> Party<'a> {
 }
 
 impl Row<'_> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let length = u16::try_from(self.name.len()).expect("a name has its limit");
         out.put_u32(self.holders);
@@ -91,10 +92,10 @@ impl Row<'_> {
     }
 }
 
-/// Reads the rows of parties.
+/// Decodes a sequence of holders or waiters.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_parties(rows: &[u8]) -> Result<Vec<Party<'_>>, WireError> {
     let (mut rows, mut parties) = (Reader::new(rows), Vec::new());
     while !rows.is_empty() {
@@ -103,10 +104,10 @@ pub fn read_parties(rows: &[u8]) -> Result<Vec<Party<'_>>, WireError> {
     Ok(parties)
 }
 
-/// Reads the rows of locks.
+/// Decodes the rows of a lock listing.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
     let (mut from, mut rows) = (Reader::new(rows), Vec::new());
     while !from.is_empty() {
@@ -117,7 +118,7 @@ pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
     Ok(rows)
 }
 
-/// A party in an example: it holds the lock, or waits for it.
+/// An example holder, or a waiter if `acquires` is 0.
 fn example(acquires: u32) -> Party<'static> {
     Party {
         owner: 0x0123_4567_89ab_cdef,
@@ -132,14 +133,14 @@ fn example(acquires: u32) -> Party<'static> {
     }
 }
 
-/// The row of a party in an example.
+/// The encoded row of an example holder or waiter.
 pub(crate) fn example_party(acquires: u32) -> Vec<u8> {
     let mut out = Vec::new();
     example(acquires).write(&mut out);
     out
 }
 
-/// The row of a lock in an example.
+/// The encoded row of an example lock.
 pub(crate) fn example_row() -> Vec<u8> {
     let mut out = Vec::new();
     Row { name: b"jobs/{nightly}", holders: 1, waiters: 2, party: example(1) }.write(&mut out);

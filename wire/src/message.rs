@@ -1,12 +1,12 @@
-//! Every message between a client and a node.
+//! The messages exchanged between a client and a node.
 //!
-//! A request's `call` fields, present in all that change something, make it exactly-once
+//! A *call* is a request with a `call` field, which ensures that a retried request is applied only once
 //! (Ongaro, Consensus: Bridging Theory and Practice, section 6.3):
-//! `session` names the client, `sequence` counts the client's calls to one shard from 1, and every
-//! call below `answered_below` has been answered, so that the group may forget its reply.
-//! At most [`crate::limits::WINDOW_REPLIES_MAX`] calls are open at a time.
+//! `session` identifies the client, and `sequence` numbers the client's calls to one shard, starting at 1. Every
+//! call below `answered_below` has been answered, so the shard may discard its reply.
+//! At most [`crate::limits::WINDOW_REPLIES_MAX`] calls per session and shard may be open at a time.
 //!
-//! Kinds below 0x80 are requests, from 0x80 replies and pushes (`push.rs`), from 0x100 messages between nodes
+//! Kinds below 0x80 are requests, kinds from 0x80 are replies and notifications, and kinds from 0x100 are peer messages
 //! ([`crate::peer`]).
 
 mod queues;
@@ -28,547 +28,557 @@ use crate::queues::{self as rows, Action, Configuring, Fill, Missed, Settlement,
 use crate::request::{call, id};
 use alloc::vec::Vec;
 
-// What is asked of queues stands between the two lists: `message/queues.rs`.
+// The queue requests are inserted between the two lists: see `message/queues.rs`.
 queues::requests_around! {[
-    /// What is asked of the connection itself.
+    /// A request that concerns the connection itself.
     Connection ConnectionRequest<'a> {
-        /// The first frame of a connection, from whoever opened it. Answered with [`Welcome`].
+        /// Starts a connection. It must be the first frame that the connecting side sends. Answered with [`Welcome`].
         0x01 Hello<'a> "greet": level 1 -> Welcome {
-            /// The cluster that the client belongs to; all zero = whichever answers.
+            /// The id of the cluster that the client expects; all zero = any cluster.
             cluster: id = id(0x10),
-            /// The client's id: the session that its calls will carry, or all zero.
+            /// The client's id: the session id that its calls will carry, or all zero.
             client: id = id(0x40),
-            /// The engine of the node that this connection wants.
+            /// The engine of the node that is to serve this connection.
             engine: u32 = 3,
-            /// The lowest protocol version that the client speaks.
+            /// The lowest protocol version that the client supports.
             version_min: u8 = 1,
-            /// The highest protocol version that the client speaks.
+            /// The highest protocol version that the client supports.
             version_max: u8 = 2,
-            /// A name for people to see in a list of connections, UTF-8, at most 64 bytes.
+            /// The client's name: UTF-8, at most 64 bytes. `probe` and `admin` mark an operator's connection.
             name: bytes = b"worker-7",
-            /// Opaque credentials; empty for now.
+            /// Opaque credentials. They are not used, so leave the field empty.
             credentials: bytes = b"",
         }
 
-        /// A sign of life for a session, to each engine that the client uses. Any frame is one too.
-        /// Answered with [`Alive`].
+        /// Keeps a session alive. Send it to each engine that the client uses. Other frames of the session also count as
+        /// heartbeats. Answered with [`Alive`].
         0x02 Heartbeat "send heartbeat": level 1 -> Alive {
-            /// The session.
+            /// The session id.
             session: id = id(0x40),
         }
 
-        /// Asks where everything is. Answered with [`TopologyReply`].
+        /// Requests the topology: the nodes, and each shard's replicas and leader. Answered with [`TopologyReply`].
         0x03 Topology "ask for the topology": level 1 -> TopologyReply {
-            /// The epoch that the client knows; 0 = none.
+            /// The placement epoch that the client knows; 0 = none.
             known: u64 = 0x0102_0304_0506_0708,
         }
 
-        /// Subscribes to where everything is: what there is now, and then what changes, as [`TopologyPush`] frames that
-        /// carry the id of this request. Answered with [`Watching`]. It ends with the connection, or with an error on
-        /// the same id.
+        /// Subscribes to the topology. The node sends the current state and then each change as [`TopologyPush`] notifications,
+        /// which carry this request's id. The subscription ends with the connection, or with an error on the same id. Answered
+        /// with [`Watching`].
         0x05 Watch "watch the topology": level 1 -> Watching {
-            /// The cursor of the last push that was read, of whichever connection; 0 = none.
+            /// The cursor of the last notification that the client read, on any connection; 0 = none.
             cursor: u64 = 0x0a0b_0c0d_0000_0007,
-            /// How many pushes may be unread; the node sends no more before it is told that some were read.
+            /// The maximum number of unread notifications. At this limit, the node sends no more until the client acknowledges
+            /// some.
             credit: u32 in (1..=PUSHES_UNREAD_MAX) = 8,
         }
 
-        /// Says how far the pushes of a subscription were read: there is room for as many more. Answered with
-        /// [`Watching`]. Who reads nothing for [`crate::limits::PUSH_READ_MS_MAX`] while more waits is cut off.
+        /// Acknowledges a subscription's notifications up to a cursor, which returns their credit. A subscription is ended if the
+        /// client reads nothing for [`crate::limits::PUSH_READ_MS_MAX`] while more notifications are pending. Answered with
+        /// [`Watching`].
         0x06 PushesRead "read pushes": level 1 -> Watching {
-            /// The id of the request that subscribed.
+            /// The request id of the subscribing request.
             subscription: u64 = 5,
-            /// The cursor of the last push that was read.
+            /// The cursor of the last notification that the client read.
             cursor: u64 = 0x0a0b_0c0d_0000_0009,
         }
     }
 
-    /// What is asked of a session in one shard.
+    /// A request that concerns a session in one shard.
     Session SessionRequest {
-        /// Opens a session in one shard; must come before any other call to it. Opening it again is
-        /// harmless. Answered with [`Done`], its token 0.
+        /// Opens a session in one shard. It must precede the session's calls to that shard, and is idempotent. Answered with
+        /// [`Done`], whose token is 0.
         0x10 SessionOpen "open session": level 1 -> Done {
-            /// The session: 128 random bits, never used again once it ended anywhere.
+            /// The session id: 128 random bits. Never reuse an id after the session has ended in any shard.
             session: session = id(0x40),
-            /// How long the session outlives its last sign of life, in milliseconds.
+            /// The session's time to live (TTL) after its last heartbeat, in milliseconds.
             ttl_ms: u32 in (SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX) = 10_000,
         }
 
-        /// Ends a session in one shard: its locks are released, its waiters leave, its messages
-        /// in flight return to their queues. Answered with [`Done`].
+        /// Ends a session in one shard. Its locks are released, its waiting calls are cancelled, and its messages in flight
+        /// return to their queues. Answered with [`Done`].
         0x11 SessionClose "close session": level 1, gives_back -> Done {
-            /// The session.
+            /// The session id.
             session: session = id(0x40),
         }
 
-        /// Ends the wait of another call of the session at once: that one is answered `sequence-stale`. Nothing happens if it
-        /// does not wait, or waits no more. Answered with [`Done`], its token 0.
+        /// Cancels another waiting call of the same session immediately. That call fails with `sequence-stale`. The request has
+        /// no effect if the call is not waiting. Answered with [`Done`], whose token is 0.
         0x12 CallCancel "cancel call": level 6, gives_back -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(21, 19),
-            /// The number of the call that waits.
+            /// The sequence number of the waiting call.
             waits: u64 = 20,
         }
     }
 
-    /// What is asked of locks.
+    /// A lock request.
     Lock LockRequest<'a> {
-        /// Acquires a lock. Answered with [`Done`], its token the fence, once it is granted.
+        /// Acquires a lock. Answered with [`Done`] once the lock is granted; its token is the fencing token.
         0x20 LockAcquire<'a> "acquire lock": level 1, grants -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(5, 4),
-            /// How long to wait, in milliseconds; 0 = try once.
+            /// The maximum wait, in milliseconds; 0 = try once.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
-            /// How long the grant lasts, in milliseconds; 0 = as long as the session.
+            /// The grant's lease, in milliseconds; 0 = the grant lasts as long as the session.
             lease_ms: u32 in (0..=LEASE_MS_MAX) = 30_000,
-            /// 1 = shared, 2 = exclusive.
+            /// The mode: 1 = shared, 2 = exclusive.
             mode: LockMode in (LockMode::Shared | LockMode::Exclusive) = LockMode::Exclusive,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Releases a lock. Answered with [`Done`], its token 0.
+        /// Releases a lock. Answered with [`Done`], whose token is 0.
         0x21 LockRelease<'a> "release lock": level 1, gives_back -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(6, 5),
-            /// The fence that the grant gave.
+            /// The grant's fencing token.
             fence: u64 = 77,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Acquires a lock for a transaction of the session. Transactions exclude each other, and what one of them holds it
-        /// is granted again. Answered with [`Done`], its token the fence, once it is granted.
+        /// Acquires a lock for one of the session's transactions. Transactions exclude each other, and locks are reentrant within
+        /// a transaction. Answered with [`Done`] once the lock is granted; its token is the fencing token.
         0x22 LockAcquireIn<'a> "acquire lock in transaction": level 5, grants -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(16, 15),
-            /// The transaction: a number that the session uses for no other one.
+            /// The transaction's number, which is unique within the session.
             transaction: u64 in (1..=u64::MAX) = 12,
-            /// When the transaction began, by the client's clock, in milliseconds since 1970: of those that wait for each
-            /// other in a circle the youngest is refused. 0 = it holds one lock at most, and is in no circle.
+            /// The transaction's start time by the client's clock, in milliseconds since the Unix epoch. The youngest transaction
+            /// in a deadlock cycle is rejected. 0 = the transaction holds at most one lock, so it is in no cycle.
             begun_ms: u64 = 1_766_000_000_000,
-            /// How long to wait, in milliseconds; 0 = try once.
+            /// The maximum wait, in milliseconds; 0 = try once.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
-            /// How long the grant lasts, in milliseconds; 0 = as long as the session.
+            /// The grant's lease, in milliseconds; 0 = the grant lasts as long as the session.
             lease_ms: u32 in (0..=LEASE_MS_MAX) = 30_000,
-            /// With more callers than that ahead of it, it does not wait.
+            /// The maximum number of waiters ahead of this call. With more, it fails with `waiters-full`.
             ahead_max: u32 = 100,
-            /// 1 = shared, 2 = exclusive.
+            /// The mode: 1 = shared, 2 = exclusive.
             mode: LockMode in (LockMode::Shared | LockMode::Exclusive) = LockMode::Shared,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Changes how a lock is held. To have alone what it shares the holder waits ahead of the line until all others gave
-        /// it back; only one may wait so. Answered with [`Done`], its token the grant's fence from now on.
+        /// Converts a grant to another mode. An upgrade from shared to exclusive waits at the front of the wait queue until all
+        /// other holders have released the lock. Only one upgrade may wait at a time. Answered with [`Done`], whose token is the
+        /// grant's fencing token after the conversion.
         0x23 LockConvert<'a> "convert lock": level 5, grants -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(17, 16),
-            /// The grant's fence.
+            /// The grant's fencing token.
             fence: u64 = 81,
-            /// How long to wait, in milliseconds; 0 = try once.
+            /// The maximum wait, in milliseconds; 0 = try once.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
-            /// How the lock is to be held: 1 = shared, 2 = exclusive.
+            /// The new mode: 1 = shared, 2 = exclusive.
             mode: LockMode in (LockMode::Shared | LockMode::Exclusive) = LockMode::Exclusive,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Acquires a lock, or permits of a semaphore, and says what for. Otherwise as [`LockAcquireIn`].
+        /// Acquires a lock or semaphore permits, with a note that describes the caller. In other respects it behaves like
+        /// [`LockAcquireIn`].
         0x24 LockAcquireFor<'a> "acquire lock": level 6, grants, apart -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(18, 17),
-            /// The transaction: a number that the session uses for no other one.
+            /// The transaction's number, which is unique within the session.
             transaction: u64 in (1..=u64::MAX) = 13,
-            /// When the transaction began, by the client's clock, in milliseconds since 1970: of those that wait for each
-            /// other in a circle the youngest is refused. 0 = it holds one lock at most, and is in no circle.
+            /// The transaction's start time by the client's clock, in milliseconds since the Unix epoch. The youngest transaction
+            /// in a deadlock cycle is rejected. 0 = the transaction holds at most one lock, so it is in no cycle.
             begun_ms: u64 = 0,
-            /// How long to wait, in milliseconds; 0 = try once.
+            /// The maximum wait, in milliseconds; 0 = try once.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
-            /// How long the grant lasts, in milliseconds; 0 = as long as the session.
+            /// The grant's lease, in milliseconds; 0 = the grant lasts as long as the session.
             lease_ms: u32 in (0..=LEASE_MS_MAX) = 30_000,
-            /// For how long from its grant on nobody else gets an exclusive lock, even if it is released earlier or its
-            /// session ends, in milliseconds. More than 12 hours need feature level 14.
+            /// The minimum hold time of an exclusive lock, in milliseconds from the grant. Nobody else is granted the lock during
+            /// this time, even if it is released or the session ends. More than 12 h needs feature level 14.
             hold_min_ms: u32 in (0..=HOLD_MS_MAX) = 0,
-            /// With more callers than that ahead of it, it does not wait.
+            /// The maximum number of waiters ahead of this call. With more, it fails with `waiters-full`.
             ahead_max: u32 = 100,
-            /// Of a semaphore: how many permits there are. What the newest acquire says holds from then on.
+            /// The total number of permits of a semaphore. The most recent acquire sets this number.
             permits: u32 = 5,
-            /// Of a semaphore: how many of them are asked for, at least 1 and at most `permits`.
+            /// The number of semaphore permits requested, from 1 to `permits`.
             weight: u32 = 2,
-            /// 1 = shared, 2 = exclusive, 3 = counted: permits of a semaphore.
+            /// The mode: 1 = shared, 2 = exclusive, 3 = counted (semaphore permits).
             mode: LockMode = LockMode::Counted,
             /// The name of the lock or semaphore.
             name: name = b"jobs/{nightly}",
-            /// Who asks and what for, for people to see: UTF-8.
+            /// A UTF-8 description of the caller and its purpose, shown when the lock is inspected.
             note: bytes in (0..=NOTE_BYTES_MAX) = b"web-3 4711 nightly",
         }
 
-        /// Releases a lock that is held exclusively, and leaves a value with it: who holds it next reads that. Answered with
-        /// [`Done`], its token 0.
+        /// Releases an exclusive lock and stores a value with it for later holders to read. Answered with [`Done`], whose token
+        /// is 0.
         0x25 LockReleaseWith<'a> "release lock with a value": level 6, gives_back -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(19, 18),
-            /// The fence that the grant gave.
+            /// The grant's fencing token.
             fence: u64 = 82,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
-            /// The value, in place of the one before; none = the lock keeps none.
+            /// The value, which replaces any earlier one; empty = remove the value.
             value: bytes in (0..=LOCK_VALUE_BYTES_MAX) = b"up to 4711",
         }
 
-        /// Reads the value that a lock keeps, linearizably. Only who holds the lock exclusively changes it. Answered with
-        /// [`Value`], its version the fence of whoever wrote it; 0 = there is none.
+        /// Reads the value stored with a lock, linearizably. Only an exclusive holder can change the value. Answered with
+        /// [`Value`], whose version is the writer's fencing token, or 0 if there is no value.
         0x26 LockValue<'a> "read value of lock": level 6, reads -> Value {
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Writes something only while a lock is held exclusively under a fence: what a [`CachePut`], [`CacheDelete`],
-        /// [`QueuePush`], [`QueueAck`] or [`QueueNack`] writes. Its name and the lock's have one `{tag}`. Answered with
-        /// [`Done`], as that request is.
+        /// Applies a write only if a lock is held exclusively with the given fencing token. The write is a [`CachePut`],
+        /// [`CacheDelete`], [`QueuePush`], [`QueueAck`] or [`QueueNack`], and its name must have the same `{tag}` as the lock's.
+        /// Answered with [`Done`], as the write itself would be.
         0x27 LockGuarded<'a> "write under lock": level 6 -> Done {
-            /// What makes it exactly-once; that of the write is not looked at.
+            /// The identity of this call. The call fields of the enclosed write are ignored.
             call: call = call(20, 19),
-            /// The fence under which the lock is held.
+            /// The fencing token with which the lock must be held.
             fence: u64 = 83,
-            /// The kind of the write.
+            /// The message kind of the write.
             kind: u16 = 0x41,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
-            /// The body of the write.
+            /// The encoded body of the write.
             request: bytes = b"",
         }
 
-        /// Shows who holds a lock and who waits for it, linearizably. Answered with [`LockState`].
+        /// Reads a lock's holders and waiters, linearizably. Answered with [`LockState`].
         0x28 LockShow<'a> "show lock": level 6, reads -> LockState {
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Lists a shard's locks, a page at a time, in no order that means something. The header names the shard. What is
-        /// held or waits as long as the list takes stands in it once. Answered with [`LockRows`].
+        /// Lists one page of a shard's locks, in no particular order. The header selects the shard. A lock or wait that exists
+        /// throughout the listing appears exactly once. Answered with [`LockRows`].
         0x29 LockList<'a> "list locks": level 6, reads -> LockRows {
-            /// Where the page before ended; 0 = from the beginning.
+            /// The cursor returned with the previous page; 0 = start at the beginning.
             cursor: u64 = 0x0000_0005_0000_0400,
-            /// Only what this owner holds or waits for: the number that stands for its session; 0 = whoever's.
+            /// A filter: only the grants and waits of the session with this owner number; 0 = all.
             owner: u64 = 0,
-            /// How many rows the page has at most. It may have fewer, or none, and not be the last.
+            /// The maximum number of rows. A page with fewer rows, or none, is not necessarily the last.
             rows_max: u32 in (1..=LOCK_ROWS_MAX) = 256,
-            /// 0 = each lock that is held or closed, 1 = those of them that somebody waits for, 2 = each call that waits for a
-            /// lock.
+            /// The rows to list: 0 = each lock that is held or closed by a minimum hold time, 1 = those of them that have
+            /// waiters, 2 = each waiting call.
             listed: Listed = Listed::Awaited,
-            /// Only locks whose names begin so.
+            /// A filter: only locks whose names start with this prefix.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"jobs/",
         }
 
-        /// Takes a lock away from whoever holds it; who is next in line is served. As long as the session lives that held it,
-        /// a release or a write under that fence is refused with `taken`. Answered with [`Done`], its token the fence that was
-        /// taken. From feature level 14 on it also ends a minimum hold time, and reopens a lock that one keeps closed.
+        /// Revokes a grant and admits the next waiter. While the former holder's session lives, a release or write with that
+        /// fencing token fails with `taken`. From feature level 14 on, the request also ends a minimum hold time, and reopens a
+        /// lock that is closed by one. Answered with [`Done`], whose token is the revoked fencing token.
         0x2a LockTake<'a> "take lock away": level 6 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(22, 21),
-            /// The fence of the grant, which is among those that [`LockShow`] shows; 0 = the oldest grant.
+            /// The fencing token of a grant that [`LockShow`] lists; 0 = the oldest grant.
             fence: u64 = 84,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
-            /// Why, for whoever held it: UTF-8.
+            /// The reason, in UTF-8, which is reported to the former holder.
             reason: bytes in (1..=NOTE_BYTES_MAX) = b"web-3 is being replaced",
         }
 
-        /// Tells the holder of a lock that others wait for it, as soon as it is so. The leader keeps the request until then, and
-        /// writes nothing. Answered with [`LockNotice`]. Once the lock is not held so any more, it is refused as a release would
-        /// be: with `taken` and the reason, or with `not-holder`.
+        /// Notifies a lock's holder as soon as others wait for the lock. The leader keeps the request until then, and writes
+        /// nothing to the log. If the grant ends, the request fails as a release would: with `taken` and the reason, or with
+        /// `not-holder`. Answered with [`LockNotice`].
         0x2b LockWatch<'a> "watch lock": level 7, reads, apart -> LockNotice {
             /// The session that holds the lock.
             session: session = id(0x40),
-            /// The fence that the grant gave.
+            /// The grant's fencing token.
             fence: u64 = 85,
-            /// How many have to wait for that to be told; 4,294,967,295 = it is no matter how many do.
+            /// The number of waiters that triggers the notification; 4,294,967,295 = no number does, so only the end of the grant
+            /// is reported.
             waiters_min: u32 in (1..=u32::MAX) = 1,
-            /// How long to wait for something to tell, in milliseconds; 0 = not at all.
+            /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 30_000,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Goes on with a lock that another session of the same owner holds, without letting anybody in between. The grant
-        /// becomes the caller's, with a fence of its own, and stands for one acquire. The session that had it is told `taken`
-        /// from then on, by whatever call names the old fence. Answered with [`Done`], its token the new fence.
+        /// Transfers a grant from another session of the same application to the caller, without admitting any waiter in between.
+        /// The grant gets a new fencing token and counts as 1 acquire. Calls of the old session that use the old token then fail
+        /// with `taken`. Answered with [`Done`], whose token is the new fencing token.
         0x2c LockResume<'a> "resume lock": level 7, grants -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(23, 22),
-            /// The session that holds the lock: only its owner knows that.
+            /// The id of the session that holds the lock. Only that session's client knows it.
             from: session = id(0x20),
-            /// The fence of the grant.
+            /// The grant's current fencing token.
             fence: u64 = 85,
-            /// The transaction that holds the lock from now on, as in [`LockAcquireFor`].
+            /// The transaction that takes over the grant, as in [`LockAcquireFor`].
             transaction: u64 in (1..=u64::MAX) = 14,
-            /// When the transaction began, as there.
+            /// The transaction's start time, as in [`LockAcquireFor`].
             begun_ms: u64 = 0,
-            /// How long the grant lasts from now on, in milliseconds; 0 = as long as the caller's session.
+            /// The new lease, in milliseconds from now; 0 = the grant lasts as long as the caller's session.
             lease_ms: u32 in (0..=LEASE_MS_MAX) = 30_000,
             /// The name of the lock or semaphore.
             name: name = b"jobs/{nightly}",
-            /// Who goes on and what for, for people to see: UTF-8.
+            /// A UTF-8 description of the caller and its purpose, shown when the lock is inspected.
             note: bytes in (0..=NOTE_BYTES_MAX) = b"web-3 4807 nightly",
         }
 
-        /// Releases a lock that is held exclusively to one of those who wait for it, ahead of the line. If that one does not wait,
-        /// the lock is still held. Answered with [`Done`], its token 0.
+        /// Releases an exclusive lock to a chosen waiter, ahead of the rest of the wait queue. If that waiter is not waiting, the
+        /// caller keeps the lock. Answered with [`Done`], whose token is 0.
         0x2d LockHandOver<'a> "hand lock over": level 7 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(24, 23),
-            /// The fence that the grant gave.
+            /// The grant's fencing token.
             fence: u64 = 86,
-            /// Who is to get it: the number that stands for its session, among those who wait as [`LockShow`] shows them. Of its
-            /// waits the first one counts.
+            /// The recipient's owner number, which must be among the waiters that [`LockShow`] lists. If it has several waiting
+            /// calls, the first is granted.
             to: u64 = 0x0123_4567_89ab_cdef,
             /// The lock's name.
             name: name = b"jobs/{nightly}",
         }
 
-        /// Reads what happened to a shard's locks lately, as far as the node that leads it remembers: no entry waits for that. The
-        /// header names the shard. Answered with [`LockPast`].
+        /// Reads the recent history of a shard's locks. The history is what the current leader has in memory; no log entry waits
+        /// for it to be recorded. The header selects the shard. Answered with [`LockPast`].
         0x2e LockJournal<'a> "read journal of locks": level 7, reads -> LockPast {
-            /// 0 = what happened to one lock, 1 = the busiest locks, 2 = deadlocks, 3 = locks that were taken away by force.
+            /// The report: 0 = the history of one lock, 1 = the busiest locks, 2 = deadlocks, 3 = revocations.
             told: Told = Told::Lock,
-            /// The name of that one lock; else nothing.
+            /// The lock's name if `told` is 0, otherwise empty.
             lock: bytes in (0..=NAME_BYTES_MAX) = b"jobs/{nightly}",
         }
     }
 ] [
-    /// What is asked of cache lines.
+    /// A cache request.
     Cache CacheRequest<'a> {
-        /// Reads a line, linearizably. Answered with [`Value`].
+        /// Reads an entry, linearizably. Answered with [`Value`].
         0x40 CacheGet<'a> "get": level 1, reads -> Value {
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
         }
 
-        /// Writes a line. Answered with [`Done`], its token the new version.
+        /// Writes an entry. Answered with [`Done`], whose token is the new version.
         0x41 CachePut<'a> "put": level 1 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(12, 12),
-            /// With `expect` 2: the version that the line must have.
+            /// The version that the entry must have if `expect` is 2.
             version: u64 = 79,
-            /// How long the line lives, in milliseconds; 0 = as its namespace says, or until it is replaced.
+            /// The entry's TTL, in milliseconds; 0 = the namespace's default TTL, or no expiry if it has none.
             ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
-            /// 0 = whatever is there, 1 = nothing may be there, 2 = `version` must be there.
+            /// The condition: 0 = none, 1 = the entry must be absent, 2 = the entry must have `version`.
             expect: Expect = Expect::Version,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
             /// The value.
             value: value = b"Ada",
         }
 
-        /// Deletes a line. Answered with [`Done`], its token the version that was deleted.
+        /// Deletes an entry. Answered with [`Done`], whose token is the deleted version.
         0x42 CacheDelete<'a> "delete": level 1 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(14, 13),
-            /// With `expect` 2: the version that the line must have.
+            /// The version that the entry must have if `expect` is 2.
             version: u64 = 80,
-            /// 0 = whatever is there, 2 = `version` must be there.
+            /// The condition: 0 = none, 2 = the entry must have `version`.
             expect: Expect in (Expect::Any | Expect::Version) = Expect::Version,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
         }
 
-        /// Gives a line another time to live, and leaves its value. Answered with [`Done`], its token the new version.
+        /// Sets an entry's TTL without changing its value. Answered with [`Done`], whose token is the new version.
         0x43 CacheTouch<'a> "touch": level 9 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(25, 24),
-            /// How long the line lives from now on, in milliseconds; 0 = until it is replaced.
+            /// The new TTL, in milliseconds from now; 0 = no expiry.
             ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
         }
 
-        /// Adds to the whole number that a line has, written as decimal digits. A line that is not there counts as 0, and is made;
-        /// one that is there keeps its time to live. Answered with [`Done`], its token the sum.
+        /// Adds to an entry whose value is a decimal integer. A missing entry counts as 0 and is created; an existing entry keeps
+        /// its TTL. Answered with [`Done`], whose token is the sum.
         0x44 CacheIncrement<'a> "increment": level 9 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(26, 25),
-            /// How much to add: a number from -2^63 on, in two's complement, as the sum is.
+            /// The amount to add. Like the sum, it is a signed 64-bit integer in two's complement.
             by: u64 = 1,
-            /// How long a line lives that is made, in milliseconds; 0 = as its namespace says, or until it is replaced.
+            /// The TTL of a newly created entry, in milliseconds; 0 = the namespace's default TTL, or no expiry if it has none.
             ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"visits/1",
         }
 
-        /// Lists a shard's lines, a page at a time, in no order that means something. The header names the shard. What is there as
-        /// long as the list takes stands in it once. Answered with [`CacheRows`].
+        /// Lists one page of a shard's entries, in no particular order. The header selects the shard. An entry that exists
+        /// throughout the listing appears exactly once. Answered with [`CacheRows`].
         0x45 CacheList<'a> "list lines": level 9, reads -> CacheRows {
-            /// Where the page before ended; 0 = from the beginning.
+            /// The cursor returned with the previous page; 0 = start at the beginning.
             cursor: u64 = 0x0000_0005_0000_0400,
-            /// How many rows the page has at most. It may have fewer, or none, and not be the last.
+            /// The maximum number of rows. A page with fewer rows, or none, is not necessarily the last.
             rows_max: u32 in (1..=LINE_ROWS_MAX) = 256,
-            /// Only lines whose keys begin so.
+            /// A filter: only entries whose keys start with this prefix.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"user/",
         }
 
-        /// Tells what changed of a shard's lines, in order, from a cursor on: at once, or as soon as something did. The header names
-        /// the shard. Answered with [`CacheChanges`]. What the node does not remember any more is refused as `changes-forgotten`,
-        /// and never left out.
+        /// Reads the changes to a shard's entries after a cursor, in order, and waits if there are none yet. The header selects
+        /// the shard. Changes are never skipped: if the node's history does not reach back to the cursor, the request fails with
+        /// `changes-forgotten`. Answered with [`CacheChanges`].
         0x46 CacheWatch<'a> "watch lines": level 9, reads, apart -> CacheChanges {
-            /// Where the changes before ended, whoever told them; 0 = only say where they end now.
+            /// The cursor of the previous reply, from any node; 0 = return only the current cursor.
             cursor: u64 = 80,
-            /// How long to wait for something to tell, in milliseconds; 0 = not at all.
+            /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
             wait_ms: u32 in (0..=WAIT_MS_MAX) = 30_000,
-            /// Only lines whose keys begin so.
+            /// A filter: only entries whose keys start with this prefix.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"user/",
         }
 
-        /// Appends to a line's value. A line that is not there is made; one that is there keeps its time to live. Answered with
-        /// [`Done`], its token the new version.
+        /// Appends to an entry's value. A missing entry is created; an existing entry keeps its TTL. Answered with [`Done`],
+        /// whose token is the new version.
         0x47 CacheAppend<'a> "append": level 11 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(29, 28),
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
-            /// What is appended.
+            /// The bytes to append.
             value: value = b" Lovelace",
         }
 
-        /// Reads a line, linearizably, for an agent that is to keep a copy of it. Answered with [`CacheCopy`].
+        /// Reads an entry, linearizably, for a near cache that intends to cache it. Answered with [`CacheCopy`].
         0x48 CacheFill<'a> "fill copy": level 8, reads -> CacheCopy {
-            /// The agent, as in [`CacheFollow`].
+            /// The near cache's id, as in [`CacheFollow`].
             agent: session = id(0x60),
-            /// The epoch of its copies.
+            /// The near cache's epoch for this shard, as in [`CacheFollow`].
             epoch: u64 in (1..=u64::MAX) = 3,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
         }
 
-        /// An agent says how far it has dropped its copies of a shard's lines, and waits to be told which ones to drop next. Its
-        /// copies are good only as long as it is answered in time. The header names the shard. Answered with [`CacheNews`].
+        /// Acknowledges a near cache's invalidations for one shard, and waits for the next ones. The reply renews the near
+        /// cache's lease, so its entries stay valid only while replies arrive in time. The header selects the shard. Answered
+        /// with [`CacheNews`].
         0x49 CacheFollow "follow copies": level 8, reads, apart -> CacheNews {
-            /// Who keeps copies: a random id of its own.
+            /// The near cache's id, which it chooses at random.
             agent: session = id(0x60),
-            /// Of all its copies of the shard. It raises that by one whenever it drops all of them. What is said of an earlier epoch
-            /// does nothing.
+            /// The epoch of the near cache's entries from this shard. The near cache adds 1 whenever it drops all of them. A
+            /// request with an earlier epoch has no effect.
             epoch: u64 in (1..=u64::MAX) = 3,
-            /// The number of the last of the epoch's news that it has carried out; 0 = none.
+            /// The number of the last invalidation that the near cache has applied in this epoch; 0 = none.
             dropped: u64 = 17,
-            /// How long to wait for something to tell, in milliseconds; 0 = not at all.
+            /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
             wait_ms: u32 in (0..=COPIES_WAIT_MS_MAX) = 150,
         }
 
-        /// Does nothing, unless a line is not as it is expected to be: then it is refused, and in a [`CacheBatch`] so are the others.
-        /// Answered with [`Done`], its token the line's version, or 0 where there is none.
+        /// Checks a condition on an entry and changes nothing. If the condition is false, the request fails, and so does an
+        /// enclosing [`CacheBatch`]. Answered with [`Done`], whose token is the entry's version, or 0 if there is no entry.
         0x4a CacheCheck<'a> "check": level 10 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(27, 26),
-            /// With `expect` 2: the version that the line must have.
+            /// The version that the entry must have if `expect` is 2.
             version: u64 = 80,
-            /// 0 = whatever is there, 1 = nothing may be there, 2 = `version` must be there.
+            /// The condition: 0 = none, 1 = the entry must be absent, 2 = the entry must have `version`.
             expect: Expect = Expect::Version,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
         }
 
-        /// Does several writes together, all of them or none: what a [`CachePut`], [`CacheDelete`], [`CacheTouch`], [`CacheIncrement`],
-        /// [`CacheCheck`], [`QueuePush`], [`QueueSend`], [`QueueAck`] or [`QueueNack`] does, or one of them under a lock ([`LockGuarded`]). All their
-        /// names have the batch's `{tag}`, and no two are of one line or of one message. Answered with [`Done`], its token 0. The
-        /// detail of a refusal says which of them was refused.
+        /// Applies several writes atomically. Each is a [`CachePut`], [`CacheDelete`], [`CacheTouch`], [`CacheIncrement`],
+        /// [`CacheCheck`], [`QueuePush`], [`QueueSend`], [`QueueAck`] or [`QueueNack`], optionally guarded by a lock
+        /// ([`LockGuarded`]). All names must have the batch's `{tag}`, and each entry or message may be addressed only once. If a
+        /// write is rejected, the error's detail identifies it. Answered with [`Done`], whose token is 0.
         0x4b CacheBatch<'a> "write together": level 10 -> Done {
-            /// What makes it exactly-once; those of the writes are not looked at.
+            /// The identity of this call. The call fields of the enclosed writes are ignored.
             call: call = call(28, 27),
-            /// A name with the tag that all of them have.
+            /// A name with the `{tag}` that all writes share.
             name: name = b"cart/{7}",
-            /// One to 64 writes, one behind the other: u16 kind, u32 length of its body, body.
+            /// The writes, 1 to 64, concatenated. Each is a u16 kind, a u32 body length and the body.
             writes: bytes = b"",
         }
 
-        /// Reads up to 64 lines of one `{tag}` as they were at one moment. Any replica answers that has come far enough; another
-        /// one says who leads. Answered with [`CacheLines`].
+        /// Reads up to 64 entries with the same `{tag}` at a single point in time. Any replica that has reached `at_least` can
+        /// answer; other replicas redirect to the leader. Answered with [`CacheLines`].
         0x4c CacheRead<'a> "read": level 11, reads -> CacheLines {
-            /// A version or a mark of the shard: the moment is not before that. 0 = linearizably, from the leader.
+            /// A version or watermark of the shard that the result must not be older than; 0 = read linearizably from the leader.
             at_least: u64 = 79,
-            /// The first line's key.
+            /// The first key.
             key: name = b"cart/{7}",
-            /// The keys of the others, each behind its length, a u16.
+            /// The other keys, each preceded by its length as a u16.
             more: bytes = b"\x09\0total/{7}",
         }
 
-        /// Writes a line as [`CachePut`] does. In a write-back namespace the agent owns it from then on, for two seconds: whoever
-        /// else wants it is told `busy`, and the agent finds its key among its news. A line that is not given up in time is lost.
-        /// Answered with [`Done`], its token the version under which the line is owned; 0 = it is written, and not owned.
+        /// Writes an entry like [`CachePut`]. In a write-back namespace, the near cache also becomes the entry's owner, under a
+        /// 2 s lease. Other requests for the entry then get `busy`, and the owner receives an invalidation for its key. An entry
+        /// that is not released before the lease expires is lost. Answered with [`Done`], whose token is the version under which
+        /// the entry is owned, or 0 if it was written without ownership.
         0x4d CacheOwn<'a> "put and own": level 11 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(30, 29),
-            /// The agent, as in [`CacheFollow`].
+            /// The near cache's id, as in [`CacheFollow`].
             agent: session = id(0x60),
-            /// With `expect` 2: the version that the line must have.
+            /// The version that the entry must have if `expect` is 2.
             version: u64 = 79,
-            /// 0 = whatever is there, 1 = nothing may be there, 2 = `version` must be there.
+            /// The condition: 0 = none, 1 = the entry must be absent, 2 = the entry must have `version`.
             expect: Expect = Expect::Version,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"visits/1",
             /// The value.
             value: value = b"1",
         }
 
-        /// The owner of a line writes it back, or gives it up, or both. Answered with [`Done`], its token the version under which
-        /// the line is owned from now on; 0 = it is not. It may be numbered apart: other calls of its session may wait for it.
+        /// Writes an owned entry back, releases its ownership, or both. It may use the wait window, because
+        /// other calls of its session may be waiting for it. Answered with [`Done`], whose token is the version under which the
+        /// entry is now owned, or 0 if it was released.
         0x4e CacheWriteBack<'a> "write back": level 11, apart -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(31, 30),
-            /// The version under which the line is owned.
+            /// The version under which the entry is owned.
             version: u64 = 80,
-            /// 0 = give it up unchanged, 1 = write it and give it up, 2 = write it and keep it for two more seconds.
+            /// The action: 0 = release unchanged, 1 = write and release, 2 = write and keep ownership for another 2 s.
             back: Back = Back::Kept,
-            /// The line's key.
+            /// The entry's key.
             key: name = b"visits/1",
-            /// The value; with `back` 0 it is not looked at.
+            /// The value. It is ignored if `back` is 0.
             value: value = b"4711",
         }
 
-        /// An agent tells a new leader that it has dropped all copies that earlier leaders gave it. Once all agents did, lines are
-        /// written again. The header names the shard. Answered with [`Done`], its token 0.
+        /// Reports to a new leader that a near cache has dropped all entries that it received from earlier leaders. Writes resume
+        /// once every near cache has reported this. The header selects the shard. Answered with [`Done`], whose token is 0.
         0x4f CacheAnnounce "announce agent": level 11, reads -> Done {
-            /// The agent, as in [`CacheFollow`].
+            /// The near cache's id, as in [`CacheFollow`].
             agent: session = id(0x60),
-            /// The new leader, as [`CacheNews`] named it.
+            /// The new leader's `tenure`, from [`CacheNews`].
             tenure: u64 = 6,
         }
 
-        /// Sets the policy of a namespace in one shard. The header names the shard: send it to each. Answered with [`Done`], its
-        /// token 0.
+        /// Sets a namespace's policy in one shard. The header selects the shard, so send the request to every shard. Answered
+        /// with [`Done`], whose token is 0.
         0x70 CacheConfigure<'a> "configure namespace": level 11 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(32, 31),
-            /// What its lines may take of the shard's budget, in bytes; 0 = they share what is left.
+            /// The namespace's part of the shard's cache budget, in bytes; 0 = it shares the unassigned remainder.
             bytes_max: u64 = 1 << 20,
-            /// How long a line lives that is written without a time to live, in milliseconds; 0 = until it is replaced.
+            /// The default TTL of entries written without one, in milliseconds; 0 = no expiry.
             ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
-            /// By how much longer at most, in milliseconds: lines that are written together do not end together.
+            /// The maximum jitter added to the default TTL, in milliseconds, so that entries written together do not expire
+            /// together.
             jitter_ms: u32 in (0..=LEASE_MS_MAX) = 5_000,
-            /// 0 = write-through, 1 = write-back, 2 = no copies.
+            /// The near cache mode: 0 = write-through, 1 = write-back, 2 = not cached.
             sharing: Sharing = Sharing::WriteBack,
-            /// Within its own budget: 0 = S3-FIFO, 1 = LRU.
+            /// The eviction algorithm within the namespace's own budget: 0 = S3-FIFO, 1 = LRU.
             eviction: Eviction = Eviction::Lru,
-            /// What stands before the first `/` of its keys.
+            /// The namespace: the part of a key before the first `/`.
             namespace: bytes in (0..=NAME_BYTES_MAX) = b"visits",
         }
 
-        /// Lists the namespaces that have a policy in a shard. The header names the shard. Answered with [`CachePolicies`].
+        /// Lists the namespaces that have a policy in a shard. The header selects the shard. Answered with [`CachePolicies`].
         0x71 CacheNamespaces "list namespaces": level 11, reads -> CachePolicies {
-            /// Must be zero.
+            /// Reserved; must be 0.
             reserved: u32 in (0..=0) = 0,
         }
 
-        /// Shows who has a line, and what a write of it waits for. Nobody has to give it up for that. Answered with [`CacheState`].
+        /// Reads which near caches hold an entry, and what a write to it is waiting for. It causes no invalidation or write-back.
+        /// Answered with [`CacheState`].
         0x72 CacheShow<'a> "show line": level 11, reads -> CacheState {
-            /// The line's key.
+            /// The entry's key.
             key: name = b"user/1",
         }
 
-        /// Sets the policy of a namespace as [`CacheConfigure`] does, and also what it does when it is full. [`CacheConfigure`] leaves
-        /// that as it is. Answered with [`Done`], its token 0.
+        /// Sets a namespace's policy like [`CacheConfigure`], and also sets `on_full`, which [`CacheConfigure`] leaves unchanged.
+        /// Answered with [`Done`], whose token is 0.
         0x74 CacheSetPolicy<'a> "set namespace policy": level 14 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(33, 32),
             /// As in [`CacheConfigure`].
             bytes_max: u64 = 1 << 20,
@@ -580,31 +590,32 @@ queues::requests_around! {[
             sharing: Sharing = Sharing::WriteThrough,
             /// As in [`CacheConfigure`].
             eviction: Eviction = Eviction::S3Fifo,
-            /// 0 = evict, 1 = never evict: a write that would grow the namespace past its budget is refused as `state-full`.
+            /// The behaviour at the budget: 0 = evict, 1 = never evict, so that a write that would exceed the budget fails with
+            /// `state-full`.
             on_full: OnFull = OnFull::Refuse,
-            /// The part of its keys before the first `/`.
+            /// The namespace: the part of a key before the first `/`.
             namespace: bytes in (0..=NAME_BYTES_MAX) = b"counters",
         }
 
-        /// Lists the namespaces of a shard that never evict. Below level 14 there are none. The header names the shard. Answered
-        /// with [`CachePolicies`].
+        /// Lists a shard's namespaces that never evict. There are none below feature level 14. The header selects the shard.
+        /// Answered with [`CachePolicies`].
         0x75 CacheNeverEvicting "list namespaces that never evict": level 11, reads -> CachePolicies {
-            /// Must be zero.
+            /// Reserved; must be 0.
             reserved: u32 in (0..=0) = 0,
         }
 
-        /// Writes a value as [`CacheOwn`] does, but a key that exists keeps its TTL, also through the write-backs that follow. A key
-        /// with at most four seconds left is not owned. Answered with [`Done`], its token as for [`CacheOwn`].
+        /// Writes an entry like [`CacheOwn`], but an existing entry keeps its TTL, also across later write-backs. Ownership is
+        /// not granted for an entry that expires within 4 s. Answered with [`Done`], whose token is as for [`CacheOwn`].
         0x76 CacheUpdate<'a> "update": level 14 -> Done {
-            /// What makes it exactly-once.
+            /// The identity of this call, which makes retries safe.
             call: call = call(34, 33),
-            /// The agent, as in [`CacheFollow`].
+            /// The near cache's id, as in [`CacheFollow`].
             agent: session = id(0x60),
-            /// With `expect` 2: the version that the key must have.
+            /// The version that the entry must have if `expect` is 2.
             version: u64 = 79,
-            /// 0 = whatever is there, 1 = nothing may be there, 2 = `version` must be there.
+            /// The condition: 0 = none, 1 = the entry must be absent, 2 = the entry must have `version`.
             expect: Expect = Expect::Version,
-            /// 0 = only write it, 1 = also own it where the namespace allows that.
+            /// The ownership request: 0 = only write, 1 = also take ownership if the namespace allows it.
             claims: u8 in (0..=1) = 1,
             /// The key.
             key: name = b"visits/1",
@@ -613,70 +624,72 @@ queues::requests_around! {[
         }
     }
 
-    /// What is asked of the cluster.
+    /// A cluster administration request.
     Admin AdminRequest<'a> {
-        /// Asks a node for its state. Answered with [`StatusReply`].
+        /// Requests a node's status. Answered with [`StatusReply`].
         0x04 Status "ask for the status": level 1 -> StatusReply {
-            /// Must be zero.
+            /// Reserved; must be 0.
             reserved: u32 in (0..=0) = 0,
         }
 
-        /// A node joins the cluster, or comes back with another data directory. Goes to the leader of the
-        /// cluster's own group, whatever the header's shard; asked again it changes nothing. Answered with [`Done`].
+        /// Adds a node to the cluster, or readmits a node id with a new data directory. Send it to the leader of the meta shard;
+        /// the header's shard is ignored. The request is idempotent. Answered with [`Done`].
         0x50 NodeAdd<'a> "add node": level 1 -> Done {
-            /// The incarnation of its data directory.
+            /// The incarnation of the node's data directory.
             incarnation: id = id(0x80),
-            /// Its id.
+            /// The node's id.
             node: u32 = 4,
-            /// How many engines it has: as many as every node of the cluster.
+            /// The node's number of engines, which must be the same on all nodes of the cluster.
             engines: u32 = 2,
-            /// 0 = a node of this id must be new, 1 = it may take the place of one whose data directory is lost.
+            /// The replacement flag: 0 = the id must be new, 1 = the node may replace one with the same id whose data directory
+            /// is lost.
             replaces: u8 = 0,
-            /// Where it is reached: UTF-8 "host:port".
+            /// The node's address, as UTF-8 "host:port".
             address: bytes = b"10.0.0.4:7400",
         }
 
-        /// A node is to keep nothing any more: its replicas move to others, as far as there are any. Sent like
-        /// [`NodeAdd`]. Answered with [`Done`] at once; who keeps what stands in each node's status.
+        /// Starts moving a node's replicas to other nodes, as far as others are available. Send it like [`NodeAdd`]. Answered
+        /// with [`Done`] immediately; each node's status shows where the replicas are.
         0x51 NodeDrain "drain node": level 1 -> Done {
-            /// Its id.
+            /// The node's id.
             node: u32 = 4,
         }
 
-        /// A node that was drained belongs to the cluster no more, and nobody speaks with it. Sent like [`NodeAdd`].
+        /// Removes a drained node from the cluster, after which no member communicates with it. Send it like [`NodeAdd`].
         /// Answered with [`Done`].
         0x52 NodeForget "forget node": level 1 -> Done {
-            /// Its id.
+            /// The node's id.
             node: u32 = 4,
         }
 
-        /// The leader of a group hands leadership over. Answered with [`Done`] once that is under way. Leadership goes
-        /// back to where the placement prefers it, in time. Refused as `node-behind` if the replica is not heard or lacks
-        /// too much, and as `busy` within a second of the leader's election or of the last hand-over.
+        /// Asks a shard's leader to transfer leadership. Leadership eventually returns to the replica that the placement prefers.
+        /// The request fails with `node-behind` if the target is unreachable or too far behind, and with `busy` within 1 s of the
+        /// leader's election or of the last transfer. Answered with [`Done`] once the transfer has started.
         0x53 LeaderMove "move leader": level 1 -> Done {
-            /// The group: 0 is the cluster's own, shard `s` is group `s + 1`.
+            /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
             group: u32 = 3,
-            /// The replica that is to lead.
+            /// The node id of the target replica.
             node: u32 = 2,
         }
 
-        /// Asks the leader of a group for a snapshot of all that is committed now, to be read piece by piece. Answered with
-        /// [`BackupReady`] once it is made; asked again for the same backup, by whichever connection, it is the same one.
+        /// Asks a shard's leader for a snapshot of everything committed so far, to be read in chunks. A repeated request for the
+        /// same backup, on any connection, refers to the same snapshot. Answered with [`BackupReady`] once the snapshot is
+        /// complete.
         0x60 BackupBegin "begin backup": level 1 -> BackupReady {
-            /// The backup: 16 random bytes, the same for all its groups.
+            /// The backup's id: 16 random bytes, the same for all shards of the backup.
             backup: id = id(0xb0),
-            /// The group: 0 is the cluster's own, shard `s` is group `s + 1`.
+            /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
             group: u32 = 3,
         }
 
-        /// Asks for a piece of the snapshot that [`BackupBegin`] made, of the node that answered it. Answered with
-        /// [`BackupPiece`]. The piece that ends the snapshot is given once: the node keeps the snapshot no longer.
+        /// Reads a chunk of a snapshot from the node that answered [`BackupBegin`]. The last chunk can be read only once, because
+        /// the node then discards the snapshot. Answered with [`BackupPiece`].
         0x61 BackupRead "read backup": level 1 -> BackupPiece {
-            /// The backup.
+            /// The backup's id.
             backup: id = id(0xb0),
-            /// The group.
+            /// The Raft group, as in [`BackupBegin`].
             group: u32 = 3,
-            /// Where the piece begins in the snapshot, in bytes.
+            /// The chunk's offset in the snapshot, in bytes.
             offset: u64 = 262_144,
         }
     }

@@ -1,4 +1,5 @@
-//! Every message, as it is declared: what documents, golden vectors and other languages are written from.
+//! Descriptions of all messages, from which the protocol reference, the golden vectors and tables for other languages are
+//! generated.
 
 use crate::WireError;
 use crate::header::Kind;
@@ -6,83 +7,83 @@ use crate::request::Call;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// A message's declaration.
+/// The description of a message.
 pub struct Message {
-    /// Its kind.
+    /// The message's kind.
     pub kind: Kind,
-    /// Its name.
+    /// The message's name.
     pub name: &'static str,
-    /// What it is for, line by line.
+    /// The lines of the message's documentation.
     pub doc: &'static [&'static str],
-    /// Bytes of its fixed part.
+    /// The size of the fixed part, in bytes.
     pub fixed: usize,
-    /// Its fields, in order.
+    /// The fields, in wire order.
     pub fields: &'static [FieldRow],
-    /// Appends the body of an example.
+    /// A function that appends the body of an example.
     pub example: fn(&mut Vec<u8>),
-    /// Reads a body by hand, and shows each field.
+    /// A function that decodes a body without rkyv and visits each field.
     pub decode: Reader,
-    /// Reads a body in place, and shows each field.
+    /// A function that reads a body in place with rkyv and visits each field.
     #[cfg(feature = "archive")]
     pub view: Reader,
-    /// Reads a body by hand, and writes it as rkyv itself serializes it.
+    /// A function that decodes a body without rkyv and serializes it again with rkyv.
     #[cfg(feature = "archive")]
     pub archived: fn(&[u8]) -> Result<Vec<u8>, WireError>,
 }
 
-/// Reads a body and shows each field: its name and what it holds.
+/// A function that decodes a body and passes each field's name and value to a visitor.
 pub type Reader = fn(&[u8], &mut dyn FnMut(&'static str, Value<'_>)) -> Result<(), WireError>;
 
-/// A field's declaration.
+/// The description of a declared field.
 pub struct FieldRow {
-    /// Its name.
+    /// The field's name.
     pub name: &'static str,
-    /// The word that says what it is (see `declare.rs`).
+    /// The field's declared type (see `declare.rs`).
     pub word: &'static str,
-    /// The range that the declaration names, or nothing.
+    /// The declared range; empty = none.
     pub range: &'static str,
-    /// What it is for, line by line.
+    /// The lines of the field's documentation.
     pub doc: &'static [&'static str],
-    /// The numbers that it may have and their names, for a choice.
+    /// The numbers and names of the variants, if the field is an enumeration.
     pub choices: &'static [(u8, &'static str)],
 }
 
-/// What a field holds.
+/// The value of a field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Value<'a> {
-    /// An unsigned integer of a byte, or a choice.
+    /// An 8-bit unsigned integer, or an enumeration.
     U8(u8),
-    /// One of two bytes.
+    /// A 16-bit unsigned integer.
     U16(u16),
-    /// One of four bytes.
+    /// A 32-bit unsigned integer.
     U32(u32),
-    /// One of eight bytes.
+    /// A 64-bit unsigned integer.
     U64(u64),
-    /// 16 bytes.
+    /// A 16-byte id.
     Id([u8; 16]),
     /// A byte string.
     Bytes(&'a [u8]),
 }
 
-/// A field as it lies in the fixed part.
+/// The position and description of a field in a message's fixed part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// Where it begins there.
+    /// The offset in the fixed part, in bytes.
     pub at: usize,
-    /// Its bytes there.
+    /// The size in the fixed part, in bytes.
     pub size: usize,
-    /// Its name.
+    /// The field's name.
     pub name: &'static str,
-    /// Its type on the wire: `u8`, `u16`, `u32`, `u64`, `id` or `bytes`.
+    /// The wire type: `u8`, `u16`, `u32`, `u64`, `id` or `bytes`.
     pub ty: &'static str,
-    /// What it is for.
+    /// The field's documentation.
     pub doc: String,
-    /// What a request with another value is refused for, or nothing.
+    /// The constraint that a valid request meets; empty = none.
     pub must: String,
 }
 
 impl Message {
-    /// Its fields as they lie in the fixed part.
+    /// Returns the layout of the message's fixed part.
     pub fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         for field in self.fields {
@@ -117,14 +118,14 @@ impl Message {
         rows
     }
 
-    /// What it is for, as one text.
+    /// Returns the message's documentation as a single line.
     pub fn text(&self) -> String {
         text(self.doc)
     }
 }
 
 impl FieldRow {
-    /// What the field must be, for people.
+    /// Describes the field's constraint for the protocol reference.
     fn must(&self) -> String {
         let range = self.range.trim_start_matches('(').trim_end_matches(')');
         match self.word {
@@ -153,7 +154,7 @@ impl FieldRow {
     }
 }
 
-/// A bound, as documents write it: the names of limits in code marks.
+/// Formats a bound for the protocol reference, with the names of limits in backticks.
 fn number(bound: &str) -> String {
     let bound = bound.trim();
     if bound.starts_with(|c: char| c.is_ascii_digit()) {
@@ -163,13 +164,13 @@ fn number(bound: &str) -> String {
     }
 }
 
-/// The lines of a documentation comment as one text, without links.
+/// Joins the lines of a documentation comment and removes its links.
 fn text(lines: &[&str]) -> String {
     let lines: Vec<&str> = lines.iter().map(|line| line.trim()).collect();
     lines.join(" ").replace("[`", "`").replace("`]", "`")
 }
 
-/// Every message: requests, answers, pushes, and what nodes tell each other, each in the order of its declaration.
+/// Iterates over all requests, replies, notifications and peer messages, each in declaration order.
 pub fn all() -> impl Iterator<Item = &'static Message> {
     use crate::message::{ANSWERS, REQUESTS};
     use crate::push::PUSHES;
@@ -177,7 +178,7 @@ pub fn all() -> impl Iterator<Item = &'static Message> {
     lists.into_iter().flatten().copied()
 }
 
-/// The pushes among them: what a node sends that answers nothing.
+/// Iterates over the notifications: the messages that a node sends to a client other than as a reply.
 pub fn pushes() -> impl Iterator<Item = &'static Message> {
     crate::push::PUSHES.iter().copied()
 }

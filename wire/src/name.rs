@@ -1,9 +1,9 @@
-//! Names to shards. Frozen: golden vectors in `tests/vectors.rs` hold it for ever.
+//! The mapping of names to shards. It must never change, and the golden vectors in `tests/vectors.rs` pin it.
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// The part of a name that decides its shard: what stands between the first `{` and the next `}`
-/// when that is not empty, else the whole name. So `a/{order-7}` and `b/{order-7}` live together.
+/// Returns the part of a name that selects its shard: the bytes between the first `{` and the next `}` if there are any,
+/// otherwise the whole name. For example, `a/{order-7}` and `b/{order-7}` share a shard.
 pub fn tag(name: &[u8]) -> &[u8] {
     let Some(open) = first_brace(name) else {
         return name;
@@ -15,7 +15,7 @@ pub fn tag(name: &[u8]) -> &[u8] {
     }
 }
 
-/// The namespace of a name: what stands before its first `/`, or nothing.
+/// Returns a name's namespace: the part before its first `/`, or an empty slice if it has no `/`.
 pub fn namespace(name: &[u8]) -> &[u8] {
     match name.iter().position(|b| *b == b'/') {
         Some(slash) => &name[..slash],
@@ -23,12 +23,12 @@ pub fn namespace(name: &[u8]) -> &[u8] {
     }
 }
 
-/// Hash of the part of a name that decides its shard: XXH64 with seed 0.
+/// Returns the hash of the part of a name that selects its shard: XXH64 with seed 0.
 pub fn hash(name: &[u8]) -> u64 {
     xxhash_rust::xxh64::xxh64(tag(name), 0)
 }
 
-/// The shard of `name` in a cluster of `shards` shards.
+/// Returns the shard of `name` in a cluster of `shards` shards.
 ///
 /// ```
 /// assert_eq!(wire::name::shard(b"a/{x}", 12), wire::name::shard(b"b/{x}", 12));
@@ -38,12 +38,12 @@ pub fn shard(name: &[u8], shards: u32) -> u32 {
     u32::try_from(hash(name) % u64::from(shards)).expect("a remainder of a u32 is a u32")
 }
 
-/// Whether `name` may name anything: 1 to [`NAME_BYTES_MAX`] bytes.
+/// Returns whether `name` has a valid length: 1 to [`NAME_BYTES_MAX`] bytes.
 pub fn is_valid(name: &[u8]) -> bool {
     !name.is_empty() && name.len() <= NAME_BYTES_MAX
 }
 
-/// Where the first `{` stands. Most names have none, which is seen eight bytes at a time.
+/// Returns the position of the first `{`. Most names have none, so a fast path checks 8 bytes at a time.
 fn first_brace(name: &[u8]) -> Option<usize> {
     // Without an early end the eight comparisons become one.
     let is_plain = |word: &[u8; 8]| word.iter().fold(true, |plain, b| plain & (*b != b'{'));

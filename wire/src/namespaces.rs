@@ -1,4 +1,4 @@
-//! What holds for the cache lines of a namespace, and the rows of [`CachePolicies`](crate::message::CachePolicies).
+//! The policy of a cache namespace, and the rows of [`CachePolicies`](crate::message::CachePolicies).
 //!
 //! ```text
 //! policy:  bytes_max u64 | ttl_ms u32 | jitter_ms u32 | sharing u8 | eviction u8
@@ -12,38 +12,38 @@ use crate::message::{CacheConfigure, CacheSetPolicy, Eviction, OnFull, Sharing};
 use crate::request::Call;
 use alloc::vec::Vec;
 
-/// What holds for the lines of a namespace.
+/// The policy for the cache entries of a namespace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// What its lines may take of each shard's budget, in bytes; 0 = they share what other namespaces leave.
+    /// The namespace's part of each shard's cache budget, in bytes; 0 = it shares the unassigned remainder.
     pub bytes_max: u64,
-    /// How long a line lives that is written without a time to live, in milliseconds; 0 = until it is replaced.
+    /// The default TTL of entries written without one, in milliseconds; 0 = no expiry.
     pub ttl_ms: u32,
-    /// By how much longer at most, in milliseconds.
+    /// The maximum jitter added to the default TTL, in milliseconds.
     pub jitter_ms: u32,
-    /// What agents may do.
+    /// The near cache mode.
     pub sharing: Sharing,
-    /// Which lines go when its own budget runs out.
+    /// The eviction algorithm within the namespace's own budget.
     pub eviction: Eviction,
 }
 
-/// A namespace in a list.
+/// A namespace in a listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
-    /// Its name.
+    /// The namespace's name.
     pub name: &'a [u8],
-    /// Its policy.
+    /// The namespace's policy.
     pub policy: Policy,
-    /// What its lines take of its own budget, in bytes.
+    /// The used part of the namespace's own budget, in bytes.
     pub bytes: u64,
-    /// Reads that found their line, at the replica that tells it.
+    /// The number of reads that found their entry, at the replica that answered.
     pub hits: u64,
-    /// Those that did not.
+    /// The number of reads that found no entry, at the same replica.
     pub misses: u64,
 }
 
 impl Policy {
-    /// That of a namespace of which nothing was said.
+    /// The policy of a namespace that has none configured.
     pub const DEFAULT: Policy = Policy {
         bytes_max: 0,
         ttl_ms: 0,
@@ -52,32 +52,32 @@ impl Policy {
         eviction: Eviction::S3Fifo,
     };
 
-    /// The one that a request sets.
+    /// Returns the policy that a [`CacheConfigure`] request sets.
     pub fn of(request: &CacheConfigure<'_>) -> Policy {
         let &CacheConfigure { bytes_max, ttl_ms, jitter_ms, sharing, eviction, .. } = request;
         Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
     }
 
-    /// The request that sets it.
+    /// Builds the request that sets this policy.
     pub fn request(self, call: Call, namespace: &[u8]) -> CacheConfigure<'_> {
         let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
         CacheConfigure { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, namespace }
     }
 
-    /// The one that a [`CacheSetPolicy`] sets.
+    /// Returns the policy that a [`CacheSetPolicy`] request sets.
     pub fn set_by(request: &CacheSetPolicy<'_>) -> Policy {
         let &CacheSetPolicy { bytes_max, ttl_ms, jitter_ms, sharing, eviction, .. } = request;
         Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
     }
 
-    /// The request that sets it, and what the namespace does when it is full.
+    /// Builds the request that sets this policy and the behaviour when the namespace is full.
     pub fn request_with(self, on_full: OnFull, call: Call, namespace: &[u8]) -> CacheSetPolicy<'_> {
         let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
         CacheSetPolicy { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, on_full, namespace }
     }
 
-    /// How long a line lives that is written without a time to live at a moment of its shard's clock, in milliseconds; 0 = until
-    /// it is replaced. Every replica draws the same.
+    /// Returns the default TTL plus jitter, in milliseconds, for a key written at time `clock` of its shard; 0 = no expiry. The
+    /// jitter is deterministic, so all replicas compute the same result.
     pub fn lives_ms(&self, key: &[u8], clock: u64) -> u32 {
         if self.ttl_ms == 0 {
             return 0;
@@ -86,7 +86,7 @@ impl Policy {
         self.ttl_ms.saturating_add(u32::try_from(drawn).expect("it is at most the jitter"))
     }
 
-    /// Appends its bytes.
+    /// Appends the encoded policy to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64(self.bytes_max);
         out.put_u32(self.ttl_ms);
@@ -95,10 +95,10 @@ impl Policy {
         out.put_u8(self.eviction.number());
     }
 
-    /// Reads them.
+    /// Decodes a policy from the front of `from`.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when the bytes are no policy.
+    /// [`WireError::Malformed`] if the bytes are not a valid policy.
     pub fn read(from: &mut Reader<'_>) -> Result<Policy, WireError> {
         let (bytes_max, ttl_ms, jitter_ms) = (from.u64()?, from.u32()?, from.u32()?);
         let sharing = Sharing::from_number(from.u8()?).ok_or(WireError::Malformed)?;
@@ -108,7 +108,7 @@ impl Policy {
 }
 
 impl Row<'_> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         self.policy.write(out);
         [self.bytes, self.hits, self.misses].into_iter().for_each(|number| out.put_u64(number));
@@ -116,10 +116,10 @@ impl Row<'_> {
     }
 }
 
-/// Reads the rows of namespaces.
+/// Decodes the rows of a namespace listing.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
     let (mut from, mut rows) = (Reader::new(rows), Vec::new());
     while !from.is_empty() {
@@ -130,7 +130,7 @@ pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
     Ok(rows)
 }
 
-/// The row of a namespace in an example.
+/// The encoded row of an example namespace.
 pub(crate) fn example_row() -> Vec<u8> {
     let (mut out, policy) = (Vec::new(), Policy { ttl_ms: 60_000, ..Policy::DEFAULT });
     Row { name: b"user", policy, bytes: 0, hits: 9, misses: 1 }.write(&mut out);

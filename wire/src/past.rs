@@ -1,4 +1,4 @@
-//! The rows of a [`LockPast`](crate::message::LockPast): what happened to locks lately, the last first.
+//! The rows of a [`LockPast`](crate::message::LockPast): the recent history of a shard's locks, newest first.
 //!
 //! ```text
 //! stay:    ended_ms u64 | lasted_ms u64 | owner u64 | transaction u64 | number u64 | weight u32 | mode u8 | end u8 |
@@ -8,7 +8,8 @@
 //! taken:   ended_ms u64 | fence u64 | owner u64 | by u64 | length u16 | name | length u8 | reason
 //! ```
 //!
-//! `ended_ms` is how long ago that was, and `end` a number of [`Ended`].
+//! The rows are a finished grant or wait (`stay`), a lock's activity (`busy`), a deadlock cycle (`circle`) and a revocation
+//! (`taken`). `ended_ms` is the time since the event, and `end` is the number of an [`Ended`] value.
 
 use crate::bytes::{Put, Reader, Short};
 use crate::detail::Detail;
@@ -16,42 +17,42 @@ use crate::layout::WireError;
 use crate::message::{LockMode, Told};
 use alloc::vec::Vec;
 
-/// How a grant or a wait ended.
+/// The reason why a grant or a wait ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Ended {
-    /// It was released.
+    /// The holder released the grant.
     Released = 1,
-    /// Its lease ran out.
+    /// The grant's lease expired.
     Lapsed = 2,
-    /// Its session ended.
+    /// The holder's session ended.
     Orphaned = 3,
-    /// It was taken away by force.
+    /// The grant was revoked.
     Taken = 4,
-    /// Its holder has alone what it shared, under another fence.
+    /// The shared grant was upgraded to an exclusive one, with a new fencing token.
     Upgraded = 5,
-    /// Its owner went on with it by another session.
+    /// The holder resumed the grant in another session.
     Resumed = 6,
-    /// It was handed over.
+    /// The holder handed the lock over to a chosen waiter.
     HandedOver = 7,
-    /// The wait came to a grant.
+    /// The waiter was granted the lock.
     Granted = 8,
-    /// The time to wait was over.
+    /// The wait timed out.
     TimedOut = 9,
-    /// Its client gave the wait up.
+    /// The client cancelled the wait.
     GivenUp = 10,
-    /// The session that waited ended.
+    /// The waiter's session ended.
     LeftLine = 11,
-    /// The wait was refused to break a deadlock.
+    /// The wait was rejected to break a deadlock.
     Deadlocked = 12,
-    /// The wait was refused for another reason.
+    /// The wait was rejected for another reason.
     Refused = 13,
-    /// It ended in a way that a later version knows.
+    /// A reason that only a later release knows.
     Other = 255,
 }
 
 impl Ended {
-    /// Every one that is known, in the order of their numbers, which begin with 1.
+    /// All known reasons, ordered by their numbers, which start at 1.
     pub const ALL: [Ended; 13] = [
         Ended::Released,
         Ended::Lapsed,
@@ -68,90 +69,90 @@ impl Ended {
         Ended::Refused,
     ];
 
-    /// The one of a number.
+    /// Returns the reason with this wire number, or `Other` if it is unknown.
     pub fn from_number(number: u8) -> Ended {
         Ended::ALL.into_iter().find(|end| end.number() == number).unwrap_or(Ended::Other)
     }
 
-    /// Its number on the wire.
+    /// Returns the wire number.
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// Whether it is the end of a wait, and not of a grant.
+    /// Returns whether this reason ends a wait rather than a grant.
     pub fn is_of_wait(self) -> bool {
         self.number() >= Ended::Granted.number()
     }
 }
 
-/// A grant or a wait that is over.
+/// A finished grant or wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stay<'a> {
-    /// How long ago it ended, in milliseconds.
+    /// The time since it ended, in milliseconds.
     pub ended_ms: u64,
-    /// How long it lasted, in milliseconds; 0 = not known.
+    /// The duration, in milliseconds; 0 = unknown.
     pub lasted_ms: u64,
-    /// Stands for its session: [`owner`](crate::detail::owner).
+    /// The owner number of the session: see [`owner`](crate::detail::owner).
     pub owner: u64,
-    /// Its transaction's number in the session; 0 = the session itself.
+    /// The transaction's number within the session; 0 = the session itself.
     pub transaction: u64,
-    /// Of a grant the fence. Of a wait its number.
+    /// The fencing token of a grant, or the ticket number of a wait.
     pub number: u64,
-    /// How many permits of a semaphore it had, or wanted; 0 = it is a lock.
+    /// The number of semaphore permits held or requested; 0 = this is a lock.
     pub weight: u32,
-    /// How the lock was held, or was to be held.
+    /// The mode held or requested.
     pub mode: LockMode,
-    /// How it ended.
+    /// The reason why it ended.
     pub end: Ended,
-    /// What its client said of it, for people: as much as is kept.
+    /// The client's descriptive note, possibly truncated.
     pub note: &'a [u8],
 }
 
-/// How busy a lock is.
+/// The recent activity of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Busy<'a> {
-    /// How many grants of it ended.
+    /// The number of grants that ended.
     pub grants: u32,
-    /// How many waits for it ended.
+    /// The number of waits that ended.
     pub waits: u32,
-    /// How long these waits took together, in milliseconds.
+    /// The total duration of those waits, in milliseconds.
     pub waited_ms: u64,
-    /// Within how many milliseconds up to now that was.
+    /// The length of the period that these counts cover, up to now, in milliseconds.
     pub within_ms: u64,
-    /// 1 = its name is longer than what is kept of it.
+    /// The truncation flag: 1 = `name` is only a prefix of the lock's name.
     pub is_cut: u8,
-    /// Its name.
+    /// The lock's name.
     pub name: &'a [u8],
 }
 
 /// A deadlock that was broken.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Broken<'a> {
-    /// How long ago that was, in milliseconds.
+    /// The time since the deadlock was broken, in milliseconds.
     pub ended_ms: u64,
-    /// Who waited for whom. The first was refused.
+    /// The deadlock cycle. Its first member is the transaction that was rejected.
     pub circle: Detail<'a>,
 }
 
-/// A lock that was taken away by force.
+/// A revoked grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Forced<'a> {
-    /// How long ago that was, in milliseconds.
+    /// The time since the revocation, in milliseconds.
     pub ended_ms: u64,
-    /// The fence under which it was held.
+    /// The grant's fencing token.
     pub fence: u64,
-    /// Who lost it.
+    /// The owner number of the session that lost the grant.
     pub owner: u64,
-    /// Who took it.
+    /// The owner number of the session that revoked it.
     pub by: u64,
-    /// The lock.
+    /// The lock's name.
     pub name: &'a [u8],
-    /// Why, as whoever took it said.
+    /// The reason given for the revocation.
     pub reason: &'a [u8],
 }
 
 impl<'a> Stay<'a> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64(self.ended_ms);
         out.put_u64(self.lasted_ms);
@@ -175,7 +176,7 @@ impl<'a> Stay<'a> {
 }
 
 impl<'a> Busy<'a> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u32(self.grants);
         out.put_u32(self.waits);
@@ -193,7 +194,7 @@ impl<'a> Busy<'a> {
 }
 
 impl<'a> Broken<'a> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let mut circle = Vec::new();
         self.circle.encode(&mut circle);
@@ -208,7 +209,7 @@ impl<'a> Broken<'a> {
 }
 
 impl<'a> Forced<'a> {
-    /// Appends its row.
+    /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64(self.ended_ms);
         out.put_u64(self.fence);
@@ -225,24 +226,24 @@ impl<'a> Forced<'a> {
     }
 }
 
-/// The rows of an answer.
+/// The decoded rows of a lock history reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rows<'a> {
-    /// What happened to one lock.
+    /// The history of one lock.
     Stays(Vec<Stay<'a>>),
     /// The busiest locks.
     Busy(Vec<Busy<'a>>),
     /// Deadlocks that were broken.
     Broken(Vec<Broken<'a>>),
-    /// Locks that were taken away by force.
+    /// Grants that were revoked.
     Forced(Vec<Forced<'a>>),
 }
 
 impl<'a> Rows<'a> {
-    /// Reads the rows of an answer that tells that.
+    /// Decodes the rows of the report that `told` selects.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when the bytes are no such rows.
+    /// [`WireError::Malformed`] if the bytes are not valid rows.
     pub fn read(told: Told, rows: &'a [u8]) -> Result<Rows<'a>, WireError> {
         Ok(match told {
             Told::Lock => Rows::Stays(all(rows, Stay::read)?),
@@ -252,7 +253,7 @@ impl<'a> Rows<'a> {
         })
     }
 
-    /// How many there are.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         match self {
             Rows::Stays(rows) => rows.len(),
@@ -262,7 +263,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -299,7 +300,7 @@ fn take_long<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], Short> {
     from.take(length.into())
 }
 
-/// The row of a grant in an example.
+/// The encoded row of an example grant.
 pub(crate) fn example() -> Vec<u8> {
     let mut out = Vec::new();
     let stay = Stay {

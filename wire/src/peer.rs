@@ -1,7 +1,7 @@
-//! Every message between nodes, engine to engine.
+//! The messages exchanged between nodes. Each engine communicates with the engine of the same number on its peers.
 //!
-//! The header's `shard` names the group: 0 is the meta group, shard `s` is group `s + 1`.
-//! Consensus itself, and what each field means to it, is Raft's (Ongaro and Ousterhout, In Search of
+//! The header's `shard` field holds the Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
+//! The consensus messages and their fields follow Raft (Ongaro and Ousterhout, In Search of
 //! an Understandable Consensus Algorithm, 2014; Ongaro's thesis, section 9.6 for pre-vote).
 
 use crate::declare::messages;
@@ -10,79 +10,81 @@ use crate::layout::{Field, WireError};
 use crate::request::id;
 use alloc::vec::Vec;
 
-/// The first kind of what nodes say to each other.
+/// The lowest kind of a peer message.
 pub const PEER_FIRST: Kind = Kind(0x100);
 
 messages! { PEERS:
-    /// The first frame between nodes, answered with the same from the other side.
+    /// The first frame of a connection between nodes. The other side answers with its own `PeerHello`.
     0x100 PeerHello {
-        /// The cluster's id; all zero = not born yet.
+        /// The cluster's id; all zero = the cluster is not bootstrapped yet.
         cluster: id = id(0x10),
-        /// The sender's incarnation: random, made with its data directory.
+        /// The sender's incarnation: a random id generated when its data directory was created.
         incarnation: id = id(0x80),
         /// The sender's node id.
         node: u32 = 2,
-        /// The engine that the link joins: engine k speaks to engine k.
+        /// The engine that the connection belongs to, which has the same number on both nodes.
         engine: u32 = 3,
-        /// How many engines the sender has.
+        /// The sender's number of engines.
         engines: u32 = 4,
-        /// The highest protocol version that the sender speaks.
+        /// The highest protocol version that the sender supports.
         version: u8 = 1,
     }
 
-    /// The creator tells an empty node that the cluster is born.
+    /// The announcement of a newly bootstrapped cluster, which the node that created it sends to an empty node.
     0x101 Birth<'a> {
         /// The new cluster's id.
         cluster: id = id(0x10),
-        /// How many shards it has.
+        /// The cluster's number of shards.
         shards: u32 = 12,
-        /// What the cache lines of one shard may take, in bytes.
+        /// The cache budget per shard, in bytes.
         cache_bytes_max: u64 = 64 << 20,
-        /// The founders: rows of a little-endian u32 node id and 16 bytes of incarnation.
+        /// The initial members, one row each: a little-endian u32 node id and a 16-byte incarnation.
         founders: bytes = &[1; 20],
     }
 
-    /// The nodes of the cluster as the sender knows them: to a node that was just born, and whenever they change.
+    /// The cluster's nodes as the sender knows them. It is sent to a newly initialized node, and whenever the nodes change.
     0x102 Nodes<'a> {
-        /// The meta group's state, as its snapshot has it: newer ones replace older ones.
+        /// The meta shard's state in its snapshot format. A newer state replaces an older one.
         nodes: bytes = b"TCMM",
     }
 
-    /// Which groups the sender's engine leads, when that changes and once in a while: a node that keeps no replica of
-    /// a group learns from it where to send clients.
+    /// The Raft groups that the sender's engine leads, sent periodically and on each change. A node without a replica of a group
+    /// uses it to redirect clients.
     0x103 Leads<'a> {
-        /// For each group: u32 group, u64 term, u8 count, count x u32 node id of its members.
+        /// The groups, one row each: u32 group, u64 term, u8 member count, and a u32 node id per member.
         rows: bytes = b"\x03\0\0\0\x05\0\0\0\0\0\0\0\x01\x02\0\0\0",
     }
 
-    /// What the sender's build knows: said once a second until the cluster is at it. Who does not say it knows level 1 alone.
+    /// The highest feature level that the sender supports, sent every 1 s until the cluster has reached it. A node that never
+    /// sends it supports only level 1.
     0x104 FeatureLevel {
-        /// The newest feature level that it knows.
+        /// The highest supported feature level.
         newest: u32 = 2,
     }
 
-    /// Ten times a second from engine to engine, whatever their groups do: how alive the sender is, and how its clock
-    /// goes.
+    /// A heartbeat between engines, sent every 100 ms regardless of Raft activity. It is used to detect failures and measure
+    /// clock drift.
     0x105 Pulse {
-        /// The sender's clock when it sent this, in nanoseconds.
+        /// The sender's clock at the time of sending, in nanoseconds.
         sent_at: u64 = 123_456_789,
-        /// The newest `sent_at` that it heard from the receiver; 0 = none.
+        /// The latest `sent_at` that the sender has received from the recipient; 0 = none.
         echo: u64 = 987_654_321,
-        /// How long ago it heard that, in nanoseconds.
+        /// The time since the sender received that value, in nanoseconds.
         held: u64 = 50_000_000,
     }
 
-    /// Asks a node whom it meets at an address. Anybody may send it, as a connection's first and only frame. Answered
-    /// with the [`PeerHello`] of who is there, or as `unavailable`. A node of a cluster tells no incarnation: all zero.
+    /// Asks a node to connect to an address and report which node answers there. Anyone may send it, as the first and only frame
+    /// of a connection. Answered with that node's [`PeerHello`], or with `unavailable`. The incarnation is all zero if that node
+    /// belongs to a cluster.
     0x106 Reach<'a> {
-        /// Where to look: UTF-8 "host:port".
+        /// The address to connect to, as UTF-8 "host:port".
         address: bytes = b"10.0.0.4:7400",
     }
 
-    /// A member calls a peer that it has no link to, as a connection's first and only frame. A lone node that another
-    /// cluster calls by its id stops. Answered with [`RollCallReply`].
+    /// A member's query to a peer that it has no connection to, sent as the first and only frame of a connection. A lone node
+    /// stops if another cluster addresses it by its node id. Answered with [`RollCallReply`].
     0x107 RollCall {
-        /// The caller's cluster.
+        /// The caller's cluster id.
         cluster: id = id(0x10),
         /// The caller's node id.
         from: u32 = 2,
@@ -90,227 +92,231 @@ messages! { PEERS:
         to: u32 = 1,
     }
 
-    /// The answer to [`RollCall`].
+    /// The reply to [`RollCall`].
     0x108 RollCallReply {
-        /// The called node's cluster; all zero = none yet.
+        /// The called node's cluster id; all zero = none yet.
         cluster: id = id(0x10),
-        /// The cluster from whose backup the node's data directory was restored; all zero = none.
+        /// The id of the cluster from whose backup the node's data directory was restored; all zero = none.
         restored_from: id = id(0x20),
-        /// 1 = the node has had a link to a peer since it started.
+        /// The contact flag: 1 = the node has been connected to a peer since it started.
         was_linked: u8 = 1,
     }
 
-    /// Follows each [`Pulse`] while the sender's engine has almost no free slot for client connections. Leaders avoid
-    /// transferring leadership to it.
+    /// A warning that follows each [`Pulse`] while the sender's engine is close to its limit of client connections. Leaders avoid
+    /// transferring leadership to the sender.
     0x109 ClientsFull {
-        /// How long this holds unless it is repeated, in milliseconds.
+        /// The time for which the warning applies unless it is repeated, in milliseconds.
         valid_ms: u32 = 300,
     }
 
-    /// The expiry clocks of the groups that the sender leads: once a second, from feature level 14 on.
+    /// The expiry clocks of the Raft groups that the sender leads, sent every 1 s from feature level 14 on.
     0x10b ExpiryClocks<'a> {
-        /// For each group: u32 group, u64 term, u64 its expiry clock in nanoseconds.
+        /// The groups, one row each: u32 group, u64 term, u64 expiry clock in nanoseconds.
         rows: bytes = b"\x03\0\0\0\x05\0\0\0\0\0\0\0\x00\xca\x9a\x3b\0\0\0\0",
     }
 
-    /// Asks for a vote, or (pre-vote) whether one would be given.
+    /// A Raft request for a vote or a pre-vote.
     0x110 Vote {
-        /// The term that is campaigned for.
+        /// The term that the candidate is campaigning for.
         term: u64 = 5,
-        /// Index of the candidate's last entry.
+        /// The index of the candidate's last log entry.
         last_index: u64 = 100,
-        /// Term of the candidate's last entry.
+        /// The term of the candidate's last log entry.
         last_term: u64 = 4,
         /// The candidate's incarnation.
         incarnation: id = id(0x80),
-        /// 0 = a vote, 1 = a pre-vote.
+        /// The election phase: 0 = vote, 1 = pre-vote.
         pre: u8 = 1,
-        /// 1 = the leader asked for this campaign: its own lease is given up.
+        /// The transfer flag: 1 = the leader requested this election, and has given up its lease.
         transfer: u8 = 0,
     }
 
-    /// The answer to [`Vote`].
+    /// The reply to [`Vote`].
     0x111 VoteReply {
-        /// The term of the campaign if granted, else the voter's term.
+        /// The election's term if the vote is granted, otherwise the voter's term.
         term: u64 = 5,
         /// The voter's incarnation.
         incarnation: id = id(0x90),
-        /// 0 = a vote, 1 = a pre-vote.
+        /// The election phase: 0 = vote, 1 = pre-vote.
         pre: u8 = 1,
-        /// 1 = granted.
+        /// The result: 1 = granted.
         granted: u8 = 1,
     }
 
-    /// Entries, or a heartbeat when there are none.
+    /// A Raft request to append log entries. Without entries, it is a heartbeat.
     0x112 Append<'a> {
         /// The leader's term.
         term: u64 = 5,
-        /// Index of the entry before the first.
+        /// The index of the log entry that precedes these entries.
         prev_index: u64 = 100,
-        /// Term of that entry.
+        /// The term of that log entry.
         prev_term: u64 = 4,
         /// The leader's commit index.
         commit: u64 = 99,
-        /// The leader's own clock when it sent this; comes back in the reply.
+        /// The leader's clock at the time of sending, which the reply echoes.
         sent_at: u64 = 123_456_789,
-        /// How many entries.
+        /// The number of log entries.
         count: u32 = 1,
-        /// The entries, as they lie in the journal: header and payload, one after the other.
+        /// The log entries in their WAL format, concatenated. Each is a header followed by a payload.
         entries: bytes = &[0xee; 48],
     }
 
-    /// The answer to [`Append`] and to [`Snapshot`].
+    /// The reply to [`Append`] and to [`Snapshot`].
     0x113 AppendReply {
         /// The follower's term.
         term: u64 = 5,
-        /// The highest index that is durable here and agrees with the leader; with `reject`, where
-        /// the leader should probe next.
+        /// The highest index that is durable on the follower and matches the leader's log. If `reject` is 1, the index that the
+        /// leader should probe next.
         index: u64 = 101,
-        /// Term of the follower's entry at `index`, with `reject`.
+        /// The term of the follower's log entry at `index`, if `reject` is 1.
         index_term: u64 = 4,
-        /// The newest `sent_at` heard from this leader.
+        /// The latest `sent_at` received from this leader.
         sent_at: u64 = 123_456_789,
         /// The follower's incarnation.
         incarnation: id = id(0x90),
-        /// 1 = the entry before the first did not agree.
+        /// The result: 1 = the preceding log entry did not match.
         reject: u8 = 1,
     }
 
-    /// A piece of a snapshot, for a follower whose next entry is gone from the leader's log.
+    /// A chunk of a snapshot, for a follower that needs entries already compacted from the leader's log.
     0x114 Snapshot<'a> {
         /// The leader's term.
         term: u64 = 5,
-        /// The index that the snapshot stands for.
+        /// The last log index that the snapshot includes.
         index: u64 = 90,
-        /// Term of the entry at that index.
+        /// The term of the log entry at that index.
         index_term: u64 = 3,
-        /// The leader's own clock when it sent this.
+        /// The leader's clock at the time of sending.
         sent_at: u64 = 323_456_789,
-        /// Where this piece begins in the snapshot, in bytes.
+        /// The chunk's offset in the snapshot, in bytes.
         offset: u64 = 4,
-        /// The whole snapshot, in bytes.
+        /// The snapshot's total size, in bytes.
         total: u64 = 7,
-        /// The piece.
+        /// The chunk's data.
         bytes: bytes = b"abc",
     }
 
-    /// How far a snapshot has come: the leader sends the next piece from there.
+    /// The progress of a snapshot transfer. The leader sends the next chunk from this offset.
     0x115 SnapshotReply {
         /// The follower's term.
         term: u64 = 5,
         /// The snapshot's index.
         index: u64 = 90,
-        /// Bytes that are here.
+        /// The number of bytes received so far.
         received: u64 = 7,
-        /// The newest `sent_at` heard from this leader.
+        /// The latest `sent_at` received from this leader.
         sent_at: u64 = 323_456_789,
     }
 
-    /// The leader asks the follower to campaign at once: leadership transfer.
+    /// Asks a follower to start an election immediately, as part of a leadership transfer.
     0x116 TimeoutNow {
         /// The leader's term.
         term: u64 = 5,
     }
 
-    /// The leader asks the node to keep an empty replica of the group: it is about to be added as a learner.
+    /// Asks a node to create an empty replica of the group, which the leader is about to add as a learner.
     0x120 Join {
         /// The leader's term.
         term: u64 = 5,
-        /// The replica's life.
+        /// The replica's incarnation.
         incarnation: id = id(0x90),
     }
 
-    /// The node keeps no replica of the group. Answers [`Append`] and [`Snapshot`].
+    /// The reply to [`Append`] or [`Snapshot`] from a node that has no replica of the group.
     0x121 Absent {
-        /// The `sent_at` of what is answered.
+        /// The `sent_at` of the request.
         sent_at: u64 = 123_456_789,
     }
 
-    /// A replica that hears no leader asks every node whether it still belongs to its group.
+    /// Asks whether the sender's replica is still a member of its group. A replica that hears from no leader sends it to every
+    /// node.
     0x122 Stray {
         /// The replica's term.
         term: u64 = 5,
-        /// The replica's life.
+        /// The replica's incarnation.
         incarnation: id = id(0x90),
     }
 
-    /// The leader answers [`Stray`], or an answer from a replica that it does not know: by what is committed the replica does not belong to the group. It ends, unless it
-    /// knows of a higher term.
+    /// The leader's notice that a replica is not in the group's committed configuration. It is sent in response to [`Stray`], or
+    /// to a reply from an unknown replica. The replica removes itself unless it knows of a higher term.
     0x123 Leave {
         /// The leader's term.
         term: u64 = 6,
-        /// The replica's life.
+        /// The replica's incarnation.
         incarnation: id = id(0x90),
     }
 
-    /// A new leader asks a voter what the group's expiry clock must show at least, by the voter's own measure.
+    /// A new leader's request for a voter's lower bound on the group's expiry clock, by the voter's own measurement.
     0x124 OutageAsk {
         /// The leader's term.
         term: u64 = 6,
     }
 
-    /// The answer to [`OutageAsk`].
+    /// The reply to [`OutageAsk`].
     0x125 OutageReply {
-        /// The term of the question.
+        /// The term of the request.
         term: u64 = 6,
-        /// The time in nanoseconds; 0 = the voter has no measure.
+        /// The lower bound, in nanoseconds; 0 = the voter has no measurement.
         time: u64 = 31_000_000_000,
     }
 
-    /// Mail of one group for another, to that one's leader: it takes what it did not take before. Header: `shard` is the
-    /// group that it is for.
+    /// Cross-shard messages, sent to the leader of the destination group, which accepts those that it has not accepted before.
+    /// The header's `shard` is the destination group.
     0x130 Mail<'a> {
-        /// The group that wrote it.
+        /// The source group.
         from: u32 = 3,
-        /// The number of the first.
+        /// The sequence number of the first message.
         first: u64 = 41,
-        /// The mail, in order: each a u32 length and so many bytes.
+        /// The messages in order, each preceded by its length as a u32.
         mails: bytes = b"\x02\0\0\0ab",
     }
 
-    /// How far a group has taken another one's mail, to that one's leader. Header: `shard` is the group that wrote it.
+    /// An acknowledgement of cross-shard messages, sent to the leader of the source group. The header's `shard` is the source
+    /// group.
     0x131 MailTaken {
-        /// The group that took it.
+        /// The group that accepted the messages.
         by: u32 = 4,
-        /// The number of the last that was taken.
+        /// The sequence number of the last accepted message.
         upto: u64 = 41,
     }
 
-    /// A message from one group's leader to another's that nobody keeps. Header: `shard` is the group that it is for.
+    /// A best-effort message between the leaders of two groups, which is never stored. The header's `shard` is the destination
+    /// group.
     0x132 Probe<'a> {
-        /// The group that it is from.
+        /// The source group.
         from: u32 = 3,
-        /// What it says.
+        /// The payload.
         bytes: bytes = b"abc",
     }
 
-    /// A replica lacks a page of messages' bodies, and asks another replica of the group for it.
+    /// Asks another replica of the group for a page of message bodies that the sender lacks.
     0x140 PageAsk {
         /// The page's number.
         page: u64 = 12,
     }
 
-    /// The answer to [`PageAsk`]. A replica that lacks the page too says nothing.
+    /// The reply to [`PageAsk`]. A replica that also lacks the page does not reply.
     0x141 PageGive<'a> {
         /// The page's number.
         page: u64 = 12,
-        /// The page, as its file has it; nothing = committed entries have ended all of its messages.
+        /// The contents of the page's file; empty = committed log entries have removed all of the page's messages.
         file: bytes = b"TCPG",
     }
 
-    /// A leader can't read a page, and asks every other replica whether it can't either. From feature level 14 on.
+    /// Asks every other replica whether it also cannot read a page that the leader cannot read. It is used from feature level 14
+    /// on.
     0x142 PageCensus {
         /// The page's number.
         page: u64 = 12,
-        /// The leader's own clock when it sent this; comes back in the reply.
+        /// The leader's clock at the time of sending, which the reply echoes.
         sent_at: u64 = 123_456_789,
     }
 
-    /// The answer to [`PageCensus`] of a replica whose copy is missing or damaged. Any other replica sends nothing.
+    /// The reply to [`PageCensus`] from a replica whose copy is missing or damaged. Other replicas do not reply.
     0x143 PageMissing {
         /// The page's number.
         page: u64 = 12,
-        /// The `sent_at` of the question.
+        /// The `sent_at` of the request.
         sent_at: u64 = 123_456_789,
     }
 }

@@ -1,4 +1,4 @@
-//! What a node sends without being asked at that moment, to whoever subscribed.
+//! The notifications that a node sends to subscribers.
 
 use crate::declare::messages;
 use crate::header::Kind;
@@ -6,20 +6,20 @@ use crate::layout::{Field, WireError};
 use alloc::vec::Vec;
 
 messages! { PUSHES:
-    /// Where something is, that was not so when the push before was sent. What changed in between comes once, as it is
-    /// now. The rows are read with [`crate::topology`].
+    /// A notification of the topology changes since the previous notification. Intermediate states are omitted: each changed item
+    /// appears once, with its current state. For the row format, see [`crate::topology`].
     0x86 TopologyPush<'a> {
-        /// Where the reader stands with it. Cursors rise; another life of the node has others.
+        /// The notification's cursor. Cursors increase, and a restarted node uses different ones.
         cursor: u64 = 0x0a0b_0c0d_0000_0008,
         /// The placement epoch.
         epoch: u64 = 9,
-        /// How many shards the cluster has.
+        /// The cluster's number of shards.
         shards: u32 = 1,
-        /// 1 = everything is told: whatever was known before is void. 0 = what changed.
+        /// The scope: 1 = the full topology, which replaces everything that the client knew, 0 = only the changes.
         whole: u8 = 0,
-        /// Every node, one row after the other; none = they are as they were.
+        /// All nodes, one row each; empty = the nodes are unchanged.
         nodes: bytes = b"",
-        /// The shards that changed: their replicas and leaders, one row after the other.
+        /// The changed shards with their replicas and leaders, one row each.
         placement: bytes = b"\0\0\0\0\x02\0\0\0\x01\x02\0\0\0",
     }
 }

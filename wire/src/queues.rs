@@ -1,4 +1,4 @@
-//! The rows that requests to queues and their answers carry, and which partition a message goes to.
+//! The rows carried by queue requests and replies, and the mapping of messages to partitions.
 //!
 //! ```
 //! use wire::queues::{Draft, Row};
@@ -23,271 +23,271 @@ use crate::request::{vet_length, vet_range};
 use alloc::vec::Vec;
 
 row::rows! {
-    /// A message that is to be sent.
+    /// A message to be sent.
     Draft<'a> {
-        /// 0 is delivered first, 255 last.
+        /// The priority: 0 is delivered first and 255 last.
         priority: u8,
-        /// How many messages its group is given in each round from now on; at least 1.
+        /// The number of deliveries that the message's group gets per round from now on; at least 1.
         weight: u8,
-        /// What becomes of it beside a queued message of its group.
+        /// The handling of this message if its group already has an undelivered message.
         unique: Unique,
-        /// When it becomes ready, in milliseconds from now.
+        /// The delay before the message becomes ready, in milliseconds.
         delay_ms: u32,
-        /// For how long from then on it may be delivered, in milliseconds; 0 = as the policy says.
+        /// The TTL, in milliseconds from the end of the delay; 0 = the policy's default.
         ttl_ms: u32,
-        /// Its group, or nothing.
+        /// The message group; empty = none.
         group: &'a [u8],
-        /// Its deduplication id, or nothing.
+        /// The deduplication id; empty = none.
         dedup: &'a [u8],
-        /// By what it is found to be changed, or nothing.
+        /// A label by which the message can be selected for changes; empty = none.
         tag: &'a [u8],
-        /// Rows of `Header`.
+        /// The headers, as `Header` rows.
         headers: &'a [u8],
-        /// The message.
+        /// The payload.
         payload: &'a [u8],
     }
 
-    /// What a message says beside its payload.
+    /// A message header.
     Header<'a> {
-        /// What it is called.
+        /// The header's name.
         name: &'a [u8],
-        /// What it says.
+        /// The header's value.
         value: &'a [u8],
     }
 
-    /// A message, and a number that the request explains.
+    /// A message id with a number whose meaning depends on the request.
     Receipt {
         /// The message's id.
         id: u64,
-        /// Its delivery, its `Fate`, a code, or a count.
+        /// A delivery number, a send status (`Fate`), an error code or a count, depending on the request.
         number: u32,
     }
 
-    /// What never changes of a message.
+    /// The immutable part of a message.
     Body<'a> {
-        /// The id under which it was pushed. It gets another one on each side.
+        /// The id that the message got when it was pushed. It gets a new id in each sub-queue that it moves to.
         first: u64,
-        /// Its group, or nothing.
+        /// The message group; empty = none.
         group: &'a [u8],
-        /// Rows of `Header`.
+        /// The headers, as `Header` rows.
         headers: &'a [u8],
-        /// The message.
+        /// The payload.
         payload: &'a [u8],
     }
 
-    /// How things stand with a message.
+    /// The mutable state of a message.
     Label<'a> {
-        /// Its id.
+        /// The message's id.
         id: u64,
-        /// How many times it was delivered on this side.
+        /// The number of deliveries from this sub-queue.
         delivery: u32,
-        /// How many deliveries failed.
+        /// The number of failed deliveries.
         failures: u32,
-        /// Its priority.
+        /// The priority.
         priority: u8,
-        /// What it waits for.
+        /// The state: ready, in flight or delayed.
         stage: Stage,
-        /// For how long it has been on this side, in microseconds; 0 = not known.
+        /// The time spent in this sub-queue, in microseconds; 0 = unknown.
         age_us: u64,
-        /// When its delay or its visibility ends, in milliseconds from now.
+        /// The remaining delay or visibility timeout, in milliseconds.
         due_ms: u32,
-        /// Its tag, or nothing.
+        /// The tag; empty = none.
         tag: &'a [u8],
-        /// Its last eight failures, as rows of `Failure`. The last one says why it is a dead letter.
+        /// The last 8 failures, as `Failure` rows. For a dead letter, the last row gives the cause.
         history: &'a [u8],
     }
 
-    /// A message, as it is delivered or read.
+    /// A message as it is delivered or read.
     Envelope<'a> {
-        /// How things stand with it.
+        /// The message's mutable state.
         label: Label<'a>,
-        /// What was pushed.
+        /// The message as it was pushed.
         body: Body<'a>,
     }
 
-    /// A delivery that failed, or what else made a dead letter.
+    /// A failed delivery, or another event that dead-lettered a message.
     Failure {
-        /// What happened.
+        /// The event.
         event: Event,
-        /// How long after the push, in milliseconds.
+        /// The time from the push to the event, in milliseconds.
         after_ms: u64,
-        /// Stands for the consumer's session; 0 = none had it.
+        /// The owner number of the consumer's session; 0 = the message was not in flight.
         consumer: u64,
     }
 
-    /// What holds for a topic. Its limits are those of each partition.
+    /// The policy of a topic. Its limits apply to each partition separately.
     Policy {
-        /// How many partitions there are. It only rises.
+        /// The number of partitions, which can only increase.
         partitions: u32,
-        /// How many there were when no key was left in a partition that it had moved from.
+        /// The number of partitions at the last completed repartitioning, when no partition held a key that belonged elsewhere.
         settled: u32,
-        /// Nothing is delivered.
+        /// The pause flag: if set, nothing is delivered.
         paused: bool,
-        /// After so many failures a message is a dead letter; 0 = never.
+        /// The number of failures after which a message is dead-lettered; 0 = unlimited.
         deliveries_max: u32,
-        /// The backoff after the first failure, in milliseconds. It doubles with each.
+        /// The backoff after the first failure, in milliseconds. It doubles with each further failure.
         backoff_ms: u32,
-        /// The longest backoff.
+        /// The maximum backoff, in milliseconds.
         backoff_ms_max: u32,
-        /// A message gains one priority for each so many milliseconds that it waits; 0 = never.
+        /// The wait after which a message gains 1 priority level, repeatedly, in milliseconds; 0 = no ageing.
         ageing_ms: u32,
-        /// For how long from its push on a deduplication id is remembered, in milliseconds.
+        /// The deduplication window, in milliseconds from the push.
         dedup_ms: u32,
-        /// The time to live of a message that names none, in milliseconds; 0 = for ever.
+        /// The default TTL of messages sent without one, in milliseconds; 0 = no expiry.
         ttl_ms: u32,
-        /// For how long an acknowledged message is kept, in milliseconds; 0 = not at all.
+        /// The retention time of acknowledged messages, in milliseconds; 0 = no retention.
         retain_ms: u32,
-        /// How many messages of a group may be in flight; at least 1.
+        /// The maximum number of messages in flight per group; at least 1.
         group_flights: u32,
-        /// The least time between two deliveries of a group, in microseconds.
+        /// The minimum interval between a group's deliveries, in microseconds.
         group_gap_us: u32,
-        /// What a message that failed does to its group.
+        /// The effect of a failed message on its group.
         on_failure: OnFailure,
-        /// What a producer is told at a limit.
+        /// The reply that a producer gets at a limit.
         when_full: WhenFull,
-        /// Messages that are not acknowledged.
+        /// The maximum number of live messages: ready, in flight or delayed.
         messages_max: u64,
-        /// What their bodies take, in bytes.
+        /// The maximum total size of message bodies, including dead letters and retained messages, in bytes.
         bytes_max: u64,
-        /// With so many failed dead letters nothing is delivered, and only so many expired ones are kept; at least 1.
+        /// The number of failed dead letters at which delivery stops, and the maximum number of expired ones kept; at least 1.
         dead_max: u64,
-        /// Delivery pauses when more than so many in a hundred fail; 0 = never.
+        /// The failure percentage above which the circuit breaker pauses delivery; 0 = no circuit breaker.
         breaker_percent: u8,
-        /// Of so many deliveries at least.
+        /// The minimum number of delivery outcomes in a window before the circuit breaker can open.
         breaker_min: u32,
-        /// Within so many milliseconds.
+        /// The circuit breaker's measurement window, in milliseconds.
         breaker_window_ms: u32,
-        /// For so many milliseconds.
+        /// The time for which an open circuit breaker pauses delivery, in milliseconds.
         breaker_pause_ms: u32,
-        /// Overflow consumers are served while so many messages are ready.
+        /// The minimum number of ready messages at which overflow consumers are served.
         overflow_min: u32,
-        /// What happens is noted of one message in so many; 0 = of none.
+        /// The trace sampling interval: transitions are recorded for 1 in this many messages; 0 = no tracing.
         trace_one_in: u32,
     }
 
-    /// What holds for the queues of a namespace in one shard.
+    /// The limits and defaults for a namespace's queues in one shard.
     Quota {
-        /// Messages of all of them, dead and kept ones too.
+        /// The maximum number of messages in all these queues, including dead letters and retained messages.
         messages_max: u64,
-        /// What their bodies take, in bytes.
+        /// The maximum total size of their bodies, in bytes.
         bytes_max: u64,
-        /// Whether a queue or a topic is made by its first use.
+        /// The auto-creation flag: if set, a queue or topic is created on first use.
         creates: bool,
-        /// That of a topic that is made so.
+        /// The policy of topics that are created on first use.
         policy: Policy,
     }
 
-    /// What a replica counted of a queue, since it knows it.
+    /// A queue's counters at one replica, since that replica has known the queue.
     Totals {
-        /// Messages that came.
+        /// The number of messages pushed.
         pushed: u64,
-        /// Deliveries.
+        /// The number of deliveries.
         delivered: u64,
-        /// Those that were not the first of their message.
+        /// The number of deliveries that were not a message's first.
         redelivered: u64,
-        /// Messages that were handled.
+        /// The number of messages acknowledged.
         acked: u64,
-        /// Messages that became dead letters.
+        /// The number of messages dead-lettered.
         buried: u64,
-        /// Messages whose time to live ran out.
+        /// The number of messages whose TTL expired.
         expired: u64,
-        /// Messages that were not queued for their deduplication id.
+        /// The number of messages dropped by deduplication.
         duplicates: u64,
-        /// How long all waited for their first delivery, in microseconds.
+        /// The sum of all dwell times, from push to first delivery, in microseconds.
         dwell_us: u64,
     }
 
-    /// How things stand with a queue or a partition.
+    /// The state of a queue or partition.
     Standing<'a> {
-        /// Of its policy; 0 = it has none, and is a plain queue.
+        /// The policy's version; 0 = a plain queue, which has no policy.
         version: u64,
-        /// Which partition of its topic it is.
+        /// The partition's number within its topic.
         partition: u32,
-        /// What holds for it.
+        /// The policy in effect.
         policy: Policy,
-        /// Why it delivers nothing.
+        /// The reason why delivery has stopped, if it has.
         halt: Halt,
-        /// Whether it may still have a key that has moved to a later partition.
+        /// The migration flag: if set, the partition may still hold a key that belongs to a later partition.
         has_strays: bool,
-        /// No message has a higher id.
+        /// A watermark: no message has a higher id.
         mark: u64,
-        /// Messages that wait for a consumer, or for their group.
+        /// The number of messages waiting for a consumer, or for earlier messages of their group.
         ready: u64,
-        /// Messages that wait for their acknowledgement.
+        /// The number of messages waiting for an acknowledgement.
         in_flight: u64,
-        /// Messages that wait for their time.
+        /// The number of messages waiting for their delay to end.
         delayed: u64,
-        /// Dead letters.
+        /// The number of dead letters.
         dead: u64,
-        /// Acknowledged messages that are kept.
+        /// The number of acknowledged messages that are retained.
         kept: u64,
-        /// What the bodies of the first three take.
+        /// The total size of the bodies of ready, in-flight and delayed messages, in bytes.
         bytes: u64,
-        /// Groups.
+        /// The number of message groups.
         groups: u64,
-        /// Calls that wait for a message.
+        /// The number of calls waiting for a message.
         waiters: u64,
         /// The age of the oldest message, in milliseconds.
         oldest_ms: u64,
-        /// What the replica that tells it counted.
+        /// The counters of the replica that answered.
         totals: Totals,
-        /// Its name.
+        /// The name of the queue or partition.
         name: &'a [u8],
     }
 
-    /// The messages of a priority, a consumer or a group.
+    /// The message statistics of one priority, consumer or group.
     Tally<'a> {
-        /// The priority, or what stands for the consumer's session.
+        /// The priority, or the owner number of the consumer's session; 0 for a group.
         number: u64,
-        /// How many there are.
+        /// The number of messages.
         messages: u64,
-        /// The age of a consumer's oldest, or of the first that waits in a group, in milliseconds.
+        /// The age of a consumer's oldest message, or of a group's first waiting message, in milliseconds.
         oldest_ms: u64,
-        /// Of a group: how long its messages waited lately, in microseconds.
+        /// The recent dwell time of a group's messages, in microseconds.
         dwell_us: u64,
         /// The group's name.
         name: &'a [u8],
     }
 
-    /// A schedule.
+    /// A schedule that pushes messages to a queue.
     Schedule<'a> {
-        /// Its next tick, in milliseconds since 1970; 0 = not worked out yet.
+        /// The time of the next tick, in milliseconds since the Unix epoch; 0 = not computed yet.
         next_ms: u64,
-        /// Messages that it pushed.
+        /// The number of messages pushed.
         pushed: u64,
-        /// Times that it pushed nothing, for a full queue or by its policy.
+        /// The number of times that nothing was pushed, because of a full queue or the `missed` setting.
         skipped: u64,
-        /// That of its messages.
+        /// The priority of the messages.
         priority: u8,
-        /// What it pushes for missed ticks.
+        /// The handling of missed ticks.
         missed: Missed,
-        /// What it is called.
+        /// The schedule's name.
         label: &'a [u8],
-        /// When it ticks.
+        /// The cron or interval expression.
         when: &'a [u8],
-        /// In which time zone.
+        /// The time zone.
         zone: &'a [u8],
-        /// That of its messages.
+        /// The payload of the messages.
         payload: &'a [u8],
     }
 
-    /// Something happened to a message.
+    /// A recorded state transition of a message.
     Transition {
-        /// By which entry of its shard's log.
+        /// The index of the shard's log entry that caused the transition.
         index: u64,
-        /// How long ago, in microseconds.
+        /// The time since the transition, in microseconds.
         ago_us: u64,
         /// The message's id.
         id: u64,
-        /// What happened.
+        /// The event.
         event: Event,
-        /// Of a delivery: what stands for the consumer's session. Else the message's id on its next side, or 0.
+        /// The owner number of the consumer's session for a delivery. Otherwise the message's id in its next sub-queue, or 0.
         other: u64,
     }
 }
 
 impl<'a> Draft<'a> {
-    /// A message that says nothing but its payload.
+    /// Creates a message with this payload and default options.
     pub const fn of(payload: &'a [u8]) -> Draft<'a> {
         let (group, dedup, tag, headers) = (&[], &[], &[], &[]);
         let (priority, weight, unique) = (128, 1, Unique::No);
@@ -305,20 +305,21 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// What decides its partition; nothing = any will do.
+    /// Returns the key that selects the partition: the group, or else the deduplication id. If it is empty, any partition may be
+    /// used.
     pub fn key(&self) -> &'a [u8] {
         if self.group.is_empty() { self.dedup } else { self.group }
     }
 
-    /// What never changes of it, under an id.
+    /// Returns the immutable part of the message, with `first` as its original id.
     pub fn body(&self, first: u64) -> Body<'a> {
         Body { first, group: self.group, headers: self.headers, payload: self.payload }
     }
 
-    /// Whether each field is within its range.
+    /// Checks that each field is within its range.
     ///
     /// # Errors
-    /// [`Code::TooLarge`] and [`Code::BadMessage`].
+    /// [`Code::TooLarge`] if a field is too long, and [`Code::BadMessage`] for any other invalid field.
     #[inline]
     pub fn vet(&self) -> Result<(), Code> {
         vet_length(self.group.len().max(self.dedup.len()).max(self.tag.len()) <= LABEL_BYTES_MAX)?;
@@ -331,17 +332,17 @@ impl<'a> Draft<'a> {
 }
 
 impl Body<'_> {
-    /// What one takes beside its group, its headers and its payload, in bytes.
+    /// The size of a body excluding its group, headers and payload, in bytes.
     pub const FIXED: usize = 8 + 3 * 4;
 
-    /// What it takes, in bytes.
+    /// Returns the encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         Body::FIXED + self.group.len() + self.headers.len() + self.payload.len()
     }
 }
 
 impl Policy {
-    /// That of a topic of which nothing was said.
+    /// The default policy of a topic.
     pub const DEFAULT: Policy = Policy {
         partitions: 16,
         settled: 16,
@@ -350,7 +351,7 @@ impl Policy {
         ..Policy::PLAIN
     };
 
-    /// What holds for a queue that has none.
+    /// The settings of a plain queue, which has no policy of its own.
     pub const PLAIN: Policy = Policy {
         partitions: 1,
         settled: 1,
@@ -377,7 +378,7 @@ impl Policy {
         trace_one_in: 0,
     };
 
-    /// Whether each field is within its range.
+    /// Returns whether each field is within its range.
     pub fn is_fit(&self) -> bool {
         let times = [
             self.backoff_ms,
@@ -397,7 +398,7 @@ impl Policy {
             && self.dead_max > 0
     }
 
-    /// The backoff after so many failures, in milliseconds.
+    /// Returns the backoff after this number of failures, in milliseconds.
     pub fn backoff_after(&self, failures: u32) -> u32 {
         let doubled = 2_u32.saturating_pow(failures.saturating_sub(1));
         self.backoff_ms.saturating_mul(doubled).min(self.backoff_ms_max)
@@ -405,7 +406,7 @@ impl Policy {
 }
 
 impl Quota {
-    /// That of a namespace of which nothing was said.
+    /// The quota of a namespace that has none configured: no limits, and creation on first use.
     pub const NONE: Quota = Quota {
         messages_max: u64::MAX,
         bytes_max: u64::MAX,
@@ -415,13 +416,13 @@ impl Quota {
 }
 
 impl Tally<'_> {
-    /// Of nothing. In a page it says that the leader has changed: the list begins anew behind it.
+    /// An empty tally. In a page, it means that the leader has changed and the listing restarts after it.
     pub const NONE: Tally<'static> =
         Tally { number: 0, messages: 0, oldest_ms: 0, dwell_us: 0, name: &[] };
 }
 
 impl Totals {
-    /// Nothing was counted.
+    /// Counters that are all 0.
     pub const NONE: Totals = Totals {
         pushed: 0,
         delivered: 0,
@@ -433,7 +434,7 @@ impl Totals {
         dwell_us: 0,
     };
 
-    /// Adds what was counted elsewhere.
+    /// Adds the counters of `other` to these.
     pub fn add(&mut self, other: &Totals) {
         self.pushed += other.pushed;
         self.delivered += other.delivered;
@@ -453,10 +454,10 @@ impl Default for Totals {
 }
 
 impl Receipt {
-    /// Its size, in bytes.
+    /// The encoded size of a receipt, in bytes.
     pub const BYTES: usize = 8 + 4;
 
-    /// What became of the message that was sent.
+    /// Returns the send status, if this is the receipt of a send.
     pub fn fate(&self) -> Option<Fate> {
         Fate::from_number(u8::try_from(self.number).ok()?)
     }

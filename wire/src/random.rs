@@ -1,17 +1,17 @@
-//! The one generator of chance: a seed decides every number that comes of it.
+//! The workspace's deterministic pseudorandom number generator. The seed determines every output.
 //!
-//! Whoever wants chance is given a seed at construction, and each thing that is left to chance has a
-//! stream of its own: so one draw more in one place shifts no other. It is not for secrets.
+//! A component that needs randomness receives a seed at construction. Each use has its own stream, so
+//! an extra draw in one place does not affect any other. The generator is not cryptographically secure.
 //!
 //! # Sources
 //!
 //! SplitMix64: Steele, Lea and Flood, Fast Splittable Pseudorandom Number Generators, 2014. Lemire,
-//! Fast Random Integer Generation in an Interval, 2019, for a number below another one.
+//! Fast Random Integer Generation in an Interval, 2019, for bounded integers.
 
 use crate::bytes::u64_bytes;
 use core::ops::{Bound, RangeBounds};
 
-/// A stream of numbers that its seed decides.
+/// A stream of pseudorandom numbers, determined by its seed.
 ///
 /// ```
 /// use wire::random::Random;
@@ -26,12 +26,12 @@ pub struct Random {
 }
 
 impl Random {
-    /// The stream of a seed.
+    /// Creates the stream for a seed.
     pub const fn new(seed: u64) -> Random {
         Random { state: seed }
     }
 
-    /// The next number, any of 64 bits.
+    /// Returns the next 64 random bits.
     #[inline]
     pub const fn draw(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -41,15 +41,15 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Another stream, which this one decides.
+    /// Creates another stream, seeded from this one.
     pub const fn fork(&mut self) -> Random {
         Random::new(self.draw())
     }
 
-    /// A number below `end`. The smallest ones come up more often than others by one part in 2^64 / `end`.
+    /// Returns a number below `end`. The distribution is biased by at most 1 part in 2^64 / `end`.
     ///
     /// # Panics
-    /// When `end` is zero.
+    /// If `end` is 0.
     #[inline]
     pub const fn below(&mut self, end: u64) -> u64 {
         assert!(end > 0, "nothing is below zero");
@@ -57,7 +57,7 @@ impl Random {
         (product >> 64) as u64
     }
 
-    /// A number from `first` to `last`, both included.
+    /// Returns a number from `first` to `last`, inclusive.
     const fn within(&mut self, first: u64, last: u64) -> u64 {
         assert!(first <= last, "a range to draw from is not empty");
         match last - first {
@@ -66,12 +66,12 @@ impl Random {
         }
     }
 
-    /// One or the other, as often.
+    /// Returns `true` or `false` with equal probability.
     pub const fn bool(&mut self) -> bool {
         self.draw() >> 63 == 1
     }
 
-    /// Sixteen bytes of chance: an id.
+    /// Returns 16 random bytes, for use as an id.
     pub fn id(&mut self) -> [u8; 16] {
         let mut id = [0; 16];
         for half in id.as_chunks_mut::<8>().0 {
@@ -80,7 +80,7 @@ impl Random {
         id
     }
 
-    /// One of several, unless there is none.
+    /// Returns a random item of `from`, or `None` if it is empty.
     pub fn choice<I>(&mut self, from: I) -> Option<I::Item>
     where
         I: IntoIterator,
@@ -91,7 +91,7 @@ impl Random {
         if count == 0 { None } else { from.nth(self.usize(..count)) }
     }
 
-    /// Puts them into any order.
+    /// Shuffles the slice in place.
     pub fn shuffle<T>(&mut self, all: &mut [T]) {
         for at in (1..all.len()).rev() {
             all.swap(at, self.usize(..=at));
@@ -102,10 +102,10 @@ impl Random {
 macro_rules! numbers {
     ($($ty:ident)*) => {
         impl Random {$(
-            #[doc = concat!("A number of a range of `", stringify!($ty), "`.")]
+            #[doc = concat!("Returns a random `", stringify!($ty), "` within `range`.")]
             ///
             /// # Panics
-            /// When the range is empty.
+            /// If the range is empty.
             pub fn $ty(&mut self, range: impl RangeBounds<$ty>) -> $ty {
                 let first = match range.start_bound() {
                     Bound::Included(first) => *first,

@@ -1,4 +1,4 @@
-//! What is known of requests beside their bytes: their kinds' [`Facts`], and what is right or wrong by itself.
+//! The properties of each request kind ([`Facts`]), and the validation that needs no server state.
 
 use crate::bytes::put_u64_at;
 use crate::code::Code;
@@ -11,10 +11,10 @@ use crate::text::Readable;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// What a request is about.
+/// The category of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Family {
-    /// The connection itself, and where everything is.
+    /// The connection itself, and the topology.
     Connection,
     /// A session in one shard.
     Session,
@@ -22,14 +22,14 @@ pub enum Family {
     Lock,
     /// Queues.
     Queue,
-    /// Cache lines.
+    /// Cache entries.
     Cache,
-    /// The cluster: its nodes, its leaders, its backups.
+    /// Cluster administration: nodes, leaders and backups.
     Admin,
 }
 
 impl Family {
-    /// Every one, in order.
+    /// All families, in declaration order.
     pub const ALL: [Family; 6] = [
         Family::Connection,
         Family::Session,
@@ -39,12 +39,12 @@ impl Family {
         Family::Admin,
     ];
 
-    /// Its place in [`Family::ALL`].
+    /// Returns the family's index in [`Family::ALL`].
     pub const fn index(self) -> usize {
         self as usize
     }
 
-    /// A short stable name, for metrics.
+    /// Returns a short, stable name for use in metrics.
     pub const fn slug(self) -> &'static str {
         match self {
             Family::Connection => "connection",
@@ -57,33 +57,33 @@ impl Family {
     }
 }
 
-/// What is known of a kind of request.
+/// The static properties of a request kind.
 pub struct Facts {
-    /// Its message.
+    /// The declaration of the request's message.
     pub message: &'static Message,
-    /// What it is about.
+    /// The request's category.
     pub family: Family,
-    /// From which feature level on it exists.
+    /// The feature level that introduced the request.
     pub level: u32,
-    /// What it does, for people: its name follows.
+    /// A human-readable verb phrase for the request. The name of its target follows it in messages.
     pub phrase: &'static str,
-    /// Whether it is exactly-once: it names a session and its number there.
+    /// True if the request is a call: it carries a session and a sequence number, and is applied only once.
     pub is_call: bool,
-    /// Whether it only reads.
+    /// True if the request is read-only.
     pub reads: bool,
-    /// Whether its answer gives something that must be given back.
+    /// True if the reply grants something that the client must return, such as a lock or a delivery.
     pub grants: bool,
-    /// Whether it may wait for long, or others for it: its frame takes nothing of the connection's credit, and a call may be numbered apart
-    /// from others. See [`Call::APART`].
+    /// True if the request may wait for a long time, or other requests may wait for it. Its frame does not count towards the
+    /// connection's ordinary credit, and a call of this kind may use the wait window: see [`Call::APART`].
     pub apart: bool,
-    /// Whether it gives something back. It finds room where nothing else does.
+    /// True if the request releases something. Such requests have reserved capacity, so they are admitted when others are not.
     pub gives_back: bool,
-    /// The kind of its answer, if it is not an error.
+    /// The message kind of a successful reply.
     pub answer: Kind,
 }
 
 impl Facts {
-    /// Those of a message that says nothing of itself.
+    /// Returns the default properties for a message.
     pub(crate) const fn of(message: &'static Message) -> Facts {
         Facts {
             message,
@@ -99,35 +99,35 @@ impl Facts {
         }
     }
 
-    /// Its kind.
+    /// Returns the request's message kind.
     pub const fn kind(&self) -> Kind {
         self.message.kind
     }
 }
 
-/// What makes a call exactly-once.
+/// The identity of a call, which lets a shard apply it only once however often it is retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Call {
-    /// The client's session.
+    /// The client's session id.
     pub session: [u8; 16],
-    /// The number of this call in its shard, from 1.
+    /// The call's sequence number within its session and shard, starting at 1.
     pub sequence: u64,
-    /// All calls below were answered.
+    /// The sequence number below which all calls have been answered.
     pub answered_below: u64,
 }
 
 impl Call {
-    /// From this number on a session's calls to a shard are numbered apart: calls that may wait for long, so that they hold
-    /// no other one back. They have a window of their own, and an `answered_below` of their own.
+    /// The first number of the wait window, which is for calls that may wait for a long time. These calls have their own numbers and
+    /// their own `answered_below`, so they do not block a session's other calls to the shard.
     pub const APART: u64 = 1 << 63;
 
-    /// What stands in a body that is not sent yet.
+    /// The placeholder in a body that has not been sent yet.
     pub const NONE: Call = Call { session: [0; 16], sequence: 0, answered_below: 0 };
 
-    /// Writes it into an encoded call, where it begins the fixed part.
+    /// Writes this identity into an encoded call, at the start of its fixed part.
     ///
     /// # Panics
-    /// When the body is shorter than its kind's fixed part, or the kind is no call.
+    /// If the body is shorter than its kind's fixed part, or the kind is not a call.
     pub fn stamp(&self, facts: &Facts, body: &mut [u8]) {
         assert!(facts.is_call, "only a call is numbered");
         let at = body.len().checked_sub(facts.message.fixed).expect("a body has its fixed part");
@@ -136,18 +136,18 @@ impl Call {
         put_u64_at(body, at + 24, self.answered_below);
     }
 
-    /// The fields, as documents name them: name, type, what it must be, what it is for.
+    /// The name, type, constraint and description of each field, for the protocol reference.
     pub(crate) const FIELDS: [(&'static str, &'static str, &'static str, &'static str); 3] = [
         ("session", "id", "not all zero", "The session of the call."),
         ("sequence", "u64", "not 0", "The number of this call in its shard."),
         ("answered_below", "u64", "at most `sequence`", "All calls below were answered."),
     ];
 
-    /// Whether it is one.
+    /// Validates the call's identity.
     ///
     /// # Errors
-    /// [`Code::BadMessage`] when it names no session or no number, or says that it was answered itself;
-    /// [`Code::Busy`] when it is further ahead of what was answered than a group remembers.
+    /// [`Code::BadMessage`] if the session id or `sequence` is 0, or `answered_below` exceeds `sequence`.
+    /// [`Code::Busy`] if `sequence` is beyond the window of replies that a shard remembers.
     #[inline(always)]
     pub fn vet(&self) -> Result<(), Code> {
         vet_session(self.session)?;
@@ -164,13 +164,13 @@ impl Call {
         Ok(())
     }
 
-    /// Whether a call of this number is numbered apart.
+    /// Returns whether a sequence number is in the wait window.
     #[inline]
     pub const fn is_apart(sequence: u64) -> bool {
         sequence >= Call::APART
     }
 
-    /// Whether a request of this kind may have its number.
+    /// Checks that a request of this kind may use this call's sequence range.
     ///
     /// # Errors
     /// [`Code::BadMessage`].
@@ -206,26 +206,26 @@ impl<'a> Field<'a> for Call {
     }
 }
 
-/// What routing needs of a request.
+/// The parts of a request that routing needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Route<'a> {
-    /// The name that decides the shard; none where none does.
+    /// The name that selects the shard, if the request has one.
     pub name: Option<&'a [u8]>,
-    /// What makes it exactly-once; none for what is no call.
+    /// The call's identity, if the request is a call.
     pub call: Option<Call>,
-    /// From which feature level on its kind exists and all that its fields say has that meaning.
+    /// The lowest feature level that supports the request's kind and the values of all its fields.
     pub level: u32,
 }
 
-/// Where the fields of a drawn request come from: a simulator's clients, a fuzzer, a test.
+/// A source of field values for generated requests, such as a simulated client, a fuzzer or a test.
 pub trait Draw<'a> {
-    /// What makes it exactly-once.
+    /// Returns a call identity.
     fn call(&mut self) -> Call;
-    /// A number from `min` to `max`, both included. A choice is drawn as its place among those that are allowed.
+    /// Returns a number from `min` to `max`, inclusive. For an enumeration, the number is an index into the allowed values.
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64;
-    /// 16 bytes.
+    /// Returns a 16-byte id.
     fn id(&mut self, field: &'static str) -> [u8; 16];
-    /// A name, a value, or other bytes.
+    /// Returns a name, a value or another byte string.
     fn bytes(&mut self, field: &'static str) -> &'a [u8];
 }
 
@@ -239,7 +239,7 @@ impl fmt::Display for crate::Request<'_> {
     }
 }
 
-/// The 16 bytes that count up from `first`: an id in an example.
+/// Returns an example id: 16 bytes that count up from `first`.
 pub(crate) const fn id(first: u8) -> [u8; 16] {
     let mut bytes = [0; 16];
     let mut at = 0;
@@ -250,7 +250,7 @@ pub(crate) const fn id(first: u8) -> [u8; 16] {
     bytes
 }
 
-/// A call in an example.
+/// Returns an example call identity.
 pub(crate) const fn call(sequence: u64, answered_below: u64) -> Call {
     Call { session: id(0x40), sequence, answered_below }
 }
@@ -284,7 +284,7 @@ pub(crate) fn vet_range(is_within: bool) -> Result<(), Code> {
     if is_within { Ok(()) } else { Err(Code::BadMessage) }
 }
 
-/// The highest of some levels.
+/// Returns the highest of the feature levels, and at least 1.
 #[inline]
 pub(crate) fn highest(levels: &[u32]) -> u32 {
     levels.iter().copied().fold(1, u32::max)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! node:   id u32 | engines u32 | address length u16 | address, UTF-8 "host:port"
-//! shard:  shard u32 | leader u32 (0 = not known) | replicas u8 | replicas x node id u32
+//! shard:  shard u32 | leader u32 (0 = unknown) | replicas u8 | replicas x node id u32
 //! ```
 
 use crate::bytes::{Put, Reader};
@@ -15,33 +15,33 @@ use alloc::vec::Vec;
 pub struct Node {
     /// The node's id.
     pub id: u32,
-    /// How many engines it has.
+    /// The node's number of engines.
     pub engines: u32,
-    /// Where clients reach it: "host:port".
+    /// The address at which clients reach the node, as "host:port".
     pub address: String,
 }
 
-/// Where a shard is.
+/// The leader and replicas of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// The shard.
+    /// The shard's number.
     pub shard: u32,
-    /// The node that leads it; 0 = not known.
+    /// The leader's node id; 0 = unknown.
     pub leader: u32,
-    /// The nodes that keep it.
+    /// The ids of the nodes that have a replica.
     pub replicas: Vec<u32>,
 }
 
 /// The number of node ids that HTTP gateways can tell apart when they number the calls of a shared session.
 pub const NODE_ID_SPAN: u32 = 128;
 
-/// Whether two different nodes must not belong to one cluster, because their ids differ by a multiple of [`NODE_ID_SPAN`].
+/// Returns whether two different node ids differ by a multiple of [`NODE_ID_SPAN`]. Such nodes must not be in the same cluster.
 pub fn ids_collide(one: u32, other: u32) -> bool {
     one != other && one % NODE_ID_SPAN == other % NODE_ID_SPAN
 }
 
-/// The engine of a node with `engines` engines that keeps group `group` (0 is the meta group, shard
-/// `s` is group `s + 1`).
+/// Returns the engine that hosts Raft group `group` on a node with `engines` engines. Group 0 is the meta shard, and shard `s` is
+/// group `s + 1`.
 pub fn engine_of_group(group: u32, engines: u32) -> u32 {
     assert!(engines > 0, "a node has at least one engine");
     group.wrapping_sub(1) % engines * u32::from(group > 0)
@@ -65,10 +65,10 @@ pub fn write_placement(placement: &Placement, out: &mut Vec<u8>) {
     placement.replicas.iter().for_each(|replica| out.put_u32(*replica));
 }
 
-/// Reads every node's row.
+/// Decodes a sequence of node rows.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_nodes(rows: &[u8]) -> Result<Vec<Node>, WireError> {
     let (mut rows, mut nodes) = (Reader::new(rows), Vec::new());
     while !rows.is_empty() {
@@ -80,10 +80,10 @@ pub fn read_nodes(rows: &[u8]) -> Result<Vec<Node>, WireError> {
     Ok(nodes)
 }
 
-/// Reads every shard's row.
+/// Decodes a sequence of shard rows.
 ///
 /// # Errors
-/// [`WireError::Malformed`] when the bytes are no such rows.
+/// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_placement(rows: &[u8]) -> Result<Vec<Placement>, WireError> {
     let (mut rows, mut placement) = (Reader::new(rows), Vec::new());
     while !rows.is_empty() {

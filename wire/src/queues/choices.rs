@@ -1,226 +1,226 @@
-//! What the fields of queues offer to choose from.
+//! The enumerations used in queue requests and rows.
 
 use crate::declare::choice;
 use crate::layout::{Field, WireError};
 use alloc::vec::Vec;
 
 choice! {
-    /// One of the three lists of messages that a partition has.
+    /// One of a partition's 3 sub-queues.
     Side {
-        /// Those that are to be handled.
+        /// The messages that have yet to be processed.
         0 Live level 12,
-        /// Its dead letters.
+        /// The dead letters.
         1 Dead level 12,
-        /// Those that were acknowledged, and are kept to be read again.
+        /// The acknowledged messages that are retained for replay.
         2 Kept level 12,
     }
 }
 
 choice! {
-    /// Which messages are received together.
+    /// The way in which a receive selects several messages.
     Fill {
-        /// Those of the groups in their turn.
+        /// Messages come from the message groups in turn.
         0 Spread level 12,
-        /// Those of the first one's group, in their order.
+        /// Messages come from the first message's group, in order.
         1 Group level 12,
     }
 }
 
 choice! {
-    /// What a consumer does with a delivery.
+    /// A consumer's action on a delivery.
     Settlement {
-        /// It was handled.
+        /// Acknowledges the message as processed.
         0 Ack level 12,
-        /// It failed, and is ready again after a delay.
+        /// Records a failure. The message becomes ready again after the given delay.
         1 Nack level 12,
-        /// The same, after the policy's backoff.
+        /// Records a failure. The message becomes ready again after the policy's backoff.
         2 Backoff level 12,
-        /// It was not begun: it is ready again, and has not failed.
+        /// Returns an unprocessed message. It becomes ready again, and no failure is recorded.
         3 GiveBack level 12,
-        /// It stays hidden for a time from now on.
+        /// Restarts the visibility timeout with the given duration.
         4 Extend level 12,
-        /// It is a dead letter at once.
+        /// Dead-letters the message immediately.
         5 Reject level 12,
     }
 }
 
 choice! {
-    /// What is done to messages.
+    /// An administrative action on selected messages.
     Action {
-        /// They are gone.
+        /// Removes the messages.
         0 Remove level 12,
-        /// Dead letters go to the end of their queue.
+        /// Appends dead letters to the end of their queue.
         1 Redrive level 12,
-        /// They are ready after a time from now on.
+        /// Makes the messages ready after the given time, counted from now.
         2 Delay level 12,
-        /// They have another priority.
+        /// Sets the messages' priority.
         3 Prioritize level 12,
     }
 }
 
 choice! {
-    /// What is done about a policy.
+    /// An action on a queue's policy.
     Configuring {
-        /// The queue takes its namespace's, unless it has one.
+        /// Applies the namespace's policy, unless the queue already has a policy.
         0 Open level 12,
-        /// A first partition takes another one, and gives it a version.
+        /// Sets a new policy on partition 0, which assigns it a version.
         1 Set level 12,
-        /// A partition takes that of the first one, unless it has a newer one.
+        /// Applies the policy of partition 0 to another partition, unless that partition has a newer one.
         2 Adopt level 12,
-        /// An empty queue has none any more.
+        /// Removes the policy of an empty queue.
         3 Delete level 12,
     }
 }
 
 choice! {
-    /// What is shown of a queue.
+    /// A report about a queue.
     Shown {
-        /// Its policy and its sums.
+        /// The queue's policy and totals.
         0 Standing level 12,
-        /// What is ready, by priority.
+        /// The ready messages, by priority.
         1 Priorities level 12,
-        /// What is in flight, by consumer.
+        /// The messages in flight, by consumer.
         2 Consumers level 12,
-        /// Its groups that have messages.
+        /// The message groups that have messages.
         3 Groups level 12,
-        /// Its schedules.
+        /// The queue's schedules.
         4 Schedules level 12,
-        /// What happened to its messages lately.
+        /// The recent state transitions of the queue's messages.
         5 Transitions level 12,
-        /// What holds for its namespace.
+        /// The quota of the queue's namespace.
         6 Quota level 12,
     }
 }
 
 choice! {
-    /// What a schedule pushes for ticks that nobody was there for.
+    /// A schedule's handling of ticks that it missed, for example during an outage.
     Missed {
-        /// Nothing.
+        /// Pushes nothing.
         0 Skip level 12,
-        /// One message for all of them.
+        /// Pushes one message for all missed ticks.
         1 Once level 12,
-        /// One message for each.
+        /// Pushes one message for each missed tick.
         2 All level 12,
     }
 }
 
 choice! {
-    /// What becomes of a message whose group has one that was not delivered yet.
+    /// The handling of a new message whose group already has an undelivered message.
     Unique {
-        /// It is queued behind that one.
+        /// The new message is queued after the existing one.
         0 No level 12,
-        /// It is refused.
+        /// The new message is rejected.
         1 Refuse level 12,
-        /// It is queued, and that one is gone.
+        /// The new message is queued, and the existing one is removed.
         2 Replace level 12,
-        /// That one stands for both.
+        /// The new message is dropped, and the existing one represents both.
         3 Coalesce level 12,
     }
 }
 
 choice! {
-    /// What became of a message that was sent.
+    /// The send status of a message.
     Fate {
-        /// It is in the queue.
+        /// The message was added to the queue.
         0 Queued level 12,
-        /// Its deduplication id was seen before. The receipt has the first one's id.
+        /// The deduplication id was seen before. The receipt has the original message's id.
         1 Duplicate level 12,
-        /// A queued one stands for it. The receipt has that one's id.
+        /// The message was coalesced with a queued one. The receipt has the queued message's id.
         2 Coalesced level 12,
-        /// It is not unique. The receipt has the other one's id.
+        /// The message was rejected as not unique. The receipt has the existing message's id.
         3 Refused level 12,
-        /// Its key belongs to a later partition now: send it there.
+        /// The message's key has moved to a later partition. Send the message there.
         4 Moved level 12,
     }
 }
 
 choice! {
-    /// What a message that failed does to its group.
+    /// The effect of a failed message on its group.
     OnFailure {
-        /// The others wait for it, until it is acknowledged or a dead letter.
+        /// The rest of the group waits until the message is acknowledged or dead-lettered.
         0 Block level 12,
-        /// The others pass it while it is delayed.
+        /// The rest of the group overtakes the message while it is delayed.
         1 Skip level 12,
-        /// They wait, and follow it when it becomes a dead letter.
+        /// The rest of the group waits, and is dead-lettered together with the message.
         2 Bury level 12,
     }
 }
 
 choice! {
-    /// What a producer is told whose queue is full.
+    /// The reply that a producer gets from a full queue.
     WhenFull {
-        /// It is refused.
+        /// The send is rejected.
         0 Reject level 12,
-        /// It is told `busy`, and its client tries until its deadline.
+        /// The send gets `busy`, and the client retries until its deadline.
         1 Wait level 12,
     }
 }
 
 choice! {
-    /// Why a queue delivers nothing.
+    /// The reason why a queue has stopped delivering.
     Halt {
-        /// It delivers.
+        /// The queue is delivering.
         0 No level 12,
-        /// Its policy says so.
+        /// The queue's policy has paused it.
         1 Paused level 12,
-        /// Too many deliveries failed.
+        /// The circuit breaker is open, because too many deliveries failed.
         2 Breaker level 12,
-        /// Its dead letters are at their limit.
+        /// The number of dead letters has reached its limit.
         3 DeadFull level 12,
     }
 }
 
 choice! {
-    /// What a message waits for.
+    /// The state of a queued message.
     Stage {
-        /// A consumer.
+        /// The message is waiting for a consumer.
         0 Ready level 12,
-        /// Its acknowledgement.
+        /// The message was delivered and is waiting for its acknowledgement.
         1 InFlight level 12,
-        /// Its time.
+        /// The message is waiting for its delay to end.
         2 Delayed level 12,
     }
 }
 
 choice! {
-    /// What happens to a message.
+    /// An event in the life of a message.
     Event {
-        /// It came.
+        /// The message was pushed.
         0 Pushed level 12,
-        /// It went to a consumer.
+        /// The message was delivered to a consumer.
         1 Delivered level 12,
-        /// It was handled.
+        /// The consumer acknowledged the message.
         2 Acked level 12,
-        /// Its consumer said that it failed.
+        /// The consumer reported a failure.
         3 Nacked level 12,
-        /// Its visibility ran out.
+        /// The visibility timeout expired.
         4 TimedOut level 12,
-        /// Its consumer's session ended.
+        /// The consumer's session ended.
         5 Orphaned level 12,
-        /// Its consumer did not begin it.
+        /// The consumer returned the message unprocessed.
         6 GivenBack level 12,
-        /// Its consumer asked for more time.
+        /// The consumer extended the visibility timeout.
         7 Extended level 12,
-        /// Its consumer called it a dead letter.
+        /// The consumer dead-lettered the message.
         8 Rejected level 12,
-        /// Its delay ran out.
+        /// The message's delay ended.
         9 Due level 12,
-        /// Its time to live ran out, or its retention.
+        /// The message's TTL or retention time expired.
         10 Expired level 12,
-        /// An earlier message of its group became a dead letter.
+        /// The message was dead-lettered together with an earlier message of its group.
         11 Followed level 12,
-        /// It became a dead letter.
+        /// The message became a dead letter.
         12 Buried level 12,
-        /// It was a dead letter, and is in its queue again.
+        /// The dead letter was returned to its queue.
         13 Redriven level 12,
-        /// It was cancelled, purged or replaced.
+        /// The message was cancelled, purged or replaced.
         14 Removed level 12,
-        /// It got another delay or priority.
+        /// The message's delay or priority was changed.
         15 Changed level 12,
     }
 }
 
-/// Those that stand in rows, with their numbers: what documents are written from.
+/// The enumerations that appear in rows, with their numbers. The protocol reference is generated from this list.
 pub static CHOICES: &[(&str, &[(u8, &str)])] = &[
     ("Unique", Unique::ROWS),
     ("Fate", Fate::ROWS),
@@ -233,10 +233,10 @@ pub static CHOICES: &[(&str, &[(u8, &str)])] = &[
 ];
 
 impl Stage {
-    /// All of them, in a request's `states`.
+    /// The bit mask of all states, for a request's `states` field.
     pub const ANY: u8 = 7;
 
-    /// This one there.
+    /// Returns this state's bit in a request's `states` field.
     pub fn bit(self) -> u8 {
         1 << self.number()
     }

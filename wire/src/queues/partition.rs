@@ -1,17 +1,17 @@
-//! Keys to partitions, and partitions to names. Frozen: a test holds it.
+//! The mapping of keys to partitions, and of partitions to names. It must never change, and a test pins it.
 //!
-//! A key has a *way*: rising numbers of partitions, from 0 on. It belongs to the last one that there is. So when partitions are
-//! added, a key stays or moves to a new one. A partition that still has something of a key goes on taking it, and says
-//! [`Fate::Moved`](super::Fate::Moved) once it has nothing. A producer follows the way until a partition takes its message.
-//! So no two partitions have one group at a time.
+//! Each key has a *route*: an increasing sequence of partition numbers that starts at 0. The key belongs to the last partition
+//! on its route that exists, so when partitions are added, a key either stays or moves to a new one. A partition keeps accepting
+//! a key while it holds any state for it, and then answers [`Fate::Moved`](super::Fate::Moved). A producer follows the route
+//! until a partition accepts its message. A message group is therefore never in two partitions at once.
 //!
-//! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014; here in whole numbers.
+//! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014, adapted to integer arithmetic.
 
 use super::Policy;
 use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 
-/// The name of a topic's partition: the topic's own for the first, else with `#` and the number behind it.
+/// Returns the name of a topic's partition: the topic's name for partition 0, otherwise that name followed by `#` and the number.
 pub fn name(topic: &[u8], partition: u32) -> Vec<u8> {
     match partition {
         0 => topic.to_vec(),
@@ -19,22 +19,22 @@ pub fn name(topic: &[u8], partition: u32) -> Vec<u8> {
     }
 }
 
-/// The topic of a partition that has this name.
+/// Returns the topic's name, given a partition's name and number.
 pub fn topic(name: &[u8], partition: u32) -> &[u8] {
     name.strip_suffix(&self::name(&[], partition)[..]).unwrap_or(name)
 }
 
-/// The partition to which a key belongs, of so many.
+/// Returns the partition that a key belongs to in a topic with this number of partitions.
 pub fn of(key: &[u8], partitions: u32) -> u32 {
     way(key, partitions).last().unwrap_or(0)
 }
 
-/// The partition to which a message of this key is sent first.
+/// Returns the partition to which a message with this key is sent first.
 pub fn first(key: &[u8], policy: &Policy) -> u32 {
     of(key, if mutant::on(Mutant::KeyJumpsAhead) { policy.partitions } else { policy.settled })
 }
 
-/// Where it is sent once a partition said that it has moved. None: that one knows a newer policy.
+/// Returns the partition to try after `moved_from` reported that the key has moved. `None` means that `policy` is out of date.
 pub fn next(key: &[u8], policy: &Policy, moved_from: u32) -> Option<u32> {
     way(key, policy.partitions).find(|partition| *partition > moved_from)
 }

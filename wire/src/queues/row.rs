@@ -1,38 +1,39 @@
-//! How a row is declared: its fields lie one behind the other, little-endian, and bytes behind their length, a u32.
+//! The encoding of queue rows. Fields are concatenated in order, integers are little-endian, and a byte string is preceded by its
+//! length as a u32.
 
 use super::{Event, Halt, Missed, OnFailure, Stage, Unique, WhenFull};
 use crate::bytes::{Put, Reader};
 use crate::layout::WireError;
 use alloc::vec::Vec;
 
-/// A row, or a field of one.
+/// A row, or a field of a row, that can be encoded and decoded.
 pub trait Row<'a>: Sized {
-    /// Appends its bytes.
+    /// Appends the encoding to `out`.
     fn write(&self, out: &mut Vec<u8>);
 
-    /// Reads them.
+    /// Decodes one row from the front of `from`.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when the bytes are no such row.
+    /// [`WireError::Malformed`] if the bytes are not a valid row.
     fn read(from: &mut Reader<'a>) -> Result<Self, WireError>;
 
-    /// Its bytes.
+    /// Returns the encoding.
     fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.write(&mut out);
         out
     }
 
-    /// The one row that some bytes are.
+    /// Decodes bytes that contain exactly one row.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when they are none, or more.
+    /// [`WireError::Malformed`] if the bytes are not a valid row, or continue after it.
     fn only(bytes: &'a [u8]) -> Result<Self, WireError> {
         let mut from = Reader::new(bytes);
         Self::read(&mut from).ok().filter(|_| from.is_empty()).ok_or(WireError::Malformed)
     }
 
-    /// The rows that some bytes are. One that can't be read is the last.
+    /// Iterates over the rows in `bytes`. Iteration ends after the first error.
     fn each(bytes: &'a [u8]) -> impl Iterator<Item = Result<Self, WireError>> {
         let mut from = Reader::new(bytes);
         core::iter::from_fn(move || {
@@ -85,11 +86,11 @@ impl<'a> Row<'a> for &'a [u8] {
     }
 }
 
-/// A row's declaration, from which documents are written.
+/// The description of a row, from which the protocol reference is generated.
 pub struct Layout {
-    /// Its name.
+    /// The row's name.
     pub name: &'static str,
-    /// Each field's name, its type, and what it is for.
+    /// The name, type and documentation of each field.
     pub fields: &'static [[&'static str; 3]],
 }
 
@@ -116,7 +117,7 @@ macro_rules! rows {
             }
         )*
 
-        /// Every row.
+        /// The descriptions of all rows.
         pub static LAYOUTS: &[Layout] = &[$(Layout {
             name: stringify!($name),
             fields: &[$([stringify!($field), stringify!($ty), concat!($($fdoc),*)],)*],
