@@ -101,7 +101,7 @@ pub struct Section {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BackupError {
     /// The file does not start with the backup magic number.
-    #[error("it is no backup: it does not begin with \"TCTBACK1\"")]
+    #[error("not a Tercet backup: the file does not begin with \"TCTBACK1\"")]
     NoBackup,
     /// The file was written by a newer release.
     #[error("it has format version {got}; this version reads up to {VERSION}")]
@@ -355,7 +355,7 @@ impl Parser {
                 Next::Sum => SUM_BYTES,
                 Next::End => END_BYTES,
                 Next::Bytes { .. } | Next::Nothing => {
-                    return Err(damaged(self.at, "it goes on behind its end"));
+                    return Err(damaged(self.at, "there is data after the end marker"));
                 }
             };
             let count = (size - self.kept_bytes).min(bytes.len());

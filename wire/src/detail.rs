@@ -240,10 +240,14 @@ impl fmt::Display for Detail<'_> {
                 write!(f, "the reason: {}", reason.readable())
             }
             Detail::InBatch { place, version: 0 } => {
-                write!(f, "write {} of them was refused", place + 1)
+                write!(f, "write {} of the batch was refused", place + 1)
             }
             Detail::InBatch { place, version } => {
-                write!(f, "write {} of them was refused: its line has version {version}", place + 1)
+                write!(
+                    f,
+                    "write {} of the batch was refused: its key has version {version}",
+                    place + 1
+                )
             }
             Detail::Later { tag, .. } => write!(f, "detail {tag}, which a later client can read"),
         }

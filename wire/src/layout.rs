@@ -16,7 +16,7 @@ pub enum WireError {
     #[error("the frame does not begin with \"TCT1\": the peer does not speak Tercet's protocol")]
     Magic,
     /// The header has an unsupported version.
-    #[error("protocol version {got} is not spoken here; use version 1")]
+    #[error("protocol version {got} is not supported; use version 1")]
     Version {
         /// The version in the header.
         got: u8,

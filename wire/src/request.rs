@@ -140,7 +140,12 @@ impl Call {
     pub(crate) const FIELDS: [(&'static str, &'static str, &'static str, &'static str); 3] = [
         ("session", "id", "not all zero", "The session of the call."),
         ("sequence", "u64", "not 0", "The number of this call in its shard."),
-        ("answered_below", "u64", "at most `sequence`", "All calls below were answered."),
+        (
+            "answered_below",
+            "u64",
+            "at most `sequence`",
+            "Every call with a lower sequence number has been answered.",
+        ),
     ];
 
     /// Validates the call's identity.

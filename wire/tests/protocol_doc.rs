@@ -49,7 +49,8 @@ fn every_row_of_queues_stands_in_its_document_as_it_is_declared() {
     hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol-queues.md"), |is| {
         let mut must = is.split("\n### ").next().unwrap().to_string();
         for layout in wire::queues::LAYOUTS {
-            must += &format!("\n### {}\n\n| field | type | meaning |\n|---|---|---|\n", layout.name);
+            must +=
+                &format!("\n### {}\n\n| field | type | meaning |\n|---|---|---|\n", layout.name);
             for [name, ty, doc] in layout.fields {
                 let ty = if ty.starts_with('&') { "bytes" } else { ty.trim_end_matches("<'a>") };
                 must += &format!("| `{name}` | {ty} |{doc} |\n");

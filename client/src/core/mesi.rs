@@ -140,6 +140,9 @@ mod tests {
             )
         };
         let table: String = TRANSITIONS.iter().map(row).collect();
-        assert!(include_str!("../../../docs/guide/near-cache.md").contains(&format!("{table}\n")), "{table}");
+        assert!(
+            include_str!("../../../docs/guide/near-cache.md").contains(&format!("{table}\n")),
+            "{table}"
+        );
     }
 }

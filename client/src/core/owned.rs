@@ -121,9 +121,9 @@ pub struct Lost {
 impl core::fmt::Display for Lost {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let first = self.keys.first().map_or(&[][..], |key| key).readable();
-        write!(f, "{} owned line(s) may be lost, first \"{first}\": ", self.lines)?;
+        write!(f, "{} write-back key(s) may be lost, first \"{first}\": ", self.lines)?;
         f.write_str(
-            "the cluster did not take them back in time. Read them, and make anew what is gone",
+            "they were not flushed to the cluster in time. Read them, and rewrite those that are missing",
         )
     }
 }

@@ -88,7 +88,7 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             End::Silent { shard, tenure } => {
-                write!(f, "shard {shard} confirmed no sign of life for {tenure:?}")
+                write!(f, "shard {shard} confirmed no heartbeat for {tenure:?}")
             }
             End::Told(obstacle) => obstacle.fmt(f),
             End::Closed => f.write_str("the client was closed"),
