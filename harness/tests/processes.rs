@@ -212,7 +212,7 @@ fn a_node_whose_data_directory_is_a_relative_path_makes_snapshots() {
     for node in 1..=3 {
         cluster.check(node).expect("it still runs");
         let log = cluster.log_tail(node);
-        assert!(log.contains("made a snapshot group=1"), "{log}");
+        assert!(log.contains("created a snapshot group=1"), "{log}");
     }
     cluster.stop().expect("the nodes stop");
 }
