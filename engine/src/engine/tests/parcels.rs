@@ -114,3 +114,32 @@ fn a_probe_comes_once_or_not_at_all() {
     let arrived = engines[1].engine.drain_mail();
     assert!(arrived.into_iter().all(|(_, _, probes)| probes.is_empty()));
 }
+
+#[test]
+fn a_new_leader_proposes_no_mail_before_it_has_counted_an_outage() {
+    use super::trio::{G, Trio};
+    let mut trio = Trio::new(60_000);
+    let old = trio.leader();
+    let [new, absent] = trio.others(old);
+    trio.isolate(absent);
+    // Only the next leader measures an outage, so it waits a while for the third voter's measure.
+    let (mut rows, raft) = (Vec::new(), trio.shard(old).raft());
+    let ahead = raft.clock(trio.now) + Duration::from_secs(60);
+    crate::outage::put_row(&mut rows, (G, raft.term(), ahead));
+    let mut body = Vec::new();
+    wire::peer::ExpiryClocks { rows: &rows }.encode(&mut body);
+    let (peer, header) = (NodeId(old as u32 + 1), Header::new(wire::peer::ExpiryClocks::KIND, 0));
+    trio.engines[new].on(
+        trio.now,
+        Input::Peer { peer, header, body: &body },
+        &mut trio.effects[new],
+    );
+    assert_eq!(trio.hand_over(new), None);
+    trio.until(100, |trio| trio.leads(new));
+    let writes = |trio: &mut Trio| {
+        trio.engines[new].write_mail(trio.now, (G, G), b"mail", &mut trio.effects[new])
+    };
+    assert!(!writes(&mut trio));
+    trio.pass(300);
+    assert!(writes(&mut trio));
+}

@@ -249,3 +249,18 @@ fn receipts_of_deliveries_that_ended_are_not_remembered_without_bound() {
     let remembered = [0, 1, 299].map(|nth| receive(&mut kit, first + nth).len());
     assert_eq!(remembered, [2, 0, 2], "in flight, ended long ago, ended lately");
 }
+
+#[test]
+fn a_receipt_for_a_retained_message_is_unknown_whenever_it_was_pushed() {
+    let mut kit = Kit::for_topics(Level::OWNED);
+    token(kit.push(1, core::str::from_utf8(NAME).unwrap(), 0, b"older than pages"));
+    kit.raise(Level::NEWEST);
+    token(kit.set(Policy { retain_ms: 500, ..ONE }));
+    kit.sent(draft("-new"));
+    for _ in 0..2 {
+        kit.next_is(Settlement::Ack, 0);
+        let retained = [Receipt { id: kit.standing().mark, number: 1 }];
+        assert_eq!(kit.settles(1, Settlement::Ack, 0, &retained), Some(Code::MessageUnknown));
+    }
+    assert_eq!(kit.standing().kept, 2);
+}
