@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from compat.tools import nodes, scenario
-from compat.tools.nodes import Build, Node
+from compat.tools.nodes import Build, Node, wait_for
 
 # A value other than the default for each setting, as TOML. A build that lacks the setting yields no fact for it.
 SETTINGS: list[tuple[str, str | int]] = [
@@ -174,6 +174,11 @@ def metrics(node: Node) -> Iterator[str]:
 def observe(build: Build) -> set[str]:
     facts = {*command_line(build, "tercet"), *command_line(build, "tercetd"), *settings(build)}
     cluster = build.cluster(3)
+
+    def has_measured_drift() -> bool:
+        return all(twin["drift_ppm"] is not None for node in cluster for twin in node.status()["twins"])
+
+    wait_for("the clock drift, which is null at first", has_measured_drift)
     facts |= scenario.play(build, cluster, facts, lambda node: [*routes(node), *metrics(node)])
     return facts
 
