@@ -14,7 +14,8 @@ fn two_hundred_seeds_run_clean() {
 
 #[test]
 fn seeds_that_failed_once_run_clean() {
-    for seed in [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798] {
+    let small = [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798];
+    for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027]) {
         assert!(sim::run(Options::small(seed)).is_ok(), "seed {seed}");
     }
 }

@@ -182,11 +182,26 @@ impl World {
                 self.watch.twins[at].unable += passed;
                 calm = false;
             }
+            if able {
+                let lost = self.clock_lost(shard);
+                self.watch.twins[at].unable += lost;
+            }
         }
         if calm {
             self.watch.circles.on_calm(passed).map_err(Failure::Liveness)?;
         }
         self.none_is_late()
+    }
+
+    /// How far the leader's clock is behind the last leader's. A replica that restarts continues from its last entry,
+    /// and an idle leader writes one every 10 s.
+    fn clock_lost(&mut self, shard: u32) -> Duration {
+        let replicas = self.replicas(GroupId::of_shard(shard));
+        let leaders = replicas.filter(|(_, it)| it.raft().is_leader());
+        let (id, leader) = leaders.max_by_key(|(_, it)| it.raft().term()).expect("it is able");
+        let clock = leader.clock(self.clocks[id as usize].read(self.now));
+        let before = std::mem::replace(&mut self.leaders_clocks[shard as usize], clock);
+        before.since(clock).min(Duration::from_secs(10))
     }
 
     pub(super) fn none_is_late(&self) -> Result<(), Failure> {

@@ -66,7 +66,7 @@ use disk::Disk;
 use engine::effects::News;
 use engine::ids::{ConnId, GroupId, Incarnation, Index, Position};
 use engine::raft::MemberChange;
-use engine::time::{Duration, Time};
+use engine::time::{Duration, Elapsed, Time};
 use faults::Temper;
 use flood::Flood;
 use mail::Letter;
@@ -353,6 +353,8 @@ pub struct World {
     /// When it was last looked at whether groups can commit, and which could.
     looked_at: Time,
     able: [bool; SHARDS_MAX as usize],
+    /// Each shard's clock when it was last seen to be able.
+    leaders_clocks: [Elapsed; SHARDS_MAX as usize],
     network: Random,
     temper: Temper,
     trace: Trace,
@@ -506,6 +508,7 @@ impl World {
             watch: Watch::new(off, lines_bytes_max, layout),
             looked_at: Time(0),
             able: [false; SHARDS_MAX as usize],
+            leaders_clocks: [Elapsed::ZERO; SHARDS_MAX as usize],
             network: seeds.fork(),
             trace: Trace(0),
             happened: 0,

@@ -79,7 +79,30 @@ pub fn lines(records: &[Record], off_millionths: u32, room: Room) -> Result<(), 
     }
     // They end by their policy and with their owners. The twin knows when, and judges each answer.
     lines.retain(|key, _| !RULED.contains(key));
-    each("line", lines, || Line { value: None, newest: 0 })
+    lines.values_mut().for_each(|calls| number_unseen_puts(calls, room));
+    each("line", lines, || (Line { value: None, newest: 0 }, 0))
+}
+
+/// Unconfirmed puts whose value nobody read are interchangeable, and an earlier one can stand in for a later one.
+/// So the search takes them in order, instead of trying every subset.
+fn number_unseen_puts(calls: &mut [Call<OnLine>], room: Room) {
+    let distinct = calls.iter().filter_map(|call| match call.what {
+        OnLine::Saw { value, .. } => Some(value),
+        // Its TTL is its own, unless any value may be evicted at once.
+        OnLine::Ends { value } if room == Room::Enough => value,
+        _ => None,
+    });
+    let distinct: Vec<u64> = distinct.collect();
+    calls.sort_by_key(|call| call.invoked);
+    let mut nth = 0;
+    for call in calls {
+        if let OnLine::Put { value, version: None, expect: Expect::Any } = call.what
+            && !distinct.contains(&value)
+        {
+            call.what = OnLine::UnseenPut { value, nth };
+            nth += 1;
+        }
+    }
 }
 
 /// The first moment at which a line may end by itself.
@@ -210,6 +233,11 @@ enum OnLine {
         version: Option<u64>,
         expect: Expect,
     },
+    /// An unconfirmed put whose value nobody read, after `nth` others of its kind.
+    UnseenPut {
+        value: u64,
+        nth: u32,
+    },
     Saw {
         version: u64,
         value: u64,
@@ -255,10 +283,22 @@ impl Line {
     }
 }
 
-impl Model for Line {
+/// A key, and the number of unseen puts that took effect.
+impl Model for (Line, u32) {
     type Call = OnLine;
 
-    fn step(&self, call: &OnLine) -> Option<Line> {
+    fn step(&self, call: &OnLine) -> Option<(Line, u32)> {
+        let (line, unseen) = self;
+        let unseen = match *call {
+            OnLine::UnseenPut { nth, .. } => (nth == *unseen).then_some(nth + 1)?,
+            _ => *unseen,
+        };
+        Some((line.after(call)?, unseen))
+    }
+}
+
+impl Line {
+    fn after(&self, call: &OnLine) -> Option<Line> {
         let newest = self.newest;
         match *call {
             OnLine::Put { expect, .. } | OnLine::Delete { expect, .. }
@@ -270,7 +310,7 @@ impl Model for Line {
                 let next = Line { value: Some((Some(version), value)), newest: version };
                 (version > newest).then_some(next)
             }
-            OnLine::Put { value, version: None, .. } => {
+            OnLine::Put { value, version: None, .. } | OnLine::UnseenPut { value, .. } => {
                 Some(Line { value: Some((None, value)), newest })
             }
             OnLine::Ends { value } => {
@@ -460,6 +500,13 @@ mod tests {
         assert_eq!(lines(&[put(1, 0, 10, 5), unknown.clone(), get(20, 30, 5, 1)]), Ok(()));
         let back = [put(1, 0, 10, 5), unknown, get(20, 30, 6, 2), get(40, 50, 5, 1)];
         assert!(lines(&back).is_err());
+    }
+
+    #[test]
+    fn many_unconfirmed_writes_that_nobody_read_are_searched_quickly() {
+        let unknown = (10..50).map(|value| record(Did::put(0, value), value, 99, Saw::Unknown));
+        let records = [put(1, 0, 5, 5), put(2, 100, 130, 6), get(110, 120, 5, 1)];
+        assert_eq!(lines(&unknown.chain(records).collect::<Vec<_>>()), Ok(()));
     }
 
     #[test]

@@ -79,6 +79,8 @@ pub enum Answer {
         value: u64,
     },
     Refused(Code, Option<Stood>),
+    /// A receipt is refused, as unknown or as stale.
+    UnknownOrStale,
 }
 
 /// How things stood that a call was refused for.

@@ -85,6 +85,9 @@ impl Twin {
                     Saw::Refused(Code::MessageUnknown),
                     Some(Answer::Delivered { id, delivery, .. }),
                 ) => !self.is_in_flight(id, delivery),
+                (Saw::Refused(code), Some(Answer::UnknownOrStale)) => {
+                    matches!(code, Code::MessageUnknown | Code::StaleDelivery)
+                }
                 (Saw::Refused(code), Some(Answer::Refused(said, stood))) => {
                     code == said && self.explain_stood(stood, call.stood.as_ref())?
                 }

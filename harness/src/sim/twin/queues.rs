@@ -65,6 +65,15 @@ impl Twin {
         if is_this { Ok(at) } else { Err(Code::StaleDelivery) }
     }
 
+    /// An id from another shard's queue may be that of a message here whose id no client was told.
+    fn refuse_receipt(&self, queue: &[u8], code: Code) -> Answer {
+        let mut here = self.messages.iter().filter(|message| message.queue == queue);
+        match code == Code::MessageUnknown && here.any(|it| !self.numbers.contains_key(&it.id)) {
+            true => Answer::UnknownOrStale,
+            false => Answer::Refused(code, None),
+        }
+    }
+
     pub fn is_in_flight(&self, id: Token, delivery: u32) -> bool {
         let message = self.messages.iter().find(|message| message.id == id);
         message.is_some_and(|message| {
@@ -74,7 +83,7 @@ impl Twin {
 
     pub(super) fn ack(&mut self, queue: &[u8], id: u64, delivery: u32) -> Answer {
         match self.delivered(queue, id, delivery) {
-            Err(code) => Answer::Refused(code, None),
+            Err(code) => self.refuse_receipt(queue, code),
             Ok(at) => {
                 self.messages.remove(at);
                 Answer::Done(None)
@@ -84,7 +93,7 @@ impl Twin {
 
     pub(super) fn nack(&mut self, queue: &[u8], id: u64, delivery: u32, delay_ms: u32) -> Answer {
         match self.delivered(queue, id, delivery) {
-            Err(code) => return Answer::Refused(code, None),
+            Err(code) => return self.refuse_receipt(queue, code),
             Ok(at) if delay_ms > 0 => {
                 let number = self.messages[at].number;
                 let span = Span { number, ..self.span(delay_ms) };
