@@ -59,7 +59,7 @@ pub fn word(choice: impl std::fmt::Debug) -> String {
 pub fn state(seen: &Seen) -> String {
     match seen.holders {
         0 if seen.is_free() => String::from("free"),
-        0 => format!("closed after its last grant, and opens in {}", span(seen.closed)),
+        0 => format!("closed by a minimum hold time for another {}", span(seen.closed)),
         _ if seen.permits > 0 => {
             format!("a semaphore, and {} of its {} permits are taken", seen.taken, seen.permits)
         }
@@ -81,7 +81,7 @@ pub fn who(party: &Party) -> String {
 pub fn how(party: &Party) -> String {
     match party.weight {
         0 if party.mode == LockMode::Shared => String::from("shared"),
-        0 => String::from("alone"),
+        0 => String::from("exclusive"),
         1 => String::from("1 permit"),
         weight => format!("{weight} permits"),
     }
@@ -91,19 +91,19 @@ pub fn how(party: &Party) -> String {
 pub fn ended(end: Ended) -> &'static str {
     match end {
         Ended::Released => "released",
-        Ended::Lapsed => "its lease ran out",
-        Ended::Orphaned => "its session ended",
-        Ended::Taken => "it was taken away",
-        Ended::Upgraded => "goes on alone, under another fence",
-        Ended::Resumed => "its owner went on with it",
+        Ended::Lapsed => "lease expired",
+        Ended::Orphaned => "session ended",
+        Ended::Taken => "revoked",
+        Ended::Upgraded => "upgraded, with a new fence",
+        Ended::Resumed => "resumed by its owner",
         Ended::HandedOver => "handed over",
-        Ended::Granted => "and got it",
-        Ended::TimedOut => "its time to wait was over",
-        Ended::GivenUp => "gave up",
-        Ended::LeftLine => "its session ended",
+        Ended::Granted => "granted",
+        Ended::TimedOut => "timed out",
+        Ended::GivenUp => "cancelled",
+        Ended::LeftLine => "session ended",
         Ended::Deadlocked => "refused to break a deadlock",
         Ended::Refused => "refused",
-        Ended::Other => "ended in a way that this version does not know",
+        Ended::Other => "ended for a reason unknown to this version",
     }
 }
 

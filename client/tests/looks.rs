@@ -47,9 +47,9 @@ fn a_lock_is_shown_and_a_free_one_has_its_own_exit_status() {
     let shown = text(&run(&fake, &["lock", "show", "a"]));
     let lines: Vec<&str> = shown.lines().collect();
     assert_eq!(lines[0], "a is held");
-    assert_eq!(lines[1], "  000000000000000a/1, alone, fence 10, for 1.5s  web-3 4711");
+    assert_eq!(lines[1], "  000000000000000a/1, exclusive, fence 10, for 1.5s  web-3 4711");
     assert_eq!(lines[2], "2 wait");
-    assert!(lines[3].starts_with("  1. 000000000000000b/2, to have it alone"), "{shown}");
+    assert!(lines[3].starts_with("  1. 000000000000000b/2, exclusive"), "{shown}");
     let shown = json(&run(&fake, &["lock", "show", "b", "--json"]));
     assert_eq!((&shown["held"][0]["fence"], &shown["waiters"]), (&20.into(), &1.into()));
     let free = run(&fake, &["lock", "show", "x"]);
@@ -62,7 +62,10 @@ fn a_wait_is_followed_until_it_comes_back() {
     let why = text(&run(&fake, &["lock", "why", "a"]));
     assert!(why.contains("a is held, and 2 wait for it, the next one for 1.5s"), "{why}");
     assert!(why.contains("which waits for b, for 1.5s"), "{why}");
-    assert!(why.contains("a circle: 000000000000000a/1, 000000000000000b/2: they wait"), "{why}");
+    assert!(
+        why.contains("a deadlock cycle: 000000000000000a/1, 000000000000000b/2: they wait"),
+        "{why}"
+    );
     let why = json(&run(&fake, &["lock", "why", "c", "--json"]));
     // The holder of c waits by another transaction: its client may be caught.
     assert_eq!(why["waits"][0]["same_transaction"], false);

@@ -8,7 +8,7 @@
 //! - The gateway keeps nothing that a caller needs later. Sessions, tokens and receipts are good at every node.
 
 use crate::api::{self, Api, Problem};
-use crate::console::{Console, Setting};
+use crate::console::{Configured, Console};
 use async_lock::{OnceCell, Semaphore};
 use client::core::Numbering;
 use client::guest::Guest;
@@ -57,7 +57,7 @@ struct Link {
 }
 
 /// Answers all paths of a node but those of watchers. `origins`: as `--cors-origins`.
-pub fn front(site: Rc<Site>, origins: &str, settings: Vec<Setting>) -> Front {
+pub fn front(site: Rc<Site>, origins: &str, settings: Configured) -> Front {
     let gateway = Rc::new(Gateway {
         site,
         api: Api::new(origins),

@@ -213,7 +213,7 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it is contacting its peers to find its cluster");
     let origins = config.cors_origins.clone().unwrap_or_default();
-    let settings = console::Setting::all(&config);
+    let settings = console::Configured::of(&config);
     let port = Port {
         listener: asked,
         connections: http_connections(&config) as usize,
@@ -609,8 +609,13 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>) -> Facts {
         http: node.http.to_string(),
         started: node.started,
         startup: node.started.elapsed(),
-        settings: Config { cache_bytes_max: Some(manifest.cache_bytes_max), ..config.clone() }
-            .settings(),
+        settings: Config {
+            cache_bytes_max: Some(manifest.cache_bytes_max),
+            shards: manifest.shards,
+            segment_bytes: manifest.segment_bytes,
+            ..config.clone()
+        }
+        .settings(),
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::{Locks, Party, Seen};
 use crate::several::Several;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 /// Locks that are looked at at a time.
 const LOOKS_AT_ONCE: usize = 64;
@@ -86,7 +86,7 @@ impl Graph {
     }
 
     /// Lays out the graph, returning a column and a row for each party. Where possible, a waiter is
-    /// to the left of the holders that it waits for.
+    /// to the left of the holders that it waits for, and edges do not cross.
     pub fn places(&self) -> BTreeMap<Who, (usize, usize)> {
         let mut depths: BTreeMap<Who, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
@@ -105,12 +105,33 @@ impl Graph {
             }
         }
         let last = depths.values().copied().max().unwrap_or(0);
-        let mut rows = vec![0; last + 1];
-        let place = |(node, depth): (Who, usize)| {
-            rows[depth] += 1;
-            (node, (last - depth, rows[depth] - 1))
-        };
-        depths.into_iter().map(place).collect()
+        let rows = self.rows(&depths);
+        depths.into_iter().map(|(node, depth)| (node, (last - depth, rows[&node]))).collect()
+    }
+
+    /// Assigns rows in depth-first order. Each connected part gets rows of its own, and the waiters
+    /// of one holder stay together, so the edges of a tree never cross.
+    fn rows(&self, depths: &BTreeMap<Who, usize>) -> BTreeMap<Who, usize> {
+        let mut neighbours: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+        for (waits, holds, _) in self.waits() {
+            neighbours.entry(waits.who()).or_default().insert(holds.who());
+            neighbours.entry(holds.who()).or_default().insert(waits.who());
+        }
+        let mut roots: Vec<Who> = depths.keys().copied().collect();
+        roots.sort_by_key(|node| depths[node]);
+        let (mut rows, mut free_rows) = (BTreeMap::new(), BTreeMap::new());
+        for root in roots {
+            let mut pending = vec![(root, free_rows.values().copied().max().unwrap_or(0))];
+            while let Some((node, least)) = pending.pop() {
+                let Entry::Vacant(unplaced) = rows.entry(node) else { continue };
+                let free = free_rows.entry(depths[&node]).or_insert(0);
+                let row = *unplaced.insert(least.max(*free));
+                *free = row + 1;
+                let next = neighbours.get(&node).into_iter().flatten();
+                pending.extend(next.rev().map(|next| (*next, row)));
+            }
+        }
+        rows
     }
 }
 
@@ -179,6 +200,55 @@ fn comes_back(edges: &BTreeMap<Who, BTreeSet<Who>>, among: &BTreeSet<Who>, start
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A graph with one exclusive lock for each (waiter, holder).
+    fn graph(waits: impl IntoIterator<Item = (u64, u64)>) -> Graph {
+        let party = |owner| Party {
+            owner,
+            transaction: 0,
+            number: 1,
+            since: None,
+            left: None,
+            acquires: 0,
+            weight: 0,
+            mode: wire::message::LockMode::Exclusive,
+            note: Vec::new(),
+        };
+        let lock = |(waiter, holder)| {
+            let (held, line) = (vec![party(holder)], vec![party(waiter)]);
+            let (closed, value) = Default::default();
+            let seen =
+                Seen { holders: 1, waiters: 1, permits: 0, taken: 0, closed, value, held, line };
+            (format!("{waiter}-{holder}").into_bytes(), seen)
+        };
+        Graph { locks: waits.into_iter().map(lock).collect(), ..Graph::default() }
+    }
+
+    #[test]
+    fn independent_waits_each_get_a_row() {
+        let places = graph((0..10).map(|n| (n, 100 - n))).places();
+        for n in 0..10 {
+            let row = 9 - n as usize;
+            assert_eq!((places[&(n, 0)], places[&(100 - n, 0)]), ((0, row), (1, row)));
+        }
+    }
+
+    #[test]
+    fn no_edges_of_a_forest_cross() {
+        let mut chance = wire::random::Random::new(7);
+        for _ in 0..100 {
+            let mut owners: Vec<u64> = (0..14).collect();
+            chance.shuffle(&mut owners);
+            let waits: Vec<_> = (3..14).map(|n| (owners[n], owners[chance.usize(..n)])).collect();
+            let places = graph(waits.clone()).places();
+            assert_eq!(places.values().collect::<BTreeSet<_>>().len(), places.len(), "{waits:?}");
+            let edges = waits.iter().map(|(from, to)| (places[&(*from, 0)], places[&(*to, 0)]));
+            for (a, b) in edges.clone().flat_map(|a| edges.clone().map(move |b| (a, b))) {
+                let crosses = a.0.0 == b.0.0 && a.0.1 < b.0.1 && a.1.1 > b.1.1;
+                assert!(!crosses, "{waits:?}");
+            }
+        }
+    }
 
     #[test]
     fn who_waits_for_each_other_is_told_from_who_waits_behind_or_between() {

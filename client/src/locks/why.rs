@@ -144,11 +144,13 @@ impl Circle {
     pub fn meaning(&self) -> &'static str {
         match (self.hops.len(), self.hops.iter().all(Hop::is_one)) {
             _ if self.hops.iter().any(Hop::is_for_any) => {
-                "they wait for each other, unless somebody else gives permits back"
+                "they wait for each other, unless another holder releases permits"
             }
-            (1, _) => "its own client waits for it, unless another thread of it goes on",
-            (_, true) => "they wait for each other, until one is refused or its wait is over",
-            (_, false) => "their clients wait for each other, unless other threads of them go on",
+            (1, _) => "its own client waits for it, unless another of its threads releases it",
+            (_, true) => "they wait for each other, until one is refused or times out",
+            (_, false) => {
+                "their clients wait for each other, unless one of their other threads releases a lock"
+            }
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod topics;
 pub use exposition::Exposition;
 
 use super::counters::{Count, Counters, FAMILIES, Histogram, STEPS};
+use super::process::Process;
 use super::report::{Facts, Gathered, Phase};
 use crate::status::{EngineStatus, GroupStatus};
 use prometheus_client::collector::Collector;
@@ -512,31 +513,5 @@ impl Scrape {
             "Time since the last message from a follower; leader only",
             silent,
         )
-    }
-}
-
-/// What the kernel says of this process.
-#[derive(Default, Debug)]
-struct Process {
-    anon_bytes: u64,
-    cpu_seconds: f64,
-}
-
-impl Process {
-    /// Now; what can't be read is zero.
-    fn now() -> Process {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let anon = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-        let anon_kib = anon.and_then(|a| a.split_whitespace().next()?.parse::<u64>().ok());
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        // The command's name, in brackets, may hold anything; the rest is numbers (proc_pid_stat(5)).
-        let fields: Vec<_> =
-            stat.rsplit_once(") ").map_or(vec![], |(_, rest)| rest.split(' ').collect());
-        let ticks = |at: usize| fields.get(at).and_then(|f| f.parse::<u64>().ok()).unwrap_or(0);
-        let per_second = rustix::param::clock_ticks_per_second();
-        Process {
-            anon_bytes: anon_kib.unwrap_or(0) << 10,
-            cpu_seconds: (ticks(11) + ticks(12)) as f64 / per_second as f64,
-        }
     }
 }

@@ -47,6 +47,7 @@ pub mod memory;
 pub mod metrics;
 pub mod otlp;
 pub mod pages;
+mod process;
 pub mod recover;
 pub mod repair;
 pub mod report;

@@ -9,6 +9,7 @@ use super::bridge::Fatal;
 use super::config::Settings;
 use super::counters::{Counters, FAMILIES, Histogram};
 use super::environment::disk_free_bytes;
+use super::process::Process;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;
 use crate::machine::meta::{self, Meta};
@@ -190,6 +191,9 @@ pub struct Report<'a> {
     writer_why: &'a str,
     /// What is left of the data directory's file system.
     disk_free_bytes: Option<u64>,
+    resident_anon_bytes: u64,
+    /// User and system CPU time since the start.
+    cpu_ms: u64,
     /// The cluster's nodes.
     members: Vec<MemberRow>,
     /// How many changes of the nodes are known here.
@@ -394,7 +398,7 @@ impl<'a> Report<'a> {
     /// The document of what was gathered.
     pub fn new(facts: &'a Facts, gathered: &Gathered) -> Report<'a> {
         let because = gathered.unready(facts);
-        let engines = &gathered.engines;
+        let (engines, process) = (&gathered.engines, Process::now());
         Report {
             node: facts.node.0,
             version: env!("CARGO_PKG_VERSION"),
@@ -418,6 +422,8 @@ impl<'a> Report<'a> {
             writer: facts.writer,
             writer_why: &facts.writer_why,
             disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),
+            resident_anon_bytes: process.anon_bytes,
+            cpu_ms: (process.cpu_seconds * 1e3).round() as u64,
             members: gathered.nodes.nodes().map(member_row).collect(),
             nodes_epoch: gathered.nodes.epoch(),
             level: gathered.nodes.level().0,

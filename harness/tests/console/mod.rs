@@ -1,6 +1,7 @@
 //! The console of three real nodes, in a real browser. With TERCET_PICTURES=DIR the pages' pictures are written there.
 
 mod browser;
+mod proxy;
 mod shop;
 
 use crate::common::{program, servers, three_nodes};
@@ -26,9 +27,14 @@ const PAGES: [(&str, &[(&str, &str)]); 10] = [
     ),
     (
         "lock?name=accounts/1042",
-        &[("#line", "reports"), ("#why-it-is-not-free", "a circle"), ("#journal", "released")],
+        &[
+            ("#holders", "exclusive"),
+            ("#waiters", "reports"),
+            ("#why-it-is-unavailable", "deadlock cycle"),
+            ("#history", "released"),
+        ],
     ),
-    ("graph", &[("#clients", "2 clients wait for each other"), ("#waits", "in a circle")]),
+    ("graph", &[("#clients", "2 clients wait for each other"), ("#waits", "in a cycle")]),
     (
         "queues",
         &[
@@ -37,18 +43,41 @@ const PAGES: [(&str, &[(&str, &str)]); 10] = [
             ("#queues-and-topics", "/s"),
         ],
     ),
-    ("queue?name=mail", &[("#dead-letters", "ada@example.com"), ("#messages", "in-flight")]),
+    (
+        "queue?name=mail",
+        &[
+            ("#dead-letters", "ada@example.com"),
+            ("#messages", "in-flight"),
+            ("#consumers td", ""),
+            ("#schedules", "digest"),
+            ("#depth .legend", "In flight"),
+        ],
+    ),
     (
         "cache",
-        &[("#lines", "shared by"), ("#lines-by-near-cache dd", "E"), ("#namespaces", "write-back")],
+        &[("#keys", "cached by"), ("#keys-by-near-cache dd", "W"), ("#namespaces", "write-back")],
     ),
-    ("line?name=price/jam", &[("#state", "write-through")]),
-    ("performance", &[("#requests-by-kind", "Lock"), ("#frames-in-a-batch", "%")]),
+    ("line?name=price/jam", &[("#value", "4.20"), ("#state", "write-through")]),
+    ("performance", &[("#requests-by-kind", "Lock"), ("#frames-per-batch", "%")]),
     (
         "cluster",
-        &[("#health", "Healthy"), ("#nodes", "Node 3"), ("#leaders-and-replicas", "follower")],
+        &[
+            ("#health", "Healthy"),
+            ("#nodes", "Node 3"),
+            ("#nodes [data-column=CPU]", "%"),
+            ("#nodes [data-column=Memory]", "MiB"),
+            ("#leaders-and-replicas", "follower"),
+        ],
     ),
-    ("node", &[("#configuration", "environment"), ("#configuration", ".toml"), ("#log", "INFO")]),
+    (
+        "node",
+        &[
+            ("#configuration", "environment"),
+            ("#configuration", ".toml"),
+            ("#configuration", "configured as auto"),
+            ("#log", "INFO"),
+        ],
+    ),
 ];
 /// What would run, if it were taken for markup or by a shell. It has a byte that is no UTF-8, and a letter that turns text around.
 const HOSTILE: &[u8] =
@@ -231,7 +260,7 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     assert_eq!(browser.nameless(), [""; 0]);
     scene.picture("confirm", 1280);
     browser.press(ENTER);
-    browser.until_shown("#journal", "it was taken away");
+    browser.until_shown("#history", "revoked");
 
     let mail = client.topic("mail");
     mail.create(Policy::DEFAULT).wait().unwrap();
@@ -290,13 +319,43 @@ fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority
     scene.cluster.kill(3).unwrap();
     for page in ["locks", "queue?name=mail", "cache"] {
         scene.open(page);
-        scene.browser.until_shown(".lacks", "Nobody leads shards 0-5");
+        scene.browser.until_shown(".lacks", "No leader for shards 0-5");
     }
     scene.open("node");
     scene.cluster.kill(1).unwrap();
-    scene.browser.until_shown("#lost", "Node 1 is not heard");
+    scene.browser.until_shown("#lost", "Node 1 is not responding");
     (1..=3).for_each(|node| scene.cluster.spawn(node, &[]).unwrap());
     scene.browser.until_shown("#health", "Healthy");
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
+fn pages_links_and_actions_work_under_a_path_prefix() {
+    let scene = Scene::new("console-prefix");
+    let (browser, topic) = (&scene.browser, scene.client.topic("wide"));
+    topic.create(Policy { partitions: 120, ..Policy::DEFAULT }).wait().unwrap();
+    topic
+        .send_all((0..2_000).map(|n| client::topic::Outgoing::new("x").key(format!("{n}"))))
+        .wait()
+        .unwrap();
+    let proxy = proxy::Proxy::start(scene.cluster.nodes()[0].http, "/ops/tercet");
+    for start in ["/", "/console", "/console/"] {
+        browser.open(&format!("{}{start}", proxy.url));
+        browser.until_shown("#health", "Healthy");
+    }
+    browser.click("nav a[href=queues]");
+    browser.until_shown("#queues-and-topics", "wide");
+    browser.click("td a.name");
+    browser.until_shown("#partitions", "#119");
+    browser.until_shown("#messages", "119:");
+    browser.until("'live' in document.documentElement.dataset");
+    scene.confirm("Pause");
+    assert!(topic.stats().wait().unwrap().total.policy.paused);
+    assert_eq!(browser.complaints(), json!([]));
+    browser.click("nav a:last-child");
+    browser.click("a[href=console]");
+    browser.until_shown("#health", "Healthy");
+    assert_eq!(proxy.unprefixed(), [""; 0]);
 }
 
 #[test]

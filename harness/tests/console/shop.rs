@@ -2,7 +2,7 @@
 
 use super::browser::LONG;
 use client::namespaces::{Policy as Namespace, Sharing};
-use client::topic::{Consume, Consumer, Outgoing, Policy, Topic};
+use client::topic::{Consume, Consumer, Outgoing, Policy, Schedule, Topic};
 use client::{Client, Config, Error, LockGuard, NearCache};
 use std::any::Any;
 use std::sync::Arc;
@@ -109,6 +109,7 @@ fn queues(client: &Client, kept: &mut Vec<Box<dyn Any>>) -> Result<(), Error> {
     kept.push(Box::new(mail.pop(consume, LONG).wait()?));
     mail.send(Outgoing::new(r#"{"to": "tony@example.com", "template": "reminder"}"#).delay(HOUR))
         .wait()?;
+    mail.schedule("digest", Schedule::cron("0 7 1 1 *", "digest")).wait()?;
     images.send_all((0..240).map(|number| format!("photo-{number}.jpg"))).wait()?;
     images.pause().wait()?;
     client.queue("audit").push("the shop opened").wait().map(drop)

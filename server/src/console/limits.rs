@@ -37,6 +37,12 @@ pub const WAITS_MAX: usize = 200;
 pub const DRAWN_MAX: usize = 40;
 /// What is shown of a value or a payload, in bytes.
 pub const VALUE_BYTES_MAX: usize = 160;
+/// The same on a key's own page.
+pub const KEY_VALUE_BYTES_MAX: usize = 4096;
+/// Messages of a queue that are shown. With more partitions than that, each shows one.
+pub const MESSAGE_ROWS: usize = 12;
+/// Payload bytes after which a list of messages reads no further partition.
+pub const MESSAGES_BYTES_MAX: usize = 8 << 20;
 
 const _: () = assert!(PERCENTILES_OVER.as_secs() < HISTORY_MAX.as_secs());
 const _: () = assert!(ROWS_MAX < LIST_ROWS_MAX);

@@ -15,6 +15,7 @@
 //! - Nothing runs while nobody looks. All who look at one page share one [`feed`], and [`limits`] bounds what that costs.
 //! - No name becomes markup: templates escape all text, and the policy lets no script or style run that is not an asset.
 //! - The console changes nothing itself.
+//! - Every link to this node is relative, so the console works under a proxy's path prefix.
 //!
 //! # Left out
 //! Who may look, and who may act: whoever reaches the HTTP port. History beyond a minute: that is Prometheus' work.
@@ -29,7 +30,7 @@ mod draw;
 mod pages;
 mod settings;
 
-pub use settings::Setting;
+pub use settings::Configured;
 
 use crate::api::{Problem, events};
 use crate::gateway::Gateway;
@@ -62,7 +63,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
 
 /// What those share who look.
 pub struct Console {
-    settings: Vec<Setting>,
+    settings: Configured,
     pulse: RefCell<Weak<Feed<Pulse>>>,
     pages: RefCell<BTreeMap<Page, Weak<Feed<Painted>>>>,
 }
@@ -84,7 +85,7 @@ struct Frame<'a> {
 
 impl Console {
     /// One at which nobody looks yet.
-    pub fn new(settings: Vec<Setting>) -> Console {
+    pub fn new(settings: Configured) -> Console {
         Console { settings, pulse: RefCell::default(), pages: RefCell::default() }
     }
 }
@@ -94,7 +95,7 @@ pub async fn answer(gateway: &Rc<Gateway>, head: &Parts) -> Result<Answer, Probl
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
     let path = path.strip_prefix("/console").unwrap_or(path).trim_start_matches('/');
     let mut answer = match path.split_once('/') {
-        _ if path.is_empty() => Ok(to_first_page()),
+        _ if path.is_empty() => Ok(to_first_page(head.uri.path())),
         Some(("assets", name)) => asset(name),
         Some(("live", page)) => live(gateway, page, query),
         _ => whole(gateway, path, query).await,
@@ -103,9 +104,11 @@ pub async fn answer(gateway: &Rc<Gateway>, head: &Parts) -> Result<Answer, Probl
     Ok(answer)
 }
 
-fn to_first_page() -> Answer {
+/// Redirects from `/`, `/console` or `/console/`.
+fn to_first_page(from: &str) -> Answer {
+    let to = if from == "/console/" { "cluster" } else { "console/cluster" };
     let mut answer = nothing(StatusCode::FOUND);
-    answer.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/console/cluster"));
+    answer.headers_mut().insert(header::LOCATION, HeaderValue::from_static(to));
     answer
 }
 
@@ -168,8 +171,9 @@ fn sheet(gateway: &Rc<Gateway>, page: &Page) -> Result<Rc<Feed<Painted>>, Proble
 }
 
 fn unknown(what: &str) -> Problem {
-    let detail =
-        format!("the console has no \"{what}\", or its name is missing. Begin at /console");
+    let detail = format!(
+        "the console has no page \"{what}\", or the name parameter is missing. Start at /console"
+    );
     Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, detail)
 }
 

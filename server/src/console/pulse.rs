@@ -46,6 +46,8 @@ pub struct Said {
     pub journal_bytes: u64,
     pub queue_file_bytes: u64,
     pub disk_free_bytes: Option<u64>,
+    /// Resident anonymous memory. `None` from an older node, which reports no CPU time either.
+    pub memory_bytes: Option<u64>,
     /// By how many entries each follower lags, of the groups that it leads: by group and node.
     pub lags: BTreeMap<(u32, u32), u64>,
     /// The `machine` and the `copies` of the groups that it leads: each number's sum, by its name.
@@ -62,9 +64,10 @@ pub enum Counted {
     Hits,
     Misses,
     Invalidations,
+    CpuMillis,
 }
 
-type Counts = [u64; 6];
+type Counts = [u64; 7];
 
 /// What was counted up to a moment.
 pub struct Sample {
@@ -157,24 +160,34 @@ impl Pulse {
         };
         self.spans(RATE_OVER).map(rate).collect()
     }
+
+    /// A node's recent CPU use, in percent of one core.
+    pub fn cpu_percent(&self, node: u32) -> Option<f64> {
+        self.nodes.get(&node)?.memory_bytes?;
+        let (before, now) = self.spans(RATE_OVER).last()?;
+        let millis = |sample: &Sample| Some(sample.counts.get(&node)?[Counted::CpuMillis as usize]);
+        let used = millis(now)?.checked_sub(millis(before)?)?;
+        Some(used as f64 / 10.0 / (now.at - before.at).as_secs_f64())
+    }
 }
 
 impl Health {
     fn of(view: &View) -> Health {
         let silent = view.nodes.iter().filter(|node| node.error.is_some());
-        let silent = silent.map(|it| format!("Node {} at {} does not answer.", it.id, it.address));
+        let silent =
+            silent.map(|it| format!("Node {} at {} is not responding.", it.id, it.address));
         let mut troubles: Vec<String> = silent.collect();
         for (state, what) in [
-            (State::NoMajority, "No majority, so nothing is served"),
-            (State::NoLeader, "No leader just now"),
-            (State::Degraded, "Served, with replicas missing"),
+            (State::NoMajority, "Unavailable without a majority"),
+            (State::NoLeader, "No leader at the moment"),
+            (State::Degraded, "Available, with replicas missing"),
         ] {
             let those = view.those(state);
             troubles.extend((!those.is_empty()).then(|| format!("{what}: {}.", groups(&those))));
         }
         let (tone, word) = match view.state() {
             State::Settled if troubles.is_empty() => ("good", "Healthy"),
-            State::Moving if troubles.is_empty() => ("info", "Replicas move"),
+            State::Moving if troubles.is_empty() => ("info", "Rebalancing"),
             State::Settled | State::Moving | State::Degraded => ("warn", "Degraded"),
             State::NoLeader => ("bad", "No leader"),
             State::NoMajority => ("bad", "No majority"),
@@ -185,7 +198,7 @@ impl Health {
 
 /// Some groups, as people know them.
 pub fn groups(groups: &[u32]) -> String {
-    let own = groups.contains(&0).then(|| String::from("the cluster's own group"));
+    let own = groups.contains(&0).then(|| String::from("the meta shard"));
     let shards = match &shards(groups)[..] {
         [] => None,
         [shard] => Some(format!("shard {shard}")),
@@ -221,22 +234,22 @@ fn changes(before: &View, now: &View) -> Vec<String> {
     let mut changes = Vec::new();
     for node in &now.nodes {
         let what = match (before.node(node.id).map(|it| it.error.is_none()), node.error.is_none()) {
-            (None, _) => "joins",
-            (Some(true), false) => "stops answering",
-            (Some(false), true) => "answers again",
+            (None, _) => "joined",
+            (Some(true), false) => "stopped responding",
+            (Some(false), true) => "is responding again",
             _ => continue,
         };
         changes.push(format!("Node {} {what}", node.id));
     }
     let gone = before.nodes.iter().filter(|node| now.node(node.id).is_none());
-    changes.extend(gone.map(|node| format!("Node {} has left", node.id)));
+    changes.extend(gone.map(|node| format!("Node {} left", node.id)));
     let mut leaders = BTreeMap::<_, Vec<u32>>::new();
     for (_, group) in before.groups.iter().zip(&now.groups).filter(|(a, b)| a.leader != b.leader) {
         leaders.entry(group.leader).or_default().push(group.group);
     }
     changes.extend(leaders.into_iter().map(|(leader, those)| match leader {
         Some(node) => format!("Node {node} leads {}", groups(&those)),
-        None => format!("Nobody leads {}", groups(&those)),
+        None => format!("No leader for {}", groups(&those)),
     }));
     changes
 }
@@ -272,6 +285,7 @@ impl Said {
             journal_bytes: rows(status, "journals").map(journal).sum(),
             queue_file_bytes: sum("groups", "/pages/file_bytes"),
             disk_free_bytes: status["disk_free_bytes"].as_u64(),
+            memory_bytes: status["resident_anon_bytes"].as_u64(),
             lags,
             led,
             // In the order of `Counted`.
@@ -282,6 +296,7 @@ impl Said {
                 sum("groups", "/machine/line_hits"),
                 sum("groups", "/machine/line_misses"),
                 sum("groups", "/copies/invalidations"),
+                number(&status["cpu_ms"]),
             ],
         }
     }

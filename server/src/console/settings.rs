@@ -1,16 +1,24 @@
-//! The node's settings, and where each came from.
+//! The node's settings: the value in effect, the configured one, and its source.
 
 use clap::parser::ValueSource;
-use engine::edge::config::{Arguments, Config, Settings};
+use engine::edge::config::{Arguments, Bytes, Config, Settings};
+use engine::edge::environment;
+use engine::edge::report::Facts;
 use std::path::PathBuf;
 
 /// The arguments that name files of settings. An earlier one goes before a later one.
 const FILES: [&str; 2] = ["config", "defaults"];
 
+/// The configuration with which this process started.
+pub struct Configured {
+    config: Config,
+    pub(super) settings: Vec<Setting>,
+}
+
 /// One setting.
-pub struct Setting {
+pub(super) struct Setting {
     pub(super) key: String,
-    /// None: it follows from the machine or the cluster.
+    /// `None`: it is not set, or follows from the host or the cluster.
     pub(super) value: Option<String>,
     pub(super) source: Source,
 }
@@ -22,9 +30,9 @@ pub(super) enum Source {
     Default,
 }
 
-impl Setting {
-    /// All settings of this process, from whose arguments `config` was just loaded.
-    pub fn all(config: &Config) -> Vec<Setting> {
+impl Configured {
+    /// Finds the source of each setting. `config` was just loaded from the arguments of this process.
+    pub fn of(config: &Config) -> Configured {
         let given = Arguments::matches();
         let values = toml::Table::try_from(config.settings()).expect("settings are plain values");
         let files = FILES.iter().filter_map(|id| {
@@ -47,6 +55,32 @@ impl Setting {
             Some(Setting { key, value, source })
         };
         let all = <Settings as clap::Args>::augment_args(clap::Command::new("settings"));
-        all.get_arguments().filter_map(setting).collect()
+        let settings = all.get_arguments().filter_map(setting).collect();
+        Configured { config: config.clone(), settings }
+    }
+
+    /// The value in effect, for a setting that the host, the data directory or the cluster decides.
+    pub(super) fn effective(&self, key: &str, facts: &Facts) -> Option<String> {
+        let (config, segment) = (&self.config, facts.settings.segment_size?);
+        let wal_bytes = u64::from(facts.engines * config.segments_max) * segment.0;
+        let connections = || environment::http_connections(environment::files_max());
+        Some(match key {
+            "engines" => facts.engines.to_string(),
+            "shards" => facts.shards.to_string(),
+            "cores" => facts.threads.to_string(),
+            "pin" => facts.cpus.as_ref().map_or("none".into(), |cpus| {
+                cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
+            }),
+            "listen" => facts.listen.clone(),
+            "advertise" => facts.advertise.clone(),
+            "http" => facts.http.clone(),
+            "http-connections" => config.http_connections.unwrap_or_else(connections).to_string(),
+            "wal" => facts.writer.into(),
+            "segment-size" => segment.to_string(),
+            "cache-size" => facts.settings.cache_size?.to_string(),
+            "queue-memory" => Bytes(config.queue_bytes()).to_string(),
+            "queue-disk" => Bytes(config.queue_disk_bytes(wal_bytes)).to_string(),
+            _ => return None,
+        })
     }
 }

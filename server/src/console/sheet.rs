@@ -89,6 +89,8 @@ pub struct Card {
 pub enum Content {
     /// Why there is nothing, and how something would come to be there.
     Empty(&'static str),
+    /// A user's value.
+    Text(String),
     Table(Table),
     /// Names and what is said of each.
     Facts(Vec<(&'static str, Cell)>),
@@ -112,6 +114,8 @@ pub struct Table {
 
 pub struct Square {
     pub letter: &'static str,
+    /// The style sheet's name for the key's state.
+    pub class: &'static str,
     pub key: String,
     pub title: String,
     pub to: Page,
@@ -206,10 +210,14 @@ impl Card {
         rows: impl IntoIterator<Item = Vec<Cell>>,
     ) -> Card {
         let mut rest = rows.into_iter();
-        let rows = rest.by_ref().take(ROWS_MAX).collect();
+        let card = Card::whole_table(title, columns, rest.by_ref().take(ROWS_MAX).collect());
+        card.missing(rest.next().map(|_| format!("Only the first {ROWS_MAX} are shown.")))
+    }
+
+    /// A table with all its rows, whose number the caller bounds.
+    pub fn whole_table(title: &'static str, columns: &[&str], rows: Vec<Vec<Cell>>) -> Card {
         let columns = columns.iter().map(|it| String::from(*it)).collect();
-        let more = rest.next().map(|_| format!("Only the first {ROWS_MAX} are shown."));
-        Card::new(title, Content::Table(Table { columns, rows })).missing(more)
+        Card::new(title, Content::Table(Table { columns, rows }))
     }
 
     /// What stands in place of a table without rows, unless that is so because something is missing.

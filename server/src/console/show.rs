@@ -24,7 +24,12 @@ pub fn name(bytes: &[u8]) -> String {
 
 /// The beginning of a value or a payload.
 pub fn value(value: &[u8]) -> String {
-    match value.split_at_checked(VALUE_BYTES_MAX) {
+    value_up_to(value, VALUE_BYTES_MAX)
+}
+
+/// The first bytes of a value, with its size if it is longer.
+pub fn value_up_to(value: &[u8], bytes_max: usize) -> String {
+    match value.split_at_checked(bytes_max) {
         Some((head, [_, ..])) => format!("{}… ({})", name(head), bytes(value.len() as f64)),
         _ => name(value),
     }
@@ -49,7 +54,9 @@ pub fn argument(bytes: &[u8]) -> String {
     let (text, dashes) = (name(bytes), if bytes.starts_with(b"-") { "-- " } else { "" });
     match bytes {
         // bash would cut it there, and the command would be about another name.
-        _ if bytes.contains(&0) => "# no command can say this name: it has a zero byte".into(),
+        _ if bytes.contains(&0) => {
+            "# this name contains a zero byte, so no command can take it".into()
+        }
         [_, ..] if bytes.iter().all(is_plain) => format!("{dashes}{text}"),
         _ if text.as_bytes() == bytes && !text.contains('\'') => format!("{dashes}'{text}'"),
         _ => format!("{dashes}$'{}'", bytes.escape_ascii()),

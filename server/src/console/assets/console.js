@@ -47,7 +47,7 @@ function keepLive() {
     events?.close();
     clearTimeout(silence);
     if (document.hidden || $('freeze').ariaPressed === 'true') return;
-    events = new EventSource(location.pathname.replace('/console/', '/console/live/') + location.search);
+    events = new EventSource(`live/${location.pathname.split('/').pop()}${location.search}`);
     events.onerror = () => lost(true);
     for (const part of ['health', 'sheet']) {
       events.addEventListener(part, ({ data }) => {
@@ -80,7 +80,7 @@ function ask(button) {
   $('confirm-title').textContent = `${title}?`;
   $('confirm-consequence').textContent = consequence;
   $('confirm-asks').hidden = reason.disabled = !hasReason;
-  go.textContent = title.split(' ')[0] === button.textContent ? button.textContent : 'Do it';
+  go.textContent = title.split(' ')[0] === button.textContent ? button.textContent : 'Confirm';
   go.className = button.classList.contains('destroys') ? 'main destroys' : 'main';
   go.disabled = false;
   problem.hidden = true;
@@ -115,7 +115,7 @@ async function call(method, url) {
     const answer = await fetch(url, { method });
     return answer.ok ? null : ((await answer.json()).detail ?? answer.statusText);
   } catch {
-    return 'No answer came, so it is not known whether it was done. Look before you do it again.';
+    return 'The node did not respond, so the outcome is unknown. Check before you repeat the action.';
   }
 }
 

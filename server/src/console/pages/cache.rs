@@ -1,7 +1,7 @@
 //! The cache: its lines, which near caches have them, and what keeping those fresh costs.
 
 use super::{Look, Page, in_api, with_prefix};
-use crate::console::limits::ROWS_MAX;
+use crate::console::limits::{KEY_VALUE_BYTES_MAX, ROWS_MAX};
 use crate::console::pulse::{Counted, Pulse};
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Square, Tile, Tone};
 use crate::console::show;
@@ -12,7 +12,7 @@ use futures_lite::future::zip;
 use std::collections::BTreeMap;
 use wire::message::CacheState;
 
-const MAP: &str = "Lines by near cache";
+const MAP: &str = "Keys by near cache";
 
 pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
     let ((map, lines), namespaces) = zip(lines(look, prefix), namespaces(look)).await;
@@ -23,17 +23,19 @@ pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
     let hit_rate =
         hits.last().zip(reads.last()).map(|(hits, reads)| show::percent(hits.1, reads.1));
     Sheet {
-        lead: String::from("A read that a near cache serves never comes here, and is not counted."),
-        search: Search::new("Keys that begin with", prefix),
+        lead: String::from(
+            "Reads served by a near cache do not reach the cluster, and are not counted.",
+        ),
+        search: Search::new("Key prefix", prefix),
         tiles: vec![
-            Tile::count("Lines", pulse.led("lines")).note(format!(
+            Tile::count("Keys", pulse.led("lines")).note(format!(
                 "{}, {} evicted",
                 show::bytes(pulse.led("line_bytes") as f64),
                 show::count(pulse.led("evictions"))
             )),
-            Tile::count("Copies", pulse.led("copies"))
-                .note(format!("owned lines: {}", show::count(pulse.led("lines_owned")))),
-            Tile::new("Hit rate", show::or_nothing(hit_rate)).note("of the reads just now"),
+            Tile::count("Near-cache copies", pulse.led("copies"))
+                .note(format!("{} owned for write-back", show::count(pulse.led("lines_owned")))),
+            Tile::new("Hit rate", show::or_nothing(hit_rate)).note("of recent reads"),
             Tile::course("Reads", &reads, show::rate),
             Tile::course("Invalidations", &pulse.rates(Counted::Invalidations), show::rate),
         ],
@@ -47,9 +49,38 @@ pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
     }
 }
 
-pub async fn one(look: &Look<'_>, key: &[u8]) -> Sheet {
+/// The value on a key's page, with its version. It is read once per version, because each read counts as a hit.
+#[derive(Default)]
+pub struct Value(Option<(u64, String)>);
+
+impl Value {
+    async fn card(&mut self, look: &Look<'_>, key: &[u8], state: &CacheState) -> Card {
+        if state.owned_ms > 0 {
+            let why = "A near cache owns this key for write-back. Reading it would revoke that ownership.";
+            return Card::new("Value", Content::Empty(why));
+        }
+        if state.version == 0 {
+            self.0 = None;
+        } else if self.0.as_ref().is_none_or(|(version, _)| *version < state.version) {
+            self.0 = match look.ask(async |client| client.cache().get(key).await).await {
+                Ok(read) => {
+                    read.map(|it| (it.version, show::value_up_to(&it.value, KEY_VALUE_BYTES_MAX)))
+                }
+                Err(why) => return Card::failed("Value", why),
+            };
+        }
+        let content = match &self.0 {
+            None => Content::Empty("There is no value."),
+            Some((_, text)) if text.is_empty() => Content::Empty("The value is empty."),
+            Some((_, text)) => Content::Text(text.clone()),
+        };
+        Card::new("Value", content).command(format!("cache get {}", show::argument(key)))
+    }
+}
+
+pub async fn one(look: &Look<'_>, key: &[u8], value: &mut Value) -> Sheet {
     let shard = wire::name::shard(key, look.pulse.facts.shards);
-    let sheet = Sheet { kind: Some("Cache line"), ..Sheet::default() };
+    let sheet = Sheet { kind: Some("Key"), ..Sheet::default() };
     let line = match look.ask(async |client| client.cache().show(key).await).await {
         Ok(line) => line,
         Err(why) => return Sheet { cards: vec![Card::failed("State", why)], ..sheet },
@@ -57,25 +88,26 @@ pub async fn one(look: &Look<'_>, key: &[u8]) -> Sheet {
     let time = |ms| Cell::text(show::millis(ms));
     let facts = vec![
         ("State", state(&line)),
-        ("Its owner, or one with a copy", agent(&line)),
-        ("Its owner's lease ends in", time(line.owned_ms)),
-        ("A write has waited for", time(line.waited_ms)),
-        ("Its namespace is", Cell::text(word(line.sharing))),
-        ("Too restless to be copied", Cell::text(if line.restless > 0 { "yes" } else { "no" })),
+        ("Owner, or one near cache with a copy", agent(&line)),
+        ("Ownership lease expires in", time(line.owned_ms)),
+        ("Write waiting for invalidations", time(line.waited_ms)),
+        ("Sharing mode", Cell::text(word(line.sharing))),
+        ("Write-hot, so not copied", Cell::text(if line.restless > 0 { "yes" } else { "no" })),
     ];
     let why = format!("cache why {}", show::argument(key));
-    let is = if line.version > 0 { "It lies" } else { "It is not in the cache. It would lie" };
+    let is = if line.version > 0 { "It is" } else { "The key does not exist. It would be" };
     Sheet {
-        lead: format!(
-            "{is} in shard {shard}. Its value is not shown: a read would take the line from its owner."
-        ),
+        lead: format!("{is} in shard {shard}."),
         actions: delete(key).filter(|_| line.version > 0).into_iter().collect(),
         tiles: vec![
             Tile::new("Version", line.version.to_string()),
-            Tile::count("Copies", line.copies),
+            Tile::count("Near-cache copies", line.copies),
             Tile::new("Expires in", show::millis(line.left_ms)),
         ],
-        cards: vec![Card::new("State", Content::Facts(facts)).command(why)],
+        cards: vec![
+            value.card(look, key, &line).await,
+            Card::new("State", Content::Facts(facts)).command(why),
+        ],
         ..sheet
     }
 }
@@ -98,7 +130,7 @@ async fn lines(look: &Look<'_>, prefix: &[u8]) -> (Card, Card) {
     let row = |(at, line): (usize, &Listed)| {
         let [state, agent] = match states.get(at) {
             Some(known) => [state(known), agent(known)],
-            None => [Cell::badge("not known", Tone::Plain), Cell::text(show::NOTHING)],
+            None => [Cell::badge("unknown", Tone::Plain), Cell::text(show::NOTHING)],
         };
         let bytes = Cell::number(show::bytes(line.value_bytes.into()));
         let (version, left) = (Cell::number(line.version), Cell::number(show::span(line.left)));
@@ -113,10 +145,10 @@ async fn lines(look: &Look<'_>, prefix: &[u8]) -> (Card, Card) {
         ]
     };
     let columns = ["Key", "State", "Near cache", "Version", "Size", "Expires in", "Action"];
-    let table = Card::table("Lines", &columns, found.rows.iter().enumerate().map(row));
+    let table = Card::table("Keys", &columns, found.rows.iter().enumerate().map(row));
     let table = table.missing(found.missing).or_empty(match prefix {
         [] => "The cache is empty. Try tercet cache put config/colour blue",
-        _ => "No key begins so.",
+        _ => "No key has this prefix.",
     });
     (map(&found.rows, &states).missing(unknown), table)
 }
@@ -125,10 +157,11 @@ async fn lines(look: &Look<'_>, prefix: &[u8]) -> (Card, Card) {
 fn map(lines: &[Listed], states: &[CacheState]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
     for (line, state) in lines.iter().zip(states) {
-        let (letter, what, _) = mesi(state);
+        let ((letter, class), what, _) = copies(state);
         let title = format!("{}: {what}", show::name(&line.key));
         let square = Square {
             letter,
+            class,
             key: show::short(&show::name(&line.key), 24),
             title,
             to: Page::Line(line.key.clone()),
@@ -140,25 +173,31 @@ fn map(lines: &[Listed], states: &[CacheState]) -> Card {
         false => (format!("{agent:016x}"), squares),
     };
     let content = match rows.is_empty() {
-        true => Content::Empty("Each line stands here, in the row of the near cache that has it."),
+        true => {
+            Content::Empty("Each key appears here, in the row of the near cache that holds it.")
+        }
         false => Content::Squares(rows.into_iter().map(row).collect()),
     };
     Card::new(MAP, content).note(
-        "The lines of the table below. A shared one stands with one of those who have a copy. Only its owner knows whether a line is modified.",
+        "The keys of the table below. A key with several copies appears under one of its near caches.",
     )
 }
 
-/// A line's state in MESI, as its shard sees it: a letter, words and a tone.
-fn mesi(line: &CacheState) -> (&'static str, String, Tone) {
+/// How near caches hold a key: the map's letter and class, a description and a tone.
+fn copies(line: &CacheState) -> ((&'static str, &'static str), String, Tone) {
     match line {
-        CacheState { owned_ms: 1.., .. } => ("E", String::from("owned"), Tone::Warn),
-        CacheState { copies: 1.., .. } => ("S", format!("shared by {}", line.copies), Tone::Info),
-        _ => ("I", String::from("no copy"), Tone::Plain),
+        CacheState { owned_ms: 1.., .. } => {
+            (("W", "owned"), String::from("owned for write-back"), Tone::Warn)
+        }
+        CacheState { copies: 1.., .. } => {
+            (("R", "shared"), format!("cached by {}", line.copies), Tone::Info)
+        }
+        _ => (("", "none"), String::from("only in the cluster"), Tone::Plain),
     }
 }
 
 fn state(line: &CacheState) -> Cell {
-    let (_, what, tone) = mesi(line);
+    let (_, what, tone) = copies(line);
     Cell::badge(what, tone)
 }
 
@@ -169,8 +208,8 @@ fn agent(line: &CacheState) -> Cell {
 fn delete(key: &[u8]) -> Option<Action> {
     Some(Action {
         verb: "Delete",
-        title: format!("Delete line {}", show::name(key)),
-        consequence: "It is gone for all, and near caches drop their copies.",
+        title: format!("Delete key {}", show::name(key)),
+        consequence: "The key is deleted, and near caches drop their copies.",
         method: "DELETE",
         url: in_api("cache", key)?,
         command: String::from("cache del"),
@@ -183,17 +222,17 @@ fn staleness(pulse: &Pulse) -> Card {
     let lag = pulse.nodes.values().flat_map(|said| said.lags.values()).max().copied();
     let wait = pulse.led("waited_ms") as f64 * 1e3 / pulse.led("drops").max(1) as f64;
     let facts = vec![
-        ("Copies that were to be dropped", Cell::count(pulse.led("invalidations"))),
+        ("Invalidations", Cell::count(pulse.led("invalidations"))),
         (
-            "Of them, waited out to their lease's end",
+            "Invalidations that waited for a lease to expire",
             Cell::alarm(pulse.led("timed_out"), Tone::Warn),
         ),
-        ("Mean wait of a write for that", Cell::number(show::micros(wait))),
-        ("Lines lost with their owners", Cell::alarm(pulse.led("lines_lost"), Tone::Bad)),
-        ("Entries that the slowest replica lacks", Cell::count(lag.unwrap_or(0))),
+        ("Mean wait of a write for invalidations", Cell::number(show::micros(wait))),
+        ("Write-back keys lost with their owners", Cell::alarm(pulse.led("lines_lost"), Tone::Bad)),
+        ("Log entries that the slowest replica lacks", Cell::count(lag.unwrap_or(0))),
     ];
     Card::new("Staleness", Content::Facts(facts))
-        .note("A write waits until no copy is stale. Only a read that asks for less sees a replica's lag.")
+        .note("A write waits until all copies are invalidated. Only follower reads can see a replica's lag.")
         .command("cache stats")
         .half()
 }
@@ -215,7 +254,7 @@ async fn namespaces(look: &Look<'_>) -> Card {
             &["Name", "Sharing", "Time to live", "Hits"],
             all.iter().map(row),
         )
-        .or_empty("None has a policy. A key's namespace is what stands before its first /."),
+        .or_empty("No namespace has a policy. A key's namespace is the part before its first /."),
     };
     card.command("cache namespace ls").half()
 }

@@ -22,10 +22,10 @@ pub fn sheet(pulse: &Pulse) -> Sheet {
     let level = show::or_nothing(view.level.map(|level| level.to_string()));
     let requests = |label, counted| Tile::course(label, &pulse.rates(counted), show::rate);
     Sheet {
-        lead: format!("As all its nodes tell it. Its id is {}.", view.cluster),
+        lead: format!("Cluster {}, as reported by all nodes.", view.cluster),
         tiles: vec![
             of_all("Nodes up", up, view.nodes.len()).note(format!("at feature level {level}")),
-            of_all("Shards led", pulse.led_shards().len(), view.groups.len() - 1)
+            of_all("Shards with a leader", pulse.led_shards().len(), view.groups.len() - 1)
                 .note(format!("{settled} with all replicas in place")),
             requests("Lock requests", Counted::LockRequests),
             requests("Queue requests", Counted::QueueRequests),
@@ -39,7 +39,7 @@ pub fn sheet(pulse: &Pulse) -> Sheet {
 fn nodes(pulse: &Pulse) -> Card {
     let row = |node: &Node| {
         let said = pulse.nodes.get(&node.id);
-        let this = if node.id == pulse.facts.node.0 { " (this one)" } else { "" };
+        let this = if node.id == pulse.facts.node.0 { " (this node)" } else { "" };
         let mut name =
             Cell::of_kind("title", format!("Node {}{this}", node.id)).note(&node.address);
         if let Some(said) = said.filter(|it| !it.http.is_empty()) {
@@ -60,18 +60,19 @@ fn nodes(pulse: &Pulse) -> Card {
             number(node.round_trip_us.map(show::micros)),
             Cell::number(leads).meter(leads as f64, f64::from(pulse.facts.shards)),
             number(said.map(|it| show::count(it.connections))),
+            number(pulse.cpu_percent(node.id).map(|it| format!("{} %", show::number(it)))),
+            number(said.and_then(|it| it.memory_bytes).map(|it| show::bytes(it as f64))),
             number(said.map(|it| show::bytes(it.journal_bytes as f64))),
             number(said.map(|it| show::bytes(it.queue_file_bytes as f64))),
             number(said.and_then(|it| it.disk_free_bytes).map(|it| show::bytes(it as f64))),
             Cell::number(show::span(said.map(|it| it.uptime))),
             number(said.map(|it| it.version.clone()))
-                .note(node.level_max.map(|it| format!("to level {it}")).unwrap_or_default()),
+                .note(node.level_max.map(|it| format!("up to level {it}")).unwrap_or_default()),
         ]
     };
-    let columns =
-        "Node,State,Phi,Round trip,Leads,Clients,Journal,Queue files,Disk free,Up for,Version";
+    let columns = "Node,State,Phi,Round trip,Leads,Clients,CPU,Memory,WAL,Queue files,Disk free,Uptime,Version";
     Card::table("Nodes", &columns.split(',').collect::<Vec<_>>(), pulse.view.nodes.iter().map(row))
-        .note("Phi says how surely the others take a node for dead. At 8 they do.")
+        .note("Phi is the failure detector's suspicion level. At 8 a node counts as down. CPU is in percent of one core.")
         .command("status")
 }
 
@@ -81,10 +82,10 @@ fn map(pulse: &Pulse) -> Card {
     let more = (groups.len() > ROWS_MAX).then(|| {
         groups.sort_by_key(|group| Reverse(group.state()));
         groups.truncate(ROWS_MAX);
-        format!("Only {ROWS_MAX} groups are shown, those in trouble first.")
+        format!("Only {ROWS_MAX} shards are shown, unhealthy ones first.")
     });
     let title = |group: &&Group| match group.group {
-        0 => String::from("Own"),
+        0 => String::from("Meta"),
         group => format!("Shard {}", group - 1),
     };
     let row = |node: &Node| {
@@ -94,7 +95,7 @@ fn map(pulse: &Pulse) -> Card {
     let columns = groups.iter().map(title).collect();
     let table = Table { columns, rows: pulse.view.nodes.iter().map(row).collect() };
     Card::new("Leaders and replicas", Content::Map(table))
-        .note("Choose a follower to make it the leader. The cluster's own group knows who the nodes are.")
+        .note("Click a follower to make it the leader. The meta shard stores the cluster's membership.")
         .command("cluster status")
         .missing(more)
 }
@@ -104,7 +105,7 @@ fn replica(pulse: &Pulse, group: &Group, node: &Node) -> Cell {
     let lag = leader.and_then(|said| said.lags.get(&(group.group, node.id)).copied());
     let is_wanted = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
     let cell = match group.member(node.id) {
-        None if is_wanted => Cell::of_kind("coming", "to come"),
+        None if is_wanted => Cell::of_kind("coming", "planned"),
         None => Cell::of_kind("none", "none"),
         Some(_) if group.leader == Some(node.id) => Cell::of_kind("leader", "leader"),
         Some(_) if node.error.is_some() || group.missing.contains(&node.id) => {
@@ -122,9 +123,9 @@ fn transfer(group: u32, node: u32) -> Action {
     Action {
         verb: "follower",
         title: format!("Make node {node} the leader of {}", pulse::groups(&[group])),
-        consequence: "Calls wait for a moment, and nothing is lost. After a while the lead goes back to the node that the placement prefers.",
+        consequence: "Requests pause briefly, and nothing is lost. Leadership later returns to the shard's preferred node.",
         method: "POST",
-        url: format!("/v1/cluster/moves?group={group}&to={node}"),
+        url: format!("../v1/cluster/moves?group={group}&to={node}"),
         command: String::from("cluster transfer-leader"),
         last_words: format!("{group} {node}"),
         care: Care::Harmless,
@@ -140,16 +141,16 @@ fn moves(pulse: &Pulse) -> Card {
         cells.map(Cell::text).into()
     };
     let moving = pulse.view.groups.iter().filter(|it| it.leader.is_some() && !it.is_placed());
-    Card::table("Moves", &["Group", "Is on nodes", "Goes to nodes"], moving.map(row))
-        .or_empty("No replica is on its way. Replicas move when a node is added or removed.")
+    Card::table("Moves", &["Shard", "Current nodes", "Target nodes"], moving.map(row))
+        .or_empty("No replica is moving. Replicas move when a node is added or removed.")
         .half()
 }
 
 fn changes(pulse: &Pulse) -> Card {
     let rows = pulse.changes.iter();
     let rows = rows.map(|(at, what)| vec![Cell::text(what), Cell::number(show::ago(at.elapsed()))]);
-    Card::table("Changes", &["What", "When"], rows)
-        .or_empty("None since this console was opened. Elections and losses stand here.")
+    Card::table("Changes", &["Event", "When"], rows)
+        .or_empty("No election or node failure since the console was opened.")
         .command("status --watch")
         .half()
 }

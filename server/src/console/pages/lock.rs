@@ -7,7 +7,7 @@ use client::locks::{Ended, Found, Journal, Party, Seen, Stay, Why};
 use client::words::{ended, how, state};
 use futures_lite::future::zip;
 
-const WHY: &str = "Why it is not free";
+const WHY: &str = "Why it is unavailable";
 
 pub async fn sheet(look: &Look<'_>, name: &[u8]) -> Sheet {
     let seen = look.ask(async |client| client.locks().show(name).await);
@@ -17,8 +17,8 @@ pub async fn sheet(look: &Look<'_>, name: &[u8]) -> Sheet {
     let shard = wire::name::shard(name, look.pulse.facts.shards);
     let mut sheet = Sheet {
         kind: Some("Lock"),
-        lead: format!("It lies in shard {shard}."),
-        links: vec![Link::new("Who waits for whom", Page::Graph)],
+        lead: format!("It is in shard {shard}."),
+        links: vec![Link::new("Wait-for graph", Page::Graph)],
         ..Sheet::default()
     };
     match seen {
@@ -34,7 +34,7 @@ pub async fn sheet(look: &Look<'_>, name: &[u8]) -> Sheet {
             }
         }
     }
-    let past = past.map_or_else(|why| Card::failed("Journal", why), |past| journal(&past));
+    let past = past.map_or_else(|why| Card::failed("History", why), |past| journal(&past));
     sheet.cards.push(past.command(command("journal")));
     sheet
 }
@@ -50,7 +50,7 @@ fn tiles(seen: &Seen, past: Option<&Journal>) -> Vec<Tile> {
         Tile::count("Holders", seen.holders),
         Tile::alarm("Waiting", seen.waiters.into(), Tone::Warn),
         Tile::new("Held for", show::span(seen.held.first().and_then(|it| it.since))),
-        Tile::new("Usually held for", show::span(pace)).note("by the last grants"),
+        Tile::new("Usually held for", show::span(pace)).note("from recent grants"),
     ];
     if seen.permits > 0 {
         tiles.push(Tile::new("Permits taken", format!("{} of {}", seen.taken, seen.permits)));
@@ -71,11 +71,12 @@ fn holders(name: &[u8], seen: &Seen) -> Card {
             Cell::action(take(name, party.number)),
         ]
     };
-    let columns = ["Client", "Held", "Fence", "For", "Ends", "Action"];
-    let value = (!seen.value.is_empty()).then(|| format!("It keeps {}", show::value(&seen.value)));
+    let columns = ["Client", "Mode", "Fence", "Held for", "Expires", "Action"];
+    let value =
+        (!seen.value.is_empty()).then(|| format!("Stored value: {}", show::value(&seen.value)));
     Card::table("Holders", &columns, seen.held.iter().map(row))
         .missing(more(seen.holders, &seen.held))
-        .or_empty("Nobody holds it.")
+        .or_empty("The lock has no holder.")
         .note(value.unwrap_or_default())
 }
 
@@ -83,7 +84,7 @@ fn take(name: &[u8], fence: u64) -> Option<Action> {
     Some(Action {
         verb: "Break",
         title: format!("Break lock {} at fence {fence}", show::name(name)),
-        consequence: "The next in line gets it. The holder goes on until it notices: make sure that it is gone, or that what the lock protects refuses old fences.",
+        consequence: "The next waiter gets the lock. The holder keeps running until it notices: make sure that it has stopped, or that the protected resource rejects stale fencing tokens.",
         method: "POST",
         url: format!("{}/break?fence={fence}", in_api("locks", name)?),
         command: format!("lock break --fence {fence}"),
@@ -97,10 +98,10 @@ fn line(seen: &Seen) -> Card {
         let [since, left] = [party.since, party.left].map(|it| Cell::number(show::span(it)));
         vec![client(party), Cell::badge(how(party), Tone::Plain), Cell::count(place), since, left]
     };
-    let columns = ["Client", "Wants it", "Place", "Has waited", "Gives up in"];
-    Card::table("Line", &columns, (1..).zip(&seen.line).map(row))
+    let columns = ["Client", "Mode", "Position", "Waiting for", "Times out in"];
+    Card::table("Waiters", &columns, (1..).zip(&seen.line).map(row))
         .missing(more(seen.waiters, &seen.line))
-        .or_empty("Nobody waits for it.")
+        .or_empty("The lock has no waiter.")
 }
 
 fn more(all: u32, shown: &[Party]) -> Option<String> {
@@ -118,15 +119,17 @@ fn steps(why: &Why) -> Card {
         }
         Found::OtherHolders(others) => vec![Cell::text(format!("and by {others} others"))],
         Found::NoWait => vec![Cell::text("which waits for no lock").tone(Tone::Good)],
-        Found::Upgrade(_) => vec![Cell::text("which waits to have it alone")],
+        Found::Upgrade(_) => vec![Cell::text("which waits to upgrade to exclusive")],
         Found::Wait(hop) => {
             let who = if hop.is_one() { "which waits for" } else { "whose client waits for" };
             vec![Cell::text(who), lock(&hop.wait.name)]
         }
-        Found::Earlier(name) => vec![lock(name), Cell::text("is told of above")],
-        Found::TooFar(name) => vec![lock(name), Cell::text("is too far to be looked at")],
-        Found::Circle(it) => vec![Cell::badge("a circle", Tone::Bad), Cell::text(it.meaning())],
-        Found::CircleGone => vec![Cell::text("which closed a circle that is gone by now")],
+        Found::Earlier(name) => vec![lock(name), Cell::text("is explained above")],
+        Found::TooFar(name) => vec![lock(name), Cell::text("is beyond the search depth")],
+        Found::Circle(it) => {
+            vec![Cell::badge("deadlock cycle", Tone::Bad), Cell::text(it.meaning())]
+        }
+        Found::CircleGone => vec![Cell::text("which was in a cycle that has ended")],
     };
     let steps = why.steps.iter().map(|step| (step.depth, words(&step.found)));
     Card::new(WHY, Content::Steps(steps.collect()))
@@ -151,8 +154,12 @@ fn journal(past: &Journal) -> Card {
             Cell::number(show::ago(stay.ended)),
         ]
     };
-    let reaches = past.reaches.map(|it| format!("What was before {} is not known.", show::ago(it)));
-    Card::table("Journal", &["Client", "What", "End", "For", "When"], past.stays.iter().map(row))
-        .or_empty("No grant of it and no wait for it has ended lately.")
-        .note(reaches.unwrap_or_default())
+    let reaches = past.reaches.map(|it| format!("The history starts {}.", show::ago(it)));
+    Card::table(
+        "History",
+        &["Client", "Activity", "Outcome", "Duration", "When"],
+        past.stays.iter().map(row),
+    )
+    .or_empty("No grant or wait has ended recently.")
+    .note(reaches.unwrap_or_default())
 }

@@ -18,9 +18,9 @@ const WAITS: &str = "Waits";
 pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
     let (held, (busiest, broken)) = zip(held(look, prefix), zip(busiest(look), broken(look))).await;
     Sheet {
-        lead: String::from("Who holds what, and who waits for it."),
-        links: vec![Link::new("Who waits for whom", Page::Graph)],
-        search: Search::new("Locks that begin with", prefix),
+        lead: String::from("Held locks and their waiters."),
+        links: vec![Link::new("Wait-for graph", Page::Graph)],
+        search: Search::new("Lock name prefix", prefix),
         tiles: tiles(look.pulse),
         cards: vec![held, busiest, broken.half()],
         ..Sheet::default()
@@ -33,9 +33,7 @@ pub async fn graph(look: &Look<'_>) -> Sheet {
     let mut cards = graph.map_or_else(|why| vec![Card::failed(WAITS, why)], |it| waits(&it));
     cards.push(broken);
     Sheet {
-        lead: String::from(
-            "Each lock is looked at by itself, so this does not stand for one moment.",
-        ),
+        lead: String::from("Each lock is read separately, so the graph is not a snapshot."),
         links: vec![Link::new("All locks", Page::Locks(Vec::new()))],
         cards,
         ..Sheet::default()
@@ -51,7 +49,7 @@ fn tiles(pulse: &Pulse) -> Vec<Tile> {
             .note(format!("mean wait {}", mean("lock_waited_ms", "lock_waits"))),
         Tile::count("Deadlocks broken", pulse.led("lock_deadlocks"))
             .note("since the leaders started"),
-        Tile::count("Leases run out", pulse.led("lock_leases_expired"))
+        Tile::count("Leases expired", pulse.led("lock_leases_expired"))
             .note("since the leaders started"),
         Tile::course("Requests", &pulse.rates(Counted::LockRequests), show::rate),
     ]
@@ -69,7 +67,7 @@ async fn held(look: &Look<'_>, prefix: &[u8]) -> Card {
                 (Cell::badge("closed", Tone::Warn), Cell::text(opens))
             }
             (None, 1) => (Cell::badge(how(&lock.party), Tone::Plain), client(&lock.party)),
-            (None, all) => (Cell::badge(format!("by {all}"), Tone::Info), client(&lock.party)),
+            (None, all) => (Cell::badge(format!("{all} holders"), Tone::Info), client(&lock.party)),
         };
         vec![
             Cell::name(&lock.name, Page::Lock),
@@ -84,14 +82,14 @@ async fn held(look: &Look<'_>, prefix: &[u8]) -> Card {
         [] => String::from("lock ls"),
         _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
     };
-    let columns = ["Lock", "Held", "Oldest holder", "Fence", "For", "Waiting"];
+    let columns = ["Lock", "Mode", "Oldest holder", "Fence", "Held for", "Waiters"];
     Card::table("Held locks", &columns, found.rows.iter().map(row))
         .missing(found.missing)
         .or_empty(match prefix {
-            [] => "No lock is held. One is there only while somebody holds it: try tercet lock run nightly -- sleep 60",
-            _ => "No lock that begins so is held.",
+            [] => "No lock is held. Try tercet lock run nightly -- sleep 60",
+            _ => "No held lock has this prefix.",
         })
-        .note("Those with the longest line first.")
+        .note("Sorted by the number of waiters.")
         .command(command)
 }
 
@@ -101,7 +99,7 @@ async fn busiest(look: &Look<'_>) -> Card {
     let most = found.rows.first().map_or(1.0, Busy::rate);
     let row = |busy: &Busy| {
         let name = match busy.is_cut {
-            true => Cell::name(&busy.name, Page::Locks).note("and so on"),
+            true => Cell::name(&busy.name, Page::Locks).note("name truncated"),
             false => Cell::name(&busy.name, Page::Lock),
         };
         let grants = Cell::number(show::rate(busy.rate())).meter(busy.rate(), most);
@@ -110,7 +108,7 @@ async fn busiest(look: &Look<'_>) -> Card {
     let rows = found.rows.iter().take(ASIDE_ROWS_MAX).map(row);
     Card::table("Busiest", &["Lock", "Grants", "Mean wait"], rows)
         .missing(found.missing)
-        .or_empty("No grant has ended lately.")
+        .or_empty("No grant has ended recently.")
         .command("lock top")
         .half()
 }
@@ -131,7 +129,7 @@ async fn broken(look: &Look<'_>) -> Card {
     let rows = found.rows.iter().take(ASIDE_ROWS_MAX).filter_map(row);
     Card::table("Deadlocks broken", &["Refused at", "Members", "When"], rows)
         .missing(found.missing)
-        .or_empty("None lately. When transactions wait for each other, the youngest is refused.")
+        .or_empty("None recently. When transactions wait for each other, the youngest is refused.")
         .command("lock journal --deadlocks")
 }
 
@@ -144,25 +142,29 @@ fn waits(graph: &Graph) -> Vec<Card> {
             waits.owner != holds.owner && clients.is_caught(&whole(waits), &whole(holds));
         let state = match (graph.is_caught(waits, holds), is_of_clients) {
             (true, _) => Cell::badge("deadlock", Tone::Bad),
-            (_, true) => Cell::badge("in a circle", Tone::Bad),
-            _ => Cell::badge("waits", Tone::Plain),
+            (_, true) => Cell::badge("in a cycle", Tone::Bad),
+            _ => Cell::badge("waiting", Tone::Plain),
         };
         let since = Cell::number(show::span(waits.since));
         vec![Cell::name(lock, Page::Lock), client(waits), client(holds), state, since]
     };
-    let table = Card::table(WAITS, &["Lock", "Who waits", "Who holds", "State", "For"], graph.waits().map(row))
-        .missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits were looked at.")))
-        .or_empty("Nobody waits for a lock that is held. Whoever does is drawn here, with an arrow to the holder.")
-        .command("lock graph");
+    let table = Card::table(
+        WAITS,
+        &["Lock", "Waiter", "Holder", "State", "Waiting for"],
+        graph.waits().map(row),
+    )
+    .missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits are included.")))
+    .or_empty("No client is waiting for a held lock.")
+    .command("lock graph");
     let picture = match clients.parties().len() {
         0 => return vec![table],
         1..=DRAWN_MAX => Card::new("Clients", Content::Picture(Picture::of(&clients))),
         all => Card::failed("Clients", format!("{all} clients are too many to draw.")),
     };
     let note = match clients.circles.len() {
-        0 => String::from("An arrow goes from who waits to who holds. There is no circle."),
+        0 => String::from("Arrows point from a waiter to a holder. There is no cycle."),
         caught => format!(
-            "{caught} clients wait for each other. Unless they use transactions, or one has another thread that goes on, that lasts until a wait's time is over."
+            "{caught} clients wait for each other. This lasts until a wait times out, unless they use transactions or another thread releases a lock."
         ),
     };
     vec![picture.note(note), table]

@@ -7,6 +7,7 @@ mod cluster;
 mod locks;
 mod lock;
 mod queues;
+mod queue;
 mod cache;
 mod performance;
 mod node;
@@ -52,6 +53,8 @@ pub struct Painter {
     gateway: Rc<Gateway>,
     page: Page,
     rates: queues::Rates,
+    depths: queue::Depths,
+    value: cache::Value,
 }
 
 /// What a page is painted from.
@@ -91,6 +94,7 @@ impl Page {
         })
     }
 
+    /// Its address, relative to any other page.
     pub fn href(&self) -> String {
         let (path, key, value): (_, _, &[u8]) = match self {
             Page::Cluster => ("cluster", "", &[]),
@@ -105,8 +109,8 @@ impl Page {
             Page::Node => ("node", "", &[]),
         };
         match value {
-            [] => format!("/console/{path}"),
-            _ => format!("/console/{path}?{key}={}", show::encoded(value)),
+            [] => String::from(path),
+            _ => format!("{path}?{key}={}", show::encoded(value)),
         }
     }
 
@@ -126,7 +130,7 @@ impl Page {
     pub fn title(&self) -> String {
         match self {
             Page::Lock(name) | Page::Queue(name) | Page::Line(name) => show::name(name),
-            Page::Graph => String::from("Who waits for whom"),
+            Page::Graph => String::from("Wait-for graph"),
             _ => String::from(self.section()),
         }
     }
@@ -139,7 +143,8 @@ impl Page {
 
 impl Painter {
     pub fn new(gateway: Rc<Gateway>, page: Page) -> Painter {
-        Painter { gateway, page, rates: queues::Rates::default() }
+        let (rates, depths, value) = Default::default();
+        Painter { gateway, page, rates, depths, value }
     }
 
     pub async fn paint(&mut self, pulse: &Pulse) -> Sheet {
@@ -150,9 +155,9 @@ impl Painter {
             Page::Lock(name) => lock::sheet(&look, name).await,
             Page::Graph => locks::graph(&look).await,
             Page::Queues(prefix) => queues::list(&look, prefix, &mut self.rates).await,
-            Page::Queue(name) => queues::one(&look, name, &mut self.rates).await,
+            Page::Queue(name) => queue::sheet(&look, name, &mut self.rates, &mut self.depths).await,
             Page::Cache(prefix) => cache::list(&look, prefix).await,
-            Page::Line(key) => cache::one(&look, key).await,
+            Page::Line(key) => cache::one(&look, key, &mut self.value).await,
             Page::Performance => performance::sheet(pulse),
             Page::Node => node::sheet(pulse, &self.gateway.console.settings),
         };
@@ -170,7 +175,10 @@ impl Look<'_> {
         let too_late = async {
             sleep(ASK_WITHIN).await;
             let unled = self.unled().map(|it| format!(" {it}")).unwrap_or_default();
-            Err(format!("No answer came within {}.{unled}", client::words::span(ASK_WITHIN)))
+            Err(format!(
+                "The cluster did not respond within {}.{unled}",
+                client::words::span(ASK_WITHIN)
+            ))
         };
         future::or(asked, too_late).await
     }
@@ -197,7 +205,7 @@ impl Look<'_> {
             }
             Ok(true)
         });
-        let cut = "Not all were looked at. Search for a longer beginning, or use the command.";
+        let cut = "The list is incomplete. Search for a longer prefix, or use the command.";
         let missing = match is_whole.await {
             Ok(is_whole) => {
                 self.unled().into_iter().chain((!is_whole).then(|| cut.into())).collect()
@@ -225,13 +233,13 @@ impl Look<'_> {
     fn unled(&self) -> Option<String> {
         let unled = self.pulse.view.groups(|group| group.group > 0 && group.leader.is_none());
         let those = (!unled.is_empty()).then(|| pulse::groups(&unled))?;
-        Some(format!("Nobody leads {those}: what lies there is missing."))
+        Some(format!("No leader for {those}: that data is missing."))
     }
 }
 
 /// Where the HTTP API has a name. None: a browser would take the name for a step in the path, and ask for something else.
 fn in_api(service: &str, name: &[u8]) -> Option<String> {
-    (!matches!(name, b"." | b"..")).then(|| format!("/v1/{service}/{}", show::encoded(name)))
+    (!matches!(name, b"." | b"..")).then(|| format!("../v1/{service}/{}", show::encoded(name)))
 }
 
 /// A command that lists what begins so.
@@ -251,7 +259,7 @@ mod tests {
         let name: Vec<u8> = (0..=255).step_by(2).chain(*b"+%&=#?").collect();
         for page in [Page::Lock(name.clone()), Page::Cache(name), Page::Queue(b"..".into())] {
             let href = page.href();
-            let (path, query) = href["/console/".len()..].split_once('?').unwrap();
+            let (path, query) = href.split_once('?').unwrap();
             assert_eq!(Page::read(path, query), Some(page));
         }
         assert_eq!(Page::read("locks", "prefix=a+b"), Some(Page::Locks(b"a b".into())));

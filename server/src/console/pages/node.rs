@@ -1,19 +1,22 @@
 //! This node: what it is, how it was set up, and the end of its log.
 
 use crate::console::pulse::Pulse;
-use crate::console::settings::{Setting, Source};
+use crate::console::settings::{Configured, Setting, Source};
 use crate::console::sheet::{Card, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
 use engine::edge::logs;
+use engine::edge::report::Facts;
 
-pub fn sheet(pulse: &Pulse, settings: &[Setting]) -> Sheet {
+pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
     let facts = &pulse.facts;
     let (state, tone, why) = match pulse.nodes.get(&facts.node.0).map(|said| &said.unready) {
-        Some(None) => ("ready", Tone::Good, "as /readyz says"),
+        Some(None) => ("ready", Tone::Good, "according to /readyz"),
         Some(Some(why)) => ("not ready", Tone::Warn, &why[..]),
-        None => ("not reached", Tone::Bad, "at the address that the cluster has of it"),
+        None => ("unreachable", Tone::Bad, "at its advertised address"),
     };
     let pinned = if facts.cpus.is_some() { "pinned" } else { "not pinned" };
+    let memory = pulse.nodes.get(&facts.node.0).and_then(|said| said.memory_bytes);
+    let cpu = pulse.cpu_percent(facts.node.0);
     Sheet {
         lead: format!(
             "Node {}, version {}. Clients and nodes reach it at {}.",
@@ -23,18 +26,21 @@ pub fn sheet(pulse: &Pulse, settings: &[Setting]) -> Sheet {
         ),
         tiles: vec![
             Tile::new("State", state.into()).tone(tone).note(why),
-            Tile::new("Up for", show::span(Some(facts.started.elapsed())))
-                .note(format!("its start took {}", show::span(Some(facts.startup)))),
+            Tile::new("Uptime", show::span(Some(facts.started.elapsed())))
+                .note(format!("startup took {}", show::span(Some(facts.startup)))),
             Tile::count("Engines", facts.engines)
                 .note(format!("threads: {}, {pinned}", facts.threads)),
-            Tile::new("Journal", facts.writer.into()).note(&facts.writer_why),
+            Tile::new("WAL writer", facts.writer.into())
+                .note(facts.writer_why.trim_start_matches("journal writer: ")),
+            Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
+                .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],
-        cards: vec![log(), configuration(settings)],
+        cards: vec![log(), configuration(configured, facts)],
         ..Sheet::default()
     }
 }
 
-fn configuration(settings: &[Setting]) -> Card {
+fn configuration(configured: &Configured, facts: &Facts) -> Card {
     let row = |setting: &Setting| {
         let source = match &setting.source {
             Source::Flag => Cell::badge("flag", Tone::Info),
@@ -42,12 +48,18 @@ fn configuration(settings: &[Setting]) -> Card {
             Source::File(path) => Cell::badge("file", Tone::Warn).note(path.to_string_lossy()),
             Source::Default => Cell::badge("default", Tone::Plain),
         };
-        let value =
-            setting.value.as_ref().map_or(Cell::text("not set"), |it| Cell::of_kind("name", it));
+        let value = match (configured.effective(&setting.key, facts), &setting.value) {
+            (Some(effective), Some(given)) if effective != *given => {
+                Cell::of_kind("name", effective).note(format!("configured as {given}"))
+            }
+            (Some(value), _) => Cell::of_kind("name", value),
+            (None, Some(value)) => Cell::of_kind("name", value),
+            (None, None) => Cell::text("not set"),
+        };
         vec![Cell::code(&setting.key), value, source]
     };
-    Card::table("Configuration", &["Setting", "Value", "From"], settings.iter().map(row)).note(
-        "A flag goes before the environment, and that before a file. What was fixed at the cluster's birth goes before all.",
+    Card::table("Configuration", &["Setting", "Value in effect", "Source"], configured.settings.iter().map(row)).note(
+        "A flag overrides the environment, which overrides a file. Values fixed at bootstrap override all three.",
     )
 }
 
@@ -64,9 +76,9 @@ fn log() -> Card {
         [Cell::text(time), Cell::text(level).tone(tone), Cell::text(what)]
     };
     let content = match &logs::tail()[..] {
-        [] => Content::Empty("Nothing was logged. The setting log says what is."),
+        [] => Content::Empty("Nothing has been logged. The log setting selects the level."),
         lines => Content::Log(lines.iter().rev().map(line).collect()),
     };
-    let note = format!("The last {} lines, the newest first. Times are UTC.", logs::TAIL_LINES_MAX);
+    let note = format!("The last {} lines, newest first. Times are UTC.", logs::TAIL_LINES_MAX);
     Card::new("Log", content).note(note)
 }

@@ -46,7 +46,7 @@ pub fn sheet(pulse: &Pulse) -> Sheet {
     };
     Sheet {
         lead: format!(
-            "What node {} answered itself. A percentile is right to within a factor of two.",
+            "Requests answered by node {}. Percentiles are accurate to a factor of 2.",
             pulse.facts.node
         ),
         tiles: vec![
@@ -57,11 +57,11 @@ pub fn sheet(pulse: &Pulse) -> Sheet {
             percentile("Sync, p99", &last.spreads.sync_us, 99.0),
         ],
         cards: vec![
-            chart("Latency of requests", [99.0, 50.0].map(latency)),
-            chart("Duration of syncs", [99.0, 50.0].map(sync)),
+            chart("Request latency", [99.0, 50.0].map(latency)),
+            chart("Sync duration", [99.0, 50.0].map(sync)),
             kinds(&last),
-            bars("Frames in a batch", &last.spreads.batch_frames, show::number),
-            bars("Bytes in a write of the journal", &last.spreads.write_bytes, show::bytes),
+            bars("Frames per batch", &last.spreads.batch_frames, show::number),
+            bars("Bytes per WAL write", &last.spreads.write_bytes, show::bytes),
         ],
         ..Sheet::default()
     }
@@ -81,15 +81,14 @@ fn kinds(last: &Slice) -> Card {
     };
     let columns = ["Kind", "Rate", "Mean", "p50", "p90", "p99", "p99.9"];
     Card::table("Requests by kind", &columns, kinds.into_iter().map(row))
-        .or_empty("This node has answered no request lately. Most go to the leader of their shard.")
-        .note("From the turn that brought a request to the one that answered it, so 0 is at once. That includes a wait for a lock or a message. Watches are left out.")
+        .or_empty("This node has answered no request recently. Most requests go to the leader of their shard.")
+        .note("Time from the loop iteration that received a request to the one that answered it, including waits for a lock or a message. Watches are excluded.")
 }
 
 fn bars(title: &'static str, spread: &Spread, say: fn(f64) -> String) -> Card {
-    let content =
-        Bars::of(spread, say).map_or(Content::Empty("There was none lately."), Content::Bars);
-    let mean = spread
-        .mean()
-        .map(|mean| format!("The mean is {}. A bar reaches to the next one.", say(mean)));
+    let content = Bars::of(spread, say).map_or(Content::Empty("No recent samples."), Content::Bars);
+    let mean = spread.mean().map(|mean| {
+        format!("The mean is {}. Each label is the lower bound of its bucket.", say(mean))
+    });
     Card::new(title, content).note(mean.unwrap_or_default()).half()
 }

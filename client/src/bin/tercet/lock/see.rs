@@ -152,7 +152,7 @@ pub fn holder(party: &Party, output: &Output) -> String {
 
 /// Who waits for a lock.
 pub fn waiter(party: &Party, output: &Output) -> String {
-    let mut text = format!("{}, to have {}", who(party), wanted(party));
+    let mut text = format!("{}, {}", who(party), how(party));
     if let Some(since) = party.since {
         let _ = write!(text, ", for {}", span(since));
     }
@@ -160,11 +160,6 @@ pub fn waiter(party: &Party, output: &Output) -> String {
         let _ = write!(text, ", gives up in {}", span(left));
     }
     text + &output.paint(&note(party), GREY)
-}
-
-/// What somebody waits for.
-fn wanted(party: &Party) -> String {
-    if party.weight > 0 { how(party) } else { format!("it {}", how(party)) }
 }
 
 /// How a lock is held, for scripts.

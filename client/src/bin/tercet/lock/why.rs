@@ -43,7 +43,7 @@ fn told(found: &Found, output: &Output) -> String {
         Found::NoWait => String::from(
             "  which waits for no lock: it is free once that one gives it back, or its session ends",
         ),
-        Found::Upgrade(hop) => format!("  which waits to have it alone{}", since(hop)),
+        Found::Upgrade(hop) => format!("  which waits to upgrade to exclusive{}", since(hop)),
         Found::Wait(hop) => {
             let who = if hop.is_one() { "which" } else { "whose client" };
             format!("  {who} waits for {}{}", hop.wait.name.readable(), since(hop))
@@ -54,7 +54,10 @@ fn told(found: &Found, output: &Output) -> String {
         }
         Found::Circle(circle) => {
             let members: Vec<String> = circle.hops.iter().map(|hop| who(&hop.holder)).collect();
-            output.paint(&format!("a circle: {}: {}", members.join(", "), circle.meaning()), RED)
+            output.paint(
+                &format!("a deadlock cycle: {}: {}", members.join(", "), circle.meaning()),
+                RED,
+            )
         }
         Found::CircleGone => String::from("which closed a circle that is gone by now"),
     }

@@ -1,0 +1,205 @@
+//! One queue or topic: its depth, messages, consumers, schedules, partitions and policy.
+
+use super::Look;
+use super::queues::{Rates, action, redrive, state};
+use crate::console::draw::Chart;
+use crate::console::limits::{HISTORY_MAX, MESSAGE_ROWS, MESSAGES_BYTES_MAX};
+use crate::console::sheet::{Action, Card, Care, Cell, Content, Sheet, Tile, Tone};
+use crate::console::show;
+use client::topic::{Halt, Letter, Scheduled, Selection, Share, Side, Standing, Stats};
+use client::words::word;
+use futures_lite::future::zip;
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::time::{Instant, SystemTime};
+
+/// The numbers of ready and in-flight messages at each painting of the last minute.
+#[derive(Default)]
+pub struct Depths(VecDeque<(Instant, [u64; 2])>);
+
+impl Depths {
+    fn card(&mut self, total: &Standing<'_>) -> Card {
+        self.0.retain(|(at, _)| at.elapsed() <= HISTORY_MAX);
+        self.0.push_back((Instant::now(), [total.ready, total.in_flight]));
+        let series = |nth: usize| self.0.iter().map(|(at, it)| (*at, it[nth] as f64)).collect();
+        let [ready, in_flight]: [Vec<_>; 2] = [0, 1].map(series);
+        let chart = Chart::new(&[("Ready", &ready), ("In flight", &in_flight)], show::number);
+        Card::new("Depth", Content::Chart(chart)).note("Since this page was opened.").half()
+    }
+}
+
+pub async fn sheet(look: &Look<'_>, name: &[u8], rates: &mut Rates, depths: &mut Depths) -> Sheet {
+    let mut sheet = Sheet { kind: Some("Queue"), ..Sheet::default() };
+    let stats = match look.ask(async |client| client.topic(name).as_it_is().stats().await).await {
+        Ok(stats) => stats,
+        Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
+    };
+    let [pushed, acked] = rates.of(look, std::slice::from_ref(&stats)).remove(0);
+    let (total, command) = (&stats.total, |verb| format!("queue {verb} {}", show::argument(name)));
+    let lists = zip(messages(look, &stats, Side::Dead), messages(look, &stats, Side::Live));
+    let ((dead, live), consumers) = zip(lists, consumers(look, &stats)).await;
+    sheet.lead = String::from(match (total.version, total.halt) {
+        (0, _) => "A plain queue: it has one partition, no policy and no dead letters.",
+        (_, Halt::No) => "A topic that is delivering messages.",
+        (_, Halt::Paused) => "A paused topic: it accepts messages and delivers none.",
+        (_, Halt::Breaker) => "A topic halted by its circuit breaker: too many deliveries failed.",
+        (_, Halt::DeadFull) => "A halted topic: its dead letters are at their limit.",
+    });
+    sheet.actions = actions(name, total);
+    sheet.tiles = vec![
+        Tile::count("Ready", total.ready).note(format!("oldest {}", show::millis(total.oldest_ms))),
+        Tile::count("In flight", total.in_flight)
+            .note(format!("{} delayed", show::count(total.delayed))),
+        Tile::alarm("Dead letters", total.dead, Tone::Bad),
+        Tile::new("Pushed", pushed).note(format!("{} in total", show::count(total.totals.pushed))),
+        Tile::new("Acked", acked).note(format!("{} in total", show::count(total.totals.acked))),
+    ];
+    sheet.cards = vec![
+        depths.card(total),
+        consumers.command(command("stats")).half(),
+        dead.command(command("dlq")),
+        live.command(command("peek")),
+        partitions(&stats).command(command("stats")),
+        policy(total),
+    ];
+    if total.version > 0 {
+        sheet.cards.push(schedules(look, name).await.command(command("schedule ls")));
+    }
+    sheet
+}
+
+fn actions(name: &[u8], total: &Standing<'_>) -> Vec<Action> {
+    let steer = match total.policy.paused {
+        true => action(name, "Resume", "Delivery resumes."),
+        false => action(
+            name,
+            "Pause",
+            "Nothing is delivered until the topic is resumed. New messages are still accepted.",
+        ),
+    };
+    let purge =
+        "All messages are permanently removed, including those in flight. Dead letters are kept.";
+    let purge = action(name, "Purge", purge).map(|it| Action { care: Care::Destroys, ..it });
+    let has_messages = total.ready + total.in_flight + total.delayed > 0;
+    let all =
+        [redrive(name, total), steer.filter(|_| total.version > 0), purge.filter(|_| has_messages)];
+    all.into_iter().flatten().collect()
+}
+
+/// The first messages of a sub-queue, from every partition that has some. Reading consumes none.
+async fn messages(look: &Look<'_>, stats: &Stats, side: Side) -> Card {
+    let (title, empty, count): (_, _, fn(&Standing<'_>) -> u64) = match side {
+        Side::Dead => (
+            "Dead letters",
+            "There are none. A message is dead-lettered when it is rejected, expires or fails too often.",
+            |it| it.dead,
+        ),
+        _ => ("Messages", "There are none.", |it| it.ready + it.in_flight + it.delayed),
+    };
+    let partitions = stats.partitions.iter().filter(|it| count(it) > 0).count();
+    let each = (MESSAGE_ROWS / partitions.max(1)).max(1);
+    let row = |letter: &Letter| {
+        let state = match letter.history.last().filter(|_| side == Side::Dead) {
+            Some(last) => Cell::badge(word(last.event), Tone::Bad),
+            None => Cell::badge(word(letter.stage), Tone::Plain),
+        };
+        vec![
+            Cell::of_kind("name", show::value(&letter.payload)).note(show::name(&letter.group)),
+            state,
+            Cell::number(letter.id),
+            Cell::count(letter.failures),
+            Cell::number(show::span(Some(letter.age))),
+        ]
+    };
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let is_whole = look.ask(async |client| {
+        // Each call reads the next partition that has messages.
+        let mut reader = client.topic(&stats.name[..]).peek(Selection::of(side));
+        for _ in 0..partitions {
+            if bytes >= MESSAGES_BYTES_MAX {
+                return Ok(false);
+            }
+            let letters = reader.next(each as u32).await?;
+            bytes += letters.iter().map(|it| it.payload.len()).sum::<usize>();
+            rows.extend(letters.iter().map(row));
+        }
+        Ok(true)
+    });
+    let missing = match is_whole.await {
+        Ok(true) => None,
+        Ok(false) => Some(String::from("The messages are large, so later partitions are omitted.")),
+        Err(why) => Some(why),
+    };
+    Card::whole_table(title, &["Payload", "State", "Id", "Failures", "Age"], rows)
+        .missing(missing)
+        .or_empty(empty)
+        .note(format!("Up to {each} from each partition."))
+}
+
+async fn consumers(look: &Look<'_>, stats: &Stats) -> Card {
+    let all = look.ask(async |it| it.topic(&stats.name[..]).as_it_is().consumers().await).await;
+    let mut all: Vec<(u64, Share)> = match all {
+        Ok(all) => all.into_iter().collect(),
+        Err(why) => return Card::failed("Consumers", why),
+    };
+    all.sort_by_key(|(_, share)| Reverse(share.messages));
+    let row = |(owner, share): &(u64, Share)| {
+        let oldest = Cell::number(show::span(Some(share.oldest)));
+        vec![Cell::code(format!("{owner:016x}")), Cell::count(share.messages), oldest]
+    };
+    Card::table("Consumers", &["Client", "In flight", "Oldest message"], all.iter().map(row))
+        .or_empty("No consumer has a message in flight.")
+        .note(format!("Receives waiting for a message: {}", show::count(stats.total.waiters)))
+}
+
+async fn schedules(look: &Look<'_>, name: &[u8]) -> Card {
+    let row = |it: &Scheduled| {
+        let next = it.next.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
+        vec![
+            Cell::of_kind("name", show::name(&it.label)),
+            Cell::code(show::name(it.schedule.when.as_bytes()))
+                .note(show::name(it.schedule.zone.as_bytes())),
+            Cell::number(show::span(next)),
+            Cell::count(it.pushed),
+            Cell::alarm(it.skipped, Tone::Warn),
+        ]
+    };
+    let columns = ["Name", "When", "Next tick in", "Sent", "Skipped"];
+    match look.ask(async |client| client.topic(name).as_it_is().schedules().await).await {
+        Ok(all) => Card::table("Schedules", &columns, all.iter().map(row))
+            .or_empty("The topic has no schedule."),
+        Err(why) => Card::failed("Schedules", why),
+    }
+}
+
+fn partitions(stats: &Stats) -> Card {
+    let row = |(number, part): (u32, &Standing<'_>)| {
+        vec![
+            Cell::text(format!("#{number}")),
+            state(part),
+            Cell::count(part.ready),
+            Cell::count(part.in_flight),
+            Cell::alarm(part.dead, Tone::Bad),
+            Cell::number(show::millis(part.oldest_ms)),
+        ]
+    };
+    let columns = ["Partition", "State", "Ready", "In flight", "Dead", "Oldest"];
+    Card::whole_table("Partitions", &columns, (0..).zip(&stats.partitions).map(row).collect())
+        .half()
+}
+
+fn policy(total: &Standing<'_>) -> Card {
+    let (policy, time) = (&total.policy, |ms: u32| show::millis(ms.into()));
+    let limit = |limit: u64| show::or_nothing((limit > 0).then(|| show::count(limit)));
+    let facts = [
+        ("Failures before dead-lettering", limit(policy.deliveries_max.into())),
+        ("First backoff", time(policy.backoff_ms)),
+        ("Longest backoff", time(policy.backoff_ms_max)),
+        ("Time to live", time(policy.ttl_ms)),
+        ("Deduplication window", time(policy.dedup_ms)),
+        ("Retention of acked messages", time(policy.retain_ms)),
+        ("Maximum messages per partition", limit(policy.messages_max)),
+    ];
+    Card::new("Policy", Content::Facts(facts.map(|(name, it)| (name, Cell::text(it))).into()))
+        .half()
+}
