@@ -1,4 +1,5 @@
 //! What linking the library brings along.
+#![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
 use std::process::Command;
 

@@ -1,8 +1,7 @@
-//! The tool `tercet` as a process, and what linking the library brings: one program.
+//! Tests of the tool `tercet` as a process, against the client library's fake cluster.
 #![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
-mod dependencies;
-#[path = "../src/tests/fake.rs"]
+#[path = "../../client/src/tests/fake.rs"]
 #[allow(dead_code)]
 mod fake;
 mod input;
