@@ -95,12 +95,12 @@ demo-record: ## Run the demo, and write docs/demo.svg of it
 
 .PHONY: cost
 cost: ## Count the instructions of each operation in the pure core (needs valgrind); fails when one rose by 3 %
-	$(CARGO) build --release -p harness --no-default-features --bin tercet-cost
+	$(CARGO) build --release -p simulator --bin tercet-cost
 	.ci/cost
 
 .PHONY: micro
 micro: ## Time hits in a near cache, and the pieces of wire and of the pure core, each alone (QUICK=1: coarser, in a minute)
-	$(CARGO) bench -p client --no-default-features --features edge --bench near
+	$(CARGO) bench -p client --bench near
 	$(CARGO) bench -p engine --features simulator --bench wire --bench core \
 		-- --noplot $(if $(QUICK),--quick)
 
@@ -153,7 +153,7 @@ http-limits: ## Open 10,000 connections to a node's HTTP port, and see slow ones
 pure: ## Check that wire, the engine's pure part and the client's core build without std: no clock, no I/O
 	$(CARGO) check -p wire
 	$(CARGO) check -p wire --features archive
-	$(CARGO) check -p engine --no-default-features
+	$(CARGO) check -p engine
 	$(CARGO) check -p client-core
 
 .PHONY: pure-proof
@@ -195,48 +195,48 @@ upgrade: ## Roll a live cluster from an older version to this one under load (OL
 
 .PHONY: sim
 sim: ## Replay one seed of the simulator (SEED=1)
-	$(CARGO) run --release -p harness --no-default-features --bin tercet-sim -- --seed $(SEED)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --seed $(SEED)
 
 .PHONY: sims
 sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics)
-	$(CARGO) run --release -p harness --no-default-features --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics)
 
 .PHONY: sim-speed
 sim-speed: ## How much faster than real time three simulated nodes run, at about 100 calls a second
-	$(CARGO) run --release -p harness --no-default-features --bin tercet-sim -- --speed --count 5
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --speed --count 5
 
 .PHONY: model
 model: ## Visit every state of consensus in a few small scopes (SCOPE="2 0 1 0 slow" STATES=40000000: that one)
-	SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --no-default-features --lib \
+	SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --lib \
 		no_state_of_a_large -- --ignored --nocapture
 
 .PHONY: model-mutants
 model-mutants: ## Plant known bugs in consensus, one by one, and see the model's way to each
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
-		$(CARGO) test --release -p engine --no-default-features --lib planted_bugs -- --nocapture
+		$(CARGO) test --release -p engine --lib planted_bugs -- --nocapture
 
 .PHONY: cache-model
 cache-model: ## Visit every state of near caches in a few small scopes: by the code of both sides, and as a protocol (needs rumur)
-	SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --no-default-features --lib \
+	SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --lib \
 		no_agent_of_a_larger -- --ignored --nocapture | tee $(TARGET)/near-caches.txt
 	$(if $(SCOPE),,.ci/near-caches "$(TARGET)" "$(TARGET)/near-caches.txt")
 
 .PHONY: cache-model-mutants
 cache-model-mutants: ## Plant known bugs in near caches, one by one, and see the model's shortest way to each
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
-		$(CARGO) test --release -p engine --no-default-features --lib planted_in_near_caches -- --nocapture
+		$(CARGO) test --release -p engine --lib planted_in_near_caches -- --nocapture
 
 .PHONY: members-mutants
 members-mutants: ## Plant known bugs in changes of membership, and see the simulation of consensus catch each
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
-		$(CARGO) test --release -p engine --no-default-features --lib planted_changes -- --nocapture
+		$(CARGO) test --release -p engine --lib planted_changes -- --nocapture
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
-		$(CARGO) test --release -p engine --no-default-features --lib planted_in_bootstrap -- --nocapture
+		$(CARGO) test --release -p engine --lib planted_in_bootstrap -- --nocapture
 
 .PHONY: mutants
 mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000)
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
-		$(CARGO) build --release -p harness --no-default-features --bin tercet-sim
+		$(CARGO) build --release -p simulator --bin tercet-sim
 	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS)
 
 .PHONY: fuzz
@@ -251,7 +251,7 @@ verify: ## Check formatting, lints, tidy, purity, documentation and dependencies
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml --check
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
-	$(CARGO) clippy -p wire -p engine --no-default-features -- -D warnings
+	$(CARGO) clippy -p wire -p engine -- -D warnings
 	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir "$(TARGET)" --all-targets -- -D warnings
 	$(MAKE) lint-python
 	$(MAKE) tidy

@@ -57,51 +57,51 @@ impl Level {
     /// The newest that this build knows.
     pub const NEWEST: Level = Level(14);
     /// Before it neither snapshots nor manifests say their level.
-    pub(crate) const SAID: Level = Level(2);
+    pub const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
-    pub(crate) const BOUNDED: Level = Level(3);
+    pub const BOUNDED: Level = Level(3);
     /// Before it the meta group has as many voters as a shard has, whatever the number of nodes: leaders of an older
     /// build would take away what is more.
-    pub(crate) const META_VOTERS: Level = Level(3);
+    pub const META_VOTERS: Level = Level(3);
 
     /// Before it nothing is agreed about loyalty ([`raft`](crate::raft)), and reads ask a majority.
-    pub(crate) const LOYALTY: Level = Level(3);
+    pub const LOYALTY: Level = Level(3);
     /// From it on a refusal may be remembered with a detail.
-    pub(crate) const DETAIL: Level = Level(4);
+    pub const DETAIL: Level = Level(4);
 
     /// From it on groups write mail to each other (`machine/outbox/`).
-    pub(crate) const OUTBOX: Level = Level(4);
+    pub const OUTBOX: Level = Level(4);
     /// From it on transactions own locks.
-    pub(crate) const TRANSACTIONS: Level = Level(5);
+    pub const TRANSACTIONS: Level = Level(5);
     /// From it on a leader ends waits of circles that go over several shards, and locks have more to say.
-    pub(crate) const LOCKS: Level = Level(6);
+    pub const LOCKS: Level = Level(6);
     /// From it on what was found wrong with locks below is right: each place says what.
-    pub(crate) const MENDED: Level = Level(7);
+    pub const MENDED: Level = Level(7);
 
     /// From it on agents keep copies of lines.
-    pub(crate) const COPIES: Level = Level(8);
+    pub const COPIES: Level = Level(8);
     /// From it on each change of a line has a number, its end too.
-    pub(crate) const WATCHED: Level = Level(9);
+    pub const WATCHED: Level = Level(9);
     /// From it on leaders choose the lines that are evicted.
-    pub(crate) const CHOSEN: Level = Level(10);
+    pub const CHOSEN: Level = Level(10);
     /// From it on namespaces have policies, agents own lines, and the log names who keeps copies.
-    pub(crate) const OWNED: Level = Level(11);
+    pub const OWNED: Level = Level(11);
     /// From it on there are topics, and the bodies of messages lie in pages.
-    pub(crate) const TOPICS: Level = Level(12);
+    pub const TOPICS: Level = Level(12);
     /// From it on a backlog is held to the disk and its deliveries to the memory, and snapshots have it in runs.
-    pub(crate) const BACKLOGS: Level = Level(13);
+    pub const BACKLOGS: Level = Level(13);
     /// From this level on, TTLs and delays count the time for which the cluster was down.
-    pub(crate) const OUTAGES: Level = Level(14);
+    pub const OUTAGES: Level = Level(14);
     /// From this level on, the cache counts an entry's real size, and a namespace can forbid eviction.
-    pub(crate) const EVICTION: Level = Level(14);
+    pub const EVICTION: Level = Level(14);
     /// From this level on, a topic has an incarnation, and servers bring its partitions to its policy.
-    pub(crate) const INCARNATIONS: Level = Level(14);
+    pub const INCARNATIONS: Level = Level(14);
     /// From this level on, a lock that a minimum hold time keeps closed can be broken.
-    pub(crate) const MINIMUM_HOLDS: Level = Level(14);
+    pub const MINIMUM_HOLDS: Level = Level(14);
     /// From this level on, a lost page costs only its own messages, page files have a version, and schedules can name their zone.
-    pub(crate) const SALVAGE: Level = Level(14);
+    pub const SALVAGE: Level = Level(14);
     /// From this level on, the meta shard refuses a new node whose id collides with a member's.
-    pub(crate) const NODE_IDS: Level = Level(14);
+    pub const NODE_IDS: Level = Level(14);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

@@ -1,18 +1,17 @@
-//! The engine: Raft groups, their machines and one journal on one core, and nothing else.
+//! The pure core of Tercet: Raft groups, their state machines and one write-ahead log (WAL) for one thread.
 //!
-//! [`Engine::on`](engine::Engine::on) is the seam. Inputs come in with the time at which they were
-//! seen; what the world is to do comes out as data. The server's loop in `edge` and the simulator
-//! are its two callers.
+//! [`Engine::on`](engine::Engine::on) takes an input and the time at which it was seen. All output is data
+//! ([`effects`]). The `node` crate and the simulator are its two callers.
 //!
-//! Read in this order: [`entry`], [`raft`], [`machine`], [`journal`], [`shard`], [`engine`], `edge`.
+//! Read in this order: [`entry`], [`raft`], [`machine`], [`journal`], [`shard`], [`engine`].
 //!
 //! # Invariants
 //!
-//! - Without the feature `edge` this crate is `no_std`: no clock, no socket, no file, no thread.
-//! - Raft does not know what a lock is. The machine does not know that there is a network. The
-//!   journal has never seen a file. The engine never waits. The edge decides nothing.
-#![cfg_attr(not(any(test, feature = "edge")), no_std)]
-#![cfg_attr(not(feature = "edge"), forbid(unsafe_code))]
+//! - The crate is `no_std`: it has no clock, randomness, socket, file or thread.
+//! - Raft treats commands as opaque bytes, the state machines know nothing of replication, and the WAL works on byte
+//!   slices. The engine never blocks.
+#![cfg_attr(not(test), no_std)]
+#![forbid(unsafe_code)]
 
 extern crate alloc;
 
@@ -32,10 +31,8 @@ pub mod shard;
 pub mod effects;
 pub mod status;
 pub mod engine;
-mod open;
 pub mod cluster;
 pub mod reborn;
-#[cfg(feature = "edge")]
-pub mod edge;
 
+pub use peers::SUSPECTED;
 pub use wire::mutant;

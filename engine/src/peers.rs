@@ -31,7 +31,7 @@ const PULSE_EVERY: Duration = Duration::from_millis(100);
 /// How long a report of full connection slots holds, in milliseconds. It outlasts a few late pulses.
 const FULL_VALID_MS: u32 = 500;
 /// From this suspicion on a twin is taken for dead where there is a choice: wrong once in 10^8.
-pub(crate) const SUSPECTED: f64 = 8.0;
+pub const SUSPECTED: f64 = 8.0;
 /// Clocks may differ in rate by so much, in millionths. A lease of nine tenths of the shortest election timeout bears a
 /// ninth, that is 111,111.
 const DRIFT_PPM_MAX: u64 = 100_000;

@@ -6,11 +6,11 @@
 
 pub mod merge;
 
+use crate::engine::machine_config;
 use crate::ids::{ClusterId, GroupId};
 use crate::level::Level;
 use crate::machine::meta::{Meta, Node};
 use crate::machine::{self, BodyPage, Corrupt, LostMessages, Machine, PageUse, Times};
-use crate::open::machine_config;
 use crate::raft::Configuration;
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The tests of real nodes, and the simulator's: one program, since each one would link the whole engine.
+//! Tests on real nodes. They are one program, because each program links the whole engine.
 
 mod backup;
 mod cache_tool;
@@ -26,7 +26,6 @@ mod recipes;
 mod recover;
 mod restarts;
 mod schedules;
-mod sim;
 mod spans;
 mod top;
 mod upgrade;

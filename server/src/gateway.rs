@@ -14,7 +14,7 @@ use client::core::Numbering;
 use client::guest::Guest;
 use client::topic::Topic;
 use client::{Client, NearCache};
-use engine::edge::http::{self, Front, Serving, Site};
+use node::http::{self, Front, Serving, Site};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::mem::ManuallyDrop;

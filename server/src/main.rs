@@ -8,28 +8,28 @@ mod health;
 mod manual;
 
 use engine::cluster::Origin;
-use engine::edge::birth::{self, BirthError, Newborn};
-use engine::edge::bridge::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
-use engine::edge::config::{
-    Arguments, CACHE_BYTES_DEFAULT, Command, Config, ConfigError, Pin, REPLICATION, Wal,
-};
-use engine::edge::control::{self, ControlPlane, Setup, Stop};
-use engine::edge::data::{self, DataPlane, Plan, StartError};
-use engine::edge::http::Port;
-use engine::edge::manifest::{DataDir, DirError, Manifest, new_incarnation};
-use engine::edge::net::Seats;
-use engine::edge::recover::{self, RecoverError};
-use engine::edge::repair::Repair;
-use engine::edge::report::Facts;
-use engine::edge::restore::{Backup, RestoreError};
-use engine::edge::ring::RingError;
-use engine::edge::startup::Startup;
-use engine::edge::wal::{Writer, segments, trial};
-use engine::edge::{environment, logs, memory, snapshots};
 use engine::engine::EngineConfig;
 use engine::ids::{ClusterId, GroupId, Index};
 use engine::level::Kinds;
 use engine::shard::balance::BALANCE_AFTER;
+use node::birth::{self, BirthError, Newborn};
+use node::bridge::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
+use node::config::{
+    Arguments, CACHE_BYTES_DEFAULT, Command, Config, ConfigError, Pin, REPLICATION, Wal,
+};
+use node::control::{self, ControlPlane, Setup, Stop};
+use node::data::{self, DataPlane, Plan, StartError};
+use node::http::Port;
+use node::manifest::{DataDir, DirError, Manifest, new_incarnation};
+use node::net::Seats;
+use node::recover::{self, RecoverError};
+use node::repair::Repair;
+use node::report::Facts;
+use node::restore::{Backup, RestoreError};
+use node::ring::RingError;
+use node::startup::Startup;
+use node::wal::{Writer, segments, trial};
+use node::{environment, logs, memory, snapshots};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, TcpListener};

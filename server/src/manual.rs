@@ -2,7 +2,7 @@
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use engine::edge::config::{Arguments, Config};
+use node::config::{Arguments, Config};
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub fn completions(shell: Shell) -> Result<(), Unwritten> {
 /// Prints the effective settings as TOML, and their warnings to the standard error.
 pub fn settings(config: &Config) -> Result<(), Unwritten> {
     for warning in &config.warnings {
-        engine::edge::logs::last_line(&format!("tercetd: warning: {warning}"));
+        node::logs::last_line(&format!("tercetd: warning: {warning}"));
     }
     print(toml::to_string(&config.settings()).expect("settings are plain values").as_bytes())
 }

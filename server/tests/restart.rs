@@ -1,10 +1,10 @@
 //! A state that is read back from a snapshot's file is in memory once.
 
-use engine::edge::snapshots;
 use engine::ids::{GroupId, Index, Term};
 use engine::machine::{Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};
 use engine::secret::Secret;
 use engine::time::Elapsed;
+use node::snapshots;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use wire::Call;

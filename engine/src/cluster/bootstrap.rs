@@ -29,7 +29,7 @@ mod announcement;
 mod discovery;
 mod restart;
 
-pub(crate) use announcement::write_announcement;
+pub use announcement::write_announcement;
 
 use super::{Halt, NodeDisk, NodeRecord, Origin, PeerAddresses, roll_call};
 use crate::effects::Outdated;

@@ -10,10 +10,10 @@
 //! - A replica is one life: what another promised is not its own, and nobody takes it for that.
 
 use super::Engine;
+use super::open;
 use crate::effects::{Effects, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, Position};
 use crate::journal::Record;
-use crate::open;
 use crate::shard::Step;
 use crate::time::Time;
 use alloc::vec::Vec;

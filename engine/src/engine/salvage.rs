@@ -1,8 +1,8 @@
 //! All that an engine has, when its cluster is gone: see [`Salvaged`].
 
 use super::Engine;
+use super::open;
 use crate::ids::{GroupId, Incarnation, Index, Term};
-use crate::open;
 use crate::raft::Configuration;
 use crate::shard::salvage::Salvaged;
 use crate::shard::state::State;

@@ -231,7 +231,7 @@ pub(super) struct SnapshotCursor {
 
 impl Machine {
     /// Appends the whole state to `out`, in one go, as slices would give it.
-    pub(crate) fn snapshot_whole(&mut self, out: &mut Vec<u8>) {
+    pub fn snapshot_whole(&mut self, out: &mut Vec<u8>) {
         self.snapshot_begin(out);
         while self.snapshot_slice(Slice::WHOLE, out) == SliceProgress::More {}
     }

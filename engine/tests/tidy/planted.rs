@@ -34,7 +34,7 @@ fn the_pure_part_takes_no_crate_but_alloc() {
     assert_eq!(finds(pure, "engine/src/raft/mod.rs", "extern crate std;"), 1);
     assert_eq!(finds(pure, "engine/src/lib.rs", "extern crate std as alloc;"), 1);
     assert_eq!(finds(pure, "engine/src/lib.rs", "extern crate alloc;"), 0);
-    assert_eq!(finds(pure, "engine/src/edge/mod.rs", "extern crate std;"), 0);
+    assert_eq!(finds(pure, "node/src/lib.rs", "extern crate std;"), 0);
 }
 
 #[test]
@@ -117,18 +117,18 @@ fn binary_is_read_and_written_in_one_place() {
 }
 
 #[test]
-fn only_the_edge_is_unsafe() {
-    assert_eq!(finds(unsafe_only_in_edge, "engine/src/journal/mod.rs", "unsafe { f() }"), 1);
-    assert_eq!(finds(unsafe_only_in_edge, "client/src/lib.rs", "unsafe impl Send for A {}"), 1);
-    assert_eq!(finds(unsafe_only_in_edge, "engine/src/lib.rs", "#![forbid(unsafe_code)]"), 0);
-    assert_eq!(finds(unsafe_only_in_edge, "engine/src/edge/ring.rs", "unsafe { f() }"), 0);
+fn only_the_node_crate_is_unsafe() {
+    assert_eq!(finds(unsafe_only_in_node, "engine/src/journal/mod.rs", "unsafe { f() }"), 1);
+    assert_eq!(finds(unsafe_only_in_node, "client/src/lib.rs", "unsafe impl Send for A {}"), 1);
+    assert_eq!(finds(unsafe_only_in_node, "engine/src/lib.rs", "#![forbid(unsafe_code)]"), 0);
+    assert_eq!(finds(unsafe_only_in_node, "node/src/ring.rs", "unsafe { f() }"), 0);
 }
 
 #[test]
 fn few_files_name_the_runtime() {
-    assert_eq!(finds(glommio_only_where_listed, "engine/src/edge/wal.rs", "use glommio::io;"), 1);
-    assert_eq!(finds(glommio_only_where_listed, "engine/src/edge/core.rs", "use glommio::io;"), 0);
-    assert_eq!(finds(glommio_only_where_listed, "engine/src/edge/wal.rs", "// as glommio does"), 0);
+    assert_eq!(finds(glommio_only_where_listed, "node/src/wal.rs", "use glommio::io;"), 1);
+    assert_eq!(finds(glommio_only_where_listed, "node/src/core.rs", "use glommio::io;"), 0);
+    assert_eq!(finds(glommio_only_where_listed, "node/src/wal.rs", "// as glommio does"), 0);
 }
 
 #[test]

@@ -11,14 +11,14 @@ const FUNCTION_LINES_MAX: usize = 70;
 const TEST_LINES_MAX: usize = 120;
 /// The functions that are longer, and how long each may be.
 const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
-    ("engine/src/edge/control.rs", "run", 80),
+    ("node/src/control.rs", "run", 80),
     ("harness/src/chaos/run.rs", "stage", 72),
     ("harness/src/load/core.rs", "new", 82),
-    ("harness/src/sim/nodes.rs", "perform", 80),
-    ("harness/src/sim/nodes.rs", "turn", 90),
-    ("harness/src/sim/mod.rs", "new", 85),
-    ("harness/src/sim/watch.rs", "on_turn", 87),
-    ("harness/src/bin/tercet-sim.rs", "main", 80),
+    ("harness/sim/src/nodes.rs", "perform", 80),
+    ("harness/sim/src/nodes.rs", "turn", 90),
+    ("harness/sim/src/lib.rs", "new", 85),
+    ("harness/sim/src/watch.rs", "on_turn", 87),
+    ("harness/sim/src/bin/tercet-sim.rs", "main", 80),
 ];
 /// What the parts of the pure core state, at least: assertions for a hundred functions. It does not fall.
 pub const ASSERTIONS_MIN: &[(&str, usize)] =
@@ -31,30 +31,30 @@ const MUTANT_LINES_MAX: usize = 12;
 /// field they would cost a call.
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/layout.rs"];
 
-/// Where `unsafe` may stand: the edge, and the one test that forks.
-const UNSAFE_MAY: &[&str] = &["engine/src/edge/", "harness/tests/common/fork.rs"];
+/// Where `unsafe` may stand: the `node` crate, and the one test that forks.
+const UNSAFE_MAY: &[&str] = &["node/src/", "harness/tests/common/fork.rs"];
 
 /// The files that may name glommio, so that the runtime can be replaced.
 const GLOMMIO_MAY: &[&str] = &[
     // The data plane's executors.
-    "engine/src/edge/core.rs",
-    "engine/src/edge/data.rs",
+    "node/src/core.rs",
+    "node/src/data.rs",
     // The control plane's executor, its HTTP server and its files.
-    "engine/src/edge/control.rs",
-    "engine/src/edge/control/",
-    "engine/src/edge/http.rs",
-    "engine/src/edge/http/",
-    "engine/src/edge/snapshots.rs",
-    "engine/src/edge/snapshots/",
+    "node/src/control.rs",
+    "node/src/control/",
+    "node/src/http.rs",
+    "node/src/http/",
+    "node/src/snapshots.rs",
+    "node/src/snapshots/",
 ];
 
 /// What a part of the pure core may not import: what stands on it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("entry", &["raft", "machine", "journal", "shard", "effects", "status", "engine", "open"]),
-    ("raft", &["machine", "journal", "shard", "effects", "status", "engine", "open"]),
-    ("machine", &["raft", "journal", "shard", "effects", "engine", "open"]),
-    ("journal", &["raft", "machine", "shard", "effects", "status", "engine", "open"]),
-    ("shard", &["engine", "open"]),
+    ("entry", &["raft", "machine", "journal", "shard", "effects", "status", "engine"]),
+    ("raft", &["machine", "journal", "shard", "effects", "status", "engine"]),
+    ("machine", &["raft", "journal", "shard", "effects", "engine"]),
+    ("journal", &["raft", "machine", "shard", "effects", "status", "engine"]),
+    ("shard", &["engine"]),
 ];
 
 /// A rule: its name and what it finds.
@@ -68,7 +68,7 @@ pub const RULES: &[Rule] = &[
     ("machine-words", machine_words),
     ("machine-walls", machine_walls),
     ("codec", one_codec),
-    ("unsafe", unsafe_only_in_edge),
+    ("unsafe", unsafe_only_in_node),
     ("glommio", glommio_only_where_listed),
     ("file-size", file_size),
     ("function-size", function_size),
@@ -81,7 +81,7 @@ pub const RULES: &[Rule] = &[
 
 /// Whether the file is in the engine's pure part.
 fn is_pure(path: &str) -> bool {
-    path.starts_with("engine/src/") && !path.starts_with("engine/src/edge/")
+    path.starts_with("engine/src/")
 }
 
 fn at(source: &Source, byte: usize, what: &str) -> String {
@@ -222,7 +222,7 @@ fn split_words(line: &str) -> Vec<String> {
 /// Binary is read and written in one way: by `wire::bytes`.
 pub fn one_codec(source: &Source) -> Vec<String> {
     let path = &source.path;
-    let ours = path.starts_with("wire/src/") || path.starts_with("engine/src/");
+    let ours = ["wire/src/", "engine/src/", "node/src/"].iter().any(|it| path.starts_with(it));
     if !ours || CODEC_MAY.iter().any(|p| path.starts_with(p)) {
         return Vec::new();
     }
@@ -236,12 +236,12 @@ pub fn one_codec(source: &Source) -> Vec<String> {
 }
 
 /// `unsafe` stands only where the world is.
-pub fn unsafe_only_in_edge(source: &Source) -> Vec<String> {
+pub fn unsafe_only_in_node(source: &Source) -> Vec<String> {
     if UNSAFE_MAY.iter().any(|p| source.path.starts_with(p)) {
         return Vec::new();
     }
     let hits = source.find("unsafe").into_iter();
-    hits.map(|b| at(source, b, "`unsafe` stands only under engine/src/edge")).collect()
+    hits.map(|b| at(source, b, "`unsafe` stands only in the `node` crate")).collect()
 }
 
 /// Few files know the runtime.

@@ -119,7 +119,7 @@ fn the_pure_engine_and_the_simulator_link_nothing_of_the_world() {
     let runtime = &["glommio", "io-uring", "memmap2"][..];
     // foldhash is hashbrown's default hasher, which draws its seed from addresses.
     let world = &["glommio", "io-uring", "memmap2", "crossbeam", "getrandom", "foldhash"][..];
-    for (package, refused) in [("engine", world), ("harness", runtime)] {
+    for (package, refused) in [("engine", world), ("simulator", runtime)] {
         let tree = links(package);
         assert!(tree.starts_with(package), "{tree}");
         for name in refused {

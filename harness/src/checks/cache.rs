@@ -30,10 +30,9 @@ impl CacheCheck {
     }
 
     /// Has memory fetch what is known of a key, which is needed soon.
-    #[cfg(feature = "bench")]
     #[inline]
     pub fn touch(&self, key: u32) {
-        engine::edge::touch::touch(&self.lines[key as usize]);
+        node::touch::touch(&self.lines[key as usize]);
     }
 
     /// A put that began at `floor` was acknowledged.

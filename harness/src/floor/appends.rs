@@ -1,7 +1,7 @@
 //! Several appenders at once on one disk.
 
-use engine::edge::appends;
-use engine::edge::wal::Writer;
+use node::appends;
+use node::wal::Writer;
 use std::io;
 use std::path::Path;
 use std::time::Duration;

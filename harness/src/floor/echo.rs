@@ -1,8 +1,8 @@
 //! The loopback echo: one thread answers, one asks, each on a ring of its own.
 
-use engine::edge::ring::{CORE_SIZES, Park, RingError};
-use engine::edge::streams::{Event, Streams};
 use hdrhistogram::Histogram;
+use node::ring::{CORE_SIZES, Park, RingError};
+use node::streams::{Event, Streams};
 use std::collections::VecDeque;
 use std::io;
 use std::net::{TcpListener, TcpStream};

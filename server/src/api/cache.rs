@@ -7,8 +7,8 @@ use super::values::{Cursor, Decimal, Encoding, Name, Prefix, Span, millis, textu
 use super::{PAGE_ROWS, Problem};
 use client::Cache;
 use client::lines::Change;
-use engine::edge::http::{Answer, nothing, respond};
 use hyper::StatusCode;
+use node::http::{Answer, nothing, respond};
 use percent_encoding::percent_decode_str;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use super::sessions::{self, Key, SessionId};
 use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis, textual};
 use client::guest::Guest;
 use client::{Lock, LockGuard};
-use engine::edge::http::{sleep, spawn};
+use node::http::{sleep, spawn};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;

@@ -3,8 +3,8 @@
 use super::values::OUT_OF_RANGE;
 use crate::gateway::Gateway;
 use client::Detail;
-use engine::edge::http::{Answer, problem};
 use hyper::StatusCode;
+use node::http::{Answer, problem};
 use serde_json::{Value, json};
 use std::fmt;
 use wire::Code;

@@ -16,8 +16,8 @@ use super::values::{
 };
 use client::core::Numbering;
 use client::topic::{self, Consume, Fate, Letter, Outgoing, Verdict};
-use engine::edge::http::{Answer, respond};
 use hyper::StatusCode;
+use node::http::{Answer, respond};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -1,9 +1,9 @@
 //! The node's settings: the value in effect, the configured one, and its source.
 
 use clap::parser::ValueSource;
-use engine::edge::config::{Arguments, Bytes, Config, Settings};
-use engine::edge::environment;
-use engine::edge::report::Facts;
+use node::config::{Arguments, Bytes, Config, Settings};
+use node::environment;
+use node::report::Facts;
 use std::path::PathBuf;
 
 /// The arguments that name files of settings. An earlier one goes before a later one.

@@ -3,11 +3,11 @@
 use super::numbers::PAGE;
 use super::pages::{cells, hold, lines, read, table};
 use clap::{Arg, CommandFactory};
-use engine::edge::config::{Arguments, Config, Settings};
-use engine::edge::metrics::{self, topics::TopicScrape};
-use engine::edge::report::{Facts, Gathered, NoteCounts, Phase};
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
+use node::config::{Arguments, Config, Settings};
+use node::metrics::{self, topics::TopicScrape};
+use node::report::{Facts, Gathered, NoteCounts, Phase};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -3,10 +3,10 @@
 use crate::api::Problem;
 use crate::api::route::{Ask, Reply, Route};
 use crate::api::values::{Name, Prefix};
-use engine::edge::http::{Answer, respond};
-use engine::edge::metrics::Exposition;
-use engine::edge::metrics::topics::{ScrapedTopic, TopicScrape};
 use hyper::StatusCode;
+use node::http::{Answer, respond};
+use node::metrics::Exposition;
+use node::metrics::topics::{ScrapedTopic, TopicScrape};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Value, json};

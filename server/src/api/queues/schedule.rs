@@ -2,7 +2,7 @@
 
 use crate::api::route::{self, Reply};
 use client::topic::{Schedule, Topic};
-use engine::edge::http::Answer;
+use node::http::Answer;
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};

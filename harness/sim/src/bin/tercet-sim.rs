@@ -1,0 +1,310 @@
+//! `tercet-sim`: runs simulated clusters by seed. See `--help`.
+
+use clap::Parser;
+use simulator::{self as sim, Cells, Failure, Options, Report};
+use std::cell::Cell;
+use std::io::Write;
+use std::num::NonZeroUsize;
+use std::process::ExitCode;
+use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The same as `tercetd`'s.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Runs whole clusters on virtual time, each in one thread and decided by its seed alone.
+///
+/// One seed replays everything: the same seed prints the same trace hash. Exit codes: 0 all seeds
+/// passed, 1 a liveness failure, 2 wrong usage, 3 a safety failure; a crash of the engine itself
+/// aborts with its own message after the seed was printed.
+#[derive(Parser)]
+#[command(version, after_help = "Examples:\n  tercet-sim --seed 42\n  tercet-sim --count 2000")]
+struct Args {
+    /// Run this seed alone, and say what happened.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// How many seeds to run.
+    #[arg(long, default_value_t = 200)]
+    count: u64,
+    /// How many seeds to run at once [default: one on each core]. With more than one, they are printed as they end.
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
+    /// Run three nodes whose members stay, for 60 faulty seconds a seed with about 100 calls a second, and
+    /// say how much faster than real time that is.
+    #[arg(long)]
+    speed: bool,
+    /// How far clocks may be off the world's rate, in millionths. Without it the seed decides, within the 50,000
+    /// that leases bear.
+    #[arg(long)]
+    clocks_off: Option<i32>,
+    /// Print how often each request was made with each option, and what came of it.
+    #[arg(long)]
+    cells: bool,
+    /// Run and count only the seeds that have topics: one in five has.
+    #[arg(long, conflicts_with_all = ["seed", "speed"])]
+    topics: bool,
+    /// The first seed.
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// Plant this bug, and stop at the first seed that catches it (only in a build of `make mutants`).
+    #[cfg(tercet_mutants)]
+    #[arg(long)]
+    mutant: Option<String>,
+    /// Plant every bug, one after the other, each in a process of its own, and print a table.
+    #[cfg(tercet_mutants)]
+    #[arg(long, conflicts_with_all = ["mutant", "seed"])]
+    mutants: bool,
+}
+
+/// After so many seeds, each cell of the table of requests, options and outcomes was reached.
+const CELLS_AFTER: u64 = 1_000;
+
+thread_local! {
+    /// The seed that this thread runs.
+    static SEED: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// The results of the seeds that have ended.
+#[derive(Default)]
+struct Totals {
+    failed: Vec<u64>,
+    exit_code: u8,
+    simulated: Duration,
+    on_cpu: Duration,
+    operations: u64,
+    cells: Cells,
+}
+
+impl Totals {
+    /// Prints a seed's result and adds it.
+    fn add(&mut self, seed: u64, result: Result<Report, Failure>) {
+        let _together = std::io::stdout().lock();
+        println!("seed {seed}");
+        match result {
+            Ok(report) => {
+                self.simulated += report.elapsed;
+                self.operations += report.operations;
+                self.cells.join(&report.cells);
+                say_passed(&report);
+            }
+            Err(failure) => {
+                println!("  FAILED, {failure}");
+                self.failed.push(seed);
+                self.exit_code = self.exit_code.max(match failure {
+                    Failure::Liveness(_) => 1,
+                    Failure::Safety(_) => 3,
+                });
+            }
+        }
+    }
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    #[cfg(tercet_mutants)]
+    if args.mutants {
+        return mutants::all(args.from, args.count);
+    }
+    #[cfg(tercet_mutants)]
+    let stops = match &args.mutant {
+        Some(name) if !mutants::plant(name) => return ExitCode::from(2),
+        planted => planted.is_some(),
+    };
+    #[cfg(not(tercet_mutants))]
+    let stops = false;
+    name_seed_on_panic();
+    let began = Instant::now();
+    let Totals { mut failed, exit_code, simulated, on_cpu, operations, cells } = run(&args, stops);
+    // Not part of what a second run must print too.
+    let simulated = simulated.as_secs_f64();
+    eprintln!(
+        "{operations} operations in {simulated:.0} simulated seconds, {:.0} a second: {:.0} times as fast as real time, {:.0} times by the time on the CPU",
+        operations as f64 / simulated,
+        simulated / began.elapsed().as_secs_f64(),
+        simulated / on_cpu.as_secs_f64()
+    );
+    if args.cells {
+        cells.table().iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
+    }
+    let is_full = args.seed.is_none() && !args.speed && !args.topics && !stops;
+    let missing = if is_full && args.count >= CELLS_AFTER { cells.missing() } else { Vec::new() };
+    missing.iter().for_each(|cell| println!("no client ever saw: {cell}"));
+    if !failed.is_empty() {
+        failed.sort_unstable();
+        println!("failed seeds: {failed:?}");
+    }
+    println!("{} failed", failed.len() + missing.len());
+    ExitCode::from(exit_code.max(u8::from(!missing.is_empty())))
+}
+
+/// Runs the seeds on as many threads as are asked for. `stops`: no seed begins after one has failed.
+fn run(args: &Args, stops: bool) -> Totals {
+    let (first, count) = args.seed.map_or((args.from, args.count), |seed| (seed, 1));
+    let seeds = (first..)
+        .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
+        .take(count as usize);
+    let options = if args.speed { Options::steady } else { Options::small };
+    let shared = Mutex::new((seeds, Totals::default()));
+    let lock = || shared.lock().expect("a panic ends the process");
+    let next = || {
+        let (seeds, totals) = &mut *lock();
+        seeds.next().filter(|_| !stops || totals.failed.is_empty())
+    };
+    let work = || {
+        while let Some(seed) = next() {
+            SEED.set(Some(seed));
+            let result =
+                sim::run(Options { clocks_off_millionths: args.clocks_off, ..options(seed) });
+            lock().1.add(seed, result);
+        }
+        lock().1.on_cpu += on_cpu();
+    };
+    // The speed is that of one core.
+    let jobs = args.jobs.map_or_else(|| if args.speed { 1 } else { cores() }, usize::from);
+    thread::scope(|scope| {
+        for _ in 1..jobs {
+            scope.spawn(work);
+        }
+        work();
+    });
+    std::mem::take(&mut lock().1)
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// A failed assertion ends the process in every profile, and the last line names its seed.
+fn name_seed_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let mut out = std::io::stdout().lock();
+        report(panic);
+        if let Some(seed) = SEED.get() {
+            // Standard output may be closed: that may be the panic.
+            let _ = writeln!(out, "seed {seed}");
+        }
+        std::process::abort();
+    }));
+}
+
+/// Says what a run came to.
+fn say_passed(report: &Report) {
+    println!(
+        "  passed: trace {:016x}, {} operations, {} events, {} crashes, {} stopped, {} snapshots, {} times full, {} changes, {} replicas removed, {} disks lost, {} damaged, {} voters of group 0, {} backups, {} pushes, {} readers cut off, {} staged, {} mails, {} probes, {} circles over shards, {:?}",
+        report.trace,
+        report.operations,
+        report.events,
+        report.crashes,
+        report.stopped,
+        report.snapshots,
+        report.journals_full,
+        report.changes,
+        report.removed,
+        report.lost,
+        report.damaged,
+        report.meta_voters,
+        report.backups,
+        report.pushes,
+        report.cut_off,
+        report.staged,
+        report.mail,
+        report.probes,
+        report.deadlocks,
+        report.elapsed
+    );
+}
+
+/// How long this thread was on a CPU: others may use the machine too. Zero where the kernel doesn't say.
+fn on_cpu() -> Duration {
+    let said = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let nanos = said.split(' ').next().and_then(|nanos| nanos.parse().ok());
+    Duration::from_nanos(nanos.unwrap_or(0))
+}
+
+#[cfg(tercet_mutants)]
+mod mutants {
+    //! Planted bugs: one a process, since what one plants stays.
+
+    use engine::mutant::{self, Mutant};
+    use std::process::{Command, ExitCode};
+    use std::sync::{Mutex, mpsc};
+    use std::thread;
+
+    /// Plants the bug of this name.
+    pub fn plant(name: &str) -> bool {
+        let found = Mutant::ALL.iter().find(|(_, known, _)| *known == name);
+        match found {
+            Some((bug, _, _)) => mutant::plant(*bug),
+            None => eprintln!("no such mutant: {name}"),
+        }
+        found.is_some()
+    }
+
+    /// Bugs that hardly ever show in a whole cluster. `make members-mutants` catches them.
+    const ELSEWHERE: &[Mutant] =
+        &[Mutant::ChangeBeforeOwnCommit, Mutant::ChangesOverlap, Mutant::AnyIncarnationVotes];
+
+    /// Runs all of them, one on each core, and says which were not caught.
+    pub fn all(from: u64, count: u64) -> ExitCode {
+        println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
+        let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
+        let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
+        let next = || bugs.lock().expect("nobody fails with it").next();
+        let (tell, told) = mpsc::channel();
+        let mut missed = 0;
+        thread::scope(|scope| {
+            for tell in vec![tell; super::cores()] {
+                scope.spawn(move || {
+                    while let Some((_, name, what)) = next() {
+                        tell.send(hunt(name, what, from, count)).expect("all rows are read");
+                    }
+                });
+            }
+            for (row, is_caught) in told {
+                missed += u32::from(!is_caught);
+                println!("{row}");
+            }
+        });
+        println!("{missed} not caught");
+        ExitCode::from(u8::from(missed > 0))
+    }
+
+    /// Runs seeds with one bug planted. Gives its row, and whether it was caught.
+    fn hunt(name: &str, what: &str, from: u64, count: u64) -> (String, bool) {
+        let program = std::env::current_exe().expect("this program has a path");
+        let (from, count) = (from.to_string(), count.to_string());
+        let run = Command::new(program)
+            .args(["--mutant", name, "--from", &from, "--count", &count, "--jobs", "1"])
+            .output()
+            .expect("this program starts again");
+        let seeds = String::from_utf8_lossy(&run.stdout);
+        let after = seeds.lines().filter(|line| line.starts_with("seed ")).count();
+        let how = match run.status.code() {
+            Some(0) => None,
+            Some(_) => seeds.lines().find_map(|line| line.trim().strip_prefix("FAILED, ")),
+            None => Some("an assertion of the engine"),
+        };
+        let why = String::from_utf8_lossy(&run.stderr);
+        let assertion = why.lines().find(|line| !line.is_empty() && !line.contains("panicked"));
+        let by = match (how, run.status.code(), assertion) {
+            (Some(_), None, Some(said)) => format!("assertion: {said}"),
+            (Some(how), _, _) => how.to_string(),
+            (None, _, _) => "**not caught**".to_string(),
+        };
+        (format!("| `{name}` | {what} | {after} | {} |", quoted(&by)), how.is_some())
+    }
+
+    /// Letters of what a run said that a table keeps.
+    const SAID_MAX: usize = 140;
+
+    /// What a run said, as a cell of a table.
+    fn quoted(said: &str) -> String {
+        let said = said.replace(['`', '|'], "'");
+        let cut = if said.chars().count() > SAID_MAX { " ..." } else { "" };
+        let kept: String = said.chars().take(SAID_MAX).collect();
+        format!("`{}{cut}`", kept.trim_end())
+    }
+}

@@ -1,0 +1,30 @@
+//! The seeds that `make test` runs.
+
+use simulator::{self as sim, Options};
+
+#[test]
+fn two_hundred_seeds_run_clean() {
+    let failures: Vec<String> = (0..200)
+        .filter_map(|seed| {
+            sim::run(Options::small(seed)).err().map(|e| format!("seed {seed}: {e}"))
+        })
+        .collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn seeds_that_failed_once_run_clean() {
+    let small = [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798];
+    for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027]) {
+        assert!(sim::run(Options::small(seed)).is_ok(), "seed {seed}");
+    }
+}
+
+#[test]
+fn one_seed_gives_one_trace() {
+    for seed in [3, 17, 42] {
+        let trace = |_| sim::run(Options::small(seed)).map(|r| (r.trace, r.events)).ok();
+        assert_eq!(trace(1), trace(2), "seed {seed}");
+        assert!(trace(1).is_some(), "seed {seed} passes");
+    }
+}

@@ -1,0 +1,103 @@
+//! What becomes of the engines' timings: a line in the log for slow requests, and spans for traced ones.
+
+use super::{Cores, State};
+use crate::otlp::Exporter;
+use engine::timing::{TimePart, Timing, Trace};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tracing::{error, warn};
+
+/// How often the timings are fetched. No doorbell tells of them: that would cost a core a system call.
+const FETCH_EVERY: Duration = Duration::from_millis(50);
+/// How often slow requests are logged, at most.
+const SLOW_TOLD_EVERY: Duration = Duration::from_secs(1);
+
+/// Begins to take the timings from the cores. Awaiting what it gives ends that, with the last ones.
+pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
+    let exporter = state.facts.settings.otlp.clone().and_then(|collector| {
+        Exporter::start(collector, &state.facts, Arc::clone(&state.spans))
+            .inspect_err(|e| error!("span export is disabled: cannot start its thread: {e}"))
+            .ok()
+    });
+    let cores = state.cores.clone();
+    let observer = Observer { cores, exporter, slowest: None, told_at: None, told: 0 };
+    let observer = Rc::new(RefCell::new(observer));
+    let fetching = glommio::spawn_local(fetch_for_ever(Rc::clone(&observer)));
+    async move {
+        fetching.cancel().await;
+        let mut observer = observer.borrow_mut();
+        observer.fetch();
+        if let Some(exporter) = observer.exporter.take() {
+            exporter.finish();
+        }
+    }
+}
+
+async fn fetch_for_ever(observer: Rc<RefCell<Observer>>) {
+    loop {
+        glommio::timer::sleep(FETCH_EVERY).await;
+        observer.borrow_mut().fetch();
+    }
+}
+
+struct Observer {
+    cores: Cores,
+    exporter: Option<Exporter>,
+    /// The slowest request since the last line, and its engine.
+    slowest: Option<(u32, Timing)>,
+    /// When the last line was logged.
+    told_at: Option<Instant>,
+    /// How many slow requests the cores had counted then.
+    told: u64,
+}
+
+impl Observer {
+    fn fetch(&mut self) {
+        let Some(plane) = self.cores.0.upgrade() else { return };
+        for (engine, timing) in plane.take_timings() {
+            let is_slower = |(_, it): &(u32, Timing)| timing.unasked() > it.unasked();
+            if timing.is_slow && self.slowest.as_ref().is_none_or(is_slower) {
+                self.slowest = Some((engine, timing));
+            }
+            if let Some(exporter) = &self.exporter {
+                exporter.send(engine, timing);
+            }
+        }
+        if self.told_at.is_none_or(|at| at.elapsed() >= SLOW_TOLD_EVERY)
+            && let Some((engine, timing)) = self.slowest.take()
+        {
+            let counted = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
+            // One that was counted before the last line may have been fetched after it.
+            tell(engine, &timing, u64::max(counted - self.told, 1));
+            (self.told_at, self.told) = (Some(Instant::now()), counted);
+        }
+    }
+}
+
+/// Logs the slowest of `count` slow requests.
+fn tell(engine: u32, timing: &Timing, count: u64) {
+    let ms = |took: Duration| took.as_micros() as f64 / 1e3;
+    let part = |part| timing.spent(part).map(ms);
+    let trace = match timing.trace {
+        Trace::Given(id) => Some(format!("{:032x}", u128::from_be_bytes(id))),
+        Trace::None | Trace::Sampled => None,
+    };
+    warn!(
+        kind = timing.facts.message.name,
+        total_ms = ms(timing.ended.since(timing.began())),
+        edge_ms = part(TimePart::Edge),
+        read_ms = part(TimePart::Read),
+        propose_ms = part(TimePart::Propose),
+        commit_ms = part(TimePart::Commit),
+        apply_ms = part(TimePart::Apply),
+        reply_ms = part(TimePart::Reply),
+        refused = timing.refusal.map(|code| code.slug()),
+        group = timing.entry.map(|(group, _)| group.0),
+        engine,
+        trace,
+        slowest_of = count,
+        "a request was slow"
+    );
+}

@@ -1,0 +1,121 @@
+//! The files `ORIGIN` and `STOPPED` of a data directory.
+//!
+//! They are separate from the manifest because older versions refuse a manifest with unknown keys, and because an operator
+//! removes `STOPPED` by hand. Each is one line of words:
+//!
+//! ```text
+//! ORIGIN    implicit | restored-from CLUSTER
+//! STOPPED   id-taken CLUSTER CALLER | superseded CLUSTER MEMBER
+//! ```
+
+use super::{DataDir, DirError, Manifest, refuse, sync_dir, unhex};
+use engine::cluster::{Halt, Origin};
+use engine::ids::{ClusterId, NodeId};
+use std::io::{self, ErrorKind};
+
+pub(super) const ORIGIN: &str = "ORIGIN";
+const STOPPED: &str = "STOPPED";
+
+impl DataDir {
+    /// How the directory came to belong to its cluster. An unreadable record costs only the checks that depend on it.
+    pub fn origin(&self) -> Origin {
+        let parse = |words: &[&str]| match words {
+            ["implicit"] => Some(Origin::Implicit),
+            ["restored-from", from] => Some(Origin::Restored { from: ClusterId(unhex(from)?) }),
+            _ => None,
+        };
+        let origin = self.read_marker(ORIGIN, parse).unwrap_or_else(|error| {
+            tracing::warn!(%error, "ignoring the file {ORIGIN} in {:?}", self.path);
+            None
+        });
+        origin.unwrap_or_default()
+    }
+
+    /// Records the origin durably.
+    ///
+    /// # Errors
+    /// [`DirError::Io`] or [`DirError::Permission`].
+    pub fn write_origin(&self, origin: Origin) -> Result<(), DirError> {
+        let line = match origin {
+            Origin::Explicit => None,
+            Origin::Implicit => Some(String::from("implicit")),
+            Origin::Restored { from } => Some(format!("restored-from {from}")),
+        };
+        self.write_marker(ORIGIN, line)
+    }
+
+    /// The reason why the node must stay stopped, if there is one.
+    ///
+    /// # Errors
+    /// [`DirError::Io`] or [`DirError::Permission`] if the file exists and cannot be read.
+    pub fn halt(&self) -> Result<Option<Halt>, DirError> {
+        let parse = |words: &[&str]| {
+            let [reason, cluster, node] = words else { return None };
+            let (cluster, node) = (ClusterId(unhex(cluster)?), NodeId(node.parse().ok()?));
+            match *reason {
+                "id-taken" => Some(Halt::IdTaken { cluster, caller: node }),
+                "superseded" => Some(Halt::Superseded { cluster, member: node }),
+                _ => None,
+            }
+        };
+        let halt = self.read_marker(STOPPED, parse);
+        halt.map_err(|error| refuse(&self.path, &error, &format!("reading {STOPPED}")))
+    }
+
+    /// Records the reason to stay stopped durably, or removes it.
+    ///
+    /// # Errors
+    /// [`DirError::Io`] or [`DirError::Permission`].
+    pub fn write_halt(&self, halt: Option<Halt>) -> Result<(), DirError> {
+        let line = halt.map(|halt| match halt {
+            Halt::IdTaken { cluster, caller } => format!("id-taken {cluster} {caller}"),
+            Halt::Superseded { cluster, member } => format!("superseded {cluster} {member}"),
+        });
+        self.write_marker(STOPPED, line)
+    }
+
+    /// The numbered error for a halt of the node with this manifest.
+    pub fn explain_halt(&self, halt: Halt, manifest: &Manifest) -> DirError {
+        let (path, node, marker) = (&self.path, manifest.node, self.path.join(STOPPED));
+        let rejoin = format!(
+            "start it with --peers listing that cluster's nodes and itself, then run `tercet cluster replace-node {node} ADDRESS`"
+        );
+        DirError::Halted(match halt {
+            Halt::IdTaken { cluster, caller } if !manifest.is_born() => format!(
+                "E136 node {caller} of cluster {cluster} expects its node {node} at this address, so this empty node will not bootstrap a second cluster. If node {node} has lost its disk, {rejoin}. To bootstrap a separate cluster, use another --listen address and remove {marker:?}"
+            ),
+            Halt::IdTaken { cluster, caller } => format!(
+                "E136 node {caller} of cluster {cluster} expects its node {node} at this address, but this node has founded a second cluster, {}, and both may have granted the same lock. If node {node} has lost its disk, move {path:?} away, {rejoin}. To keep the second cluster, use another --listen address or stop the first cluster, and remove {marker:?}",
+                manifest.cluster
+            ),
+            Halt::Superseded { cluster, member } => format!(
+                "E137 this node's cluster, {}, was restored as cluster {cluster}, which answers at the address of node {member}. The two clusters must not run at the same time. To join the new cluster, move {path:?} away, start this node with --peers listing that cluster's nodes and itself, then run `tercet cluster add-node ADDRESS`. To return to the old cluster, stop the restored one and remove {marker:?}",
+                manifest.cluster
+            ),
+        })
+    }
+
+    fn read_marker<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&[&str]) -> Option<T>,
+    ) -> io::Result<Option<T>> {
+        match std::fs::read_to_string(self.path.join(name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            text => parse(&Vec::from_iter(text?.split_whitespace()))
+                .map(Some)
+                .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "its content is malformed")),
+        }
+    }
+
+    fn write_marker(&self, name: &str, line: Option<String>) -> Result<(), DirError> {
+        let written = match line {
+            Some(line) => self.replace_file(name, &format!("{line}\n")),
+            None => match std::fs::remove_file(self.path.join(name)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                removed => removed.and_then(|()| sync_dir(&self.path)),
+            },
+        };
+        written.map_err(|error| refuse(&self.path, &error, &format!("writing {name}")))
+    }
+}

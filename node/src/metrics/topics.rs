@@ -1,0 +1,111 @@
+//! Metrics of each queue and topic: the only ones that have a user's name as a label.
+
+use super::Families;
+use engine::ids::{GroupId, Term};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use std::fmt;
+use wire::queues::{Halt, Standing};
+
+/// What a scrape found.
+#[derive(Default, Debug)]
+pub struct TopicScrape {
+    /// Each topic of each shard.
+    pub found: Vec<ScrapedTopic>,
+    /// Whether it ended at its limit.
+    pub is_cut: bool,
+}
+
+/// What one shard has of a topic.
+#[derive(Debug)]
+pub struct ScrapedTopic {
+    /// Its name.
+    pub name: String,
+    /// The shard's Raft group.
+    pub group: GroupId,
+    /// The leader's term. Followers count too: without this a leader that comes back would tell again what others have told.
+    pub term: Term,
+    /// The sum of its partitions there.
+    pub total: Standing<'static>,
+}
+
+/// A name, what it counts, and where that stands.
+type TopicFamily = (&'static str, &'static str, fn(&Standing<'_>) -> f64);
+
+const GAUGES: [TopicFamily; 5] = [
+    (
+        "topic_oldest_message_seconds",
+        "Age of the oldest ready, in-flight or delayed message",
+        |it| it.oldest_ms as f64 / 1e3,
+    ),
+    (
+        "topic_message_bytes",
+        "Size of the bodies of ready, in-flight and delayed messages, in bytes",
+        |it| it.bytes as f64,
+    ),
+    ("topic_message_groups", "Message groups", |it| it.groups as f64),
+    ("topic_waiters", "Receive calls waiting for a message", |it| it.waiters as f64),
+    (
+        "topic_halted",
+        "1 if a partition is paused, or halted by an open circuit breaker or a full dead-letter queue",
+        |it| f64::from(it.halt != Halt::No),
+    ),
+];
+
+const COUNTERS: [TopicFamily; 8] = [
+    ("topic_pushed", "Messages pushed", |it| it.totals.pushed as f64),
+    ("topic_delivered", "Deliveries, including redeliveries", |it| it.totals.delivered as f64),
+    ("topic_redelivered", "Deliveries after a message's first", |it| it.totals.redelivered as f64),
+    ("topic_acked", "Messages acknowledged", |it| it.totals.acked as f64),
+    ("topic_buried", "Messages dead-lettered", |it| it.totals.buried as f64),
+    ("topic_expired", "Messages whose TTL expired", |it| it.totals.expired as f64),
+    ("topic_duplicates", "Messages dropped as duplicates", |it| it.totals.duplicates as f64),
+    ("topic_dwell_seconds", "Total time from push to first delivery", |it| {
+        it.totals.dwell_us as f64 / 1e6
+    }),
+];
+
+impl TopicScrape {
+    /// As OpenMetrics.
+    pub fn text(self) -> String {
+        super::written(self)
+    }
+}
+
+impl Collector for TopicScrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Families(encoder);
+        let rows = || {
+            self.found.iter().map(|it| {
+                ([("topic", it.name.clone()), ("group", it.group.to_string())], it.term, &it.total)
+            })
+        };
+        let messages = rows().flat_map(|([topic, group], _, it)| {
+            let states = [
+                ("ready", it.ready),
+                ("in_flight", it.in_flight),
+                ("delayed", it.delayed),
+                ("dead", it.dead),
+                ("kept", it.kept),
+            ];
+            states.map(|(state, n)| {
+                ([topic.clone(), group.clone(), ("state", state.to_owned())], n as f64)
+            })
+        });
+        out.gauge("topic_messages", "Messages by state: ready, in_flight, delayed, dead (dead-lettered) or kept (retained after an ack)", messages)?;
+        for (name, help, read) in GAUGES {
+            out.gauge(name, help, rows().map(|(labels, _, it)| (labels, read(it))))?;
+        }
+        for (name, help, read) in COUNTERS {
+            let counts = rows().map(|([topic, group], term, it)| {
+                ([topic, group, ("term", term.0.to_string())], read(it))
+            });
+            out.counter(name, help, counts)?;
+        }
+        out.number(
+            "topic_scrape_cut",
+            "1 if the scrape reached its partition limit and may be incomplete",
+            self.is_cut.into(),
+        )
+    }
+}

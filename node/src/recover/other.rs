@@ -1,0 +1,97 @@
+//! A file named by `--with`: an index of its pages and snapshots, which are read when they are needed.
+
+use crate::restore::{self, RestoreError};
+use engine::ids::{GroupId, Index, Term};
+use engine::machine::{BodyPage, Corrupt};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use wire::backup::{HEAD_BYTES, Head, Part, SECTION_BYTES, SUM_BYTES};
+
+/// The front of a page's file that says its length, in bytes.
+const PAGE_FRONT_BYTES: u64 = 8;
+
+/// Another survivor's file, or a backup, that was found whole.
+pub(super) struct OtherSurvivor {
+    pub(super) path: PathBuf,
+    pub(super) head: Head,
+    file: File,
+    /// By group.
+    groups: Vec<GroupIndex>,
+}
+
+/// Where the parts of a group lie in the file.
+struct GroupIndex {
+    last: (Term, Index),
+    pages: BTreeMap<u64, Range<u64>>,
+    snapshot: Range<u64>,
+}
+
+impl OtherSurvivor {
+    pub(super) fn open(path: &Path) -> Result<OtherSurvivor, RestoreError> {
+        let (mut head, mut sections) = (None, Vec::new());
+        restore::read(path, &mut |part| {
+            match part {
+                Part::Head(it) => head = Some(it),
+                Part::Section(it) => sections.push(it),
+                Part::Bytes(_) | Part::SectionEnd => {}
+            }
+            Ok(())
+        })?;
+        let file = File::open(path)
+            .map_err(|why| RestoreError::Unreadable { file: path.to_owned(), why })?;
+        let head = head.expect("a whole backup has a head");
+        let mut other = OtherSurvivor { path: path.to_owned(), head, file, groups: Vec::new() };
+        let mut at = HEAD_BYTES as u64;
+        for section in sections {
+            let start = at + SECTION_BYTES as u64;
+            let last = (Term(section.term), Index(section.index));
+            other.groups.push(other.index(last, start..start + section.length)?);
+            at = start + section.length + SUM_BYTES as u64;
+        }
+        Ok(other)
+    }
+
+    /// Finds the pages at the front of a section. The rest of it is the snapshot.
+    fn index(&self, last: (Term, Index), mut rest: Range<u64>) -> Result<GroupIndex, RestoreError> {
+        let mut pages = BTreeMap::new();
+        let front = |rest: &Range<u64>, bytes: u64| rest.start..rest.end.min(rest.start + bytes);
+        while let Some(length) = BodyPage::file_bytes(&self.read(&front(&rest, PAGE_FRONT_BYTES))?)
+        {
+            let range = front(&rest, length as u64);
+            let ((_, page), _) = BodyPage::from_file(&self.read(&range)?).map_err(|why| {
+                let (file, what) = (self.path.clone(), format!("a page of messages: {why}"));
+                match why {
+                    Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
+                    _ => RestoreError::Damaged { file, what },
+                }
+            })?;
+            rest.start = range.end;
+            pages.insert(page, range);
+        }
+        Ok(GroupIndex { last, pages, snapshot: rest })
+    }
+
+    /// The term and the index of a group's last entry.
+    pub(super) fn last(&self, group: GroupId) -> (Term, Index) {
+        self.groups[group.0 as usize].last
+    }
+
+    pub(super) fn snapshot(&self, group: GroupId) -> Result<Vec<u8>, RestoreError> {
+        self.read(&self.groups[group.0 as usize].snapshot)
+    }
+
+    /// The file of a page, if it has that page.
+    pub(super) fn page(&self, group: GroupId, page: u64) -> Result<Option<Vec<u8>>, RestoreError> {
+        self.groups[group.0 as usize].pages.get(&page).map(|range| self.read(range)).transpose()
+    }
+
+    fn read(&self, range: &Range<u64>) -> Result<Vec<u8>, RestoreError> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        let read = self.file.read_exact_at(&mut bytes, range.start);
+        read.map(|()| bytes)
+            .map_err(|why| RestoreError::Unreadable { file: self.path.clone(), why })
+    }
+}
