@@ -4,7 +4,6 @@
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use engine::entry::{self, EntryHeader, kind};
 use engine::ids::{GroupId, Index, Term};
-use engine::journal::{Journal, JournalConfig, Record};
 use engine::level::Level;
 use engine::machine::measure::Names;
 use engine::machine::{
@@ -13,6 +12,7 @@ use engine::machine::{
 use engine::raft::Log;
 use engine::secret::Secret;
 use engine::time::{Duration, Elapsed};
+use engine::wal::{Journal, JournalConfig, Record};
 use std::hint::black_box;
 use wire::message::*;
 use wire::{Call, Kind};

@@ -5,11 +5,11 @@
 //! engine itself: nothing in here may leave too early.
 
 use crate::ids::{GroupId, Index, NodeId, Term};
-use crate::journal::Write;
 use crate::level::Level;
 use crate::raft::{self, ChangeError, MemberChange};
 use crate::time::Duration;
 use crate::timing::Timing;
+use crate::wal::Write;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;

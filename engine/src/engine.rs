@@ -19,8 +19,6 @@ mod tests;
 use crate::effects::{Effects, News, Note, PageJob};
 use crate::entry;
 use crate::ids::{ClusterId, ConnId, GroupId, Incarnation, Index, NodeId, Position, Term};
-use crate::journal::witness::{Copies, Witness};
-use crate::journal::{JournalError, Pin, Torn};
 use crate::level::{Kinds, Level};
 use crate::machine::Slice;
 use crate::machine::meta::Meta;
@@ -34,6 +32,8 @@ use crate::shard::{Shard, Shared, Step, codec};
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
+use crate::wal::witness::{Copies, Witness};
+use crate::wal::{JournalError, Pin, Torn};
 use alloc::vec::Vec;
 use open::Placements;
 

@@ -3,7 +3,7 @@
 //! [`Engine::on`](engine::Engine::on) takes an input and the time at which it was seen. All output is data
 //! ([`effects`]). The `node` crate and the simulator are its two callers.
 //!
-//! Read in this order: [`entry`], [`raft`], [`machine`], [`journal`], [`shard`], [`engine`].
+//! Read in this order: [`entry`], [`raft`], [`machine`], [`wal`], [`shard`], [`engine`].
 //!
 //! # Invariants
 //!
@@ -23,7 +23,7 @@ pub mod limits;
 pub mod secret;
 pub mod raft;
 pub mod machine;
-pub mod journal;
+pub mod wal;
 mod peers;
 pub mod outage;
 pub mod timing;
@@ -32,7 +32,7 @@ pub mod effects;
 pub mod status;
 pub mod engine;
 pub mod cluster;
-pub mod reborn;
+pub mod restore;
 
 pub use peers::SUSPECTED;
 pub use wire::mutant;

@@ -1,9 +1,9 @@
 //! The state of an engine for people to look at: plain data, made on request.
 
 use crate::ids::{GroupId, Index, NodeId, Term};
-pub use crate::journal::JournalStatus;
 use crate::raft::{Member, ReadMode};
 use crate::time::{Duration, Elapsed};
+pub use crate::wal::JournalStatus;
 use alloc::vec::Vec;
 
 /// The state of one engine.

@@ -5,9 +5,10 @@
 
 use engine::entry::{self, EntryHeader, kind};
 use engine::ids::{GroupId, Incarnation, Index, NodeId, Term};
-use engine::journal::unit::{self, PAGE_BYTES, pages};
-use engine::journal::{Journal, JournalConfig, Record, Replay, SEGMENT_BYTES_MIN, inspect};
 use engine::time::Elapsed;
+use engine::wal::unit;
+use engine::wal::unit::{PAGE_BYTES, pages};
+use engine::wal::{Journal, JournalConfig, Record, Replay, SEGMENT_BYTES_MIN, inspect};
 use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 

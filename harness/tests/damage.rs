@@ -3,7 +3,8 @@
 use crate::common::lines::Lines;
 use crate::common::{servers, three_nodes};
 use client::Client;
-use engine::journal::unit::{self, UNIT_HEADER_BYTES};
+use engine::wal::unit;
+use engine::wal::unit::UNIT_HEADER_BYTES;
 use harness::cluster::{Cluster, ClusterConfig};
 use std::collections::BTreeMap;
 use std::fs;

@@ -6,7 +6,7 @@
 use super::ring::{Park, Ring, RingError, SMALL_SIZES};
 use super::wal::{PAGE_BYTES, Wal, Writer, segments};
 use engine::ids::Position;
-use engine::journal::Write;
+use engine::wal::Write;
 use memmap2::MmapMut;
 use std::io;
 use std::path::Path;

@@ -55,7 +55,7 @@ pub const SEGMENT_BYTES_MIN: u64 = (UNIT_BYTES_MAX + (1 << 20)) as u64;
 /// Largest segment.
 pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
 /// Fewest segments with which one can always be freed while another is written.
-pub const SEGMENTS_MIN: u32 = engine::journal::SEGMENTS_MIN;
+pub const SEGMENTS_MIN: u32 = engine::wal::SEGMENTS_MIN;
 /// How long a request takes that is logged as slow, if nothing else is said.
 pub const SLOW_AFTER_DEFAULT: Duration = Duration::from_millis(500);
 /// Of so many requests without a trace id one is traced, if nothing else is said.

@@ -13,7 +13,7 @@
 //! 4. All entries are applied, also those that are not known to be committed
 //!    ([`salvage`](engine::shard::salvage)), and the states are written as a backup. Where a file that was recovered
 //!    from another survivor has more of a group, its state is taken. The bodies of messages come from whoever has them
-//!    ([`merge`](engine::reborn::merge)), and step 3 names those that nobody has.
+//!    ([`merge`](engine::restore::merge)), and step 3 names those that nobody has.
 //!
 //! # Invariants
 //!
@@ -35,7 +35,7 @@ use engine::engine::machine_config;
 use engine::engine::{Disk, Engine, OpenError};
 use engine::ids::{ClusterId, GroupId, Index, NodeId};
 use engine::raft::Suffrage;
-use engine::reborn::merge::{Merged, Remnant, merge};
+use engine::restore::merge::{Merged, Remnant, merge};
 use engine::shard::salvage::Salvaged;
 use engine::time::Time;
 use other::OtherSurvivor;

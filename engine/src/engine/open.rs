@@ -3,7 +3,6 @@
 use crate::engine::{Disk, EngineConfig, OpenError, ReadSnapshot};
 use crate::entry::kind;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
-use crate::journal::{Journal, JournalConfig, Record, Replay, witness};
 use crate::level::Level;
 use crate::machine::{self, meta};
 use crate::mutant::{self, Mutant};
@@ -15,6 +14,7 @@ use crate::shard::placement::Replicas;
 use crate::shard::state::State;
 use crate::shard::{Shard, snapshots};
 use crate::time::Time;
+use crate::wal::{Journal, JournalConfig, Record, Replay, witness};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Kind;

@@ -13,9 +13,9 @@ use super::Engine;
 use super::open;
 use crate::effects::{Effects, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, Position};
-use crate::journal::Record;
 use crate::shard::Step;
 use crate::time::Time;
+use crate::wal::Record;
 use alloc::vec::Vec;
 
 /// A replica that is to end.

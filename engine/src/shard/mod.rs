@@ -59,13 +59,13 @@ mod tests;
 
 use crate::effects::Note;
 use crate::ids::{GroupId, Index, NodeId, Position, SessionId, Term};
-use crate::journal::{Journal, Record};
 use crate::level::Level;
 use crate::machine::{self, Applied, Outcome, WARM_MAX, Wake, Warm};
 use crate::mutant::{self, Mutant};
 use crate::raft::{Hold, Member, Message, Persist, Quiet, Raft};
 use crate::status::{GroupStatus, PeerStatus};
 use crate::time::{Duration, Elapsed, Time};
+use crate::wal::{Journal, Record};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use aside::Aside;

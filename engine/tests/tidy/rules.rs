@@ -22,7 +22,7 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
 ];
 /// What the parts of the pure core state, at least: assertions for a hundred functions. It does not fall.
 pub const ASSERTIONS_MIN: &[(&str, usize)] =
-    &[("raft", 31), ("machine", 20), ("journal", 48), ("shard", 23)];
+    &[("raft", 31), ("machine", 20), ("wal", 48), ("shard", 23)];
 
 /// Lines of a function in which a bug may be planted, at most.
 const MUTANT_LINES_MAX: usize = 12;
@@ -50,10 +50,10 @@ const GLOMMIO_MAY: &[&str] = &[
 
 /// What a part of the pure core may not import: what stands on it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("entry", &["raft", "machine", "journal", "shard", "effects", "status", "engine"]),
-    ("raft", &["machine", "journal", "shard", "effects", "status", "engine"]),
-    ("machine", &["raft", "journal", "shard", "effects", "engine"]),
-    ("journal", &["raft", "machine", "shard", "effects", "status", "engine"]),
+    ("entry", &["raft", "machine", "wal", "shard", "effects", "status", "engine"]),
+    ("raft", &["machine", "wal", "shard", "effects", "status", "engine"]),
+    ("machine", &["raft", "wal", "shard", "effects", "engine"]),
+    ("wal", &["raft", "machine", "shard", "effects", "status", "engine"]),
     ("shard", &["engine"]),
 ];
 

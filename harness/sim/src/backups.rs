@@ -10,7 +10,7 @@ use super::{Event, Incoming, World};
 use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Applied, Machine, Outcome, Times};
-use engine::reborn::{Carried, Rebirth};
+use engine::restore::{Carried, Rebirth};
 use engine::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{

@@ -6,9 +6,9 @@ use crc32c::crc32c;
 use engine::effects::{Effects, SnapshotPart};
 use engine::engine::{Disk as EngineDisk, Engine, EngineConfig, OpenError};
 use engine::ids::{GroupId, Index};
-use engine::journal::witness::{WITNESS_BYTES, WITNESSES, Witness};
-use engine::journal::{Found, Torn, Write, inspect, unit};
 use engine::time::Time;
+use engine::wal::witness::{WITNESS_BYTES, WITNESSES, Witness};
+use engine::wal::{Found, Torn, Write, inspect, unit};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::random::Random;
 

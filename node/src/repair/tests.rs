@@ -3,8 +3,8 @@ use crate::testing::TempDir;
 use crate::wal::Writer;
 use engine::engine::Founder;
 use engine::ids::{ClusterId, Incarnation, NodeId, Position};
-use engine::journal::JournalError;
-use engine::journal::witness::Witness;
+use engine::wal::JournalError;
+use engine::wal::witness::Witness;
 use std::fs;
 use std::path::Path;
 

@@ -232,7 +232,7 @@ fn damage_to_a_journal_that_was_just_begun_is_noticed() {
     assert!(matches!(opened, Err(JournalError::Damaged { .. })), "it does not look new");
     // Nor does it when nothing of it is left.
     let found = witness::load(temp.path(), 0).unwrap();
-    let said = engine::journal::witness::read(found.copies()).unwrap();
+    let said = engine::wal::witness::read(found.copies()).unwrap();
     let slices: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
     let opened = Journal::recover(config, 1, &slices, said, &mut |_| {});
     assert!(matches!(opened, Err(JournalError::Lost { .. })), "a witness was made with it");

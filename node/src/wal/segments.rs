@@ -1,7 +1,7 @@
 //! Segment files: where they are, how they are made, how recovery reads them.
 
 use super::{PAGE_BYTES, SLOTS_MAX, Writer};
-use engine::journal::Torn;
+use engine::wal::Torn;
 use memmap2::{Advice, Mmap, MmapMut};
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -1,6 +1,6 @@
 use super::*;
 use crate::ring::{Completion, Park, SMALL_SIZES};
-use engine::journal::Torn;
+use engine::wal::Torn;
 use std::time::Duration;
 
 const SEGMENT: u64 = 256 << 10;
@@ -125,7 +125,7 @@ fn a_write_with_a_witness_is_reported_once_both_copies_are_in_their_files() {
         assert_eq!(steps, [[false, false], [true, false], [true, true]], "{writer}");
         assert!(!wal.is_busy());
         let found = witness::load(&dir.0, 0).unwrap();
-        assert_eq!(engine::journal::witness::read(found.copies()), Ok(Some(said(5))));
+        assert_eq!(engine::wal::witness::read(found.copies()), Ok(Some(said(5))));
     }
 }
 

@@ -9,7 +9,7 @@
 use super::{PAGE_BYTES, Wal, Writer, segments};
 use crate::ring::{Park, Ring, RingError, SMALL_SIZES};
 use engine::ids::Position;
-use engine::journal::Write;
+use engine::wal::Write;
 use memmap2::MmapMut;
 use std::fmt;
 use std::fs;

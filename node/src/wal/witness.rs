@@ -1,5 +1,5 @@
 //! The two copies of a journal's witness: what says, beside the segments, how far the journal goes
-//! ([`engine::journal::witness`]).
+//! ([`engine::wal::witness`]).
 //!
 //! ```text
 //!  <data dir>/engine-00.witness       one beside the engine's directory, which may be lost as a whole
@@ -12,7 +12,7 @@
 use super::segments::engine_dir;
 use crate::manifest::sync_dir;
 use engine::ids::Position;
-use engine::journal::witness::{Copies, WITNESSES, Witness, read};
+use engine::wal::witness::{Copies, WITNESSES, Witness, read};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::entry::{EntryHeader, kind};
-use crate::journal::{SEGMENT_BYTES_MIN, SEGMENTS_MIN};
 use crate::time::Elapsed;
+use crate::wal::{SEGMENT_BYTES_MIN, SEGMENTS_MIN};
 use wire::peer::Append;
 
 #[test]

@@ -3,7 +3,6 @@
 use crate::effects::Effects;
 use crate::entry;
 use crate::ids::{ConnId, GroupId, Incarnation, Index, NodeId, SessionId, Term};
-use crate::journal::{Journal, JournalConfig, Record};
 use crate::level::{Kinds, Level};
 use crate::machine::ReadAsk;
 use crate::machine::{self, Slice};
@@ -17,6 +16,7 @@ use crate::shard::moves::Moves;
 use crate::shard::state::State;
 use crate::shard::{Proposal, Shard, Shared, Step, codec};
 use crate::time::{Duration, Time};
+use crate::wal::{Journal, JournalConfig, Record};
 use std::fmt::Write as _;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::message::{CacheGet, Done, Error, Value};

@@ -12,7 +12,7 @@ use engine::engine::{EngineConfig, QueueBudget};
 use engine::ids::{Incarnation, NodeId};
 use engine::level::{Kinds, Level};
 use engine::machine::{BodyPage, MachineConfig};
-use engine::reborn::merge::{Merged, Remnant, merge};
+use engine::restore::merge::{Merged, Remnant, merge};
 use engine::shard::salvage::Salvaged;
 use engine::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

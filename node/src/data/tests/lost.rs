@@ -89,7 +89,7 @@ fn a_file_that_an_engine_lost_is_noticed_before_it_serves_or_was_not_needed() {
 
 #[test]
 fn a_torn_unit_is_erased_when_its_engine_starts() {
-    const PAGE: usize = engine::journal::unit::PAGE_BYTES;
+    const PAGE: usize = engine::wal::unit::PAGE_BYTES;
     let place = Place::new(1, 1);
     place.start(0, 1).stop();
     let engine_dir = segments::engine_dir(&place.dir.path().join("node-1"), 0);

@@ -6,8 +6,8 @@ use crate::manifest::{DataDir, Manifest};
 use crate::snapshots;
 use engine::entry::{self, EntryHeader, kind};
 use engine::ids::Term;
-use engine::journal::{Journal, Record};
 use engine::time::Elapsed;
+use engine::wal::{Journal, Record};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -61,7 +61,7 @@ impl Born {
     fn write_unit(&self, replica: Incarnation, append: impl FnOnce(&mut Journal)) {
         let groups = (0..=SHARDS).map(GroupId).collect();
         let config =
-            engine::journal::JournalConfig { segment_bytes: SEGMENT, segments_max: 12, groups };
+            engine::wal::JournalConfig { segment_bytes: SEGMENT, segments_max: 12, groups };
         let blank = vec![0; usize::try_from(SEGMENT).unwrap()];
         let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
         let mut journal = Journal::recover(config, 1, &segments, None, &mut |_| {}).unwrap();

@@ -1,11 +1,13 @@
 //! What is torn is dropped; what is damaged is said.
 
 use super::world::{Oracle, SEGMENT, World, config, fresh, open, zeros};
-use crate::journal::Journal;
-use crate::journal::JournalError;
-use crate::journal::Write;
-use crate::journal::record::{self, RECORD_HEADER_BYTES, RecordHeader};
-use crate::journal::unit::{self, PAGE_BYTES, UNIT_HEADER_BYTES, VERSION};
+use crate::wal::Journal;
+use crate::wal::JournalError;
+use crate::wal::Write;
+use crate::wal::record;
+use crate::wal::record::{RECORD_HEADER_BYTES, RecordHeader};
+use crate::wal::unit;
+use crate::wal::unit::{PAGE_BYTES, UNIT_HEADER_BYTES, VERSION};
 use std::collections::BTreeMap;
 
 type Disk = BTreeMap<u32, Vec<u8>>;
@@ -286,7 +288,7 @@ fn a_segment_of_another_journal_is_damage() {
     let views: Vec<(u32, &[u8])> = slices.iter().map(|(s, b)| (*s, &b[..])).collect();
     let mut other =
         Journal::recover(config(), 1234, &views, None, &mut |_| {}).expect("it is fresh");
-    let vote = crate::journal::Record::Vote {
+    let vote = crate::wal::Record::Vote {
         group: crate::ids::GroupId(0),
         term: crate::ids::Term(1),
         vote: None,

@@ -2,7 +2,7 @@
 
 use super::damage::without_commit;
 use super::world::{SEGMENT, World};
-use crate::journal::unit::PAGE_BYTES;
+use crate::wal::unit::PAGE_BYTES;
 
 /// All pages of a unit but one are on the disk.
 const WITHOUT_FIRST: u64 = !1;

@@ -2,12 +2,13 @@
 
 use crate::entry::{self, EntryHeader, kind};
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position, Term};
-use crate::journal::JournalError;
-use crate::journal::Write;
-use crate::journal::unit::PAGE_BYTES;
-use crate::journal::witness::{self, Copies, WITNESSES};
-use crate::journal::{Journal, JournalConfig, Pin, Record, Replay};
 use crate::time::Elapsed;
+use crate::wal::JournalError;
+use crate::wal::Write;
+use crate::wal::unit::PAGE_BYTES;
+use crate::wal::witness;
+use crate::wal::witness::{Copies, WITNESSES};
+use crate::wal::{Journal, JournalConfig, Pin, Record, Replay};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const SEGMENT: u64 = 64 << 10;

@@ -165,7 +165,7 @@ proptest! {
                     && (f.term, f.vote) == (e.term, e.vote)));
             }
             Err(error) => {
-                let damaged = matches!(error, crate::journal::JournalError::Damaged { .. });
+                let damaged = matches!(error, crate::wal::JournalError::Damaged { .. });
                 prop_assert!(damaged && !in_last, "{error}");
             }
         }

@@ -3,9 +3,9 @@
 use super::damage::{long, without_commit};
 use super::world::{World, copies, fresh, open, open_with, zeros};
 use crate::ids::Position;
-use crate::journal::JournalError;
-use crate::journal::unit;
-use crate::journal::witness::{WITNESS_BYTES, WITNESSES, Witness};
+use crate::wal::JournalError;
+use crate::wal::unit;
+use crate::wal::witness::{WITNESS_BYTES, WITNESSES, Witness};
 use std::collections::BTreeMap;
 
 type Disk = BTreeMap<u32, Vec<u8>>;

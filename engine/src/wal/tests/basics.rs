@@ -2,9 +2,9 @@
 
 use super::world::{GROUPS, SEGMENT, SEGMENTS_MAX, World, config, open, zeros};
 use crate::ids::{GroupId, Index, NodeId, Position, Term};
-use crate::journal::record::RecordKind;
-use crate::journal::unit::PAGE_BYTES;
-use crate::journal::{Found, Journal, JournalConfig, Record, Replay, SEGMENTS_MIN, inspect};
+use crate::wal::record::RecordKind;
+use crate::wal::unit::PAGE_BYTES;
+use crate::wal::{Found, Journal, JournalConfig, Record, Replay, SEGMENTS_MIN, inspect};
 use std::collections::BTreeMap;
 
 fn kinds(segment: &[u8]) -> Vec<Vec<RecordKind>> {
