@@ -10,5 +10,6 @@ mod tidy {
     pub mod planted;
     pub mod rules;
     pub mod source;
+    pub mod structure;
     pub mod tree;
 }

@@ -2,6 +2,7 @@
 
 use super::rules::*;
 use super::source::Source;
+use super::structure::{FOLDER_FILES_MAX, crowded_folders, import_cycles};
 
 fn finds(rule: fn(&Source) -> Vec<String>, path: &str, text: &str) -> usize {
     rule(&Source::new(path, text)).len()
@@ -64,8 +65,8 @@ fn the_pure_part_has_no_table_with_a_random_order() {
 fn no_part_imports_what_stands_on_it() {
     assert_eq!(finds(layers, "engine/src/raft/mod.rs", "use crate::effects::Note;"), 1);
     assert_eq!(finds(layers, "engine/src/raft/tests/mod.rs", "let e = crate::engine::on();"), 1);
-    assert_eq!(finds(layers, "engine/src/journal/mod.rs", "use crate::{engine, ids};"), 1);
-    assert_eq!(finds(layers, "engine/src/journal/mod.rs", "use crate::ids::Index; // engine"), 0);
+    assert_eq!(finds(layers, "engine/src/wal/mod.rs", "use crate::{engine, ids};"), 1);
+    assert_eq!(finds(layers, "engine/src/wal/mod.rs", "use crate::ids::Index; // engine"), 0);
     assert_eq!(finds(layers, "engine/src/shard/mod.rs", "use crate::effects::Note;"), 0);
     assert_eq!(finds(layers, "engine/src/engine.rs", "use crate::raft::Raft;"), 0);
 }
@@ -118,7 +119,7 @@ fn binary_is_read_and_written_in_one_place() {
 
 #[test]
 fn only_the_node_crate_is_unsafe() {
-    assert_eq!(finds(unsafe_only_in_node, "engine/src/journal/mod.rs", "unsafe { f() }"), 1);
+    assert_eq!(finds(unsafe_only_in_node, "engine/src/wal/mod.rs", "unsafe { f() }"), 1);
     assert_eq!(finds(unsafe_only_in_node, "client/src/lib.rs", "unsafe impl Send for A {}"), 1);
     assert_eq!(finds(unsafe_only_in_node, "engine/src/lib.rs", "#![forbid(unsafe_code)]"), 0);
     assert_eq!(finds(unsafe_only_in_node, "node/src/ring.rs", "unsafe { f() }"), 0);
@@ -247,4 +248,33 @@ fn a_test_in_a_program_that_is_not_built_as_one_is_found() {
     assert_eq!(found(manifest, test), 1);
     assert_eq!(found(manifest, "fn a() {}"), 0);
     assert_eq!(found(&manifest.replace("false", "true"), test), 0);
+}
+
+#[test]
+fn a_crowded_folder_is_found() {
+    let file = |n| Source::new(&format!("wire/src/f{n}.rs"), "");
+    let sources: Vec<Source> = (0..=FOLDER_FILES_MAX).map(file).collect();
+    assert_eq!(crowded_folders(&sources).len(), 1);
+    assert_eq!(crowded_folders(&sources[1..]).len(), 0);
+}
+
+#[test]
+fn an_import_cycle_through_a_folder_is_found() {
+    let cycles = |call: &str, guard: &str| {
+        let files = [
+            ("client/src/lib.rs", "pub use self::locks::{guard::Guard as Held}; struct Root;"),
+            ("client/src/call.rs", call),
+            ("client/src/error.rs", "use crate::call::Call;"),
+            ("client/src/locks/mod.rs", "use guard::Guard;"),
+            ("client/src/locks/guard.rs", guard),
+        ];
+        import_cycles(&files.map(|(path, text)| Source::new(path, text))).len()
+    };
+    let uses_call = "use crate::{Root, call::{self, Call}};";
+    assert_eq!(cycles("", uses_call), 0);
+    assert_eq!(cycles("use crate::locks::guard::Guard;", uses_call), 1);
+    assert_eq!(cycles("fn f(it: super::locks::Guard) {}", "use crate::error::Error;"), 1);
+    assert_eq!(cycles("use crate::Held;", uses_call), 1, "a re-export hides nothing");
+    assert_eq!(cycles("use crate::{Root, error::Error};", uses_call), 0, "files of one folder");
+    assert_eq!(cycles("#[cfg(test)]\nmod tests { use crate::locks::Guard; }", uses_call), 0);
 }

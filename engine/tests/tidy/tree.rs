@@ -3,12 +3,15 @@
 use super::rules::{ASSERTIONS_MIN, RULES};
 use super::rules::{assertions, no_machine, not_compiled, not_run};
 use super::source::Source;
+use super::structure::{crowded_folders, import_cycles};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories of the workspace that are read; what is built or measured is not.
-const ROOTS: &[&str] =
-    &["wire", "client", "engine", "server", "harness", "docs", "docker", "deploy", ".ci"];
+const ROOTS: &[&str] = &[
+    "wire", "client", "cli", "engine", "node", "server", "harness", "docs", "docker", "deploy",
+    ".ci",
+];
 /// Files beside them.
 const FILES: &[&str] = &[
     "Cargo.toml",
@@ -84,6 +87,13 @@ fn the_tree_obeys_every_rule() {
     let left = [not_compiled(&sources, &manifests), not_run(&sources, &manifests)].concat();
     found.extend(left.into_iter().map(|f| format!("[left-out] {f}")));
     report(&found);
+}
+
+#[test]
+fn folders_are_small_and_imports_go_one_way() {
+    let rust = files().into_iter().filter(|(path, _)| path.ends_with(".rs"));
+    let sources: Vec<Source> = rust.map(|(path, text)| Source::new(&path, &text)).collect();
+    report(&[crowded_folders(&sources), import_cycles(&sources)].concat());
 }
 
 #[test]

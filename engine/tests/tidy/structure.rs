@@ -1,0 +1,163 @@
+//! Rules about the shape of the source tree: the size of folders and the direction of imports.
+
+use super::source::{Source, partner};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most Rust files directly in one folder.
+pub const FOLDER_FILES_MAX: usize = 21;
+
+/// A path of modules or items. The first segment is the crate's source folder.
+type ItemPath = Vec<String>;
+
+/// For each module, the siblings that it imports, with the place of one such import.
+type Imports = BTreeMap<ItemPath, BTreeMap<ItemPath, String>>;
+
+/// Reports source folders that need subfolders.
+pub fn crowded_folders(sources: &[Source]) -> Vec<String> {
+    let mut files: BTreeMap<&str, usize> = BTreeMap::new();
+    for source in sources.iter().filter(|source| source.path.contains("/src/")) {
+        *files.entry(source.path.rsplit_once('/').unwrap_or_default().0).or_default() += 1;
+    }
+    let crowded = files.into_iter().filter(|(_, count)| *count > FOLDER_FILES_MAX);
+    crowded
+        .map(|(dir, count)| format!("{dir}: {count} files (at most {FOLDER_FILES_MAX})"))
+        .collect()
+}
+
+/// Reports import cycles between sibling modules of which at least one is a folder. A folder counts as one module
+/// with everything in it. Files of one folder may import each other, and any module may use the items of its
+/// ancestors. Tests are ignored.
+pub fn import_cycles(sources: &[Source]) -> Vec<String> {
+    let sources = sources.iter().filter(|source| !source.in_test(0));
+    let modules: BTreeMap<_, _> = sources.filter_map(|it| Some((module(&it.path)?, it))).collect();
+    let imports = imports(&modules);
+    let is_folder = |it: &ItemPath| modules.keys().any(|m| m.len() > it.len() && m.starts_with(it));
+    let mut cycles = BTreeSet::new();
+    for folder in imports.keys().filter(|it| is_folder(it)) {
+        cycles.extend(shortest_cycle(&imports, folder).map(|mut steps| {
+            let first = (0..steps.len()).min_by_key(|at| &steps[*at]).unwrap_or(0);
+            steps.rotate_left(first);
+            format!("import cycle:\n    {}", steps.join("\n    "))
+        }));
+    }
+    cycles.into_iter().collect()
+}
+
+/// The module that a file under `src` defines.
+fn module(path: &str) -> Option<ItemPath> {
+    let (root, rest) = path.split_once("/src/")?;
+    let names = rest.trim_end_matches(".rs").split('/');
+    let names = names.filter(|name| !matches!(*name, "mod" | "lib" | "main"));
+    Some([root].into_iter().chain(names).map(String::from).collect())
+}
+
+fn imports(modules: &BTreeMap<ItemPath, &Source>) -> Imports {
+    let paths: Vec<_> = modules.iter().flat_map(|(it, source)| paths_in(it, source)).collect();
+    // An import through a parent's `use` is an import of the module that defines the item.
+    let mut aliases = BTreeMap::new();
+    for used in &paths {
+        aliases.extend(used.binds.clone().map(|name| ([used.from, &[name]].concat(), &used.to)));
+    }
+    let mut imports = Imports::new();
+    for Used { from, to, place, .. } in &paths {
+        let mut to = to.clone();
+        for _ in 0..4 {
+            let known = (1..=to.len()).take_while(|n| modules.contains_key(&to[..*n])).count();
+            if let Some(target) = to.get(..=known).and_then(|alias| aliases.get(alias)) {
+                to = [target, &to[known + 1..]].concat();
+            }
+        }
+        let common = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
+        if let (Some(from), Some(to)) = (from.get(..=common), to.get(..=common))
+            && modules.contains_key(to)
+        {
+            let step = format!("{place} imports {}", to[1..].join("::"));
+            imports.entry(from.to_vec()).or_default().entry(to.to_vec()).or_insert(step);
+        }
+    }
+    imports
+}
+
+/// A path that a file names.
+struct Used<'a> {
+    from: &'a [String],
+    to: ItemPath,
+    /// The name that a `use` declaration gives it.
+    binds: Option<String>,
+    place: String,
+}
+
+/// The paths of a file's `use` declarations, and those in its code that start with `crate` or `super`.
+fn paths_in<'a>(module: &'a [String], source: &Source) -> Vec<Used<'a>> {
+    let mut found = Vec::new();
+    let mut starts = [source.find("use"), source.find("crate::"), source.find("super::")].concat();
+    starts.sort_unstable();
+    let mut done = 0;
+    for at in starts.into_iter().filter(|at| !source.in_test(*at)) {
+        if at < done || source.code[..at].ends_with("(in ") {
+            continue;
+        }
+        let rest = &source.code[at..];
+        let is_use = rest.starts_with("use");
+        let ends =
+            |c: char| if is_use { c == ';' } else { !c.is_alphanumeric() && !"_:".contains(c) };
+        let text = &rest[..rest.find(ends).unwrap_or(rest.len())];
+        done = at + text.len();
+        for leaf in leaves(if is_use { &text[3..] } else { text }) {
+            let (path, alias) = leaf.split_once(" as ").unzip();
+            let to = absolute(module, path.unwrap_or(&leaf));
+            let binds = alias.map(String::from).or(to.last().cloned()).filter(|_| is_use);
+            let place = format!("{}:{}", source.path, source.line(at));
+            found.push(Used { from: module, to, binds, place });
+        }
+    }
+    found
+}
+
+/// Expands `a::{b, c::{d, e}}` into one path for each leaf.
+fn leaves(tree: &str) -> Vec<String> {
+    let Some(open) = tree.find('{') else { return vec![tree.trim().to_string()] };
+    let (close, prefix) = (partner(tree, open) - 1, tree[..open].trim());
+    let (mut found, mut start, mut at) = (Vec::new(), open + 1, open + 1);
+    while at <= close {
+        if at == close || tree.as_bytes()[at] == b',' {
+            let branches = leaves(&tree[start..at]).into_iter().filter(|it| !it.is_empty());
+            found.extend(branches.map(|branch| format!("{prefix}{branch}")));
+            start = at + 1;
+        }
+        at = if tree.as_bytes()[at] == b'{' { partner(tree, at) } else { at + 1 };
+    }
+    found
+}
+
+/// Resolves a path from `module`. A path into another crate becomes one that names no module.
+fn absolute(module: &[String], path: &str) -> ItemPath {
+    let mut absolute = module.to_vec();
+    for name in path.split("::").map(str::trim) {
+        match name {
+            "crate" => absolute.truncate(1),
+            "super" => absolute.truncate(absolute.len().max(2) - 1),
+            "self" => {}
+            _ => absolute.push(name.to_string()),
+        }
+    }
+    absolute
+}
+
+/// The imports that lead from `start` back to it, by breadth-first search.
+fn shortest_cycle(imports: &Imports, start: &ItemPath) -> Option<Vec<String>> {
+    let mut seen = BTreeSet::new();
+    let mut waiting = std::collections::VecDeque::from([(start, Vec::new())]);
+    while let Some((from, steps)) = waiting.pop_front() {
+        for (to, step) in imports.get(from).into_iter().flatten() {
+            let steps = [&steps[..], std::slice::from_ref(step)].concat();
+            if to == start {
+                return Some(steps);
+            }
+            if seen.insert(to) {
+                waiting.push_back((to, steps));
+            }
+        }
+    }
+    None
+}
