@@ -207,6 +207,5 @@ impl Shard {
     pub(super) fn send_aside_away(&mut self, step: &mut Step<'_>, hint: Hint) {
         let mut desk = step.desk();
         self.aside.drain(|caller| desk.error(caller, Code::Unavailable, hint));
-        self.cold.drain(..).for_each(|cold| desk.error(cold.caller, Code::Unavailable, hint));
     }
 }

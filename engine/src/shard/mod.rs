@@ -400,17 +400,15 @@ impl Shard {
         self.keep_members(step);
         self.raft.flush(step.now, &mut step.shared.out);
         self.settle(step);
-        // Before anything is applied: an index that was proposed here may hold another's entry by now.
-        self.note_leader(step);
         self.serve_aside(step);
         self.apply(step);
         self.serve_watches(step);
         self.keep_mail(step);
-        self.keep_circles(step);
         self.serve_reads(step);
+        self.keep_circles(step);
         self.keep_copies(step);
-        self.keep_backup(step);
         self.keep_queues(step);
+        self.keep_backup(step);
         self.keep_pages(step);
         self.on_recorded(step, step.shared.journal.synced());
         self.snapshots.keep_only(self.raft.offered(), self.raft.receiving());
@@ -642,6 +640,10 @@ impl Shard {
         if lost {
             self.send_callers_away(step);
         }
+        self.watches = Watches::new(self.machine.secret);
+        self.restless = Restless::new(self.machine.secret);
+        self.retry_at = step.now;
+        self.pages.census = None;
         if leads.is_some() {
             self.has_caught_up = true;
             self.begin_copies(step.now);
@@ -659,6 +661,8 @@ impl Shard {
         }
         self.send_aside_away(step, hint);
         self.send_watches_away(step, hint);
+        let mut desk = step.desk();
+        self.cold.drain(..).for_each(|cold| desk.error(cold.caller, Code::Unavailable, hint));
         self.send_copies_away(step, hint);
         self.refuse_backup(step);
     }
@@ -682,6 +686,7 @@ impl Shard {
         if !step.shared.out.is_empty() {
             self.carry_out(step);
         }
+        self.note_leader(step);
     }
 
     /// Records first, then messages, because a message that waits for a sync waits for the records before it.

@@ -79,7 +79,7 @@ pub(super) struct PageStore {
     /// How many reads in a row found each file damaged.
     bad_reads: BTreeMap<u64, u8>,
     /// The leader's inquiry about a page that it can't read.
-    census: Option<Inquiry>,
+    pub(super) census: Option<Inquiry>,
     /// Who waits for a file to be read.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
@@ -352,7 +352,6 @@ impl Shard {
         self.pages.fit(budget, &pinned);
         self.pages.scrub(step, self.group);
         self.fetch_pages(step);
-        self.give_up_pages(step);
         self.keep_saved(step);
         self.keep_backup_pages(step);
         let reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
@@ -361,6 +360,7 @@ impl Shard {
         let is_idle =
             pages.resident.is_empty() && pages.files.is_empty() && pages.fetches.len() == 0;
         pages.is_used = !is_idle || !self.cold.is_empty() || pages.is_busy();
+        self.give_up_pages(step);
     }
 
     /// A backup needs bodies that are not in use any more: those of the pages below this number.

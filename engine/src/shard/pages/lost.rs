@@ -33,7 +33,7 @@ const MISSING_FILES_MAX: usize = 8;
 const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(2);
 
 /// A leader's inquiry about one page.
-pub(super) struct Inquiry {
+pub(in crate::shard) struct Inquiry {
     page: u64,
     term: Term,
     /// The members that can't read the page, each with the time at which it was asked.
