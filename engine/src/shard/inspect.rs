@@ -1,7 +1,7 @@
 //! What only the simulator and the tests look at.
 
-use super::calls::{CallId, Caller};
-use super::stage::Awaited;
+use super::leader::base::calls::{CallId, Caller};
+use super::leader::base::stage::Awaited;
 use super::{Shard, Step};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};

@@ -1,11 +1,11 @@
 //! One step of a shard: when it is, what of the engine it may touch, and what the world is to do.
 
 use super::ENTRY_ROOM_BYTES;
-use super::calls::Caller;
-use super::conns::Conns;
-use super::desk::Desk;
+use super::clients::connections::Conns;
+use super::clients::responder::Desk;
 use super::held::Held;
-use super::mail::Parcels;
+use super::leader::base::calls::Caller;
+use super::leader::outbox::Parcels;
 use crate::effects::Effects;
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;

@@ -10,11 +10,12 @@ use crate::raft::{
     Configuration, Message, PersistentState, Preference, Raft, RaftConfig, ReadMode,
 };
 use crate::secret::Secret;
-use crate::shard::balance::Balance;
-use crate::shard::calls::{CallId, Caller};
-use crate::shard::moves::Moves;
-use crate::shard::state::State;
-use crate::shard::{Proposal, Shard, Shared, Step, codec};
+use crate::shard::leader::base::calls::{CallId, Caller};
+use crate::shard::replica::balance::Balance;
+use crate::shard::replica::codec;
+use crate::shard::replica::moves::Moves;
+use crate::shard::replica::state::State;
+use crate::shard::{Proposal, Shard, Shared, Step};
 use crate::time::{Duration, Time};
 use crate::wal::{Journal, JournalConfig, Record};
 use std::fmt::Write as _;

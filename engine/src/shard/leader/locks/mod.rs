@@ -1,0 +1,459 @@
+//! Circles over several shards: transactions that wait for each other, and no shard sees all of it.
+//!
+//! A circle within a shard is broken by the entry that closes it (`machine/locks/circles.rs`). Here leaders look for the
+//! others, by probes that nobody keeps: edge-chasing, and then a second look.
+//!
+//! # How it works
+//!
+//! 1. A transaction waits in shard A, and somebody holds for a while what it waits for ([`KEPT_MS`]). A's leader tells the
+//!    transaction's *home*, a group that follows from its name ([`homes`]). It looks again while the wait lasts, each time
+//!    later ([`LOOKS_MS`]).
+//! 2. With that A's leader begins a search. It asks the home of whoever holds the lock where that one waits, and the search
+//!    goes on there. Its path grows by an edge with each shard: a wait, and the grant that keeps it waiting.
+//! 3. The path comes to a lock that somebody on it holds: a circle. It may never have been one, as its edges were seen at
+//!    different moments. So it is sent to the shard where its youngest member waits, and from there around once more.
+//! 4. Each leader on the way sees its edges again, in a state that is as new as a read's. An edge never comes again once it is gone.
+//!    So all of them stood at the moment at which the second look began.
+//! 5. Then the youngest's leader proposes an entry ([`Deadlock`]), which ends the wait if it is still the same.
+//!
+//! Any of this may be lost, doubled or late, and leaders change: the next search finds what the last one did not. Several
+//! searches find one circle. All of them mean the same wait of the same transaction, and it ends once.
+//!
+//! # Invariants
+//!
+//! - No wait ends that was not its youngest member's in a circle that stood at one moment, a second ago at most.
+//! - Only transactions that may hold several locks cost anything, and only those that wait. Behind a lock that goes from
+//!   hand to hand they are not searched for: who holds it is in no circle, as it gives it back.
+//! - A search becomes [`CIRCLE_PROBES_MAX`] probes at most, however many hold the locks on its way.
+//!
+//! # Left out
+//!
+//! Circles of more than [`CIRCLE_MEMBERS_MAX`] members: their waits end by their time. Of a lock that many share some are asked for
+//! with each search, in turns: a circle by way of two such locks may take long to be found.
+//!
+//! # Sources
+//!
+//! Chandy, Misra, Haas: Distributed deadlock detection, 1983. Obermarck: Distributed deadlock detection algorithm, 1982: a
+//! path names its transactions, and one of them yields.
+
+mod homes;
+mod probes;
+
+use self::homes::{Homes, home, replaces_other_waits};
+use super::base::reads::Until;
+use crate::entry::kind;
+use crate::ids::{GroupId, Index};
+use crate::level::Level;
+use crate::limits::{
+    CIRCLE_AGE_MS_MAX, CIRCLE_ASKED_MAX, CIRCLE_HOLDERS_MAX, CIRCLE_MEMBERS_MAX, CIRCLE_PROBES_MAX,
+    CIRCLE_SEARCHES_TURN_MAX,
+};
+use crate::machine::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
+use crate::mutant::{self, Mutant};
+use crate::raft::Read;
+use crate::shard::{Shard, Step};
+use crate::status::CircleCounts;
+use crate::time::{Duration, Elapsed, Time, millis};
+use alloc::borrow::Cow;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use probes::{Confirmation, Edge, Saying, Search};
+use wire::Detail;
+use wire::detail::{self, Member};
+use wire::limits::DETAIL_BYTES_MAX;
+
+/// When a wait is looked at: so long after it began, and then so long after the look before, in milliseconds. The last
+/// time comes again and again.
+const LOOKS_MS: [u32; 7] = [4, 8, 16, 32, 64, 256, 1_000];
+/// After so many looks a home is told of a wait in any case. The search of a later one may come by there.
+const LOOKS_UNTOLD: usize = 4;
+/// How long a lock has been in the same hands when whoever waits for it is looked for, in milliseconds.
+const KEPT_MS: u64 = 4;
+/// Waits that last are noticed so often at most: all of that time together.
+const NOTICED_EVERY: Duration = Duration::from_millis(1);
+/// For how long a home remembers a wait beyond the next look at it.
+const REMEMBERED_MORE: Duration = Duration::from_millis(100);
+
+/// What a leader remembers of transactions that wait. All of it is thrown away with the leadership.
+pub struct Circles {
+    /// The ticket of the last wait that was noticed. Most are over before they are.
+    noticed: u64,
+    /// When the next one is to be, if there is one.
+    notice_at: Time,
+    /// The waits here, by how often each was looked at: when it is next. The first is first.
+    waits: [VecDeque<(Time, WaitHere)>; LOOKS_MS.len()],
+    /// Whose turn it is, of the many who hold what a wait is for.
+    turns: BTreeMap<WaitId, GrantsTurn>,
+    /// When something of that is due.
+    wake_at: Time,
+    /// Circles whose edges here are to be seen once more, and what that waits for.
+    asked: VecDeque<(Until, Confirmation)>,
+    /// The waits that are to end, and the entry that does it.
+    ending: BTreeMap<WaitId, Index>,
+    /// Where those wait whose home this group is.
+    homes: Homes,
+    counts: CircleCounts,
+}
+
+impl Default for Circles {
+    fn default() -> Circles {
+        Circles {
+            noticed: 0,
+            notice_at: Time::MAX,
+            waits: Default::default(),
+            turns: BTreeMap::new(),
+            wake_at: Time::MAX,
+            asked: VecDeque::new(),
+            ending: BTreeMap::new(),
+            homes: Homes::default(),
+            counts: CircleCounts::default(),
+        }
+    }
+}
+
+impl Circles {
+    /// Another leader begins, or none: all is forgotten but what is counted.
+    pub fn begin(&mut self) {
+        *self = Circles { counts: self.counts, ..Circles::default() };
+    }
+
+    /// What was counted.
+    pub fn counts(&self) -> CircleCounts {
+        self.counts
+    }
+
+    /// When a wait is looked at.
+    #[inline]
+    pub fn wake_at(&self) -> Time {
+        self.wake_at
+    }
+
+    /// Whether something waits for leadership to be confirmed.
+    #[inline]
+    pub fn is_asked(&self) -> bool {
+        !self.asked.is_empty()
+    }
+}
+
+impl Shard {
+    /// A leader's duties to transactions that wait for each other over several shards.
+    #[inline]
+    pub(in crate::shard) fn keep_circles(&mut self, step: &mut Step<'_>) {
+        // Mostly no transaction waits.
+        let is_due = step.now >= self.circles.wake_at || self.circles.is_asked();
+        let waits = || self.state.waits_after(self.circles.noticed);
+        let is_known = self.circles.notice_at < Time::MAX;
+        let is_news = || !is_known && self.state.has_waits() && waits().next().is_some();
+        if self.leads.is_some() && (is_due || is_news()) {
+            self.look_for_circles(step);
+        }
+    }
+
+    #[cold]
+    fn look_for_circles(&mut self, step: &mut Step<'_>) {
+        if !self.raft.is_leader() {
+            return;
+        }
+        self.circles.wake_at = Time::MAX;
+        self.see_again(step);
+        if self.is_at(Level::LOCKS) {
+            self.notice_waits(step.now);
+            self.search_for_circles(step);
+        }
+        let first = self.circles.waits.iter().filter_map(|line| line.front()).map(|(at, _)| *at);
+        let first = first.fold(self.circles.notice_at, Time::min);
+        self.circles.wake_at = self.circles.wake_at.min(first);
+    }
+
+    /// Notes the waits that have lasted for the time before the first look, so many at a time.
+    fn notice_waits(&mut self, now: Time) {
+        let Circles { noticed, notice_at, waits, .. } = &mut self.circles;
+        let (clock, mut left) = (self.raft.clock(now), CIRCLE_SEARCHES_TURN_MAX);
+        *notice_at = Time::MAX;
+        for wait in self.state.waits_after(*noticed) {
+            let ripe = wait.since + millis(LOOKS_MS[0]);
+            if ripe > clock || left == 0 {
+                let next = self.raft.clock_moment(ripe).max(now + NOTICED_EVERY);
+                *notice_at = if left == 0 { Time::ZERO } else { next };
+                return;
+            }
+            if replaces_other_waits() {
+                let is_other = |other: &WaitHere| other.id.by != wait.id.by;
+                waits.iter_mut().for_each(|line| line.retain(|(_, other)| is_other(other)));
+            }
+            assert!(wait.ticket > *noticed, "each wait is noticed once, in order");
+            waits[0].push_back((now, wait));
+            (*noticed, left) = (wait.ticket, left - 1);
+        }
+    }
+
+    /// Looks at the waits that are due: so many at a time, each line in its order.
+    fn search_for_circles(&mut self, step: &mut Step<'_>) {
+        let mut left = CIRCLE_SEARCHES_TURN_MAX;
+        for looks in 0..LOOKS_MS.len() {
+            while left > 0
+                && let Some((at, wait)) = self.circles.waits[looks].front().copied()
+                && at <= step.now
+            {
+                self.circles.waits[looks].pop_front();
+                left -= 1;
+                let Some(kept_since) = self.state.kept_since(&wait) else {
+                    self.circles.turns.remove(&wait.id);
+                    continue;
+                };
+                let next = (looks + 1).min(LOOKS_MS.len() - 1);
+                let after = millis(LOOKS_MS[next]);
+                if is_looked_at_again() {
+                    self.circles.waits[next].push_back((step.now + after, wait));
+                }
+                let kept = is_kept(kept_since, self.raft.clock(step.now));
+                if !kept && looks < LOOKS_UNTOLD {
+                    continue;
+                }
+                let (wait, lasts) = (wait.id, 3 * after + REMEMBERED_MORE);
+                self.say(step, home(&wait.by, step.shared.shards), &Saying::Waits { wait, lasts });
+                if kept {
+                    let search = Search { probes: CIRCLE_PROBES_MAX, path: Vec::new() };
+                    self.follow(step, wait, search);
+                }
+            }
+        }
+    }
+
+    fn say(&mut self, step: &mut Step<'_>, to: GroupId, saying: &Saying) {
+        let mut bytes = core::mem::take(&mut step.shared.scratch);
+        bytes.clear();
+        saying.encode(&mut bytes);
+        // One that is not sent is as good as lost.
+        self.circles.counts.probes += u64::from(self.probe(step, to, &bytes));
+        step.shared.scratch = bytes;
+    }
+
+    /// A leader said something about transactions that wait. False: nothing that is known here.
+    pub(in crate::shard) fn on_saying(
+        &mut self,
+        step: &mut Step<'_>,
+        from: GroupId,
+        bytes: &[u8],
+    ) -> bool {
+        match Saying::decode(bytes) {
+            Ok(None) => return false,
+            // One that can't be read is as good as lost.
+            Err(_) => {}
+            Ok(Some(Saying::Waits { wait, lasts })) => {
+                self.circles.homes.remember(step.now, (wait, from), lasts);
+            }
+            Ok(Some(Saying::Seek(transaction, search))) => self.seek(step, &transaction, &search),
+            Ok(Some(Saying::Follow(wait, search))) => self.follow(step, wait, search),
+            Ok(Some(Saying::Confirm(circle))) => self.on_circle(step, circle),
+        }
+        true
+    }
+
+    /// A search came to a transaction whose home is here: it goes on wherever that one waits.
+    fn seek(&mut self, step: &mut Step<'_>, transaction: &TransactionId, search: &Search) {
+        let places: Vec<_> = self.circles.homes.waits_of(*transaction).collect();
+        for ((wait, group), probes) in places.iter().zip(shares(search.probes, places.len())) {
+            let search = Search { probes, path: search.path.clone() };
+            self.say(step, *group, &Saying::Follow(*wait, search));
+        }
+    }
+
+    /// A search came to a wait here. It goes on with all who hold what the wait is for, or has come around.
+    fn follow(&mut self, step: &mut Step<'_>, wait: WaitId, search: Search) {
+        let Search { probes, mut path } = search;
+        assert!(path.len() < CIRCLE_MEMBERS_MAX, "one more edge is a circle at most");
+        let group = self.group;
+        // The last one on the path that holds it closes the shortest circle.
+        for at in (0..path.len()).rev() {
+            if let Some((_, fence)) = self.state.kept_waiting(&wait, &path[at].wait.by) {
+                path.push(Edge { group, wait, fence });
+                return self.found(step, path.split_off(at));
+            }
+        }
+        if path.len() + 1 >= CIRCLE_MEMBERS_MAX {
+            return;
+        }
+        let before = self.circles.turns.get(&wait).copied().unwrap_or_default();
+        let mut turn = before;
+        let holders = self.state.holders_against(&wait, &mut turn, CIRCLE_HOLDERS_MAX);
+        if turn != before {
+            self.circles.turns.insert(wait, turn);
+        }
+        for ((holder, fence), probes) in holders.iter().zip(shares(probes, holders.len())) {
+            path.push(Edge { group, wait, fence: *fence });
+            let search = Search { probes, path: path.clone() };
+            self.say(step, home(holder, step.shared.shards), &Saying::Seek(*holder, search));
+            path.pop();
+        }
+    }
+
+    /// Edges that make a circle were seen, each at some moment. They are to be seen once more, the youngest's first.
+    fn found(&mut self, step: &mut Step<'_>, mut edges: Vec<Edge>) {
+        assert!(edges.len() > 1, "nobody waits for itself");
+        let youngest = (0..edges.len()).max_by_key(|at| yields(&edges[*at].wait.by));
+        edges.rotate_left(youngest.expect("a circle has members"));
+        let began = (self.raft.term(), Time::ZERO);
+        let circle = Confirmation { began, edges, confirmed: 0, locks: Vec::new() };
+        if !yields_alone() {
+            let mut other = circle.clone();
+            other.edges.rotate_left(1);
+            self.say(step, other.edges[0].group, &Saying::Confirm(other));
+        }
+        self.say(step, circle.edges[0].group, &Saying::Confirm(circle));
+    }
+
+    // ---- The second look ----
+
+    /// A circle came whose next edges are here, or all of whose edges were seen. They are seen as a read sees them: who is
+    /// deposed and does not know would show what was long ago.
+    fn on_circle(&mut self, step: &mut Step<'_>, circle: Confirmation) {
+        let until = match self.raft.read(step.now, step.reads()) {
+            Read::NotLeader => return,
+            Read::After(time) => Until::Confirmed(time),
+            Read::Ready => Until::Applied(self.raft.commit()),
+        };
+        if self.circles.asked.len() < CIRCLE_ASKED_MAX {
+            self.circles.asked.push_back((until, circle));
+        }
+    }
+
+    /// Sees those edges again for which leadership was confirmed.
+    fn see_again(&mut self, step: &mut Step<'_>) {
+        let (commit, confirmed) = (self.raft.commit(), self.raft.confirmed_at());
+        let reached = |until: Until| until.is_reached(self.applied, commit, confirmed);
+        let count = self.circles.asked.iter().take_while(|(until, _)| reached(*until)).count();
+        for (_, circle) in self.circles.asked.drain(..count).collect::<Vec<_>>() {
+            self.confirm(step, circle);
+        }
+    }
+
+    fn confirm(&mut self, step: &mut Step<'_>, mut circle: Confirmation) {
+        if circle.confirmed == 0 {
+            circle.began = (self.raft.term(), step.now);
+        }
+        while let Some(edge) =
+            circle.edges.get(circle.confirmed).filter(|it| it.group == self.group)
+        {
+            let next = &circle.edges[(circle.confirmed + 1) % circle.edges.len()];
+            let Some((lock, fence)) = self.state.kept_waiting(&edge.wait, &next.wait.by) else {
+                return;
+            };
+            if fence != edge.fence {
+                return;
+            }
+            let named: usize = circle.locks.iter().map(|name| name.len()).sum();
+            if circle.locks.len() == circle.confirmed && named < DETAIL_BYTES_MAX {
+                circle.locks.push(lock.into());
+            }
+            circle.confirmed += 1;
+        }
+        assert!(circle.confirmed <= circle.edges.len(), "each edge is seen once more");
+        let next = circle.edges.get(circle.confirmed).filter(|_| is_seen_twice());
+        let (next, first) = (next.map(|edge| edge.group), circle.edges[0].group);
+        if next.is_none() && first == self.group {
+            self.refuse_youngest(step, &circle);
+        } else {
+            self.say(step, next.unwrap_or(first), &Saying::Confirm(circle));
+        }
+    }
+
+    /// All edges of a circle stood at the moment at which this leader saw its own: the youngest's wait is to end.
+    fn refuse_youngest(&mut self, step: &mut Step<'_>, circle: &Confirmation) {
+        assert!(circle.confirmed > 0, "the youngest's own wait was seen again");
+        let (term, began) = circle.began;
+        let is_old = step.now.since(began) > millis(CIRCLE_AGE_MS_MAX);
+        // Another leader's clock shows something else.
+        if term != self.raft.term() || is_old || !self.is_at(Level::LOCKS) {
+            return;
+        }
+        let (wait, holder) = (circle.edges[0].wait, circle.edges[1].wait.by);
+        // Each member's search finds the circle, and one entry does.
+        self.circles.ending.retain(|_, index| *index > self.applied);
+        let ends = self.circles.ending.contains_key(&wait);
+        if ends || self.state.kept_waiting(&wait, &holder).is_none() {
+            return;
+        }
+        let mut payload = Vec::new();
+        Deadlock { wait, holder, circle: told(circle) }.encode(&mut payload);
+        if self.outage.is_pending() || !step.has_room(payload.len()) {
+            return;
+        }
+        let time = self.raft.clock(step.now);
+        if let Ok(index) = self.raft.propose(kind::DEADLOCK, 0, time, &payload) {
+            step.take_room(payload.len());
+            self.circles.ending.insert(wait, index);
+            self.circles.counts.broken += 1;
+            // It leaves with the next turn, which is to come at once.
+            self.circles.wake_at = Time::ZERO;
+        }
+    }
+}
+
+/// What the youngest is told: as many members as fit, and how many there are.
+fn told(circle: &Confirmation) -> Detail<'_> {
+    let members = circle.edges.iter().zip(&circle.locks).map(|(edge, lock)| Member {
+        owner: detail::owner(edge.wait.by.session.0),
+        transaction: edge.wait.by.number,
+        lock: Cow::Borrowed(lock),
+    });
+    let mut told = Detail::circle(members.collect());
+    if let Detail::Circle { length, .. } = &mut told {
+        *length = u16::try_from(circle.edges.len()).expect("a circle's members are limited");
+    }
+    told
+}
+
+/// What each of so many branches of a search may become: all of it together is what the search may. The first ones get
+/// it if it is less than one for each.
+fn shares(probes: u16, branches: usize) -> impl Iterator<Item = u16> {
+    let (left, branches) = (usize::from(probes.saturating_sub(1)), branches.max(1));
+    let most = left.min(branches);
+    (0..most).map(move |_| u16::try_from(left / most).expect("a part is no more than the whole"))
+}
+
+// ---- The rules, each of which a bug may be planted in ----
+
+/// By what the one is chosen that yields: the greatest does, which is the youngest.
+fn yields(member: &TransactionId) -> (u64, TransactionId) {
+    let oldest = mutant::on(Mutant::OldestYieldsOverShards);
+    (if oldest { u64::MAX - member.begun_ms } else { member.begun_ms }, *member)
+}
+
+/// One member of a circle yields, and no other.
+fn yields_alone() -> bool {
+    !mutant::on(Mutant::TwoYield)
+}
+
+/// A circle is one only if its edges are still there when all of them were seen.
+fn is_seen_twice() -> bool {
+    !mutant::on(Mutant::CircleUnconfirmed)
+}
+
+/// The locks of a circle stay in the same hands. One that does not is worth no search.
+fn is_kept(since: Elapsed, now: Elapsed) -> bool {
+    now.0.saturating_sub(since.0) >= KEPT_MS * 1_000_000
+}
+
+/// A wait that lasts is looked at again: what was sent may be lost, and leaders change.
+fn is_looked_at_again() -> bool {
+    !mutant::on(Mutant::QuietCircleStays)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_never_becomes_more_probes_than_it_may() {
+        for probes in 0..70 {
+            for branches in 0..70 {
+                let parts: Vec<u16> = shares(probes, branches).collect();
+                assert!(parts.len() <= branches.max(1) && parts.iter().all(|part| *part > 0));
+                assert!(parts.iter().sum::<u16>() < probes.max(1), "{probes} for {branches}");
+            }
+        }
+        assert_eq!(shares(9, 3).collect::<Vec<_>>(), [2, 2, 2]);
+        assert_eq!(shares(3, 5).collect::<Vec<_>>(), [1, 1]);
+    }
+}

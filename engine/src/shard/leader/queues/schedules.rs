@@ -1,0 +1,205 @@
+//! What a leader does for queues, since only it has a calendar and knows its memory: it says ticks of schedules, and what queues may take.
+
+use super::cron;
+use super::cron::Ticks;
+use crate::effects::Note;
+use crate::entry::kind;
+use crate::ids::Index;
+use crate::level::Level;
+use crate::limits::{
+    ANSWER_PAGES_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE, STRIKES_AT_ONCE_MAX,
+    TICK_LATE_MS_MAX,
+};
+use crate::machine::{Machine, QueueRoom, Strike};
+use crate::shard::clients::responder::Hint;
+use crate::shard::step::QueueBudget;
+use crate::shard::{Proposal, Shard, Step};
+use crate::time::{Duration, Time};
+use alloc::vec::Vec;
+use wire::Code;
+use wire::limits::VALUE_BYTES_MAX;
+use wire::message::{CacheBatch, LockGuarded, QueuePush, QueueSchedule, QueueSend};
+use wire::queues::{Missed, Schedule};
+
+/// The calendar may be set: while there are schedules it is looked at so often.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// When an entry that was refused is tried again.
+const RETRY: Duration = Duration::from_millis(20);
+/// How often people are told, at most, that queues are halted or have little room.
+const TELL_EVERY: Duration = Duration::from_secs(10);
+
+/// What a leader remembers of that.
+pub(in crate::shard) struct QueueDuties {
+    /// The last entry that it proposed: no other one before that is applied.
+    proposed: Index,
+    pub(in crate::shard) wake_at: Time,
+    tell_at: Time,
+}
+
+impl QueueDuties {
+    pub(in crate::shard) const NONE: QueueDuties =
+        QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, tell_at: Time::ZERO };
+}
+
+impl Shard {
+    /// Refuses a schedule that can't be read, and messages while the disk is far behind. False: it may be proposed.
+    #[inline]
+    pub(in crate::shard) fn refuses_for_queues(
+        &self,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+    ) -> bool {
+        let (code, hint) = match proposal.kind {
+            QueueSchedule::KIND => return self.refuses_schedule(step, proposal),
+            QueuePush::KIND | QueueSend::KIND | CacheBatch::KIND | LockGuarded::KIND
+                if self.is_swamped(step.shared.queue_share.pages_bytes) =>
+            {
+                (Code::Busy, Hint::retry(5))
+            }
+            _ => return false,
+        };
+        step.desk().error(proposal.caller, code, hint);
+        true
+    }
+
+    /// Refuses a schedule that never ticks, or can't be read at the group's level. A zone's name below its level is a bad schedule, as
+    /// it is to older builds: the client then sends the zone's rule.
+    #[cold]
+    fn refuses_schedule(&self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
+        let it = QueueSchedule::decode(proposal.body).expect("it was vetted when it came");
+        let ticks_at =
+            |level| Ticks::read(it.when, it.zone, level).and_then(|it| it.after(0)).is_some();
+        let level = self.state.level();
+        if it.when.is_empty() || ticks_at(level) {
+            return false;
+        }
+        if ticks_at(Level::SALVAGE) && cron::read_zone(it.zone, level).is_some() {
+            self.refuse_above(step, proposal.caller, Level::SALVAGE);
+        } else {
+            step.desk().error(proposal.caller, Code::BadSchedule, Hint::NONE);
+        }
+        true
+    }
+
+    /// Proposes what is due, with what was applied: the next turn sends it.
+    #[inline]
+    pub(in crate::shard) fn keep_queues(&mut self, step: &mut Step<'_>) {
+        self.duties.wake_at = Time::MAX;
+        if self.leads.is_some() && self.state.has_queues() && self.duties.proposed <= self.applied {
+            self.do_duties(step);
+        }
+    }
+
+    /// Tells people of queues that are halted or have little room.
+    fn tell_of_queues(&mut self, step: &mut Step<'_>) {
+        let (machine, group) = (self.state.lines(), self.group);
+        let ((rows, room), bodies, partitions) =
+            (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
+        // Some time before the first push is refused.
+        let is_short =
+            |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
+        let mut tell = |note| {
+            step.effects.notes.push(note);
+            self.duties.tell_at = step.now + TELL_EVERY;
+        };
+        if is_short(rows, room.rows_bytes) {
+            tell(Note::QueuesFull { group, bytes: rows });
+        }
+        if is_short(bodies, room.bodies_bytes) {
+            tell(Note::QueuesFillDisk { group, bytes: bodies });
+        }
+        if partitions > 0 {
+            tell(Note::QueuesHalted { group, partitions });
+        }
+    }
+
+    fn do_duties(&mut self, step: &mut Step<'_>) {
+        if self.state.level() < Level::TOPICS {
+            return;
+        }
+        if step.now >= self.duties.tell_at {
+            self.tell_of_queues(step);
+        }
+        let (machine, mut entries) = (self.state.lines(), Vec::new());
+        if let Some(room) = room_to_say(machine, step.shared.queue_share) {
+            entries.push((kind::QUEUE_ROOM, room.encode()));
+        }
+        for (number, schedule) in machine.next_ticks().take(STRIKES_AT_ONCE_MAX) {
+            let now_ms = step.shared.unix_ms(step.now);
+            let Some(now_ms) = now_ms.filter(|now_ms| schedule.next_ms <= *now_ms) else {
+                let left = now_ms
+                    .map_or(LOOK_EVERY, |now_ms| Duration::from_millis(schedule.next_ms - now_ms));
+                self.duties.wake_at = step.now + left.min(LOOK_EVERY);
+                break;
+            };
+            entries.push((kind::STRIKE, strike(number, &schedule, now_ms).encode()));
+        }
+        for (kind, payload) in entries {
+            match self.propose_own(step, kind, &payload) {
+                Some(index) => (self.duties.proposed, self.duties.wake_at) = (index, step.now),
+                None => self.duties.wake_at = self.duties.wake_at.min(step.now + RETRY),
+            }
+        }
+    }
+}
+
+/// The room that a leader with this share is to give its queues. What is far from the old and the new limits needs no entry.
+fn room_to_say(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
+    let (rows, said) = machine.queue_room();
+    let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
+        .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
+    let bodies_bytes = if machine.level() >= Level::BACKLOGS { share.disk_bytes } else { u64::MAX };
+    let matters = |used: u64, new: u64, old: u64| new != old && used > new.min(old) / 16;
+    let is_due = page_bytes != said.page_bytes
+        || matters(rows, share.rows_bytes, said.rows_bytes)
+        || matters(
+            machine.bodies_bytes() + VALUE_BYTES_MAX as u64,
+            bodies_bytes,
+            said.bodies_bytes,
+        );
+    is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
+}
+
+/// What comes of a schedule whose tick is due, or that has none yet.
+fn strike(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> Strike {
+    let tick_ms = schedule.next_ms;
+    assert!(tick_ms <= now_ms, "no tick is said early");
+    let is_missed = now_ms - tick_ms > TICK_LATE_MS_MAX;
+    let (pushes, from_ms) = match schedule.missed {
+        _ if tick_ms == 0 => (false, now_ms),
+        Missed::Skip | Missed::Once if is_missed => (schedule.missed == Missed::Once, now_ms),
+        _ => (true, tick_ms),
+    };
+    let ticks = Ticks::read(schedule.when, schedule.zone, Level::NEWEST);
+    let next_ms = ticks.and_then(|ticks| ticks.after(from_ms));
+    Strike { schedule: number, tick_ms, next_ms: next_ms.unwrap_or(u64::MAX), pushes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missed_ticks_push_nothing_one_message_or_one_each() {
+        let at = |missed, now_ms| {
+            let (label, when, zone, payload) = (&[], b"@every 1000", &[], &[]);
+            let schedule = Schedule {
+                next_ms: 5_000,
+                pushed: 0,
+                skipped: 0,
+                priority: 0,
+                missed,
+                label,
+                when,
+                zone,
+                payload,
+            };
+            let Strike { pushes, next_ms, .. } = strike(1, &schedule, now_ms);
+            (pushes, next_ms)
+        };
+        assert_eq!(at(Missed::Skip, 6_500), (true, 6_000), "it is only late");
+        assert_eq!(at(Missed::Skip, 60_500), (false, 61_000));
+        assert_eq!(at(Missed::Once, 60_500), (true, 61_000));
+        assert_eq!(at(Missed::All, 60_500), (true, 6_000));
+    }
+}

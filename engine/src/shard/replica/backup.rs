@@ -1,0 +1,319 @@
+//! A group's snapshot for a backup: begun by its leader, made as for a follower, kept in memory while it is read.
+//!
+//! # How it works
+//!
+//! 1. The leader is asked, and leadership is confirmed as for a read: so what is applied then is at least as new as all
+//!    that was committed when it was asked.
+//! 2. A snapshot is made of what is applied, in slices, once no other is being made.
+//! 3. The client takes it piece by piece. The piece that ends it ends its being kept; so does silence.
+//!
+//! The files of the pages that it names come first, and are read from the disk one by one.
+//!
+//! From 2 on it does not matter who leads: what a snapshot stands for does not change. A backup has an id, so that a
+//! client whose connection broke goes on where it was.
+//!
+//! # Cost
+//!
+//! The group's whole snapshot in memory, as for a follower that lags. So an engine keeps one at a time
+//! ([`Engine`](crate::engine::Engine) sees to that).
+
+use super::pages::FileWork;
+use super::snapshots::OutgoingSnapshot;
+use crate::effects::Note;
+use crate::ids::{Index, Term};
+use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
+use crate::mutant::{self, Mutant};
+use crate::raft::Read;
+use crate::shard::clients::responder::Hint;
+use crate::shard::leader::base::calls::Caller;
+use crate::shard::leader::base::reads::Until;
+use crate::shard::{Shard, Step};
+use crate::time::{Duration, Time};
+use alloc::vec::Vec;
+use wire::Code;
+use wire::message::{BackupPiece, BackupReady};
+
+/// How long a snapshot is kept that nobody reads.
+const IDLE_MAX: Duration = Duration::from_millis(BACKUP_IDLE_MS_MAX);
+/// When another backup is to ask again, in milliseconds.
+const BUSY_RETRY_MS: u32 = 500;
+
+/// A snapshot for a backup.
+pub(in crate::shard) struct Backup {
+    id: [u8; 16],
+    state: BackupState,
+    files: BackupFiles,
+}
+
+/// The files that a backup has before its snapshot.
+#[derive(Default)]
+struct BackupFiles {
+    /// Each page, and where its file ends in the backup, as far as they are on the disk.
+    ends: Vec<(u64, u64)>,
+    /// The one that is being read.
+    open: Option<(u64, Vec<u8>)>,
+    /// Who waits for another one, and from which offset on.
+    asked: Option<(Caller, u64)>,
+}
+
+impl BackupFiles {
+    fn total(&self) -> u64 {
+        self.ends.last().map_or(0, |(_, end)| *end)
+    }
+
+    /// The page whose file has an offset, and how many bytes of it are left from there.
+    fn at(&self, offset: u64) -> Option<(u64, usize)> {
+        let (page, end) = self.ends.get(self.ends.partition_point(|(_, end)| *end <= offset))?;
+        Some((*page, (end - offset) as usize))
+    }
+}
+
+enum BackupState {
+    /// It waits until leadership is confirmed.
+    Asked { caller: Caller, until: Until },
+    /// It is being made, or waits for another snapshot that is. It is to stand for this index or a later one.
+    Making { caller: Caller, from: Index },
+    /// It is made, and waits until these pages have files.
+    Filing { caller: Caller, snapshot: OutgoingSnapshot, pages: Vec<u64> },
+    /// It can be read.
+    Kept { snapshot: OutgoingSnapshot, touched: Time },
+}
+
+impl Shard {
+    /// Whether something is under way for a backup here.
+    pub fn has_backup(&self) -> bool {
+        self.backup.is_some()
+    }
+
+    /// Whether a snapshot is to be made for a backup.
+    pub(in crate::shard) fn is_backup_due(&self) -> bool {
+        matches!(&self.backup, Some(Backup { state: BackupState::Making { .. }, .. }))
+    }
+
+    /// Whether leadership is to be confirmed for a backup.
+    pub(in crate::shard) fn is_backup_asked(&self) -> bool {
+        matches!(&self.backup, Some(Backup { state: BackupState::Asked { .. }, .. }))
+    }
+
+    /// When a snapshot that nobody reads is to be dropped.
+    pub(in crate::shard) fn backup_ends_at(&self) -> Time {
+        match &self.backup {
+            Some(Backup { state: BackupState::Kept { touched, .. }, .. }) => *touched + IDLE_MAX,
+            _ => Time::MAX,
+        }
+    }
+
+    /// A client wants a snapshot for its backup.
+    pub fn on_backup_begin(&mut self, step: &mut Step<'_>, caller: Caller, id: [u8; 16]) {
+        let budget = self.machine.cache_bytes_max;
+        match &mut self.backup {
+            Some(backup) if backup.id != id => {
+                let hint = Hint::retry(BUSY_RETRY_MS);
+                return step.desk().error(caller, Code::Busy, hint);
+            }
+            Some(backup) => {
+                match &mut backup.state {
+                    BackupState::Asked { caller: waits, .. }
+                    | BackupState::Making { caller: waits, .. }
+                    | BackupState::Filing { caller: waits, .. } => {
+                        // The request whose place it takes is answered no more.
+                        step.shared.conns.forsake(core::mem::replace(waits, caller));
+                    }
+                    BackupState::Kept { snapshot, touched } => {
+                        *touched = step.now;
+                        ready(step, caller, snapshot, &backup.files, budget);
+                    }
+                }
+                return;
+            }
+            None => {}
+        }
+        let until = match self.raft.read(step.now, step.reads()) {
+            Read::NotLeader => return self.refuse(step, caller),
+            read => self.confirms_backup(read),
+        };
+        assert!(self.backup.is_none(), "a group has one backup at a time");
+        self.backup = Some(Backup {
+            id,
+            state: BackupState::Asked { caller, until },
+            files: BackupFiles::default(),
+        });
+    }
+
+    /// A backup begins once leadership is confirmed for it, and what was committed is applied.
+    fn confirms_backup(&self, read: Read) -> Until {
+        match read {
+            _ if mutant::on(Mutant::BackupUnconfirmed) => Until::Applied(Index::ZERO),
+            Read::After(time) => Until::Confirmed(time),
+            Read::Ready | Read::NotLeader => Until::Applied(self.raft.commit()),
+        }
+    }
+
+    /// A client takes a piece of the snapshot.
+    pub fn on_backup_read(
+        &mut self,
+        step: &mut Step<'_>,
+        caller: Caller,
+        id: [u8; 16],
+        offset: u64,
+    ) {
+        let Some(Backup { state: BackupState::Kept { snapshot, touched }, files, .. }) =
+            self.backup.as_mut().filter(|backup| backup.id == id)
+        else {
+            return step.desk().error(caller, Code::BackupGone, Hint::NONE);
+        };
+        *touched = step.now;
+        let Some(within) = offset.checked_sub(files.total()) else {
+            if let Some((before, _)) = files.asked.replace((caller, offset)) {
+                step.desk().error(before, Code::Busy, Hint::retry(5));
+            }
+            return self.keep_backup_pages(step);
+        };
+        let Some(bytes) = snapshot.piece_at(within) else {
+            return step.desk().error(caller, Code::BadMessage, Hint::NONE);
+        };
+        let is_last = within + bytes.len() as u64 == snapshot.total();
+        assert!(within + bytes.len() as u64 <= snapshot.total(), "a piece lies in its snapshot");
+        let piece = BackupPiece { offset, bytes };
+        step.desk().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
+        if is_last {
+            self.drop_backup(step);
+        }
+    }
+
+    /// Leadership is confirmed for a snapshot that was asked for; or nobody reads one any more.
+    pub(in crate::shard) fn keep_backup(&mut self, step: &mut Step<'_>) {
+        let Some(Backup { state, .. }) = &mut self.backup else { return };
+        match state {
+            BackupState::Asked { caller, until } => {
+                let (commit, confirmed) = (self.raft.commit(), self.raft.confirmed_at());
+                if until.is_reached(self.applied, commit, confirmed) {
+                    *state = BackupState::Making { caller: *caller, from: self.applied };
+                }
+            }
+            BackupState::Making { .. } | BackupState::Filing { .. } => {}
+            BackupState::Kept { touched, .. } if step.now < *touched + IDLE_MAX => {}
+            BackupState::Kept { .. } => self.drop_backup(step),
+        }
+    }
+
+    /// The snapshot for the backup is made.
+    pub(in crate::shard) fn backup_made(
+        &mut self,
+        step: &mut Step<'_>,
+        snapshot: OutgoingSnapshot,
+        pages: Vec<u64>,
+    ) {
+        let Some(backup) = &mut self.backup else { return self.snapshots.spend(snapshot) };
+        let BackupState::Making { caller, from } = backup.state else {
+            return self.snapshots.spend(snapshot);
+        };
+        if snapshot.point().0 < from {
+            // It was begun for an earlier backup, which has gone on: another one is made.
+            return self.snapshots.spend(snapshot);
+        }
+        let ((index, _), bytes) = (snapshot.point(), snapshot.total());
+        step.effects.notes.push(Note::BackupMade { group: self.group, index, bytes });
+        backup.state = BackupState::Filing { caller, snapshot, pages };
+        self.keep_backup_pages(step);
+    }
+
+    /// Goes on with a backup that waits for files to be written, or for one to be read.
+    pub(in crate::shard) fn keep_backup_pages(&mut self, step: &mut Step<'_>) {
+        let Some(Backup { state, files, .. }) = &mut self.backup else { return };
+        if let BackupState::Filing { caller, pages, .. } = state {
+            for &page in &pages[files.ends.len()..] {
+                match self.pages.file_bytes(page) {
+                    Some(bytes) => files.ends.push((page, files.total() + u64::from(bytes))),
+                    None if !awaits_files() => break,
+                    None if self.pages.has(page) => return,
+                    None => return self.end_backup(step),
+                }
+            }
+            let meanwhile = BackupState::Making { caller: *caller, from: Index::ZERO };
+            if let BackupState::Filing { caller, snapshot, .. } =
+                core::mem::replace(state, meanwhile)
+            {
+                ready(step, caller, &snapshot, files, self.machine.cache_bytes_max);
+                *state = BackupState::Kept { snapshot, touched: step.now };
+            }
+        }
+        let Some((caller, offset)) = files.asked else { return };
+        let (page, left) = files.at(offset).expect("it lies before the snapshot");
+        let Some((_, file)) = files.open.as_ref().filter(|(open, _)| *open == page) else {
+            return self.pages.read(step, self.group, page, FileWork::Lend);
+        };
+        let Some(from) = file.len().checked_sub(left) else { return self.end_backup(step) };
+        assert!(left > 0, "a backup goes on with each piece");
+        let piece =
+            BackupPiece { offset, bytes: &file[from..][..left.min(SNAPSHOT_PIECE_BYTES_MAX)] };
+        step.desk().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
+        files.asked = None;
+    }
+
+    /// A file was read, for which the backup may wait.
+    pub(in crate::shard) fn back_up_file(&mut self, page: u64, file: &[u8]) {
+        if let Some(Backup { files, .. }) = &mut self.backup
+            && files.asked.and_then(|(_, offset)| files.at(offset)).is_some_and(|at| at.0 == page)
+        {
+            files.open = Some((page, file.to_vec()));
+        }
+    }
+
+    /// This replica leads no more: what was asked of it as the leader is not confirmed.
+    pub(in crate::shard) fn refuse_backup(&mut self, step: &mut Step<'_>) {
+        if let Some(Backup { state: BackupState::Asked { caller, .. }, .. }) = self.backup {
+            step.desk().error(caller, Code::Unavailable, Hint::retry(20));
+            self.backup = None;
+        }
+    }
+
+    /// The client of a backup has gone on to another group.
+    pub fn forget_backup(&mut self, step: &mut Step<'_>, id: [u8; 16]) {
+        if self.backup.as_ref().is_some_and(|backup| backup.id == id) {
+            self.end_backup(step);
+        }
+    }
+
+    /// The backup ends here: with this replica, or since a page is not as it was.
+    pub(in crate::shard) fn end_backup(&mut self, step: &mut Step<'_>) {
+        self.refuse_backup(step);
+        if let Some(Backup {
+            state: BackupState::Making { caller, .. } | BackupState::Filing { caller, .. },
+            ..
+        }) = self.backup
+        {
+            step.desk().error(caller, Code::Unavailable, Hint::retry(20));
+        }
+        self.drop_backup(step);
+    }
+
+    fn drop_backup(&mut self, step: &mut Step<'_>) {
+        let Some(Backup { state, files, .. }) = self.backup.take() else { return };
+        if let Some((caller, _)) = files.asked {
+            step.desk().error(caller, Code::BackupGone, Hint::NONE);
+        }
+        if let BackupState::Kept { snapshot, .. } | BackupState::Filing { snapshot, .. } = state {
+            self.snapshots.spend(snapshot);
+        }
+    }
+}
+
+/// Says that a snapshot can be read.
+fn ready(
+    step: &mut Step<'_>,
+    caller: Caller,
+    snapshot: &OutgoingSnapshot,
+    files: &BackupFiles,
+    cache_bytes_max: u64,
+) {
+    let (Index(index), Term(term)) = snapshot.point();
+    let total = files.total() + snapshot.total();
+    let ready = BackupReady { index, term, total, cache_bytes_max };
+    step.desk().reply(caller, BackupReady::KIND, |b| ready.encode(b));
+}
+
+/// A backup is ready only when each of its pages has a file.
+fn awaits_files() -> bool {
+    !mutant::on(Mutant::BackupLosesPages)
+}

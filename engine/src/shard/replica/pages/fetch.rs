@@ -1,0 +1,215 @@
+//! Pages from replica to replica. Who lacks one asks, a few at a time; any replica answers that has it, or knows that it is spent.
+
+use super::{FileWork, PageStore};
+use crate::ids::NodeId;
+use crate::limits::{PAGE_WAIT_MS_MAX, PAGES_AT_ONCE_MAX};
+use crate::machine::BodyPage;
+use crate::mutant::{self, Mutant};
+use crate::shard::{Shard, Step};
+use crate::time::{Duration, Time, millis};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use wire::Header;
+use wire::peer::{PageAsk, PageGive};
+
+/// After which silence another replica is asked.
+pub(in crate::shard) const ASK_AGAIN: Duration = Duration::from_millis(250);
+/// How often that time is doubled on a slow link. It stays below the time after which an install is given up.
+const DOUBLINGS_MAX: u32 = 2;
+
+/// The pages that a replica lacks.
+#[derive(Default)]
+pub(in crate::shard) struct Fetches {
+    pub(in crate::shard) lacking: BTreeSet<u64>,
+    /// Those that were asked for, and until when an answer is waited for.
+    asked: BTreeMap<u64, Time>,
+    /// The page that was asked for last: one that nobody has keeps no other waiting.
+    last: u64,
+    /// How often nobody answered: it says who is asked.
+    silences: usize,
+    /// When the last one came.
+    moved_at: Option<Time>,
+    /// How often the wait for an answer was doubled, because a page came late.
+    doublings: u32,
+}
+
+impl Fetches {
+    pub(super) fn of(lacking: BTreeSet<u64>, now: Time) -> Fetches {
+        Fetches { lacking, moved_at: Some(now), ..Fetches::default() }
+    }
+
+    pub(in crate::shard) fn len(&self) -> usize {
+        self.lacking.len()
+    }
+
+    /// A page is lacking. False: that is known.
+    pub(super) fn begin(&mut self, page: u64) -> bool {
+        self.lacking.insert(page)
+    }
+
+    /// It is not any more.
+    pub(super) fn end(&mut self, page: u64) {
+        self.lacking.remove(&page);
+        self.asked.remove(&page);
+        if self.lacking.is_empty() {
+            self.doublings = 0;
+        }
+    }
+
+    fn answer_due(&self, now: Time) -> Time {
+        now + ASK_AGAIN * (1 << self.doublings)
+    }
+
+    pub(super) fn wake_at(&self) -> Time {
+        self.asked.values().copied().min().unwrap_or(Time::MAX)
+    }
+
+    /// A page came: those that were asked for with it may be behind it on the link.
+    fn on_arrival(&mut self, page: u64, now: Time) {
+        if !self.asked.contains_key(&page) {
+            // The wait for it had run out: the link is slower than was assumed.
+            self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
+        }
+        self.end(page);
+        let due = self.answer_due(now);
+        self.asked.values_mut().for_each(|until| *until = due);
+        self.moved_at = Some(now);
+    }
+
+    fn ask_next(&mut self, now: Time) -> Option<u64> {
+        let mut round = self.lacking.range(self.last + 1..).chain(&self.lacking);
+        self.last = *round.find(|page| !self.asked.contains_key(page))?;
+        self.asked.insert(self.last, self.answer_due(now));
+        assert!(self.asked.len() <= PAGES_AT_ONCE_MAX / 2, "few are on their way");
+        Some(self.last)
+    }
+}
+
+impl PageStore {
+    /// Whether a page is asked of others.
+    pub(in crate::shard) fn lacks(&self, page: u64) -> bool {
+        self.fetches.lacking.contains(&page)
+    }
+
+    /// A snapshot is installed only with all of its pages.
+    pub(in crate::shard) fn is_whole(&self) -> bool {
+        self.fetches.lacking.is_empty() || mutant::on(Mutant::InstallWithoutPages)
+    }
+
+    /// Whether none has come for long, although the disk would take it.
+    pub(in crate::shard) fn is_starved(&self, now: Time) -> bool {
+        self.saving() == 0
+            && self.fetches.moved_at.is_none_or(|at| now.since(at) > millis(PAGE_WAIT_MS_MAX))
+    }
+}
+
+impl Shard {
+    /// Asks for pages that are lacking, as fast as the disk takes them: the leader first, then each other member.
+    pub(super) fn fetch_pages(&mut self, step: &mut Step<'_>) {
+        let (pages, now) = (&mut self.pages, step.now);
+        if pages.fetches.lacking.is_empty() {
+            return;
+        }
+        let silent: Vec<u64> = pages
+            .fetches
+            .asked
+            .iter()
+            .filter(|(_, until)| **until <= now)
+            .map(|(page, _)| *page)
+            .collect();
+        pages.fetches.silences += usize::from(!silent.is_empty());
+        for page in silent {
+            pages.fetches.asked.remove(&page);
+            pages.read(step, self.group, page, FileWork::Load);
+        }
+        let members = self.raft.configuration().members().iter().map(|member| member.node);
+        let mut others: Vec<NodeId> = self.raft.leader().into_iter().chain(members).collect();
+        others.retain(|node| *node != self.node);
+        while pages.fetches.asked.len() < PAGES_AT_ONCE_MAX / 2
+            && pages.saving() < PAGES_AT_ONCE_MAX
+            && let Some(page) = pages.fetches.ask_next(now)
+        {
+            let Some(to) = others.get(pages.fetches.silences % others.len().max(1)) else {
+                continue;
+            };
+            let header = Header { shard: self.group.0, ..Header::new(PageAsk::KIND, 0) };
+            wire::frame(step.effects.peers.to(to.0), &header, |b| PageAsk { page }.encode(b));
+        }
+    }
+
+    /// Another replica lacks a page.
+    pub fn on_page_ask(&mut self, step: &mut Step<'_>, from: NodeId, page: u64) {
+        if self.state.bodies().is_some_and(|bodies| bodies.is_spent(page)) {
+            self.give(step, from, PageGive { page, file: &[] });
+        } else if let Some(bodies) = self.pages.get(page) {
+            self.give(step, from, PageGive { page, file: &self.file_of(page, bodies) });
+        } else {
+            self.pages.read(step, self.group, page, FileWork::Lend);
+            if self.pages.busy.get(&page).is_some_and(|work| !matches!(work, FileWork::Save(_))) {
+                self.pages.borrowers.insert((page, from));
+            }
+        }
+    }
+
+    /// A file was read, for which other replicas may wait.
+    pub(in crate::shard) fn lend_file(&mut self, step: &mut Step<'_>, page: u64, file: &[u8]) {
+        for (_, to) in self.pages.borrowers.iter().filter(|(lent, _)| *lent == page) {
+            self.give(step, *to, PageGive { page, file });
+        }
+        self.pages.borrowers.retain(|(lent, _)| *lent != page);
+    }
+
+    fn give(&self, step: &mut Step<'_>, to: NodeId, give: PageGive<'_>) {
+        let header = Header { shard: self.group.0, ..Header::new(PageGive::KIND, 0) };
+        wire::frame(step.effects.peers.to(to.0), &header, |b| give.encode(b));
+    }
+
+    /// Another replica answers.
+    pub fn on_page_give(&mut self, step: &mut Step<'_>, PageGive { page, file }: PageGive<'_>) {
+        let (group, pages) = (self.group, &mut self.pages);
+        if !pages.lacks(page) {
+            return pages.fetches.on_arrival(page, step.now);
+        }
+        if file.is_empty() {
+            pages.fetches.on_arrival(page, step.now);
+        } else {
+            let Ok(bodies) = BodyPage::from_file_of((group, page), file) else { return };
+            pages.fetches.on_arrival(page, step.now);
+            pages.hold(page, bodies, Time::ZERO);
+            pages.save_below(page + 1);
+            // A damaged file is replaced.
+            pages.note_unsaved(page);
+        }
+        // That one may have gone further than the backup's moment.
+        self.end_backup(step);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many pages a link carries that needs 0.8 s for each, until 40 have arrived.
+    #[test]
+    fn a_slow_link_carries_few_pages_twice() {
+        let mut fetches = Fetches::of((1..=40).collect(), Time::ZERO);
+        let (mut link, mut carried, mut now) = (alloc::collections::VecDeque::new(), 0, Time::ZERO);
+        for step in 1.. {
+            fetches.asked.retain(|_, until| *until > now);
+            while fetches.asked.len() < PAGES_AT_ONCE_MAX / 2
+                && let Some(page) = fetches.ask_next(now)
+            {
+                link.push_back(page);
+                carried += 1;
+            }
+            now = now + Duration::from_millis(50);
+            if step % 16 == 0 {
+                fetches.on_arrival(link.pop_front().unwrap(), now);
+            }
+            if fetches.len() == 0 {
+                break;
+            }
+        }
+        assert!(carried < 60, "{carried}");
+    }
+}
