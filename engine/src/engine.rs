@@ -25,9 +25,9 @@ use crate::machine::meta::Meta;
 use crate::outage::BootId;
 use crate::raft::{Message, ReadMode};
 use crate::secret::Secret;
+use crate::shard::Caller;
 use crate::shard::clients::timings::Timings;
 use crate::shard::codec;
-use crate::shard::leader::base::calls::Caller;
 use crate::shard::placement::{Replicas, place};
 use crate::shard::{Shard, Shared, Step};
 use crate::status::EngineStatus;
@@ -468,7 +468,7 @@ impl Engine {
     fn find_pages(&mut self, now: Time, files: &[PageFile], effects: &mut Effects) {
         for shard in self.shards.touch_all() {
             let group = shard.group();
-            shard.find_pages(
+            shard.replica.find_pages(
                 now,
                 files.iter().filter(|it| it.group == group).map(|it| (it.page, it.bytes)),
             );
@@ -527,20 +527,24 @@ impl Engine {
             Input::Synced { position } => self.on_synced(now, position, effects),
             Input::SegmentReady { slot } => self.shared.journal.on_segment_ready(slot),
             Input::SnapshotSaved { group, index } => {
-                self.with_shard(now, group, effects, |shard, step| shard.on_saved(step, index))
+                self.with_shard(now, group, effects, |shard, step| {
+                    shard.replica.on_saved(step, index)
+                })
             }
             Input::PageSaved { group, page } => {
-                self.with_shard(now, group, effects, |shard, _| shard.on_page_saved(page))
+                self.with_shard(now, group, effects, |shard, _| shard.replica.on_page_saved(page))
             }
             Input::PageLoaded { group, page, file } => {
-                self.with_shard(now, group, effects, |it, step| it.on_page_loaded(step, page, file))
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_loaded(step, page, file)
+                })
             }
             Input::Calendar { unix_ms } => self.shared.calendar = Some((now, unix_ms)),
             Input::Started { boot, stamp } => self.on_started(now, boot, stamp),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
             Input::Nodes { nodes } => self.on_siblings_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),
-            Input::Resign => self.shards.touch_all().for_each(Shard::resign),
+            Input::Resign => self.shards.touch_all().for_each(|shard| shard.replica.resign()),
             Input::Tick => {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch_due(now).for_each(|shard| shard.on_tick(step));
@@ -601,9 +605,12 @@ impl Engine {
     pub fn work(&mut self, now: Time, slice: Slice, effects: &mut Effects) {
         let count = self.shards.len();
         let mut order = (1..=count).map(|after| (self.worked + after) % count);
-        let Some(at) = order.find(|at| self.shards[*at].has_work()) else { return };
+        let Some(at) = order.find(|at| self.shards[*at].replica.has_work()) else { return };
         self.worked = at;
-        self.shards.touch(at).work(&mut Step { now, shared: &mut self.shared, effects }, slice);
+        self.shards
+            .touch(at)
+            .replica
+            .work(&mut Step { now, shared: &mut self.shared, effects }, slice);
         // The next turn comes at once: it has another slice, or sends what came of this one.
         self.wake_at = now;
     }
@@ -694,7 +701,7 @@ impl Engine {
     #[inline]
     fn is_swamped(&self, at: usize, entries: &[u8]) -> bool {
         // Its leader stops sooner.
-        self.shards[at].is_swamped(2 * self.shared.queue_share.pages_bytes)
+        self.shards[at].replica.is_swamped(2 * self.shared.queue_share.pages_bytes)
             && !entry::are_own(entries)
     }
 
@@ -719,7 +726,8 @@ impl Engine {
         let pins = &mut self.pins;
         self.shared.journal.reclaim(&mut |pin| pins.push(pin));
         if self.pins.is_empty()
-            || self.shards.iter().filter(|shard| shard.is_snapshotting()).count() >= SNAPSHOTS_MAX
+            || self.shards.iter().filter(|shard| shard.replica.is_snapshotting()).count()
+                >= SNAPSHOTS_MAX
         {
             return;
         }
@@ -727,7 +735,7 @@ impl Engine {
             let pin = self.pins[at];
             let Some(place) = self.place_of(pin.group) else { continue };
             let shard = self.shards.touch(place);
-            if shard.unpin(
+            if shard.replica.unpin(
                 &mut Step { now, shared: &mut self.shared, effects },
                 pin.first,
                 pin.last,

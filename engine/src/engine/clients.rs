@@ -8,10 +8,10 @@ use crate::limits::SNAPSHOT_PIECE_BYTES_MAX;
 use crate::limits::{BACKUPS_MAX, CREDIT_BYTES, CREDIT_FRAMES, REPORT_ASKERS_MAX};
 use crate::machine::ReadAsk;
 use crate::mutant::{self, Mutant};
-use crate::shard::clients::responder::{Desk, Hint};
+use crate::shard::clients::responder::{Hint, Responder};
 use crate::shard::clients::timings::Course;
-use crate::shard::leader::base::calls::{CallId, Caller};
-use crate::shard::{Proposal, Shard, Shared, Step};
+use crate::shard::{CallId, Caller};
+use crate::shard::{Proposal, Query, Shard, Shared, Step};
 use crate::time::{Time, millis};
 use alloc::vec::Vec;
 use wire::bytes::Put;
@@ -62,7 +62,7 @@ impl Engine {
         };
         let caller = Caller::of(conn, request);
         self.shared.conns.admit(caller, None);
-        self.shared.desk(effects).reply(caller, Welcome::KIND, |b| welcome.encode(b));
+        self.shared.responder(effects).reply(caller, Welcome::KIND, |b| welcome.encode(b));
     }
 
     /// A client is gone.
@@ -82,7 +82,7 @@ impl Engine {
             return;
         }
         for at in 0..self.shards.len() {
-            if self.shards[at].has_aside() {
+            if self.shards[at].has_deferred() {
                 self.shards.touch(at).on_drained(conn);
             }
         }
@@ -112,19 +112,19 @@ impl Engine {
         let mut caller = Caller { conn, request, bytes, apart, kind, since, course: Course::Came };
         caller.course = self.shared.conns.timings.on_frame(now, caller, &header.trace);
         let admitted = self.shared.conns.admit(caller, facts);
-        let mut desk = self.shared.desk(effects);
+        let mut responder = self.shared.responder(effects);
         // A heartbeat is answered past any credit: a client that asks for too much does not lose its locks.
         if !admitted && header.kind != Heartbeat::KIND {
-            return desk.error(caller, Code::Busy, Hint::retry(1));
+            return responder.error(caller, Code::Busy, Hint::retry(1));
         }
         let known = facts.and_then(|facts| Some((facts, self.config.kinds.since_of(facts)?)));
         let Some((facts, from_level)) = known else {
-            return desk.error(caller, Code::UnknownKind, Hint::NONE);
+            return responder.error(caller, Code::UnknownKind, Hint::NONE);
         };
         let viewed = wire::Request::view(header.kind, body);
         let request = match &viewed {
             Ok(request) => request,
-            Err(code) => return desk.error(caller, *code, Hint::NONE),
+            Err(code) => return responder.error(caller, *code, Hint::NONE),
         };
         let route = request.route();
         let level = from_level.max(Level(route.level));
@@ -146,7 +146,7 @@ impl Engine {
             }
             // A connection is greeted once, before it gets here.
             wire::Request::Connection(ConnectionRequest::Hello(_)) => {
-                desk.error(caller, Code::UnknownKind, Hint::NONE);
+                responder.error(caller, Code::UnknownKind, Hint::NONE);
             }
             wire::Request::Admin(request) => self.on_admin(now, &frame, request, effects),
             wire::Request::Session(_)
@@ -168,25 +168,29 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let &Frame { caller, kind, reads, level, deadline, body } = frame;
-        let mut desk = self.shared.desk(effects);
+        let mut responder = self.shared.responder(effects);
         let shard = route.name.map_or(said, |name| wire::name::shard(name, self.config.shards));
         if shard != said || shard >= self.config.shards {
-            return desk.error(caller, Code::WrongShard, Hint::NONE);
+            return responder.error(caller, Code::WrongShard, Hint::NONE);
         }
         let group = GroupId::of_shard(shard);
         let Some(at) = self.place_of(group) else {
             return self.send_away(caller, group, effects);
         };
         if deadline <= now {
-            return self.shared.desk(effects).error(caller, Code::DeadlineExceeded, Hint::NONE);
+            return self.shared.responder(effects).error(
+                caller,
+                Code::DeadlineExceeded,
+                Hint::NONE,
+            );
         }
         let shard = self.shards.touch(at);
         let step = &mut Step { now, shared: &mut self.shared, effects };
         let call = match (&route.call, request) {
             (Some(call), _) => CallId { session: SessionId(call.session), sequence: call.sequence },
             (None, _) if reads => {
-                let ask = ReadAsk { kind, body };
-                return shard.on_read(step, caller, level, ask, deadline);
+                let query = Query { caller, level, ask: ReadAsk { kind, body }, deadline };
+                return shard.on_read(step, &query, request);
             }
             // A session's own messages have no number: asked twice, they are done once all the same.
             (
@@ -198,7 +202,7 @@ impl Engine {
             ) => CallId { session: SessionId(*session), sequence: 0 },
             (None, _) => unreachable!("what changes a shard is a call"),
         };
-        shard.on_write(step, Proposal { caller, kind, level, call, deadline, body });
+        shard.on_write(step, &Proposal { caller, kind, level, call, deadline, body }, request);
     }
 
     /// Something is asked of the node or of the cluster.
@@ -213,7 +217,7 @@ impl Engine {
         match request {
             AdminRequest::Status(_) => self.on_status(caller, effects),
             AdminRequest::NodeAdd(_) | AdminRequest::NodeDrain(_) | AdminRequest::NodeForget(_) => {
-                self.on_node_call(now, frame, effects);
+                self.on_node_call(now, frame, request, effects);
             }
             AdminRequest::LeaderMove(it) => self.on_leader_move(now, caller, it, effects),
             AdminRequest::BackupBegin(it) => self.on_backup_begin(now, caller, it, effects),
@@ -223,10 +227,10 @@ impl Engine {
 
     /// Whether so much may be answered to a client now; if not it is told to come again.
     fn takes(&mut self, caller: Caller, bytes: usize, effects: &mut Effects) -> bool {
-        let mut desk = self.shared.desk(effects);
-        let takes = desk.takes(caller, bytes);
+        let mut responder = self.shared.responder(effects);
+        let takes = responder.takes(caller, bytes);
         if !takes {
-            desk.error(caller, Code::Busy, Hint::retry(20));
+            responder.error(caller, Code::Busy, Hint::retry(20));
         }
         takes
     }
@@ -237,7 +241,7 @@ impl Engine {
         let engine = self.engine_to_ask(group);
         let hint = Hint { node, engine, retry_ms: if node.is_some() { 0 } else { 20 } };
         let code = if node.is_some() { Code::NotLeader } else { Code::Unavailable };
-        self.shared.desk(effects).error(caller, code, hint);
+        self.shared.responder(effects).error(caller, code, hint);
     }
 
     /// Which engine keeps a group, on whatever node.
@@ -267,7 +271,7 @@ impl Engine {
             }
         }
         let Shared { conns, scratch, .. } = &mut self.shared;
-        Desk::new(conns, &mut effects.clients).alive(caller, scratch);
+        Responder::new(conns, &mut effects.clients).alive(caller, scratch);
     }
 
     /// The node's state is asked for: the world tells it, once for all who ask meanwhile.
@@ -275,9 +279,9 @@ impl Engine {
         if !self.takes(caller, self.config.shards as usize * ROW_BYTES, effects) {
             return;
         }
-        let mut desk = self.shared.desk(effects);
+        let mut responder = self.shared.responder(effects);
         if self.askers.len() >= REPORT_ASKERS_MAX {
-            return desk.error(caller, Code::Busy, Hint::retry(20));
+            return responder.error(caller, Code::Busy, Hint::retry(20));
         }
         if self.askers.is_empty() {
             effects.report = Some(ReportWanted);
@@ -286,13 +290,13 @@ impl Engine {
     }
 
     pub(super) fn on_report(&mut self, json: &[u8], effects: &mut Effects) {
-        let mut desk = self.shared.desk(effects);
+        let mut responder = self.shared.responder(effects);
         let fits = HEADER_BYTES + StatusReply::FIXED + json.len() <= FRAME_BYTES_MAX;
         for caller in self.askers.drain(..) {
             if fits {
-                desk.reply(caller, StatusReply::KIND, |b| StatusReply { json }.encode(b));
+                responder.reply(caller, StatusReply::KIND, |b| StatusReply { json }.encode(b));
             } else {
-                desk.error(caller, Code::TooLarge, Hint::NONE);
+                responder.error(caller, Code::TooLarge, Hint::NONE);
             }
         }
     }
@@ -317,7 +321,13 @@ impl Engine {
     }
 
     /// Who the cluster's nodes are is to change: a matter of the meta group.
-    fn on_node_call(&mut self, now: Time, frame: &Frame<'_>, effects: &mut Effects) {
+    fn on_node_call(
+        &mut self,
+        now: Time,
+        frame: &Frame<'_>,
+        request: AdminRequest<'_>,
+        effects: &mut Effects,
+    ) {
         let &Frame { caller, kind, level, deadline, body, .. } = frame;
         let Some(at) = self.place_of(GroupId::META) else {
             return self.send_away(caller, GroupId::META, effects);
@@ -326,7 +336,8 @@ impl Engine {
         let call = CallId { session: SessionId([0; 16]), sequence: 0 };
         self.shards.touch(at).on_write(
             &mut Step { now, shared: &mut self.shared, effects },
-            Proposal { caller, kind, level, call, deadline, body },
+            &Proposal { caller, kind, level, call, deadline, body },
+            &wire::Request::Admin(request),
         );
     }
 
@@ -339,7 +350,7 @@ impl Engine {
     ) {
         let group = GroupId(group);
         if !self.is_ours(group) {
-            return self.shared.desk(effects).error(caller, Code::WrongShard, Hint::NONE);
+            return self.shared.responder(effects).error(caller, Code::WrongShard, Hint::NONE);
         }
         let led = self.place_of(group).filter(|at| self.shards[*at].raft().is_leader());
         let Some(at) = led else { return self.send_away(caller, group, effects) };
@@ -348,10 +359,10 @@ impl Engine {
             .touch(at)
             .on_leader_move(&mut Step { now, shared: &mut self.shared, effects }, NodeId(node));
         let applied = self.shards[at].applied();
-        let mut desk = self.shared.desk(effects);
+        let mut responder = self.shared.responder(effects);
         match moved {
-            Ok(()) => desk.done(caller, 0, applied),
-            Err(code) => desk.error(caller, code, Hint::retry(100)),
+            Ok(()) => responder.done(caller, 0, applied),
+            Err(code) => responder.error(caller, code, Hint::retry(100)),
         }
     }
 
@@ -364,25 +375,25 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let group = GroupId(group);
-        let other = |shard: &Shard| shard.has_backup() && shard.group() != group;
+        let other = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
         // What is left of another group of the same backup: nobody reads it any more.
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for at in 0..self.shards.len() {
             if other(&self.shards[at]) {
-                self.shards.touch(at).forget_backup(step, backup);
+                self.shards.touch(at).replica.forget_backup(step, backup);
             }
         }
         let full = self.shards.iter().filter(|shard| other(shard)).count() >= BACKUPS_MAX;
         let ours = self.is_ours(group);
-        let mut desk = self.shared.desk(effects);
+        let mut responder = self.shared.responder(effects);
         if !ours {
-            return desk.error(caller, Code::WrongShard, Hint::NONE);
+            return responder.error(caller, Code::WrongShard, Hint::NONE);
         }
         if full {
-            return desk.error(caller, Code::Busy, Hint::retry(500));
+            return responder.error(caller, Code::Busy, Hint::retry(500));
         }
         let Some(at) = self.place_of(group) else { return self.send_away(caller, group, effects) };
-        self.shards.touch(at).on_backup_begin(
+        self.shards.touch(at).replica.on_backup_begin(
             &mut Step { now, shared: &mut self.shared, effects },
             caller,
             backup,
@@ -403,10 +414,10 @@ impl Engine {
         match self.place_of(GroupId(group)) {
             Some(at) => {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
-                self.shards.touch(at).on_backup_read(step, caller, backup, offset);
+                self.shards.touch(at).replica.on_backup_read(step, caller, backup, offset);
             }
             None => {
-                self.shared.desk(effects).error(caller, Code::BackupGone, Hint::NONE);
+                self.shared.responder(effects).error(caller, Code::BackupGone, Hint::NONE);
             }
         }
     }
@@ -426,7 +437,7 @@ impl Engine {
             nodes: &nodes,
             placement: &placement,
         };
-        self.shared.desk(effects).reply(caller, TopologyReply::KIND, |b| reply.encode(b));
+        self.shared.responder(effects).reply(caller, TopologyReply::KIND, |b| reply.encode(b));
     }
 }
 

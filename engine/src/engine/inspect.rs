@@ -66,6 +66,7 @@ impl Engine {
             Some(at) => self
                 .shards
                 .touch(at)
+                .replica
                 .on_change(&mut Step { now, shared: &mut self.shared, effects }, change),
             None => Err(ChangeError::NotLeader),
         };

@@ -65,18 +65,24 @@ impl Engine {
             }
             PageAsk::KIND => {
                 let PageAsk { page } = PageAsk::view(body)?;
-                self.with_shard(now, group, effects, |it, step| it.on_page_ask(step, peer, page));
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_ask(step, peer, page)
+                });
             }
             PageGive::KIND => {
                 let give = PageGive::view(body)?;
-                self.with_shard(now, group, effects, |it, step| it.on_page_give(step, give));
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_give(step, give)
+                });
             }
             ExpiryClocks::KIND | OutageAsk::KIND | OutageReply::KIND => {
                 self.on_outage_message(now, (peer, header, body), effects)?;
             }
             wire::peer::PageCensus::KIND => {
                 let ask = wire::peer::PageCensus::view(body)?;
-                self.with_shard(now, group, effects, |it, step| it.on_page_census(step, peer, ask));
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_census(step, peer, ask)
+                });
             }
             wire::peer::PageMissing::KIND => {
                 let reply = wire::peer::PageMissing::view(body)?;
@@ -86,7 +92,7 @@ impl Engine {
             Absent::KIND => {
                 let sent_at = Time(Absent::view(body)?.sent_at);
                 if let Some(at) = self.place_of(group) {
-                    self.shards.touch(at).on_absent(peer, sent_at);
+                    self.shards.touch(at).replica.on_absent(peer, sent_at);
                 }
             }
             Mail::KIND | MailTaken::KIND | Probe::KIND => {
@@ -139,7 +145,7 @@ impl Engine {
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());
         self.placement = placements(&self.config, &self.nodes);
         for shard in self.shards.touch_all() {
-            shard.aim(&self.placement[shard.group().0 as usize]);
+            shard.replica.aim(&self.placement[shard.group().0 as usize]);
         }
         let mut bytes = Vec::new();
         self.nodes.snapshot(&mut bytes);

@@ -175,7 +175,7 @@ fn shard(
     let raft = raft_config(config, founds, journal, group, incarnation);
     let raft = Raft::new(raft, restored, now);
     let aim = aim(config, &places.wanted[at], group);
-    Ok(Shard::new(config.node, raft, aim, state, machine, (index, term), now))
+    Ok(Shard::new(config.node, raft, aim, state, machine, (index, term)))
 }
 
 /// A replica whose journal names a snapshot does not begin without it.
@@ -197,7 +197,7 @@ pub(crate) fn joining(
     let raft = raft_config(config, None, journal, group, incarnation);
     let raft = Raft::new(raft, PersistentState::default(), now);
     let (aim, nothing) = (aim(config, wanted, group), (Index::ZERO, Term::ZERO));
-    Shard::new(config.node, raft, aim, state, machine, nothing, now)
+    Shard::new(config.node, raft, aim, state, machine, nothing)
 }
 
 fn aim(config: &EngineConfig, wanted: &Replicas, group: GroupId) -> (Balance, Moves) {

@@ -14,7 +14,7 @@ impl Engine {
         let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
         let shards = &self.shards;
         let is_current = |group: GroupId, term: Term| {
-            shards.place_of(group).is_some_and(|at| shards[at].was_last_served_in(term))
+            shards.place_of(group).is_some_and(|at| shards[at].replica.was_last_served_in(term))
         };
         self.shared.readings.resume((boot, now, unix_ms), (stamp, self.config.cluster), is_current);
     }

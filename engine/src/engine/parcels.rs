@@ -1,6 +1,6 @@
 //! Parcels: what the leader of one group sends to the leader of another, over the links between engines and nodes.
 //!
-//! 1. A group's leader hands a frame over that names the group that it is for ([`Parcels`](crate::shard::leader::outbox::Parcels)).
+//! 1. A group's leader hands a frame over that names the group that it is for ([`Parcels`](crate::shard::parcels::Parcels)).
 //! 2. Another engine's group: the engine of that number on this node gets it first ([`Input::Across`](super::Input)).
 //! 3. The engine that keeps the group gives it to its own replica, if that leads, or to its twin on the node that leads,
 //!    as far as it knows who does.

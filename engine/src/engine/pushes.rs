@@ -25,8 +25,8 @@ use crate::effects::Effects;
 use crate::ids::{ConnId, GroupId};
 use crate::limits::{SUBSCRIPTIONS_CLIENT_MAX, SUBSCRIPTIONS_MAX};
 use crate::mutant::{self, Mutant};
-use crate::shard::clients::responder::{Desk, Hint};
-use crate::shard::leader::base::calls::Caller;
+use crate::shard::Caller;
+use crate::shard::clients::responder::{Hint, Responder};
 use crate::time::{Duration, Time, millis};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -190,20 +190,20 @@ impl Engine {
         ask: Watch,
         effects: &mut Effects,
     ) {
-        let desk = &mut self.shared.desk(effects);
+        let responder = &mut self.shared.responder(effects);
         if self.pushes.flows.len() >= SUBSCRIPTIONS_MAX {
-            return desk.error(caller, Code::Busy, Hint::retry(1_000));
+            return responder.error(caller, Code::Busy, Hint::retry(1_000));
         }
         if self.pushes.flow(caller.conn, caller.request).is_some() {
-            return desk.error(caller, Code::BadMessage, Hint::NONE);
+            return responder.error(caller, Code::BadMessage, Hint::NONE);
         }
         if self.pushes.of(caller.conn) >= SUBSCRIPTIONS_CLIENT_MAX {
             // No time makes room for it: only another connection has some.
-            return desk.error(caller, Code::Busy, Hint::NONE);
+            return responder.error(caller, Code::Busy, Hint::NONE);
         }
         let known = self.pushes.resumes_at(ask.cursor);
         let cursor = known.map_or(0, |_| ask.cursor);
-        desk.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
+        responder.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
         self.pushes.flows.push(Flow {
             caller,
             told: known.unwrap_or(0),
@@ -222,16 +222,16 @@ impl Engine {
         read: PushesRead,
         effects: &mut Effects,
     ) {
-        let desk = &mut self.shared.desk(effects);
+        let responder = &mut self.shared.responder(effects);
         let change = self.pushes.change(read.cursor);
         let flow = self.pushes.flow(caller.conn, read.subscription);
         let Some((change, flow)) = change.zip(flow) else {
-            return desk.error(caller, Code::BadMessage, Hint::NONE);
+            return responder.error(caller, Code::BadMessage, Hint::NONE);
         };
         flow.on_read(change);
         let told = flow.told;
         let cursor = self.pushes.cursor(told);
-        desk.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
+        responder.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
     }
 
     /// Tells whoever watches what changed.
@@ -250,7 +250,7 @@ impl Engine {
         let (epoch, shards) = (self.epoch(), self.config.shards);
         let mut flows = core::mem::take(&mut self.pushes.flows);
         flows.retain_mut(|flow| {
-            self.pushes.tell(now, flow, (epoch, shards), &mut self.shared.desk(effects))
+            self.pushes.tell(now, flow, (epoch, shards), &mut self.shared.responder(effects))
         });
         self.pushes.flows = flows;
     }
@@ -283,10 +283,10 @@ impl Pushes {
         now: Time,
         flow: &mut Flow,
         (epoch, shards): (u64, u32),
-        desk: &mut Desk<'_>,
+        responder: &mut Responder<'_>,
     ) -> bool {
         if flow.is_stuck(now, self.change) {
-            desk.push_error(flow.caller, Code::PushesUnread);
+            responder.push_error(flow.caller, Code::PushesUnread);
             return false;
         }
         if !flow.takes(self.change) {
@@ -298,12 +298,12 @@ impl Pushes {
         let rows: Vec<&[u8]> =
             self.placement.iter().filter(is_new).map(|row| &row.bytes[..]).collect();
         let placement = rows.concat();
-        if !desk.takes(flow.caller, nodes.len() + placement.len()) {
+        if !responder.takes(flow.caller, nodes.len() + placement.len()) {
             return true;
         }
         let (cursor, whole) = (self.cursor(self.change), u8::from(flow.anew));
         let push = TopologyPush { cursor, epoch, shards, whole, nodes, placement: &placement };
-        desk.push(flow.caller, TopologyPush::KIND, |b| push.encode(b));
+        responder.push(flow.caller, TopologyPush::KIND, |b| push.encode(b));
         flow.unread.push_back(self.change);
         (flow.told, flow.anew) = (self.change, false);
         true

@@ -92,8 +92,8 @@ impl Engine {
         for ending in 0..self.endings.len() {
             let Ending { group, incarnation, gone, .. } = self.endings[ending];
             let Some(at) = self.place_of(group).filter(|_| gone.is_none()) else { continue };
-            if !self.shards[at].is_off_disk() {
-                self.shards.touch(at).give_up_install(&mut Step {
+            if !self.shards[at].replica.is_off_disk() {
+                self.shards.touch(at).replica.give_up_install(&mut Step {
                     now,
                     shared: &mut self.shared,
                     effects,

@@ -15,7 +15,7 @@ impl Engine {
         let groups = (0..=self.config.shards).map(GroupId);
         let groups: Vec<GroupId> = groups.filter(|group| self.is_ours(*group)).collect();
         for group in groups {
-            let kept = self.place_of(group).and_then(|at| self.shards.touch(at).salvage());
+            let kept = self.place_of(group).and_then(|at| self.shards.touch(at).replica.salvage());
             each(kept.unwrap_or_else(|| self.nothing_of(group)));
         }
     }

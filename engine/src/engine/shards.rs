@@ -161,9 +161,9 @@ impl Shards {
             plan.last = (last, now);
         }
         (plan.commits, plan.commit) = (commit > plan.commit, commit);
-        plan.awaits_sync = shard.awaits_sync();
-        plan.teaches = shard.teaches(now);
-        plan.works = shard.has_work();
+        plan.awaits_sync = shard.replica.awaits_sync();
+        plan.teaches = shard.replica.teaches(now);
+        plan.works = shard.replica.has_work();
         if now.since(plan.last.1) >= QUIET_AFTER {
             plan.quiet = shard.quiet();
         }
@@ -252,7 +252,7 @@ impl Shards {
     /// Whether one has something to do in slices.
     pub fn has_work(&self) -> bool {
         let mut pairs = self.plans.iter().zip(&self.shards);
-        pairs.any(|(plan, shard)| plan.works || plan.due == Time::ZERO && shard.has_work())
+        pairs.any(|(plan, shard)| plan.works || plan.due == Time::ZERO && shard.replica.has_work())
     }
 
     /// One more.

@@ -460,8 +460,8 @@ fn a_snapshot_under_load_ends_after_as_many_turns_as_it_has_slices_and_is_of_its
     (1..=600).for_each(|sequence| put_line(&mut node, sequence));
     let group = GroupId(1);
     let at = node.engine.place_of(group).unwrap();
-    assert!(node.engine.shards.touch(at).make_snapshot() && node.engine.has_work());
-    assert!(!node.engine.shards.touch(at).make_snapshot(), "one at a time");
+    assert!(node.engine.shards.touch(at).replica.make_snapshot() && node.engine.has_work());
+    assert!(!node.engine.shards.touch(at).replica.make_snapshot(), "one at a time");
     let slice = Slice { rows: 5, ..Slice::SHORT };
     let (mut whole, mut parts, mut turns) = (Vec::new(), Vec::new(), 0);
     let index = node.engine.shards[at].applied();
@@ -480,12 +480,15 @@ fn a_snapshot_under_load_ends_after_as_many_turns_as_it_has_slices_and_is_of_its
     assert!(last.last && others.iter().all(|part| !part.last));
     let bytes: Vec<u8> = parts.into_iter().flat_map(|part| part.bytes).collect();
     assert!(sorted(&bytes) == whole, "it stands for the moment at which it began");
-    assert!(!node.engine.shards.touch(at).make_snapshot(), "that one is not on the disk yet");
+    assert!(
+        !node.engine.shards.touch(at).replica.make_snapshot(),
+        "that one is not on the disk yet"
+    );
     let saved = Input::SnapshotSaved { group, index };
     node.engine.on(node.now, saved, &mut node.effects);
     node.turn();
     assert_eq!(node.engine.shards[at].snapshot_index(), index);
-    assert!(node.engine.shards.touch(at).make_snapshot(), "two in a row");
+    assert!(node.engine.shards.touch(at).replica.make_snapshot(), "two in a row");
 }
 
 #[test]

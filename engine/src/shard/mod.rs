@@ -1,30 +1,24 @@
-//! A shard: one group's consensus and machine, and what its leader alone remembers.
-//!
-//! This is where commands get their meaning and answers their way back. A request is proposed with
-//! the group's clock on it; when its entry is applied, the caller is answered. What only a
-//! leader needs (callers, what waits to be proposed, held reads, signs of life) lives here and is thrown away with the
-//! leadership; nobody else may rely on it.
+//! A shard on one node: its [`Replica`], and its [`Leader`] state while it leads.
 //!
 //! # How it works
 //!
-//! Every input runs one step of [`Raft`], and [`Shard::settle`] carries out at once what it says:
-//! records go into the journal, messages to their peers or, if they must wait for a sync, into
-//! [`held`]. At the turn's end [`Shard::end_turn`] makes one batch of all that was proposed, applies
-//! what is committed, and answers.
+//! Every input runs one step of Raft. The shard then carries out Raft's output, and creates or drops the leader state
+//! if the role has changed. Writes are proposed as they arrive. At the end of a loop iteration, [`Shard::end_turn`]
+//! flushes them as one batch, applies the committed entries, and answers.
+//!
+//! Imports go one way: [`leader`] uses [`replica`], and both use [`step`] and [`clients`], which an engine's shards share.
 //!
 //! # Invariants
 //!
-//! - A caller is answered at most once, by the replica that took its request, and only from an
-//!   applied entry or a confirmed read. A read that asks for less is answered from what is applied.
-//! - An entry's time is never before the entry's before it.
-//! - A snapshot is on the disk before the journal says so, and the journal says so, durably, before
-//!   anything that it replaces is freed.
+//! - The leader state exists exactly while Raft leads, and belongs to Raft's current term.
+//! - An entry's time is never earlier than that of the entry before it.
 
 pub mod clients;
 pub(crate) mod held;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
-pub mod leader;
+mod leader;
+pub mod parcels;
 pub mod placement;
 mod replica;
 pub mod step;
@@ -32,729 +26,402 @@ pub mod step;
 #[cfg(test)]
 mod tests;
 
-use crate::effects::Note;
-use crate::ids::{GroupId, Index, NodeId, Position, SessionId, Term};
-use crate::level::Level;
-use crate::machine::{self, Applied, Outcome, WARM_MAX, Wake, Warm};
-use crate::mutant::{self, Mutant};
-use crate::raft::{Hold, Member, Message, Persist, Quiet, Raft};
-use crate::status::{GroupStatus, PeerStatus};
-use crate::time::{Duration, Elapsed, Time};
-use crate::wal::{Journal, Record};
-use alloc::collections::VecDeque;
-use alloc::vec::Vec;
-use clients::responder::Hint;
-use clients::timings::Timings;
-use leader::base::calls::{CallId, Caller, Calls};
-use leader::base::clock as time;
-use leader::base::deferred::Aside;
-use leader::base::outage::Outage;
-use leader::base::reads::HeldReads;
-use leader::base::renewals::Liveness;
-use leader::base::stage::Stage;
-pub use leader::base::{calls, stage};
-use leader::cache::evictions::Evictions;
-use leader::cache::near::{Directory, Restless};
-use leader::locks::Circles;
-use leader::outbox::Carrier;
-use leader::queues::deliveries::{ColdAnswer, Wanted};
-use leader::queues::schedules::QueueDuties;
-use leader::watches::Watches;
-use replica::backup::Backup;
-use replica::balance::Balance;
-use replica::moves::Moves;
-use replica::pages::PageStore;
-use replica::snapshots::Snapshots;
-use replica::state::State;
-pub use replica::{balance, moves, salvage, state};
+pub use clients::caller::{CallId, Caller};
+pub use leader::base::reads::Query;
+pub use leader::base::stage::{Awaited, Proposal};
+pub use replica::{Replica, balance, moves, salvage, state};
 pub(crate) use replica::{codec, snapshots};
 pub use step::{Shared, Step};
-use wire::message::{CachePut, QueueSettle};
-use wire::queues::{Receipt, Row};
-use wire::{Code, Kind};
 
-/// What an entry takes beside its payload, its share of a record's header included, in bytes.
-const ENTRY_ROOM_BYTES: usize = 2 * crate::entry::ENTRY_HEADER_BYTES;
+use crate::effects::Note;
+use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
+use crate::level::Level;
+use crate::machine::{self, WARM_MAX};
+use crate::raft::{Message, Quiet, Raft};
+use crate::status::GroupStatus;
+use crate::time::{Elapsed, Time};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use leader::Leader;
+use leader::base::outage::Outage;
+use leader::base::{Base, Context};
+use replica::balance::Balance;
+use replica::moves::Moves;
+use replica::state::State;
+use replica::status::Counters;
+use wire::message::CacheRequest;
+use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Stray};
+use wire::{Code, Request};
 
-/// A client's request, vetted, that is to be proposed.
-#[derive(Clone, Copy, Debug)]
-pub struct Proposal<'a> {
-    /// Who asks.
-    pub caller: Caller,
-    /// What.
-    pub kind: Kind,
-    /// From which level on it exists as it is.
-    pub level: Level,
-    /// The call's name.
-    pub call: CallId,
-    /// When the caller gives up; [`Time::MAX`] = never.
-    pub deadline: Time,
-    /// The client's bytes.
-    pub body: &'a [u8],
-}
-
-/// One group's replica on this node.
+/// One shard on this node.
 pub struct Shard {
-    group: GroupId,
-    node: NodeId,
-    raft: Raft,
-    state: State,
-    /// What a machine of this group is made with.
-    machine: machine::MachineConfig,
-    applied: Index,
-    /// When something in the state is due: kept here, so that an idle group's state is not looked at.
-    due: Option<Elapsed>,
-    calls: Calls,
-    stage: Stage,
-    carrier: Carrier,
-    circles: Circles,
-    copies: Directory,
-    restless: Restless,
-    /// What came from other groups that nobody keeps, until somebody looks.
+    /// The role-independent part. Inputs that step Raft go through the shard instead, which tracks the role.
+    pub(crate) replica: Replica,
+    leader: Option<Box<Leader>>,
+    /// The counters at the end of the last term that this replica led.
+    counters: Counters,
+    /// Probes of no known kind. Only tests send them.
     #[cfg(any(test, feature = "simulator"))]
-    probes: Vec<(GroupId, alloc::boxed::Box<[u8]>)>,
-    reads: HeldReads,
-    /// Where the keys that were looked ahead at are found.
-    warm: Warm,
-    aside: Aside,
-    pages: PageStore,
-    /// Answers that wait for pages, the oldest first.
-    cold: VecDeque<ColdAnswer>,
-    duties: QueueDuties,
-    watches: Watches,
-    liveness: Liveness,
-    outage: Outage,
-    balance: Balance,
-    moves: Moves,
-    snapshots: Snapshots,
-    /// The snapshot for a backup, if one is under way.
-    backup: Option<Backup>,
-    /// The term in which this replica leads and has told so; `None` when it does not.
-    leads: Option<Term>,
-    /// To whom this replica last handed over.
-    heir: Option<NodeId>,
-    /// Once its node is about to stop: how often it has handed over for that.
-    resignations: Option<u8>,
-    /// Whether it has once had all that its group had committed, since it was opened.
-    has_caught_up: bool,
-    evictions: Evictions,
-    /// The last tick proposed: none is proposed again before it is applied.
-    ticked: Index,
-    /// No tick before this moment, and no renewal: one was refused.
-    retry_at: Time,
-    /// The last entry proposed that raises the feature level.
-    raised: Index,
-    /// The last change of members that was told.
-    members_at: Index,
-    /// Who they were.
-    members: Vec<Member>,
+    probes: Vec<(GroupId, Box<[u8]>)>,
 }
 
 impl Shard {
-    /// A replica that goes on from what its disk holds. `applied` is what `state` stands for.
+    /// A shard that continues from its stored state. `applied` is the last entry that `state` includes.
     pub fn new(
         node: NodeId,
         raft: Raft,
-        (balance, moves): (Balance, Moves),
+        placement: (Balance, Moves),
         state: State,
         machine: machine::MachineConfig,
         applied: (Index, Term),
-        now: Time,
     ) -> Shard {
-        let mut raft = raft;
-        assert!(raft.applied() == applied.0, "the state stands for what is applied");
-        assert!(raft.commit() >= applied.0, "only what is committed is in it");
-        // A snapshot carries no entry whose time the log could know.
-        raft.raise_time(state.clock());
+        assert!(!raft.is_leader(), "a replica starts as a follower");
         Shard {
-            group: raft.group(),
-            node,
-            raft,
-            due: state.next_deadline(),
-            state,
-            machine,
-            applied: applied.0,
-            calls: Calls::new(machine.secret),
-            stage: Stage::default(),
-            carrier: Carrier::default(),
-            circles: Circles::default(),
-            copies: Directory::new(machine.secret),
-            restless: Restless::new(machine.secret),
+            replica: Replica::new(node, raft, placement, state, machine, applied),
+            leader: None,
+            counters: Counters::default(),
             #[cfg(any(test, feature = "simulator"))]
             probes: Vec::new(),
-            reads: HeldReads::default(),
-            warm: Warm::default(),
-            aside: Aside::default(),
-            pages: PageStore::default(),
-            cold: VecDeque::new(),
-            duties: QueueDuties::NONE,
-            watches: Watches::new(machine.secret),
-            liveness: Liveness::new(machine.secret),
-            outage: Outage::Counted,
-            balance,
-            moves,
-            snapshots: Snapshots::new(applied),
-            backup: None,
-            leads: None,
-            heir: None,
-            resignations: None,
-            has_caught_up: false,
-            evictions: Evictions::NONE,
-            ticked: Index::ZERO,
-            retry_at: now,
-            raised: Index::ZERO,
-            members_at: Index::ZERO,
-            members: Vec::new(),
         }
     }
 
-    /// The group.
+    /// The shard's Raft group.
     pub fn group(&self) -> GroupId {
-        self.group
+        self.replica.group
     }
 
-    /// Its consensus, to look at.
+    /// The shard's Raft instance.
     pub fn raft(&self) -> &Raft {
-        &self.raft
+        &self.replica.raft
     }
 
-    /// Its state, to look at.
+    /// The applied state.
     pub fn state(&self) -> &State {
-        &self.state
+        &self.replica.state
     }
 
-    /// Who leads it when nothing speaks against it.
+    /// The node that the placement prefers as this shard's leader.
     pub fn preferred(&self) -> NodeId {
-        self.balance.preferred()
+        self.replica.preferred()
     }
 
-    /// The highest index applied.
+    /// The highest applied index.
     pub fn applied(&self) -> Index {
-        self.applied
+        self.replica.applied
+    }
+
+    /// The shard's status report.
+    pub fn status(&self, now: Time) -> GroupStatus {
+        let counters = self.leader.as_ref().map_or(self.counters, |it| it.services.counters());
+        self.replica.status(now, counters)
+    }
+
+    /// The replica with its leader state, if it leads.
+    #[inline]
+    fn leading(&mut self) -> Option<Context<'_>> {
+        Some(self.leader.as_mut()?.base.with(&mut self.replica))
     }
 
     // ---- Clients ----
 
-    /// Proposes a request that changes something.
-    pub fn on_write(&mut self, step: &mut Step<'_>, proposal: Proposal<'_>) {
-        self.note_leader(step);
-        if !self.raft.is_leader() {
-            return self.refuse(step, proposal.caller);
+    /// Handles a write. `request` is the decoded body of `proposal`.
+    pub fn on_write(
+        &mut self,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) {
+        match &mut self.leader {
+            Some(leader) => leader.on_write(&mut self.replica, step, proposal, request),
+            None => self.replica.refuse(step, proposal.caller),
         }
-        if !self.is_at(proposal.level) {
-            return self.refuse_above(step, proposal.caller, proposal.level);
-        }
-        let session = proposal.call.session;
-        if step.shared.conns.touches(proposal.caller.conn, (self.group, session), step.now) {
-            self.touch(step.now, session);
-        }
-        if self.outage.is_pending() {
-            return step.desk().error(proposal.caller, Code::Busy, Hint::retry(5));
-        }
-        if self.refuses_for_queues(step, &proposal)
-            || self.awaits_room(step, &proposal)
-            || self.awaits_copies(step, &proposal)
-            || self.propose(step, &proposal)
+    }
+
+    /// Handles a read, which is linearizable unless it asks for less. `request` is the decoded body of `query`.
+    pub fn on_read(&mut self, step: &mut Step<'_>, query: &Query<'_>, request: &Request<'_>) {
+        if let Request::Cache(CacheRequest::CacheRead(read)) = request
+            && self.replica.is_at(query.level)
+            && self.replica.read_as_applied(step, query.caller, read, query.ask)
         {
             return;
         }
-        if self.raft.is_handing_over() {
-            return self.await_hand_over(step, &proposal);
+        match &mut self.leader {
+            Some(leader) => leader.on_read(&mut self.replica, step, query, request),
+            None => self.replica.refuse(step, query.caller),
         }
-        step.desk().error(proposal.caller, Code::Busy, Hint::retry(5));
     }
 
-    /// Proposes a request of this leader's caller. False: there is no room for it, and nobody was answered.
-    #[inline(always)]
-    fn propose(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
-        assert!(self.raft.is_leader(), "only a leader proposes");
-        if !step.has_room(proposal.body.len()) {
-            return false;
-        }
-        let time = self.raft.clock(step.now);
-        let Ok(index) = self.raft.propose(proposal.kind, 0, time, proposal.body) else {
-            return false;
-        };
-        assert!(index > self.applied, "what is proposed is still to be applied");
-        step.take_room(proposal.body.len());
-        self.note_written(proposal, index);
-        let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
-        self.calls.propose(index, caller, proposal.call);
-        true
-    }
-
-    /// A session gave a sign of life. Whether this replica vouches for a whole time to live from now:
-    /// only if the applied state itself says that the session ends no sooner, and only by a clock that
-    /// whoever leads next goes by:
-    ///
-    /// 1. Node 1 restarts, and leads. Its clock stands a second behind the others', which have not heard of it.
-    /// 2. By its clock a session ends in a whole time to live. Node 1 says so, and falls.
-    /// 3. Node 2 leads, and ends the session a second early.
-    ///
-    /// Once an entry of node 1's own term is committed, whoever leads next has it, and its clock with it.
+    /// Handles a session's heartbeat. True if the session is certain to live for a whole TTL from now.
     pub fn on_heartbeat(&mut self, now: Time, session: SessionId) -> bool {
-        if !self.raft.is_leader() {
-            return false;
+        self.leading().is_some_and(|mut cx| cx.on_heartbeat(now, session))
+    }
+
+    /// Starts a leadership transfer that an operator asked for.
+    ///
+    /// # Errors
+    /// The reason why `to` cannot take over now.
+    pub fn on_leader_move(&mut self, step: &mut Step<'_>, to: NodeId) -> Result<(), Code> {
+        self.leading().ok_or(Code::NotLeader)?.on_leader_move(step, to)?;
+        self.settle(step);
+        Ok(())
+    }
+
+    /// True if replies are deferred until their clients have read.
+    pub fn has_deferred(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| !leader.base.deferred.is_empty())
+    }
+
+    /// True if deferred replies or watches refer to connections.
+    pub fn has_clients(&self) -> bool {
+        self.has_deferred() || self.leader.as_ref().is_some_and(|it| !it.watches.is_empty())
+    }
+
+    /// A client has read what was sent to it.
+    pub fn on_drained(&mut self, conn: ConnId) {
+        if let Some(leader) = &mut self.leader {
+            leader.base.deferred.list(conn);
         }
-        let Some(ttl) = self.touch(now, session) else { return false };
-        self.is_backed(now, session, ttl)
     }
 
-    /// Whether a session lives for a whole time to live from now, whoever leads next.
-    fn is_backed(&self, now: Time, session: SessionId, ttl: Duration) -> bool {
-        if mutant::on(Mutant::AliveUnbacked) {
-            return true;
+    /// The unsent output of all connections together has fallen below its limit.
+    pub fn on_eased(&mut self, step: &mut Step<'_>) {
+        if let Some(leader) = &mut self.leader {
+            leader.base.deferred.list_all(&mut step.shared.conns);
         }
-        let deadline = self.state.session_deadline(session);
-        let lasts = deadline.is_some_and(|deadline| deadline >= self.raft.clock(now) + ttl);
-        lasts && self.goes_by_the_groups_clock(now)
     }
 
-    /// A leader's clock is the group's once an entry of its own term is committed.
-    fn goes_by_the_groups_clock(&self, now: Time) -> bool {
-        self.raft.is_confirmed(now) || mutant::on(Mutant::VouchedBeforeOwnCommit)
+    /// A connection has closed.
+    pub fn on_closed(&mut self, conn: ConnId) {
+        if let Some(leader) = &mut self.leader {
+            leader.base.deferred.forget(conn);
+            leader.watches.forget(conn);
+        }
     }
 
-    // ---- Peers and the disk ----
+    // ---- Raft's inputs ----
 
-    /// A peer's message came.
+    /// Handles a peer's Raft message.
     pub fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
-        self.raft.on_message(step.now, from, message, &mut step.shared.out);
-        if !self.has_caught_up
-            && let Message::Append(append) = message
-        {
-            // A leader knows what is committed only once an entry of its own term is.
-            let commit = self.raft.commit();
-            self.has_caught_up = commit.0 >= append.commit
-                && append.term == self.raft.term().0
-                && self.raft.log().term_at(commit) == Some(self.raft.term());
-        }
-        if let (Some(install), Message::Snapshot(piece)) = (step.shared.out.install.take(), message)
-        {
-            self.on_piece(&install, piece.bytes);
-        }
+        self.replica.on_message(step, from, message);
         self.settle(step);
     }
 
-    /// The link to a peer stands.
+    /// A removed replica asks whether it is still a member.
+    pub fn on_stray(&mut self, step: &mut Step<'_>, from: NodeId, stray: &Stray) {
+        self.replica.raft.on_stray(step.now, from, stray, &mut step.shared.out);
+        self.settle(step);
+    }
+
+    /// The link to a peer is up.
     pub fn on_peer_up(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        self.raft.on_peer_up(step.now, peer, &mut step.shared.out);
+        self.replica.raft.on_peer_up(step.now, peer, &mut step.shared.out);
         self.settle(step);
-        self.tell_time(step);
+        if let Some(mut cx) = self.leading() {
+            cx.tell_time(step);
+        }
     }
 
-    /// The link to a peer is gone.
+    /// The link to a peer is down.
     pub fn on_peer_down(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        self.raft.on_peer_down(step.now, peer);
+        self.replica.raft.on_peer_down(step.now, peer);
         self.settle(step);
     }
 
-    /// All units up to `position` are durable.
+    /// The WAL is durable up to `position`.
     pub fn on_synced(&mut self, step: &mut Step<'_>, position: Position) {
-        self.raft.on_synced(step.now, position, &mut step.shared.out);
+        self.replica.raft.on_synced(step.now, position, &mut step.shared.out);
         self.settle(step);
-        self.on_recorded(step, position);
+        self.replica.on_recorded(step, position);
     }
 
-    /// Time passed.
+    /// Time has passed.
     pub fn on_tick(&mut self, step: &mut Step<'_>) {
-        if step.now >= self.raft.deadline() {
-            self.raft.on_tick(step.now, &mut step.shared.out);
+        if step.now >= self.replica.raft.deadline() {
+            self.replica.raft.on_tick(step.now, &mut step.shared.out);
             self.settle(step);
-            // A hand-over that failed ends here: who waits for it goes before who comes now.
-            self.keep_stage(step);
+            // A transfer may have timed out. The writes that waited for it go before new ones.
+            if let Some(leader) = &mut self.leader {
+                leader.keep_stage(&mut self.replica, step);
+            }
         }
     }
 
-    // ---- The turn's end ----
-
-    /// Makes one batch of what was proposed, applies what is committed, and answers.
-    pub fn end_turn(&mut self, step: &mut Step<'_>) {
-        self.write_freed_lines(step);
-        self.keep_stage(step);
-        self.keep_outage(step);
-        self.keep_time(step);
-        self.keep_room(step);
-        self.keep_balance(step);
-        self.keep_members(step);
-        self.raft.flush(step.now, &mut step.shared.out);
-        self.settle(step);
-        self.serve_aside(step);
-        self.apply(step);
-        self.serve_watches(step);
-        self.keep_mail(step);
-        self.serve_reads(step);
-        self.keep_circles(step);
-        self.keep_copies(step);
-        self.keep_queues(step);
-        self.keep_backup(step);
-        self.keep_pages(step);
-        self.on_recorded(step, step.shared.journal.synced());
-        self.snapshots.keep_only(self.raft.offered(), self.raft.receiving());
-    }
-
-    /// What can go on beside this shard while it is left alone.
-    pub fn quiet(&self) -> Option<Quiet> {
-        // Who is to hand over looks for the moment.
-        let hands_over =
-            self.is_to_resign() || (self.raft.is_leader() && self.preferred() != self.node);
-        let carries = self.raft.is_leader() && self.state.has_mail();
-        // So does who waits for leadership to be confirmed.
-        let asks = !self.reads.is_empty() || self.is_backup_asked() || self.has_aside();
-        let asks = asks || self.circles.is_asked() || !self.has_caught_up;
-        let asks = asks || self.outage.is_pending();
-        if hands_over || asks || carries { None } else { self.raft.quiet() }
-    }
-
-    /// Tells the shard what came while it was left alone.
-    pub fn wake(&mut self, quiet: Quiet) {
-        self.raft.wake(quiet);
-    }
-
-    /// When this shard wants a tick, at the latest.
-    pub fn wake_at(&self) -> Time {
-        self.wake_with(self.raft.deadline())
-    }
-
-    /// The same while it is left alone: for what does not concern its peers.
-    pub fn quiet_until(&self) -> Time {
-        self.wake_with(Time::MAX)
+    /// Carries out the output of Raft's last step, and follows a change of its role.
+    #[inline]
+    fn settle(&mut self, step: &mut Step<'_>) {
+        self.replica.settle(step);
+        if self.leader.as_ref().map(|leader| leader.base.term) != self.term_led() {
+            self.change_role(step);
+        }
     }
 
     #[inline]
-    fn wake_with(&self, deadline: Time) -> Time {
-        let mut at = deadline.min(self.moves.wake_at(&self.raft));
-        if let Some((read, _)) = self.reads.first() {
-            at = at.min(read.deadline);
-        }
-        at = at.min(self.backup_ends_at()).min(self.stage.wake_at()).min(self.watches.wake_at());
-        at = at.min(self.pages.wake_at());
-        if self.aside.is_ready() {
-            at = Time::ZERO;
-        }
-        if self.raft.is_leader()
-            && self.ticked <= self.applied
-            && let Some(due) = self.due
-        {
-            let told = self.raft.clock_moment(self.raft.log().last_time() + time::TIME_TOLD_EVERY);
-            at = at.min(self.raft.clock_moment(due).min(told).max(self.retry_at));
-        }
-        if self.raft.is_leader() && self.liveness.is_due() {
-            at = at.min(self.retry_at);
-        }
-        if self.raft.is_leader() {
-            at = at.min(self.carrier.wake_at()).min(self.circles.wake_at());
-            at = at.min(self.copies.wake_at()).min(self.duties.wake_at).min(self.outage.wake_at());
-            at = at.min(self.evictions_wake_at());
-            at = self.cold.front().map_or(at, |cold| at.min(cold.until));
-        }
-        at
-    }
-
-    /// Whether it waits for a sync: for what it wrote to become durable.
-    pub fn awaits_sync(&self) -> bool {
-        self.raft.awaits_sync() || self.snapshots.awaits_sync()
-    }
-
-    fn touch(&mut self, now: Time, session: SessionId) -> Option<Duration> {
-        let ttl = self.state.session_ttl(session)?;
-        self.liveness.touch(now, session, ttl);
-        Some(ttl)
-    }
-
-    /// Applies what is committed, and answers who asked for it here.
-    fn apply(&mut self, step: &mut Step<'_>) {
-        let upto = self.may_apply_to();
-        if self.applied < upto {
-            self.apply_to(step, upto);
-        }
-        self.raft.on_applied(self.applied.min(self.raft.commit()));
-        let index = self.raft.log().configuration_index();
-        if index != self.members_at && index <= self.applied {
-            self.members_at = index;
-            // What was agreed beside them is nobody's news.
-            if self.members == self.raft.configuration().members() {
-                return;
-            }
-            self.members = self.raft.configuration().members().to_vec();
-            step.effects.notes.push(Note::Members { group: self.group, index });
-        }
-    }
-
-    /// Nothing is applied before it is committed.
-    fn may_apply_to(&self) -> Index {
-        let early = mutant::on(Mutant::ApplyBeforeCommit);
-        if early { self.raft.last_index() } else { self.raft.commit() }
-    }
-
-    fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {
-        assert!(step.shared.wakes.is_empty(), "whom an entry woke was told");
-        assert!(self.applied < commit, "there is something to apply");
-        let expired = self.state.sessions_expired();
-        let mut warm = self.applied;
-        while self.applied < commit {
-            let index = self.applied.next();
-            if warm < index {
-                warm = commit.min(Index(self.applied.0 + WARM_MAX as u64));
-                self.warm_entries(index, warm);
-            }
-            let entry = self.raft.log().entry(index);
-            let entry = entry.expect("a committed entry stays in memory until it is applied");
-            assert_eq!(entry.header.index, index, "entries are applied in order");
-            let (time, kind) = (entry.header.time, step.shared.kinds.read(entry.header.kind));
-            let applied =
-                self.state.apply((index, time), kind, entry.payload, &mut step.shared.wakes);
-            self.applied = index;
-            if !self.watches.is_empty() {
-                self.watches.on_entry(kind, entry.payload, &applied);
-            }
-            if let Some((caller, call)) = self.calls.take(index) {
-                let timings = &mut step.shared.conns.timings;
-                let caller = timings.on_applied(step.now, caller, (self.group, index));
-                match applied {
-                    Applied::Done(outcome) => self.answer(step, caller, outcome),
-                    Applied::Waiting => {
-                        // The request whose place it takes is answered no more.
-                        if let Some(replaced) = self.calls.wait(call, Timings::on_waiting(caller)) {
-                            step.shared.conns.forsake(replaced);
-                        }
-                    }
-                    Applied::Nothing => panic!("a call's entry has an outcome"),
-                }
-            }
-            if !step.shared.wakes.is_empty() {
-                self.answer_woken(step);
-            }
-        }
-        assert_eq!(self.applied, commit, "all of it is applied");
-        self.hear_of_pages();
-        self.review_outage(step);
-        self.due = self.state.next_deadline();
-        self.evictions.is_crowded = self.state.is_crowded();
-        let sessions = self.state.sessions_expired() - expired;
-        if sessions > 0 {
-            step.effects.notes.push(Note::SessionsExpired { group: self.group, sessions });
-        }
-    }
-
-    /// Answers whom the last entry woke.
-    fn answer_woken(&mut self, step: &mut Step<'_>) {
-        let mut wakes = core::mem::take(&mut step.shared.wakes);
-        for Wake { session, sequence, outcome } in wakes.drain(..) {
-            if let Some(caller) = self.calls.wake(CallId { session, sequence }) {
-                self.answer(step, caller, outcome);
-            }
-        }
-        step.shared.wakes = wakes;
-    }
-
-    /// Looks ahead at the lines that entries are about to write, and at the first message that each is about to settle. One alone
-    /// waits as long as its look would.
-    fn warm_entries(&mut self, first: Index, last: Index) {
-        if first == last {
-            return;
-        }
-        let (mut settled, mut count) = ([0; WARM_MAX], 0);
-        let entries = (first.0..=last.0).filter_map(|index| self.raft.log().entry(Index(index)));
-        // By hand: it was checked when it was proposed, and is checked again when it is applied.
-        let keys = entries.filter_map(|entry| match entry.header.kind {
-            CachePut::KIND => CachePut::decode(entry.payload).ok().map(|put| put.key),
-            QueueSettle::KIND => {
-                let receipts = QueueSettle::decode(entry.payload).ok()?.receipts;
-                settled[count] = Receipt::each(receipts).next()?.ok()?.id;
-                count += 1;
-                None
-            }
-            _ => None,
-        });
-        self.state.warm(keys, &mut self.warm);
-        if count > 1 {
-            self.state.warm_deliveries(&settled[..count]);
-        }
-    }
-
-    fn answer(&mut self, step: &mut Step<'_>, caller: Caller, outcome: Outcome) {
-        let mut desk = step.desk();
-        match outcome {
-            Outcome::Done { token } => desk.done(caller, token, self.applied),
-            Outcome::Refused { code, detail: None } => {
-                // It touched what is unfinished: it is, some entries later.
-                let hint = if code == Code::Busy { Hint::retry(5) } else { Hint::NONE };
-                desk.error(caller, code, hint);
-            }
-            Outcome::Refused { code, detail: Some(detail) } => {
-                desk.detailed_error(caller, code, &detail);
-            }
-            Outcome::Receipts(receipts) => step.receipts(caller, &receipts),
-            Outcome::Delivered { id, delivery } => {
-                self.answer_with(step, caller, Wanted::Popped((id, delivery)))
-            }
-            Outcome::Deliveries(all) => self.answer_with(step, caller, Wanted::Received(all)),
-        }
-    }
-
-    /// A replica that leads no more sends its callers away.
-    #[inline]
-    fn note_leader(&mut self, step: &mut Step<'_>) {
-        let leads = self.raft.is_leader().then_some(self.raft.term());
-        if leads != self.leads {
-            self.change_lead(step, leads);
-        }
+    fn term_led(&self) -> Option<Term> {
+        self.raft().is_leader().then(|| self.raft().term())
     }
 
     #[cold]
-    fn change_lead(&mut self, step: &mut Step<'_>, leads: Option<Term>) {
-        let lost = self.leads.is_some();
-        self.leads = leads;
-        if lost {
-            // Who was just elected may have heard a sign of life in the same turn.
-            self.liveness.clear();
-        }
-        self.balance.begin(step.now);
-        (self.ticked, self.raised) = (Index::ZERO, Index::ZERO);
-        self.duties = QueueDuties::NONE;
-        self.begin_outage(step);
-        self.begin_carrying();
-        self.circles.begin();
-        if lost {
-            self.send_callers_away(step);
-        }
-        self.watches = Watches::new(self.machine.secret);
-        self.restless = Restless::new(self.machine.secret);
-        self.retry_at = step.now;
-        self.pages.census = None;
-        if leads.is_some() {
-            self.has_caught_up = true;
-            self.begin_copies(step.now);
-            self.begin_evicting(step.now);
+    fn change_role(&mut self, step: &mut Step<'_>) {
+        self.replica.balance.begin(step.now);
+        self.depose(step);
+        if self.raft().is_leader() {
+            self.replica.has_caught_up = true;
+            self.leader = Some(Box::new(Leader::new(&mut self.replica, step, self.counters)));
         }
     }
 
-    fn send_callers_away(&mut self, step: &mut Step<'_>) {
-        self.send_staged_away(step);
-        let hint = Hint::retry(20);
-        let mut desk = step.desk();
-        self.calls.drain(|caller| desk.error(caller, Code::Unavailable, hint));
-        while let Some(read) = self.reads.take() {
-            step.desk().error(read.caller, Code::Unavailable, hint);
+    fn depose(&mut self, step: &mut Step<'_>) {
+        if let Some(leader) = self.leader.take() {
+            self.counters = leader.depose(&self.replica, step);
+            self.replica.refuse_backup(step);
         }
-        self.send_aside_away(step, hint);
-        self.send_watches_away(step, hint);
-        let mut desk = step.desk();
-        self.cold.drain(..).for_each(|cold| desk.error(cold.caller, Code::Unavailable, hint));
-        self.send_copies_away(step, hint);
-        self.refuse_backup(step);
     }
 
-    fn refuse(&mut self, step: &mut Step<'_>, caller: Caller) {
-        match self.raft.leader().filter(|leader| *leader != self.node) {
-            Some(leader) => {
-                let hint = Hint { node: Some(leader), engine: step.shared.engine, retry_ms: 0 };
-                step.desk().error(caller, Code::NotLeader, hint);
+    /// Removes the replica from this node. Returns the snapshot and the pages whose files are left to delete.
+    pub fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
+        self.depose(step);
+        self.replica.end(step)
+    }
+
+    // ---- Inputs that only a leader acts on ----
+
+    /// Proposes a higher feature level, unless that is in progress. If it is refused, the caller tries again.
+    pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
+        if let Some(mut cx) = self.leading() {
+            cx.raise_level(step, level);
+        }
+    }
+
+    /// The term and the expiry clock, if this replica leads a data shard and has counted every outage.
+    pub(crate) fn expiry_report(&self, now: Time) -> Option<(Term, Elapsed)> {
+        let Base { term, outage, .. } = &self.leader.as_ref()?.base;
+        let reports = matches!(outage, Outage::Counted) && self.group().shard().is_some();
+        reports.then(|| (*term, self.replica.expiry_clock(now)))
+    }
+
+    /// A voter reports the outage that it measured.
+    pub fn on_outage_reply(&mut self, now: Time, from: NodeId, reply: &OutageReply) {
+        if let Some(mut cx) = self.leading() {
+            cx.on_outage_reply(now, from, reply);
+        }
+    }
+
+    /// Another member cannot read a page.
+    pub fn on_page_missing(&mut self, from: NodeId, reply: PageMissing) {
+        if let Some(leader) = &mut self.leader {
+            leader.services.on_page_missing(from, reply);
+        }
+    }
+
+    /// Handles cross-shard messages from another shard's outbox.
+    pub fn on_mail(&mut self, step: &mut Step<'_>, mail: &Mail<'_>) {
+        if let Some(leader) = &mut self.leader {
+            leader.outbox.on_mail(&mut leader.base.with(&mut self.replica), step, mail);
+        }
+    }
+
+    /// Another shard acknowledges messages from this shard's outbox.
+    pub fn on_mail_taken(&mut self, step: &mut Step<'_>, taken: &MailTaken) {
+        if let Some(leader) = &mut self.leader {
+            leader.outbox.on_mail_taken(&mut leader.base.with(&mut self.replica), step, taken);
+        }
+    }
+
+    /// Handles a probe from another shard's leader.
+    pub fn on_probe(&mut self, step: &mut Step<'_>, probe: &wire::peer::Probe<'_>) {
+        let Some(leader) = &mut self.leader else { return };
+        let (cx, from) = (&mut leader.base.with(&mut self.replica), GroupId(probe.from));
+        if cx.takes_parcels() && !leader.services.on_probe(cx, step, from, probe.bytes) {
+            #[cfg(any(test, feature = "simulator"))]
+            self.probes.push((from, probe.bytes.into()));
+        }
+    }
+
+    // ---- The end of a loop iteration ----
+
+    /// Flushes the iteration's proposals as one batch, applies the committed entries, and answers.
+    pub fn end_turn(&mut self, step: &mut Step<'_>) {
+        assert!(self.leader.is_some() == self.raft().is_leader(), "the role was followed");
+        if let Some(leader) = &mut self.leader {
+            leader.before_flush(&mut self.replica, step);
+        }
+        self.replica.keep_members(step);
+        self.replica.raft.flush(step.now, &mut step.shared.out);
+        self.settle(step);
+        if let Some(leader) = &mut self.leader {
+            leader.serve_deferred(&mut self.replica, step);
+        }
+        let commit = self.replica.may_apply_to();
+        if self.replica.applied < commit {
+            self.apply_to(step, commit);
+        }
+        let replica = &mut self.replica;
+        replica.note_applied(step);
+        if let Some(leader) = &mut self.leader {
+            leader.after_apply(replica, step);
+        }
+        replica.keep_backup(step);
+        match &mut self.leader {
+            _ if !replica.pages.is_used => {}
+            Some(leader) => leader.services.tend_pages(&mut leader.base.with(replica), step),
+            None => replica.tend_pages(step, &[]),
+        }
+        replica.on_recorded(step, step.shared.journal.synced());
+        replica.snapshots.keep_only(replica.raft.offered(), replica.raft.receiving());
+    }
+
+    fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {
+        assert!(step.shared.wakes.is_empty(), "the callers that an entry woke were answered");
+        let (replica, mut leader) = (&mut self.replica, self.leader.as_deref_mut());
+        let (expired, mut warm) = (replica.state.sessions_expired(), replica.applied);
+        while replica.applied < commit {
+            if warm <= replica.applied {
+                warm = commit.min(Index(replica.applied.0 + WARM_MAX as u64));
+                replica.warm_entries(replica.applied.next(), warm);
             }
-            None => step.desk().error(caller, Code::Unavailable, Hint::retry(20)),
+            let applied = replica.apply_next(step);
+            match &mut leader {
+                Some(leader) => leader.on_applied(replica, step, applied),
+                None => step.shared.wakes.clear(),
+            }
+        }
+        assert_eq!(replica.applied, commit, "all of it is applied");
+        replica.hear_of_pages();
+        replica.due = replica.state.next_deadline();
+        if let Some(leader) = leader {
+            leader.on_batch_applied(replica, step);
+        }
+        let sessions = replica.state.sessions_expired() - expired;
+        if sessions > 0 {
+            step.effects.notes.push(Note::SessionsExpired { group: replica.group, sessions });
         }
     }
 
-    // ---- What consensus says ----
+    /// Raft's quiescent state, if the engine may leave this shard alone and send its heartbeats for it.
+    pub fn quiet(&self) -> Option<Quiet> {
+        let is_busy = self.leader.as_ref().is_some_and(|leader| leader.is_busy(&self.replica));
+        if is_busy || self.replica.is_backup_asked() || !self.replica.has_caught_up {
+            return None;
+        }
+        self.raft().quiet()
+    }
 
-    /// Carries out what the last step of consensus said.
+    /// Ends quiescence, with what the engine has heard for the shard meanwhile.
+    pub fn wake(&mut self, quiet: Quiet) {
+        self.replica.raft.wake(quiet);
+    }
+
+    /// The latest time at which the shard needs a tick.
+    pub fn wake_at(&self) -> Time {
+        self.quiet_until().min(self.raft().deadline())
+    }
+
+    /// The same without Raft's timers, for a quiescent shard.
     #[inline]
-    fn settle(&mut self, step: &mut Step<'_>) {
-        // Mostly it said nothing.
-        if !step.shared.out.is_empty() {
-            self.carry_out(step);
-        }
-        self.note_leader(step);
-    }
-
-    /// Records first, then messages, because a message that waits for a sync waits for the records before it.
-    fn carry_out(&mut self, step: &mut Step<'_>) {
-        let mut out = core::mem::take(&mut step.shared.out);
-        assert!(out.install.is_none(), "a piece is kept by whoever handed its message in");
-        if !out.persist.is_empty() {
-            let mut position = Position::ZERO;
-            for persist in out.persist.drain(..) {
-                position = self.persist(&mut step.shared.journal, persist);
-            }
-            assert!(
-                position > step.shared.journal.synced(),
-                "what was just appended is not synced"
-            );
-            self.raft.on_appended(position);
-        }
-        for message in out.messages.drain(..) {
-            match message.hold {
-                // Nothing that it waits for is left to sync.
-                Hold::AfterSync
-                    if step.shared.journal.appended() <= step.shared.journal.synced() =>
-                {
-                    self.encode(&message.body, step.effects.peers.to(message.to.0));
-                }
-                Hold::Now => self.encode(&message.body, step.effects.peers.to(message.to.0)),
-                Hold::AfterSync => {
-                    let mut frame = Vec::new();
-                    self.encode(&message.body, &mut frame);
-                    step.shared.held.hold(step.shared.journal.appended(), message.to, frame);
-                }
-            }
-        }
-        for event in out.events.drain(..) {
-            step.effects.notes.push(Note::of_raft(self.group, event));
-        }
-        let wanted = out.snapshot_wanted.take();
-        step.shared.out = out;
-        if wanted.is_some() {
-            self.offer_snapshot(step);
-        }
-    }
-
-    fn persist(&self, journal: &mut Journal, persist: Persist) -> Position {
-        let group = self.group;
-        journal.append(match persist {
-            Persist::Entries { first, last, last_term } => {
-                let bytes = self.raft.log().bytes(first, last);
-                let commit = self.raft.commit();
-                Record::Entries { group, first, last, last_term, commit, bytes }
-            }
-            Persist::Truncate { from } => Record::Truncate { group, from },
-            Persist::Vote { term, vote } => Record::Vote { group, term, vote },
-            Persist::Snapshot { index, term } => Record::Snapshot { group, index, term },
-        })
-    }
-
-    /// The replica's state, for people.
-    pub fn status(&self, now: Time) -> GroupStatus {
-        let peers = self.raft.progress().iter().map(|follower| PeerStatus {
-            node: follower.node,
-            match_index: follower.matched,
-            next_index: follower.next,
-            state: follower.state_name(),
-            silent: follower.heard_at.map(|at| now.since(at)),
-        });
-        GroupStatus {
-            group: self.group,
-            role: self.raft.role().as_str(),
-            term: self.raft.term(),
-            leader: self.raft.leader(),
-            preferred: self.preferred(),
-            confirmed: self.raft.confirmed_ago(now, None),
-            patience: self.raft.patience(),
-            has_caught_up: self.has_caught_up,
-            awaits_heir: self.awaits_heir(),
-            commit: self.raft.commit(),
-            applied: self.applied,
-            first_index: self.raft.first_index(),
-            last_index: self.raft.last_index(),
-            durable: self.raft.durable(),
-            members: self.raft.configuration().members().to_vec(),
-            changing: self.raft.change_in_flight().is_some(),
-            wanted: self.moves.wanted().to_vec(),
-            peers: peers.collect(),
-            circles: self.circles.counts(),
-            copies: self.copies.status(),
-            pages: self.pages.status(self.state.bodies()),
-            machine: self.state.status(),
-        }
+    pub fn quiet_until(&self) -> Time {
+        let replica = &self.replica;
+        let at = replica.moves.wake_at(&replica.raft).min(replica.backup_ends_at());
+        let at = at.min(replica.pages.wake_at());
+        self.leader.as_ref().map_or(at, |leader| at.min(leader.wake_at(replica)))
     }
 }

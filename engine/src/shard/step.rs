@@ -1,24 +1,25 @@
 //! One step of a shard: when it is, what of the engine it may touch, and what the world is to do.
 
-use super::ENTRY_ROOM_BYTES;
+use super::clients::caller::Caller;
 use super::clients::connections::Conns;
-use super::clients::responder::Desk;
+use super::clients::responder::Responder;
 use super::held::Held;
-use super::leader::base::calls::Caller;
-use super::leader::outbox::Parcels;
+use super::parcels::Parcels;
 use crate::effects::Effects;
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::machine::{Receipts, Wake};
 use crate::outage::Readings;
 use crate::peers::Peers;
-use crate::raft::Output;
-use crate::raft::ReadMode;
+use crate::raft::{Output, ReadMode};
 use crate::time::Time;
 use crate::wal::Journal;
 use alloc::vec::Vec;
 use wire::message::QueueRows;
 use wire::queues::Row;
+
+/// The WAL space of an entry besides its payload, including its share of a record header, in bytes.
+pub(super) const ENTRY_ROOM_BYTES: usize = 2 * crate::entry::ENTRY_HEADER_BYTES;
 
 /// What a step may touch besides its shard.
 pub struct Step<'a> {
@@ -129,9 +130,9 @@ impl Shared {
         self.calendar.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
     }
 
-    /// The desk, to answer clients.
-    pub fn desk<'a>(&'a mut self, effects: &'a mut Effects) -> Desk<'a> {
-        Desk::new(&mut self.conns, &mut effects.clients)
+    /// The responder, to answer clients.
+    pub fn responder<'a>(&'a mut self, effects: &'a mut Effects) -> Responder<'a> {
+        Responder::new(&mut self.conns, &mut effects.clients)
     }
 
     /// How reads are made linearizable just now.
@@ -163,12 +164,12 @@ impl Step<'_> {
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         rows.clear();
         receipts.iter().for_each(|receipt| receipt.write(rows));
-        Desk::new(conns, &mut self.effects.clients)
+        Responder::new(conns, &mut self.effects.clients)
             .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
     }
 
     /// The way to answer clients.
-    pub(super) fn desk(&mut self) -> Desk<'_> {
-        self.shared.desk(self.effects)
+    pub(super) fn responder(&mut self) -> Responder<'_> {
+        self.shared.responder(self.effects)
     }
 }

@@ -158,7 +158,7 @@ fn a_backup_that_goes_on_to_another_group_leaves_nothing_of_the_one_before() {
 fn a_snapshot_for_the_disk_and_one_for_a_backup_are_made_one_after_the_other() {
     let mut node = with_lines();
     let at = node.engine.place_of(GROUP).unwrap();
-    assert!(node.engine.shards.touch(at).make_snapshot());
+    assert!(node.engine.shards.touch(at).replica.make_snapshot());
     node.begin(BACKUP, GROUP);
     let index = node.shard().applied();
     assert_eq!(node.ready().index, index.0);

@@ -1,11 +1,13 @@
 //! The clients' connections as the engine sees them: what each may still ask for, and what it may be given.
 
+use super::caller::Caller;
 use super::latencies::Latencies;
 use super::timings::Timings;
 use crate::ids::{ConnId, GroupId, SessionId};
-use crate::limits::{ANSWER_SMALL_BYTES_MAX, ANSWERS_CLIENT_BYTES_MAX, ANSWERS_TURN_BYTES_MAX};
-use crate::limits::{CREDIT_BYTES, CREDIT_BYTES_RESERVED, CREDIT_FRAMES, CREDIT_FRAMES_RESERVED};
-use crate::shard::leader::base::calls::Caller;
+use crate::limits::{
+    ANSWER_SMALL_BYTES_MAX, ANSWERS_CLIENT_BYTES_MAX, ANSWERS_TURN_BYTES_MAX, CREDIT_BYTES,
+    CREDIT_BYTES_RESERVED, CREDIT_FRAMES, CREDIT_FRAMES_RESERVED,
+};
 use crate::time::{Duration, Time};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -251,7 +253,7 @@ mod tests {
     use super::*;
     use crate::effects::Outbox;
     use crate::ids::Index;
-    use crate::shard::clients::responder::{Desk, Hint};
+    use crate::shard::clients::responder::{Hint, Responder};
     use wire::header::VERSION;
     use wire::limits::FRAME_BYTES_MAX;
     use wire::message::{CachePut, DetailedError, Error, LockAcquire, LockRelease};
@@ -264,8 +266,8 @@ mod tests {
         conns.open(first, VERSION);
         conns.close(first);
         conns.open(ConnId { index: 0, generation: 2 }, VERSION);
-        let mut desk = Desk::new(&mut conns, &mut outbox);
-        desk.done(Caller { bytes: 60, ..Caller::of(first, 7) }, 1, Index(1));
+        let mut responder = Responder::new(&mut conns, &mut outbox);
+        responder.done(Caller { bytes: 60, ..Caller::of(first, 7) }, 1, Index(1));
         assert!(outbox.is_empty());
     }
 
@@ -276,8 +278,8 @@ mod tests {
             let caller = Caller { bytes: 60, ..Caller::of(ConnId { index, generation: 0 }, 7) };
             conns.open(caller.conn, version);
             conns.admit(caller, Some(CachePut::FACTS));
-            let mut desk = Desk::new(&mut conns, &mut outbox);
-            desk.detailed_error(caller, Code::VersionMismatch, &Detail::Version(9));
+            let mut responder = Responder::new(&mut conns, &mut outbox);
+            responder.detailed_error(caller, Code::VersionMismatch, &Detail::Version(9));
             let frame =
                 wire::split(outbox.to(index), FRAME_BYTES_MAX).unwrap().expect("it answers");
             assert_eq!((frame.header.kind, frame.header.request), (kind, 7));
@@ -296,15 +298,15 @@ mod tests {
         conns.open(conn, VERSION);
         (0..full).for_each(|at| assert!(conns.admit(caller(u64::from(at)), Some(CachePut::FACTS))));
         assert!(!conns.admit(caller(5000), Some(CachePut::FACTS)));
-        let mut desk = Desk::new(&mut conns, &mut outbox);
-        desk.error(caller(5000), Code::Busy, Hint::retry(1));
+        let mut responder = Responder::new(&mut conns, &mut outbox);
+        responder.error(caller(5000), Code::Busy, Hint::retry(1));
         assert!(
             !conns.admit(caller(5001), Some(CachePut::FACTS)),
             "a refusal gives back only what the refused frame took"
         );
-        let mut desk = Desk::new(&mut conns, &mut outbox);
-        desk.error(caller(5001), Code::Busy, Hint::retry(1));
-        desk.done(caller(0), 1, Index(1));
+        let mut responder = Responder::new(&mut conns, &mut outbox);
+        responder.error(caller(5001), Code::Busy, Hint::retry(1));
+        responder.done(caller(0), 1, Index(1));
         assert!(conns.admit(caller(5002), Some(CachePut::FACTS)));
     }
 

@@ -1,6 +1,6 @@
 //! How long an engine takes to answer, by the kind of request. Its clock is read once a turn: an answer in the same turn took nothing.
 
-use crate::shard::leader::base::calls::Caller;
+use super::caller::Caller;
 use crate::status::Latency;
 use crate::time::Time;
 use alloc::vec::Vec;

@@ -1,13 +1,13 @@
-//! The desk: the only way to send clients something.
+//! The responder: the only way to send clients something.
 //!
 //! It answers connections that still stand, one answer a frame, and gives back the credit of what it answers. It pushes
 //! what answers nothing, within the credit of whoever subscribed.
 
+use super::caller::Caller;
 use super::connections::Conns;
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
-use crate::shard::leader::base::calls::Caller;
 use alloc::vec::Vec;
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
 use wire::lines::put_value;
@@ -37,16 +37,16 @@ impl Hint {
 }
 
 /// The one place where clients are answered and told things.
-pub struct Desk<'a> {
+pub struct Responder<'a> {
     conns: &'a mut Conns,
     /// Where the frames go.
     outbox: &'a mut Outbox,
 }
 
-impl<'a> Desk<'a> {
-    /// The desk of these connections.
-    pub fn new(conns: &'a mut Conns, outbox: &'a mut Outbox) -> Desk<'a> {
-        Desk { conns, outbox }
+impl<'a> Responder<'a> {
+    /// The responder of these connections.
+    pub fn new(conns: &'a mut Conns, outbox: &'a mut Outbox) -> Responder<'a> {
+        Responder { conns, outbox }
     }
 
     /// Whether an answer with a value of so many bytes may be given now; if not, when its reader has read.

@@ -16,9 +16,9 @@
 //! A request that was quick until it began to wait in the state is timed no further, unless it is followed already. A row for each
 //! waiter would cost every contended lock. So it is not seen if its answer then waits for pages.
 
+use super::caller::Caller;
 use crate::ids::{ConnId, GroupId, Index};
 use crate::secret::Secret;
-use crate::shard::leader::base::calls::Caller;
 use crate::time::{Duration, Time};
 use crate::timing::{Observed, TimePart, Timing, Trace, Traced};
 use alloc::vec::Vec;

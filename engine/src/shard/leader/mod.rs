@@ -1,8 +1,114 @@
-//! A shard's leader.
+//! The state that a replica has only while it leads, and the request paths that use it.
+//!
+//! A [`Leader`] is created when Raft elects the replica, and consumed when the replica stops leading. So nothing in it
+//! can leak into another term, and no code here has to check the role.
+//!
+//! [`writes`] and [`reads`] are the generic request paths. They reach locks, queues and the cache only through
+//! [`services`]. [`base`] has what all services share.
+//!
+//! # Invariants
+//!
+//! - A caller is answered at most once, by the leader that accepted its request, and only from an applied entry or a
+//!   confirmed read.
+//! - A leader that is deposed answers every caller that still waits.
 
-pub mod base;
-pub(super) mod cache;
-pub mod locks;
-pub mod outbox;
-pub(super) mod queues;
+pub(super) mod base;
+mod cache;
+mod locks;
+pub(super) mod outbox;
+mod queues;
+mod reads;
+mod services;
 pub(super) mod watches;
+mod writes;
+
+use super::clients::responder::Hint;
+use super::replica::Replica;
+use super::replica::status::Counters;
+use super::step::Step;
+use crate::time::Time;
+use base::Base;
+use outbox::Outbox;
+use services::Services;
+use watches::Watches;
+
+/// All state of one term of leadership.
+pub(super) struct Leader {
+    pub base: Base,
+    pub outbox: Outbox,
+    pub watches: Watches,
+    pub services: Services,
+}
+
+impl Leader {
+    /// The state of a replica that has just been elected. `counters` are those of its earlier terms.
+    pub fn new(replica: &mut Replica, step: &mut Step<'_>, counters: Counters) -> Leader {
+        let mut base = Base::new(replica, step.now);
+        base.with(replica).begin_outage(step);
+        Leader {
+            base,
+            outbox: Outbox::new(&replica.state),
+            watches: Watches::new(replica.machine.secret),
+            services: Services::new(replica, step.now, counters),
+        }
+    }
+
+    /// Ends the leadership and answers every caller that waits. Returns the counters for the next term.
+    pub fn depose(self, replica: &Replica, step: &mut Step<'_>) -> Counters {
+        let hint = Hint::retry(20);
+        self.base.depose(replica, step, hint);
+        self.watches.depose(step, hint);
+        self.services.depose(step, hint)
+    }
+
+    /// Proposes what is due, before the iteration's proposals are flushed as one batch.
+    #[inline]
+    pub fn before_flush(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        while let Some(awaited) = self.services.next_released(step.now) {
+            self.propose_staged(replica, step, awaited);
+        }
+        self.keep_stage(replica, step);
+        self.base.with(replica).keep_outage(step);
+        self.base.with(replica).keep_time(step);
+        if let Some(awaited) = self.services.before_flush(&mut self.base.with(replica), step) {
+            self.propose_staged(replica, step, awaited);
+        }
+        self.base.with(replica).keep_balance(step);
+    }
+
+    /// Notes that a batch of entries was applied.
+    #[inline]
+    pub fn on_batch_applied(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        self.base.with(replica).review_outage(step);
+        self.services.on_batch_applied(replica);
+    }
+
+    /// Serves watches and reads from the applied state, and runs the services' periodic work.
+    #[inline]
+    pub fn after_apply(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        self.watches.serve(&mut self.base.with(replica), step);
+        self.outbox.relay(&mut self.base.with(replica), step);
+        self.serve_reads(replica, step);
+        self.services.after_apply(&mut self.base.with(replica), step);
+    }
+
+    /// True if work is pending that needs the shard to take part in every loop iteration.
+    #[inline]
+    pub fn is_busy(&self, replica: &Replica) -> bool {
+        let Base { reads, deferred, outage, .. } = &self.base;
+        replica.preferred() != replica.node
+            || replica.is_to_resign()
+            || replica.state.has_mail()
+            || !reads.is_empty()
+            || !deferred.is_empty()
+            || outage.is_pending()
+            || self.services.awaits_confirmation()
+    }
+
+    /// The next time at which there is work without any input.
+    #[inline]
+    pub fn wake_at(&self, replica: &Replica) -> Time {
+        let at = self.base.wake_at(replica).min(self.watches.wake_at());
+        at.min(self.outbox.wake_at()).min(self.services.wake_at(replica))
+    }
+}

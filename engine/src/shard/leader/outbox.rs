@@ -23,61 +23,30 @@
 //! - Nothing is sent below [`Level::OUTBOX`]: an older build never gets a parcel.
 //! - The mail of topics is not taken below [`Level::INCARNATIONS`], where it would do nothing.
 
+use super::base::Context;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
 use crate::level::Level;
-use crate::limits::{MAIL_BATCH_BYTES_MAX, MAIL_BATCH_MAX, MAIL_BYTES_MAX, PARCELS_TURN_BYTES_MAX};
+use crate::limits::{MAIL_BATCH_BYTES_MAX, MAIL_BATCH_MAX, MAIL_BYTES_MAX};
 use crate::machine::is_topic_mail;
 use crate::mutant::{self, Mutant};
 use crate::shard::replica::state::State;
-use crate::shard::{Shard, Step};
+use crate::shard::step::Step;
 use crate::time::{Duration, Elapsed, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, u32_bytes};
-use wire::peer::{Mail, MailTaken, Probe};
+use wire::peer::{Mail, MailTaken};
 use wire::queues::Row;
-use wire::{Header, Kind};
 
 /// How long a leader waits before it sends mail again.
 const SEND_AGAIN: Duration = Duration::from_millis(100);
 /// How long it waits when there was no room in the turn.
 const SEND_LATER: Duration = Duration::from_millis(5);
 
-/// What the groups of an engine send to other groups in one turn: frames, each with the group that it is for.
-#[derive(Default)]
-pub struct Parcels {
-    frames: Vec<u8>,
-}
-
-impl Parcels {
-    /// Sends something to the leader of a group. False: there is no room in this turn.
-    pub fn put(&mut self, to: GroupId, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let before = self.frames.len();
-        let header = Header { shard: to.0, ..Header::new(kind, 0) };
-        wire::frame(&mut self.frames, &header, body);
-        let fits = self.frames.len() <= PARCELS_TURN_BYTES_MAX;
-        if !fits {
-            self.frames.truncate(before);
-        }
-        assert!(self.frames.len() <= PARCELS_TURN_BYTES_MAX, "what a turn sends is bounded");
-        fits
-    }
-
-    /// Takes all of it.
-    pub fn take(&mut self) -> Vec<u8> {
-        core::mem::take(&mut self.frames)
-    }
-
-    /// Whether nothing is sent.
-    pub fn is_empty(&self) -> bool {
-        self.frames.is_empty()
-    }
-}
-
 /// What a leader remembers of mail.
 #[derive(Default)]
-pub struct Carrier {
+pub struct Outbox {
     /// The first mail that was sent last to a group, and when it is sent again.
     sent: BTreeMap<GroupId, (u64, Time)>,
     /// The entry that takes a group's mail here, one at a time, and the number of the last that it takes.
@@ -92,7 +61,16 @@ pub struct Carrier {
     tend_at: Option<Time>,
 }
 
-impl Carrier {
+impl Outbox {
+    /// The state of a new leader, which has sent nothing yet.
+    pub fn new(state: &State) -> Outbox {
+        let mut outbox = Outbox::default();
+        if !is_found_mail_sent() {
+            outbox.sent.extend(state.mail_waiting().map(|(to, first)| (to, (first, Time::MAX))));
+        }
+        outbox
+    }
+
     /// When mail is written, or sent again.
     #[inline]
     pub fn wake_at(&self) -> Time {
@@ -107,96 +85,85 @@ impl Carrier {
     }
 }
 
-impl Shard {
-    /// Another term begins, in which this replica leads or not: what was remembered of mail is void.
-    pub(in crate::shard) fn begin_carrying(&mut self) {
-        self.carrier = Carrier::default();
-        if !is_found_mail_sent() {
-            let found = self.state.mail_waiting().map(|(to, first)| (to, (first, Time::MAX)));
-            self.carrier.sent.extend(found);
-        }
-    }
-
+impl Outbox {
     /// A leader's duties to mail: says what was taken here, and sends what waits.
     #[inline]
-    pub(in crate::shard) fn keep_mail(&mut self, step: &mut Step<'_>) {
-        let Carrier { sent, takes, asked, .. } = &self.carrier;
+    pub fn relay(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let Outbox { sent, takes, asked, .. } = &*self;
         // Mostly there is none.
         let idle = takes.is_empty() && asked.is_empty() && sent.is_empty();
-        if !idle || self.state.has_mail() {
-            self.carry_mail(step);
+        if !idle || cx.replica.state.has_mail() {
+            self.carry_mail(cx, step);
         }
-        self.carrier.tend_at = match &self.state {
-            State::Data(machine) => {
-                machine.topics_due().and_then(|due| self.tend_topics(step, due))
-            }
-            State::Meta(..) => None,
-        };
+        self.tend_at =
+            cx.replica.state.topics_due().and_then(|due| self.tend_topics(cx, step, due));
     }
 
     /// Proposes that topics write their mail, if it is due. Returns when to look again.
     #[cold]
-    fn tend_topics(&mut self, step: &mut Step<'_>, due: Elapsed) -> Option<Time> {
-        if self.leads.is_none() || !self.raft.is_leader() || self.carrier.tends > Some(self.applied)
-        {
+    fn tend_topics(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        due: Elapsed,
+    ) -> Option<Time> {
+        if self.tends > Some(cx.replica.applied) {
             return None;
         }
-        if self.raft.clock(step.now) < due {
-            return Some(self.raft.clock_moment(due));
+        if cx.replica.raft.clock(step.now) < due {
+            return Some(cx.replica.raft.clock_moment(due));
         }
-        self.carrier.tends = self.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.shards));
+        self.tends = cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.shards));
         // The next turn sends the entry.
-        Some(if self.carrier.tends.is_some() { step.now } else { step.now + SEND_LATER })
+        Some(if self.tends.is_some() { step.now } else { step.now + SEND_LATER })
     }
 
     #[cold]
-    fn carry_mail(&mut self, step: &mut Step<'_>) {
-        if self.leads.is_none() || !self.raft.is_leader() {
-            return;
+    fn carry_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        if !self.takes.is_empty() || !self.asked.is_empty() {
+            self.say_taken(cx, step);
         }
-        if !self.carrier.takes.is_empty() || !self.carrier.asked.is_empty() {
-            self.say_taken(step);
-        }
-        if self.state.has_mail() {
-            self.send_mail(step);
-        } else if !self.carrier.sent.is_empty() {
-            self.carrier.sent.clear();
+        if cx.replica.state.has_mail() {
+            self.send_mail(cx, step);
+        } else if !self.sent.is_empty() {
+            self.sent.clear();
         }
     }
 
     /// Tells whose mail was taken how far that has come.
-    fn say_taken(&mut self, step: &mut Step<'_>) {
-        let mut groups = core::mem::take(&mut self.carrier.asked);
-        let done = |index: Index| index <= self.applied || is_proposed_taken();
-        let takes = self.carrier.takes.iter();
+    fn say_taken(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let mut groups = core::mem::take(&mut self.asked);
+        let done = |index: Index| index <= cx.replica.applied || is_proposed_taken();
+        let takes = self.takes.iter();
         groups.extend(takes.filter(|(_, (index, _))| done(*index)).map(|(from, _)| *from));
         groups.sort_unstable();
         groups.dedup();
         for from in groups {
-            let upto = self.state.mail_taken(from);
-            let proposed = self.carrier.takes.get(&from).filter(|(index, _)| done(*index));
+            let upto = cx.replica.state.mail_taken(from);
+            let proposed = self.takes.get(&from).filter(|(index, _)| done(*index));
             let upto = proposed.map_or(upto, |(_, last)| upto.max(*last));
-            let taken = MailTaken { by: self.group.0, upto };
+            let taken = MailTaken { by: cx.replica.group.0, upto };
             // One that is lost is asked for again: the mail comes again.
             step.shared.parcels.put(from, MailTaken::KIND, |b| taken.encode(b));
         }
-        let applied = self.applied;
-        self.carrier.takes.retain(|_, (index, _)| *index > applied);
+        let applied = cx.replica.applied;
+        self.takes.retain(|_, (index, _)| *index > applied);
     }
 
     /// Sends the first mail to each group for which some waits, unless it was just sent.
-    fn send_mail(&mut self, step: &mut Step<'_>) {
+    fn send_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut due = Vec::new();
-        let sent = &mut self.carrier.sent;
-        sent.retain(|to, (first, _)| self.state.mail_waiting().any(|it| it == (*to, *first)));
+        let sent = &mut self.sent;
+        sent.retain(|to, (first, _)| cx.replica.state.mail_waiting().any(|it| it == (*to, *first)));
         due.extend(
-            self.state
+            cx.replica
+                .state
                 .mail_waiting()
                 .filter(|(to, _)| sent.get(to).is_none_or(|(_, again)| step.now >= *again)),
         );
         for (to, first) in due {
             let mut mails = Vec::new();
-            for mail in self.state.mail_for(to).take(MAIL_BATCH_MAX) {
+            for mail in cx.replica.state.mail_for(to).take(MAIL_BATCH_MAX) {
                 let length = u32::try_from(mail.len()).expect("a mail is short");
                 mails.put_u32(length);
                 mails.put(mail);
@@ -205,30 +172,29 @@ impl Shard {
                 }
             }
             assert!(!mails.is_empty(), "some waits");
-            let mail = Mail { from: self.group.0, first, mails: &mails };
+            let mail = Mail { from: cx.replica.group.0, first, mails: &mails };
             let fits = step.shared.parcels.put(to, Mail::KIND, |b| mail.encode(b));
             let again = step.now + if fits { SEND_AGAIN } else { SEND_LATER };
-            self.carrier.sent.insert(to, (first, again));
+            self.sent.insert(to, (first, again));
         }
     }
 
     /// Mail of another group came. What can't be taken now comes again.
-    pub fn on_mail(&mut self, step: &mut Step<'_>, mail: &Mail<'_>) {
-        self.note_leader(step);
+    pub fn on_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
-        let is_early = !self.is_at(Level::INCARNATIONS)
+        let is_early = !cx.replica.is_at(Level::INCARNATIONS)
             && <&[u8]>::each(mail.mails).flatten().any(is_topic_mail);
-        if !self.takes_parcels() || is_early {
+        if !cx.takes_parcels() || is_early {
             return;
         }
         let Some((count, _)) = first_mails(mail.mails, |_| true) else { return };
-        let taken = self.state.mail_taken(from);
+        let taken = cx.replica.state.mail_taken(from);
         if mail.first.saturating_add(count) <= taken.saturating_add(1) {
-            return self.carrier.asked.push(from);
+            return self.asked.push(from);
         }
         let is_gap = mail.first > taken + 1;
-        let takes = self.carrier.takes.get(&from);
-        let under_way = takes.is_some_and(|(index, _)| *index > self.applied);
+        let takes = self.takes.get(&from);
+        let under_way = takes.is_some_and(|(index, _)| *index > cx.replica.applied);
         if is_gap || under_way {
             return;
         }
@@ -239,54 +205,28 @@ impl Shard {
         let fits = |bytes| step.has_room(payload.len() + bytes);
         let Some((count, bytes)) = first_mails(mail.mails, fits) else { return };
         payload.put(&mail.mails[..bytes]);
-        let time = self.raft.clock(step.now);
-        if let Ok(index) = self.raft.propose(kind::MAIL, 0, time, &payload) {
+        let time = cx.replica.raft.clock(step.now);
+        if let Ok(index) = cx.replica.raft.propose(kind::MAIL, 0, time, &payload) {
             step.take_room(payload.len());
-            self.carrier.takes.insert(from, (index, mail.first + (count - 1)));
+            self.takes.insert(from, (index, mail.first + (count - 1)));
         }
     }
 
     /// Another group says how far it took this one's mail.
-    pub fn on_mail_taken(&mut self, step: &mut Step<'_>, taken: &MailTaken) {
-        self.note_leader(step);
+    pub fn on_mail_taken(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, taken: &MailTaken) {
         let by = GroupId(taken.by);
-        let under_way = self.carrier.forgets.get(&by).is_some_and(|index| *index > self.applied);
-        let news = self.state.mail_waiting().any(|(to, first)| to == by && first <= taken.upto);
-        if !self.takes_parcels() || under_way || !news {
+        let under_way = self.forgets.get(&by).is_some_and(|index| *index > cx.replica.applied);
+        let news =
+            cx.replica.state.mail_waiting().any(|(to, first)| to == by && first <= taken.upto);
+        if !cx.takes_parcels() || under_way || !news {
             return;
         }
         let mut payload = Vec::new();
         payload.put_u32(taken.by);
         payload.put_u64(taken.upto);
-        if let Some(index) = self.propose_own(step, kind::MAIL_TAKEN, &payload) {
-            self.carrier.forgets.insert(by, index);
+        if let Some(index) = cx.propose_own(step, kind::MAIL_TAKEN, &payload) {
+            self.forgets.insert(by, index);
         }
-    }
-
-    /// Sends something to the leader of a group that nobody keeps. False: it is not sent.
-    pub fn probe(&mut self, step: &mut Step<'_>, to: GroupId, bytes: &[u8]) -> bool {
-        let probe = Probe { from: self.group.0, bytes };
-        self.takes_parcels() && step.shared.parcels.put(to, Probe::KIND, |b| probe.encode(b))
-    }
-
-    /// Something came from the leader of another group that nobody keeps.
-    pub fn on_probe(&mut self, step: &mut Step<'_>, probe: &Probe<'_>) {
-        self.note_leader(step);
-        let is_known =
-            !self.takes_parcels() || self.on_saying(step, GroupId(probe.from), probe.bytes);
-        // What is not known here only tests send.
-        #[cfg(any(test, feature = "simulator"))]
-        if !is_known {
-            self.probes.push((GroupId(probe.from), probe.bytes.into()));
-        }
-        #[cfg(not(any(test, feature = "simulator")))]
-        let _ = is_known;
-    }
-
-    /// Whether this replica sends and accepts cross-shard messages. Like a client's write, they wait until an outage is counted.
-    pub(in crate::shard) fn takes_parcels(&self) -> bool {
-        let serves = self.raft.is_leader() && !self.outage.is_pending();
-        self.group != GroupId::META && serves && self.is_at(Level::OUTBOX)
     }
 }
 

@@ -19,7 +19,7 @@
 //! What ends without an entry about the lock itself, as with its holder's session, is not told. Holders know it by their own
 //! clock.
 
-use super::base::calls::Caller;
+use super::base::Context;
 use super::base::deferred::Item;
 use super::base::reads::{Served, read};
 use crate::ids::ConnId;
@@ -27,9 +27,11 @@ use crate::limits::{WATCHES_CLIENT_MAX, WATCHES_MAX, WATCHES_TURN_MAX};
 use crate::machine::{Applied, Outcome, ReadAsk};
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
+use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
+use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
-use crate::shard::{Shard, Step};
+use crate::shard::step::Step;
 use crate::time::{Time, millis};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -62,7 +64,7 @@ struct Watch {
 }
 
 /// All who wait in one group.
-pub(in crate::shard) struct Watches {
+pub struct Watches {
     /// By number, in the order in which they came.
     all: BTreeMap<u64, Watch>,
     places: BTreeSet<(Place, u64)>,
@@ -125,7 +127,7 @@ impl Watches {
             return tell_nothing(step, caller, ask);
         }
         if self.all.len() >= WATCHES_MAX || of_client >= WATCHES_CLIENT_MAX {
-            return step.desk().error(caller, Code::Busy, Hint::retry(1_000));
+            return step.responder().error(caller, Code::Busy, Hint::retry(1_000));
         }
         // It may have gone while it waited to be read.
         if !step.shared.conns.is_open(caller.conn) {
@@ -190,7 +192,9 @@ impl Watches {
 
     /// An entry was applied: if it is about a lock, whoever waits for news of that is to be looked at.
     #[cold]
-    pub fn on_entry(&mut self, kind: Kind, payload: &[u8], applied: &Applied) {
+    pub fn on_entry(&mut self, replica: &Replica, step: &Step<'_>, applied: &Applied) {
+        let entry = replica.raft.log().entry(replica.applied).expect("it was just applied");
+        let (kind, payload) = (step.shared.kinds.read(entry.header.kind), entry.payload);
         let is_seen = |facts: &Facts| !facts.grants || tells_of_waiters();
         let facts = Request::facts_of(kind).filter(|facts| facts.family == Family::Lock);
         // What a lock guards changes nothing of the lock.
@@ -278,6 +282,13 @@ impl Watches {
         assert!(!self.conns.contains_key(&(conn.index, conn.generation)), "nobody is left");
     }
 
+    /// Answers every watch, because the replica no longer leads.
+    pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
+        for watch in self.all.into_values().filter(|_| !outlive_leaders()) {
+            step.responder().error(watch.caller, Code::Unavailable, hint);
+        }
+    }
+
     /// What those asked who wait for news of a lock.
     #[cfg(any(test, feature = "simulator"))]
     pub fn bodies(&self) -> impl Iterator<Item = &[u8]> {
@@ -288,60 +299,47 @@ impl Watches {
     }
 }
 
-impl Shard {
+impl Watches {
     /// Tells whoever waits what there is to tell now.
     #[inline]
-    pub(in crate::shard) fn serve_watches(&mut self, step: &mut Step<'_>) {
+    pub fn serve(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Mostly nobody waits.
-        if !self.watches.is_empty() {
-            self.look_at_watches(step);
+        if !self.is_empty() {
+            self.look_at_watches(cx, step);
         }
     }
 
     #[cold]
-    fn look_at_watches(&mut self, step: &mut Step<'_>) {
-        let at = self.read_at(step.now);
-        self.watches.on_change(self.state.last_change());
+    fn look_at_watches(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let at = cx.replica.read_at(step.now);
+        self.on_change(cx.replica.state.last_change());
         for _ in 0..WATCHES_TURN_MAX {
-            let Some(number) = self.watches.next_with_news() else { break };
-            let Watch { caller, kind, ref body, .. } = self.watches.all[&number];
+            let Some(number) = self.next_with_news() else { break };
+            let Watch { caller, kind, ref body, .. } = self.all[&number];
             let ask = ReadAsk { kind, body };
-            match read(&self.state, at, step, caller, (None, ask), Time::MAX) {
-                Served::Quiet => self.watches.pass_over(number),
+            match read(&cx.replica.state, at, step, caller, (None, ask), Time::MAX) {
+                Served::Quiet => self.pass_over(number),
                 Served::Later => {
-                    let watch = self.watches.end(number).expect("it was just looked at");
+                    let watch = self.end(number).expect("it was just looked at");
                     let Watch { deadline, body, .. } = watch;
                     let item = Item::Read { caller, deadline, kind, body };
-                    self.aside.put(item, &mut step.shared.conns);
+                    cx.base.deferred.put(item, &mut step.shared.conns);
                     // Enough is on its way: the others are looked at in the next turn.
                     break;
                 }
-                Served::Yes | Served::Due => drop(self.watches.end(number)),
+                Served::Yes | Served::Due => drop(self.end(number)),
             }
         }
         for _ in 0..WATCHES_TURN_MAX {
-            let Some(watch) = self.watches.take_due(step.now) else { break };
+            let Some(watch) = self.take_due(step.now) else { break };
             match step.now >= watch.deadline {
-                true => step.desk().error(watch.caller, Code::DeadlineExceeded, Hint::NONE),
+                true => step.responder().error(watch.caller, Code::DeadlineExceeded, Hint::NONE),
                 false => {
                     let ask = ReadAsk { kind: watch.kind, body: &watch.body };
                     tell_nothing(step, watch.caller, ask);
                 }
             }
         }
-    }
-
-    /// Nobody is told anything here any more: this replica leads no more, or ends.
-    pub(in crate::shard) fn send_watches_away(&mut self, step: &mut Step<'_>, hint: Hint) {
-        if outlive_leaders() {
-            return;
-        }
-        while let Some((number, _)) = self.watches.all.first_key_value() {
-            let number = *number;
-            let watch = self.watches.end(number).expect("it was just found");
-            step.desk().error(watch.caller, Code::Unavailable, hint);
-        }
-        assert!(self.watches.is_empty(), "nobody waits where nobody leads");
     }
 }
 
@@ -363,13 +361,13 @@ fn ended_by(request: &Request<'_>, applied: &Applied) -> Option<u64> {
 }
 
 fn tell_nothing(step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) {
-    let mut desk = step.desk();
+    let mut responder = step.responder();
     match CacheWatch::decode(ask.body) {
         Ok(CacheWatch { cursor, .. }) if ask.kind == CacheWatch::KIND => {
             let changes = CacheChanges { cursor, rows: &[] };
-            desk.reply(caller, CacheChanges::KIND, |b| changes.encode(b));
+            responder.reply(caller, CacheChanges::KIND, |b| changes.encode(b));
         }
-        _ => desk.reply(caller, LockNotice::KIND, |b| NOTHING.encode(b)),
+        _ => responder.reply(caller, LockNotice::KIND, |b| NOTHING.encode(b)),
     }
 }
 

@@ -17,17 +17,17 @@
 //! The group's whole snapshot in memory, as for a follower that lags. So an engine keeps one at a time
 //! ([`Engine`](crate::engine::Engine) sees to that).
 
+use super::Replica;
 use super::pages::FileWork;
+use super::reads::Until;
 use super::snapshots::OutgoingSnapshot;
 use crate::effects::Note;
 use crate::ids::{Index, Term};
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
 use crate::mutant::{self, Mutant};
-use crate::raft::Read;
+use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
-use crate::shard::leader::base::calls::Caller;
-use crate::shard::leader::base::reads::Until;
-use crate::shard::{Shard, Step};
+use crate::shard::step::Step;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::Code;
@@ -79,7 +79,7 @@ enum BackupState {
     Kept { snapshot: OutgoingSnapshot, touched: Time },
 }
 
-impl Shard {
+impl Replica {
     /// Whether something is under way for a backup here.
     pub fn has_backup(&self) -> bool {
         self.backup.is_some()
@@ -109,7 +109,7 @@ impl Shard {
         match &mut self.backup {
             Some(backup) if backup.id != id => {
                 let hint = Hint::retry(BUSY_RETRY_MS);
-                return step.desk().error(caller, Code::Busy, hint);
+                return step.responder().error(caller, Code::Busy, hint);
             }
             Some(backup) => {
                 match &mut backup.state {
@@ -128,9 +128,8 @@ impl Shard {
             }
             None => {}
         }
-        let until = match self.raft.read(step.now, step.reads()) {
-            Read::NotLeader => return self.refuse(step, caller),
-            read => self.confirms_backup(read),
+        let Some(until) = self.read_barrier(step).map(backup_barrier) else {
+            return self.refuse(step, caller);
         };
         assert!(self.backup.is_none(), "a group has one backup at a time");
         self.backup = Some(Backup {
@@ -138,15 +137,6 @@ impl Shard {
             state: BackupState::Asked { caller, until },
             files: BackupFiles::default(),
         });
-    }
-
-    /// A backup begins once leadership is confirmed for it, and what was committed is applied.
-    fn confirms_backup(&self, read: Read) -> Until {
-        match read {
-            _ if mutant::on(Mutant::BackupUnconfirmed) => Until::Applied(Index::ZERO),
-            Read::After(time) => Until::Confirmed(time),
-            Read::Ready | Read::NotLeader => Until::Applied(self.raft.commit()),
-        }
     }
 
     /// A client takes a piece of the snapshot.
@@ -160,22 +150,22 @@ impl Shard {
         let Some(Backup { state: BackupState::Kept { snapshot, touched }, files, .. }) =
             self.backup.as_mut().filter(|backup| backup.id == id)
         else {
-            return step.desk().error(caller, Code::BackupGone, Hint::NONE);
+            return step.responder().error(caller, Code::BackupGone, Hint::NONE);
         };
         *touched = step.now;
         let Some(within) = offset.checked_sub(files.total()) else {
             if let Some((before, _)) = files.asked.replace((caller, offset)) {
-                step.desk().error(before, Code::Busy, Hint::retry(5));
+                step.responder().error(before, Code::Busy, Hint::retry(5));
             }
             return self.keep_backup_pages(step);
         };
         let Some(bytes) = snapshot.piece_at(within) else {
-            return step.desk().error(caller, Code::BadMessage, Hint::NONE);
+            return step.responder().error(caller, Code::BadMessage, Hint::NONE);
         };
         let is_last = within + bytes.len() as u64 == snapshot.total();
         assert!(within + bytes.len() as u64 <= snapshot.total(), "a piece lies in its snapshot");
         let piece = BackupPiece { offset, bytes };
-        step.desk().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
+        step.responder().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
         if is_last {
             self.drop_backup(step);
         }
@@ -183,11 +173,18 @@ impl Shard {
 
     /// Leadership is confirmed for a snapshot that was asked for; or nobody reads one any more.
     pub(in crate::shard) fn keep_backup(&mut self, step: &mut Step<'_>) {
+        if self.backup.is_some() {
+            self.review_backup(step);
+        }
+    }
+
+    #[cold]
+    fn review_backup(&mut self, step: &mut Step<'_>) {
+        let passed = self.passed();
         let Some(Backup { state, .. }) = &mut self.backup else { return };
         match state {
             BackupState::Asked { caller, until } => {
-                let (commit, confirmed) = (self.raft.commit(), self.raft.confirmed_at());
-                if until.is_reached(self.applied, commit, confirmed) {
+                if passed(*until) {
                     *state = BackupState::Making { caller: *caller, from: self.applied };
                 }
             }
@@ -247,7 +244,7 @@ impl Shard {
         assert!(left > 0, "a backup goes on with each piece");
         let piece =
             BackupPiece { offset, bytes: &file[from..][..left.min(SNAPSHOT_PIECE_BYTES_MAX)] };
-        step.desk().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
+        step.responder().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
         files.asked = None;
     }
 
@@ -263,7 +260,7 @@ impl Shard {
     /// This replica leads no more: what was asked of it as the leader is not confirmed.
     pub(in crate::shard) fn refuse_backup(&mut self, step: &mut Step<'_>) {
         if let Some(Backup { state: BackupState::Asked { caller, .. }, .. }) = self.backup {
-            step.desk().error(caller, Code::Unavailable, Hint::retry(20));
+            step.responder().error(caller, Code::Unavailable, Hint::retry(20));
             self.backup = None;
         }
     }
@@ -283,7 +280,7 @@ impl Shard {
             ..
         }) = self.backup
         {
-            step.desk().error(caller, Code::Unavailable, Hint::retry(20));
+            step.responder().error(caller, Code::Unavailable, Hint::retry(20));
         }
         self.drop_backup(step);
     }
@@ -291,7 +288,7 @@ impl Shard {
     fn drop_backup(&mut self, step: &mut Step<'_>) {
         let Some(Backup { state, files, .. }) = self.backup.take() else { return };
         if let Some((caller, _)) = files.asked {
-            step.desk().error(caller, Code::BackupGone, Hint::NONE);
+            step.responder().error(caller, Code::BackupGone, Hint::NONE);
         }
         if let BackupState::Kept { snapshot, .. } | BackupState::Filing { snapshot, .. } = state {
             self.snapshots.spend(snapshot);
@@ -310,7 +307,12 @@ fn ready(
     let (Index(index), Term(term)) = snapshot.point();
     let total = files.total() + snapshot.total();
     let ready = BackupReady { index, term, total, cache_bytes_max };
-    step.desk().reply(caller, BackupReady::KIND, |b| ready.encode(b));
+    step.responder().reply(caller, BackupReady::KIND, |b| ready.encode(b));
+}
+
+/// A backup begins once leadership is confirmed for it, and all committed entries are applied.
+fn backup_barrier(until: Until) -> Until {
+    if mutant::on(Mutant::BackupUnconfirmed) { Until::Applied(Index::ZERO) } else { until }
 }
 
 /// A backup is ready only when each of its pages has a file.

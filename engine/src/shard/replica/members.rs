@@ -1,22 +1,25 @@
 //! Who belongs to the group, and who leads it: what is wanted, and the steps towards it. See [`moves`](super::moves)
 //! and [`balance`](super::balance).
 
+use super::Replica;
 use crate::effects::Note;
 use crate::ids::{Index, NodeId};
 use crate::raft::configuration::MEMBERS_BYTES_MAX;
 use crate::raft::{ChangeError, MemberChange, Suffrage};
 use crate::shard::placement::Replicas;
-use crate::shard::{ENTRY_ROOM_BYTES, Shard, Step};
+use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
 use crate::time::{Duration, Time};
 use crate::wal::Record;
 use alloc::vec::Vec;
+use wire::Header;
 use wire::peer::{Join, Stray};
-use wire::{Code, Header};
 
 /// A learner that is silent for so long keeps no other from being added.
 const LEARNER_SILENT: Duration = Duration::from_secs(3);
+/// The most leadership transfers of a replica whose node stops. If all nodes stop, leadership does not circle for long.
+pub const RESIGNATIONS_MAX: u8 = 2;
 
-impl Shard {
+impl Replica {
     /// The group is to be elsewhere, or led by another.
     pub fn aim(&mut self, wanted: &Replicas) {
         self.balance.prefer(wanted.preferred);
@@ -32,7 +35,7 @@ impl Shard {
     /// The leader's next step from who keeps the group to who should; or a replica without a leader asks
     /// whether it still belongs to it.
     pub(in crate::shard) fn keep_members(&mut self, step: &mut Step<'_>) {
-        if self.leads.is_none() {
+        if !self.raft.is_leader() {
             if self.moves.is_astray(step.now, &self.raft) {
                 let stray =
                     Stray { term: self.raft.term().0, incarnation: self.raft.incarnation().0 };
@@ -65,38 +68,6 @@ impl Shard {
         self.raft.on_absent(node, sent_at);
     }
 
-    /// A replica asks whether it belongs to the group.
-    pub fn on_stray(&mut self, step: &mut Step<'_>, from: NodeId, stray: &Stray) {
-        self.raft.on_stray(step.now, from, stray, &mut step.shared.out);
-        self.settle(step);
-    }
-
-    /// Leadership is to be handed over because somebody asks for it.
-    ///
-    /// # Errors
-    /// [`Code`]: why not.
-    pub fn on_leader_move(&mut self, step: &mut Step<'_>, to: NodeId) -> Result<(), Code> {
-        if to == self.node {
-            return Ok(());
-        }
-        if !self.raft.configuration().voters().any(|voter| voter.node == to) {
-            return Err(Code::NodeUnknown);
-        }
-        if !self.balance.is_able(step.now, &self.raft, to, &step.shared.peers.suspected) {
-            return Err(Code::NodeBehind);
-        }
-        if !step.shared.peers.has_room(step.now, to) {
-            return Err(Code::Busy);
-        }
-        self.note_leader(step);
-        if self.raft.is_handing_over() || !self.balance.may_be_asked(step.now) {
-            return Err(Code::Busy);
-        }
-        self.hand_over(step, to);
-        self.settle(step);
-        Ok(())
-    }
-
     /// Changes who belongs to the group.
     ///
     /// # Errors
@@ -116,10 +87,26 @@ impl Shard {
         Ok(index)
     }
 
+    /// The node is about to stop: from now on this replica hands over whenever it leads.
+    pub fn resign(&mut self) {
+        self.resignations.get_or_insert(0);
+    }
+
+    /// Whether it leads, and is to hand over for that.
+    pub(in crate::shard) fn is_to_resign(&self) -> bool {
+        self.resignations.is_some_and(|tried| tried < RESIGNATIONS_MAX) && self.raft.is_leader()
+    }
+
+    /// Whether a stop is to wait: somebody is still to take over, or may need this replica's vote for it.
+    pub(in crate::shard) fn awaits_heir(&self) -> bool {
+        let has_others = self.raft.configuration().voters().any(|it| it.node != self.node);
+        let is_between = self.resignations > Some(0) && self.raft.leader().is_none();
+        (self.is_to_resign() && has_others) || self.raft.is_handing_over() || is_between
+    }
+
     /// This replica ends: nobody who waits here is answered by it. Gives the snapshot and the pages that it leaves behind.
-    pub fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
+    pub(in crate::shard) fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         assert!(self.is_off_disk(), "what is on its way to the disk is waited for");
-        self.send_callers_away(step);
         self.end_backup(step);
         step.shared.journal.append(Record::Replica { group: self.group, replica: None });
         (Some(self.snapshots.durable()).filter(|index| *index > Index::ZERO), self.pages.filed())

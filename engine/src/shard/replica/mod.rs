@@ -1,11 +1,184 @@
-//! One replica of a shard.
+//! The part of a shard that every replica has, whatever its role: Raft, the state machine, and what it keeps on disk.
+//!
+//! Nothing here knows of callers that wait for a proposal or a read. That is the [`leader`](super::leader)'s state.
+//!
+//! # Invariants
+//!
+//! - Only committed entries are applied, in order.
+//! - A snapshot is on disk before the WAL records it, and that record is durable before anything that the snapshot
+//!   replaces is freed.
 
 pub(super) mod backup;
 pub mod balance;
 pub(crate) mod codec;
+mod expiry;
+mod levels;
 pub(super) mod members;
 pub mod moves;
+mod output;
 pub(super) mod pages;
+mod prefetch;
+pub(super) mod reads;
 pub mod salvage;
 pub(crate) mod snapshots;
 pub mod state;
+pub(super) mod status;
+
+use super::clients::caller::Caller;
+use super::clients::responder::Hint;
+use super::step::Step;
+use crate::effects::Note;
+use crate::ids::{GroupId, Index, NodeId, Term};
+use crate::machine::{self, Applied, Warm};
+use crate::mutant::{self, Mutant};
+use crate::raft::{Member, Message, Raft};
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use backup::Backup;
+use balance::Balance;
+use moves::Moves;
+use pages::PageStore;
+use snapshots::Snapshots;
+use state::State;
+use wire::Code;
+
+/// One replica of a shard.
+pub struct Replica {
+    pub(super) group: GroupId,
+    pub(super) node: NodeId,
+    pub(super) raft: Raft,
+    pub(super) state: State,
+    /// The parameters of this shard's state machine.
+    pub(super) machine: machine::MachineConfig,
+    pub(super) applied: Index,
+    /// The state's next deadline. It is cached, so that an idle shard's state is never touched.
+    pub(super) due: Option<Elapsed>,
+    /// Scratch space for the positions of prefetched keys.
+    pub(super) warm: Warm,
+    pub(super) pages: PageStore,
+    pub(super) balance: Balance,
+    pub(super) moves: Moves,
+    pub(super) snapshots: Snapshots,
+    /// The snapshot for a backup, if one is in progress.
+    backup: Option<Backup>,
+    /// The target of this replica's last leadership transfer.
+    pub(super) heir: Option<NodeId>,
+    /// The number of leadership transfers since the node began to stop.
+    pub(super) resignations: Option<u8>,
+    /// True once the replica has had all committed entries, at any time since it was opened.
+    pub(super) has_caught_up: bool,
+    /// The index of the last configuration that was reported, and its members.
+    members_at: Index,
+    members: Vec<Member>,
+}
+
+impl Replica {
+    /// A replica that goes on from what its disk holds. `applied` is what `state` stands for.
+    pub(super) fn new(
+        node: NodeId,
+        raft: Raft,
+        (balance, moves): (Balance, Moves),
+        state: State,
+        machine: machine::MachineConfig,
+        applied: (Index, Term),
+    ) -> Replica {
+        let mut raft = raft;
+        assert!(raft.applied() == applied.0, "the state stands for what is applied");
+        assert!(raft.commit() >= applied.0, "only what is committed is in it");
+        // A snapshot carries no entry whose time the log could know.
+        raft.raise_time(state.clock());
+        Replica {
+            group: raft.group(),
+            node,
+            raft,
+            due: state.next_deadline(),
+            state,
+            machine,
+            applied: applied.0,
+            warm: Warm::default(),
+            pages: PageStore::default(),
+            balance,
+            moves,
+            snapshots: Snapshots::new(applied),
+            backup: None,
+            heir: None,
+            resignations: None,
+            has_caught_up: false,
+            members_at: Index::ZERO,
+            members: Vec::new(),
+        }
+    }
+
+    /// The replica that leads the shard when nothing speaks against it.
+    pub fn preferred(&self) -> NodeId {
+        self.balance.preferred()
+    }
+
+    /// Passes a peer's message to Raft.
+    #[inline]
+    pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
+        self.raft.on_message(step.now, from, message, &mut step.shared.out);
+        if !self.has_caught_up
+            && let Message::Append(append) = message
+        {
+            // A leader knows what is committed only once an entry of its own term is.
+            let commit = self.raft.commit();
+            self.has_caught_up = commit.0 >= append.commit
+                && append.term == self.raft.term().0
+                && self.raft.log().term_at(commit) == Some(self.raft.term());
+        }
+        if let (Some(install), Message::Snapshot(piece)) = (step.shared.out.install.take(), message)
+        {
+            self.on_piece(&install, piece.bytes);
+        }
+    }
+
+    /// Whether it waits for a sync: for what it wrote to become durable.
+    pub fn awaits_sync(&self) -> bool {
+        self.raft.awaits_sync() || self.snapshots.awaits_sync()
+    }
+
+    /// Nothing is applied before it is committed.
+    pub(super) fn may_apply_to(&self) -> Index {
+        let early = mutant::on(Mutant::ApplyBeforeCommit);
+        if early { self.raft.last_index() } else { self.raft.commit() }
+    }
+
+    /// Applies the next entry. Calls that it completes are left in the step's `wakes`.
+    #[inline]
+    pub(super) fn apply_next(&mut self, step: &mut Step<'_>) -> Applied {
+        let index = self.applied.next();
+        let entry = self.raft.log().entry(index);
+        let entry = entry.expect("a committed entry stays in memory until it is applied");
+        assert_eq!(entry.header.index, index, "entries are applied in order");
+        let (time, kind) = (entry.header.time, step.shared.kinds.read(entry.header.kind));
+        self.applied = index;
+        self.state.apply((index, time), kind, entry.payload, &mut step.shared.wakes)
+    }
+
+    /// Tells Raft how far the log is applied, and reports a change of members once it is applied.
+    #[inline]
+    pub(super) fn note_applied(&mut self, step: &mut Step<'_>) {
+        self.raft.on_applied(self.applied.min(self.raft.commit()));
+        let index = self.raft.log().configuration_index();
+        if index != self.members_at && index <= self.applied {
+            self.members_at = index;
+            // A configuration entry may change only the agreed timeouts.
+            if self.members != self.raft.configuration().members() {
+                self.members = self.raft.configuration().members().to_vec();
+                step.effects.notes.push(Note::Members { group: self.group, index });
+            }
+        }
+    }
+
+    /// Redirects a caller to the leader.
+    pub(super) fn refuse(&mut self, step: &mut Step<'_>, caller: Caller) {
+        match self.raft.leader().filter(|leader| *leader != self.node) {
+            Some(leader) => {
+                let hint = Hint { node: Some(leader), engine: step.shared.engine, retry_ms: 0 };
+                step.responder().error(caller, Code::NotLeader, hint);
+            }
+            None => step.responder().error(caller, Code::Unavailable, Hint::retry(20)),
+        }
+    }
+}

@@ -3,9 +3,9 @@
 //! Which of its last entries were committed it can't know any more. All are applied: what was acknowledged is among
 //! them, if this replica has it at all; so may be what was not, whose callers were told that its outcome is unknown.
 
+use super::Replica;
 use crate::ids::{GroupId, Index, Term};
 use crate::raft::{Configuration, Member};
-use crate::shard::Shard;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -30,7 +30,7 @@ pub struct Salvaged {
     pub sealed: BTreeMap<u64, Vec<u8>>,
 }
 
-impl Shard {
+impl Replica {
     /// Applies all entries, committed or not, and gives what that comes to. The replica is of no other use then.
     /// Nothing, if it has nothing.
     pub fn salvage(&mut self) -> Option<Salvaged> {

@@ -14,6 +14,7 @@
 //! One is made at a time: followers' waits for the disk's, a backup's ([`super::backup`]) for both, the disk's is asked
 //! for again. At most one is on its way to the disk.
 
+use super::Replica;
 use super::state::{Restoring, State, Unreadable};
 use crate::effects::{Note, SnapshotPart};
 use crate::ids::{Index, Position, Term};
@@ -21,7 +22,7 @@ use crate::limits::{SLICE_BYTES_MAX, SNAPSHOT_PIECE_BYTES_MAX};
 use crate::machine::{self, Checksum, Restored, Slice, SliceProgress};
 use crate::mutant::{self, Mutant};
 use crate::raft::{Body, Configuration, Install};
-use crate::shard::{Shard, Step};
+use crate::shard::step::Step;
 use crate::wal::Record;
 use alloc::borrow::Cow;
 use alloc::collections::VecDeque;
@@ -263,7 +264,7 @@ impl OutgoingSnapshot {
     }
 }
 
-impl Shard {
+impl Replica {
     /// Has a snapshot made of what is applied, so that the journal can free older log. False: there is
     /// nothing newer than the last one, or one is under way.
     pub fn make_snapshot(&mut self) -> bool {

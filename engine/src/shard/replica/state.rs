@@ -3,9 +3,10 @@
 use crate::ids::{ClusterId, GroupId, Index, SessionId};
 use crate::level::Level;
 use crate::machine::meta::Meta;
-use crate::machine::{self, Applied, Bodies, Machine, Wake};
-use crate::machine::{GrantsTurn, TransactionId, WaitHere, WaitId};
-use crate::machine::{Probe, ReadAsk, ReadAt, Restore, Restored, Slice, SliceProgress, View, Warm};
+use crate::machine::{
+    self, Applied, Bodies, GrantsTurn, Machine, Probe, ReadAsk, ReadAt, Restore, Restored, Slice,
+    SliceProgress, TransactionId, View, WaitHere, WaitId, Wake, Warm,
+};
 use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
@@ -286,6 +287,15 @@ impl State {
         match self {
             State::Meta(..) => false,
             State::Data(machine) => machine.has_mail(),
+        }
+    }
+
+    /// As [`Machine::topics_due`].
+    #[inline]
+    pub(in crate::shard) fn topics_due(&self) -> Option<Elapsed> {
+        match self {
+            State::Meta(..) => None,
+            State::Data(machine) => machine.topics_due(),
         }
     }
 

@@ -90,13 +90,13 @@ impl Play {
                 return Ok(if vouches { "vouches\n" } else { "does not vouch\n" }.into());
             }
             "snapshot" => {
-                let made = world.shard.make_snapshot();
+                let made = world.shard.replica.make_snapshot();
                 world.work();
                 return Ok(if made { "" } else { "nothing new\n" }.into());
             }
             "saved" => {
                 let index = Index(word()?.parse()?);
-                world.step(|shard, step| shard.on_saved(step, index));
+                world.step(|shard, step| shard.replica.on_saved(step, index));
             }
             "status" => {
                 let raft = world.shard.raft();

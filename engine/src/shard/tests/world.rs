@@ -10,19 +10,19 @@ use crate::raft::{
     Configuration, Message, PersistentState, Preference, Raft, RaftConfig, ReadMode,
 };
 use crate::secret::Secret;
-use crate::shard::leader::base::calls::{CallId, Caller};
 use crate::shard::replica::balance::Balance;
 use crate::shard::replica::codec;
 use crate::shard::replica::moves::Moves;
 use crate::shard::replica::state::State;
-use crate::shard::{Proposal, Shard, Shared, Step};
+use crate::shard::{CallId, Caller};
+use crate::shard::{Proposal, Query, Shard, Shared, Step};
 use crate::time::{Duration, Time};
 use crate::wal::{Journal, JournalConfig, Record};
 use std::fmt::Write as _;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::message::{CacheGet, Done, Error, Value};
 use wire::peer::{Append, AppendReply, Vote, VoteReply};
-use wire::{Code, Kind};
+use wire::{Code, Kind, Request};
 
 pub const G: GroupId = GroupId(1);
 pub const ME: NodeId = NodeId(1);
@@ -72,7 +72,7 @@ impl World {
         let state = State::new(G, &machine, Vec::new());
         let raft = Raft::new(raft, PersistentState::default(), now);
         let aim = (Balance::new(G.0, ME, Duration::from_secs(5)), Moves::new(nodes));
-        let shard = Shard::new(ME, raft, aim, state, machine, (Index::ZERO, Term::ZERO), now);
+        let shard = Shard::new(ME, raft, aim, state, machine, (Index::ZERO, Term::ZERO));
         let mut shared = Shared::new(0, Kinds::REAL, ReadMode::Lease, journal);
         shared.peers.linked = (2..=voters).map(NodeId).collect();
         let mut world =
@@ -106,8 +106,9 @@ impl World {
     pub fn write(&mut self, kind: Kind, sequence: u64, deadline: Time, body: &[u8]) {
         let call = CallId { session: SessionId(SESSION), sequence };
         let caller = self.caller();
-        let request = Proposal { caller, kind, level: Level::OLDEST, call, deadline, body };
-        self.step(|shard, step| shard.on_write(step, request));
+        let proposal = Proposal { caller, kind, level: Level::OLDEST, call, deadline, body };
+        let request = Request::read(kind, body).expect("a script sends valid requests");
+        self.step(|shard, step| shard.on_write(step, &proposal, &request));
     }
 
     pub fn read(&mut self, key: &[u8]) {
@@ -115,7 +116,9 @@ impl World {
         let mut body = Vec::new();
         CacheGet { key }.encode(&mut body);
         let ask = ReadAsk { kind: CacheGet::KIND, body: &body };
-        self.step(|shard, step| shard.on_read(step, caller, Level::OLDEST, ask, Time::MAX));
+        let query = Query { caller, level: Level::OLDEST, ask, deadline: Time::MAX };
+        let request = Request::read(ask.kind, ask.body).expect("it was just encoded");
+        self.step(|shard, step| shard.on_read(step, &query, &request));
     }
 
     /// Ends the turn; what it wrote is not durable yet.
@@ -130,7 +133,7 @@ impl World {
     /// This replica begins to hand over to a peer.
     pub fn hand_over(&mut self, peer: NodeId) {
         self.step(|shard, step| {
-            shard.hand_over(step, peer);
+            shard.leading().expect("it leads").hand_over(step, peer);
             shard.settle(step);
         });
         self.turn();
@@ -241,8 +244,8 @@ impl World {
 
     /// Does what takes long, to its end, and says what goes to the disk.
     pub fn work(&mut self) {
-        while self.shard.has_work() {
-            self.step(|shard, step| shard.work(step, Slice::WHOLE));
+        while self.shard.replica.has_work() {
+            self.step(|shard, step| shard.replica.work(step, Slice::WHOLE));
         }
         self.turn();
     }

@@ -1,50 +1,12 @@
 //! Who waits for what: callers of proposals that are not applied yet, and callers whose acquire or
 //! pop waits in the machine. Only a leader has any.
 
-use crate::ids::{ConnId, Index, SessionId};
+use crate::ids::Index;
 use crate::secret::Secret;
-use crate::shard::clients::timings::Course;
-use crate::time::Time;
+use crate::shard::clients::caller::{CallId, Caller};
 use alloc::collections::VecDeque;
 use hashbrown::HashTable;
-use wire::Kind;
 use wire::bytes::put_u64_at;
-
-/// Where an answer goes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Caller {
-    /// The connection that asked.
-    pub conn: ConnId,
-    /// The request's id.
-    pub request: u64,
-    /// The request's frame, in bytes: what its answer gives back of the connection's credit.
-    pub bytes: u32,
-    /// Whether that is the credit of requests that may wait for long.
-    pub apart: bool,
-    /// The request's kind.
-    pub kind: Kind,
-    /// When it came.
-    pub since: Time,
-    /// What is known of where its time goes.
-    pub course: Course,
-}
-
-impl Caller {
-    /// One that has taken no credit, and whose answer is in no metric.
-    pub fn of(conn: ConnId, request: u64) -> Caller {
-        let (kind, since, course) = (Kind(u16::MAX), Time::ZERO, Course::Untimed);
-        Caller { conn, request, bytes: 0, apart: false, kind, since, course }
-    }
-}
-
-/// A call's name within its group.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CallId {
-    /// The session.
-    pub session: SessionId,
-    /// The call's number.
-    pub sequence: u64,
-}
 
 struct Proposed {
     index: Index,
@@ -116,11 +78,9 @@ impl Calls {
         Some(found.remove().0.caller)
     }
 
-    /// Forgets everybody, and says whom: this node leads no more.
-    pub fn drain(&mut self, mut each: impl FnMut(Caller)) {
-        self.proposed.drain(..).for_each(|p| each(p.caller));
-        self.waiting.drain().for_each(|w| each(w.caller));
-        assert!(self.proposed.is_empty(), "nobody is left");
-        assert!(self.waiting.is_empty(), "nobody is left");
+    /// All callers, proposed or waiting.
+    pub fn into_callers(self) -> impl Iterator<Item = Caller> {
+        let waiting = self.waiting.into_iter().map(|it| it.caller);
+        self.proposed.into_iter().map(|it| it.caller).chain(waiting)
     }
 }

@@ -3,46 +3,30 @@
 //!
 //! A read is its kind and its body, whatever it is of: the state shows what it asks for.
 
-use super::calls::Caller;
-use super::deferred::Item;
-use crate::ids::Index;
 use crate::level::Level;
-use crate::limits::LINES_READS_TURN_MAX;
-use crate::machine::{Probe, ReadAsk, ReadAt, View, WARM_MAX};
-use crate::mutant::{self, Mutant};
-use crate::raft::Read;
+use crate::machine::{Probe, ReadAsk, ReadAt, View};
+use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
-use crate::shard::leader::cache::near::hides_copied_line;
-use crate::shard::leader::queues::deliveries::Wanted;
+use crate::shard::replica::reads::Until;
 use crate::shard::replica::state::State;
-use crate::shard::{Shard, Step};
+use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use wire::message::{
-    CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheNamespaces, CacheRead, CacheShow,
-    CacheWatch, QueueList, QueuePeek, QueueShow,
-};
+use wire::message::CacheFill;
 use wire::{Code, Kind};
 
-/// What a read waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Until {
-    /// Leadership was confirmed at this moment or later.
-    Confirmed(Time),
-    /// This index is applied.
-    Applied(Index),
-}
-
-impl Until {
-    /// Whether it is so, for a replica that has applied so far, knows so much to be committed, and was confirmed to
-    /// lead at that moment.
-    pub fn is_reached(self, applied: Index, commit: Index, confirmed_at: Option<Time>) -> bool {
-        match self {
-            Until::Confirmed(at) => applied >= commit && confirmed_at >= Some(at),
-            Until::Applied(index) => applied >= index,
-        }
-    }
+/// A client's validated read.
+#[derive(Clone, Copy)]
+pub struct Query<'a> {
+    /// The sender.
+    pub caller: Caller,
+    /// The feature level that the request needs.
+    pub level: Level,
+    /// The request's kind and bytes.
+    pub ask: ReadAsk<'a>,
+    /// The time at which the caller gives up, or [`Time::MAX`].
+    pub deadline: Time,
 }
 
 /// A read that waits.
@@ -116,179 +100,9 @@ impl HeldReads {
     }
 }
 
-impl Shard {
-    /// Reads the state, linearizably unless less is asked for: at the turn's end at the earliest.
-    pub fn on_read(
-        &mut self,
-        step: &mut Step<'_>,
-        caller: Caller,
-        level: Level,
-        ask: ReadAsk<'_>,
-        deadline: Time,
-    ) {
-        if ask.kind == CacheRead::KIND
-            && self.is_at(level)
-            && self.read_as_applied(step, caller, ask)
-        {
-            return;
-        }
-        let until = match self.raft.read(step.now, step.reads()) {
-            Read::NotLeader => return self.refuse(step, caller),
-            _ if !self.is_at(level) => return self.refuse_above(step, caller, level),
-            Read::After(time) => Until::Confirmed(time),
-            Read::Ready => Until::Applied(self.raft.commit()),
-        };
-        if ask.kind == CacheFollow::KIND {
-            // What there is of copies begins with the leadership.
-            self.note_leader(step);
-            self.on_follow(step, ask.body);
-        }
-        self.reads.hold(caller, ask, until, deadline);
-    }
-
-    /// Answers a read that need not be linearizable, whoever leads. False: this replica has not come far enough, or can't show
-    /// one of the lines now. Then it is a read like any other.
-    #[inline(never)]
-    fn read_as_applied(&self, step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
-        let read = CacheRead::decode(ask.body).expect("it was vetted when it came");
-        if read.at_least == 0
-            || !has_come_to(read.at_least, self.state.lines().mark())
-            || self.state.lines().has_expiring_keys() && self.lacks_an_outage(step)
-        {
-            return false;
-        }
-        match self.state.read(None, ask, self.read_at(step.now)) {
-            View::Lines { mark, lines } => step.desk().lines(caller, mark, &lines),
-            _ => false,
-        }
-    }
-
-    /// Answers the reads that wait for nothing any more, oldest first.
-    pub(in crate::shard) fn serve_reads(&mut self, step: &mut Step<'_>) {
-        if self.reads.is_empty() {
-            return;
-        }
-        let (mut warm, mut nth) = (core::mem::take(&mut self.warm), WARM_MAX);
-        let mut many = 0;
-        let (commit, confirmed) = (self.raft.commit(), self.raft.confirmed_at());
-        let serves = !self.outage.is_pending();
-        for _ in 0..self.reads.len() {
-            let Some((read, ask)) = self.reads.first() else { break };
-            let ready = serves && read.until.is_reached(self.applied, commit, confirmed);
-            if !ready && step.now < read.deadline {
-                break;
-            }
-            let (caller, deadline, looks_around) = (read.caller, read.deadline, reads_many(ask));
-            if nth == WARM_MAX {
-                nth = 0;
-                self.state.warm(self.reads.asks().map(ReadAsk::line), &mut warm);
-            }
-            nth += 1;
-            if looks_around {
-                many += 1;
-                if many > LINES_READS_TURN_MAX {
-                    step.desk().error(caller, Code::Busy, Hint::retry(5));
-                    self.reads.take();
-                    continue;
-                }
-            }
-            self.serve_read(step, warm.probe(nth - 1), caller, deadline);
-        }
-        self.warm = warm;
-    }
-
-    /// Answers the first read from the applied state, since leadership was confirmed for it.
-    fn serve_read(
-        &mut self,
-        step: &mut Step<'_>,
-        probe: Option<Probe>,
-        caller: Caller,
-        deadline: Time,
-    ) {
-        let Some((_, ask)) = self.reads.first() else { return };
-        let at = self.read_at(step.now);
-        let hides = !self.copies.is_idle()
-            && hides_copied_line(step.now, &mut self.copies, &self.state, ask);
-        if hides {
-            step.desk().error(caller, Code::Busy, Hint::retry(5));
-            self.reads.take();
-            return;
-        }
-        let served = match ask.kind {
-            kind @ (CacheFollow::KIND | CacheAnnounce::KIND | CacheShow::KIND) => {
-                let body: Vec<u8> = ask.body.to_vec();
-                self.serve_by_directory(step, (caller, deadline), ReadAsk { kind, body: &body });
-                Served::Yes
-            }
-            QueuePeek::KIND if step.now < deadline => {
-                let wanted = Wanted::Peeked(ask.body.into());
-                self.answer_with(step, caller, wanted);
-                Served::Yes
-            }
-            CacheFill::KIND => self.serve_fill(step, probe, caller, deadline),
-            _ => read(&self.state, at, step, caller, (probe, ask), deadline),
-        };
-        match served {
-            Served::Yes => {}
-            Served::Due => return self.end_due_first(step, caller, deadline),
-            Served::Quiet | Served::Later => self.keep_first(step, served, caller, deadline),
-        }
-        self.reads.take();
-    }
-
-    /// The first read stays: until there is something to tell, or until its reader has read.
-    #[inline(never)]
-    fn keep_first(&mut self, step: &mut Step<'_>, served: Served, caller: Caller, deadline: Time) {
-        let Some((_, ask)) = self.reads.first() else { return };
-        if served == Served::Quiet {
-            self.watches.begin(step, caller, ask, deadline);
-            return self.watches.note_upgrade(&self.state, ask);
-        }
-        let item = Item::Read { caller, deadline, kind: ask.kind, body: ask.body.into() };
-        self.aside.put(item, &mut step.shared.conns);
-    }
-
-    /// The moment at which a read is answered now. Who leads keeps its state as long as its term lasts.
-    pub(in crate::shard) fn read_at(&self, now: Time) -> ReadAt {
-        ReadAt { clock: self.raft.clock(now), tenure: self.raft.term().0 }
-    }
-
-    /// What the first read is of has expired, but its expiry is not in the log: it is proposed, and the
-    /// read waits for it.
-    fn end_due_first(&mut self, step: &mut Step<'_>, caller: Caller, deadline: Time) {
-        self.propose_tick(step);
-        let Some((_, ReadAsk { kind, body })) = self.reads.first() else { return };
-        let scratch = &mut step.shared.scratch;
-        scratch.clear();
-        scratch.extend_from_slice(body);
-        self.reads.take();
-        let ask = ReadAsk { kind, body: scratch };
-        self.reads.hold(caller, ask, Until::Applied(self.ticked), deadline);
-    }
-}
-
-/// A replica shows nothing that is older than what was asked for.
-fn has_come_to(at_least: u64, mark: u64) -> bool {
-    mark >= at_least || mutant::on(Mutant::ReplicaReadsBehind)
-}
-
-/// Whether a read may have to look at many lines or messages.
-fn reads_many(ask: ReadAsk<'_>) -> bool {
-    matches!(
-        ask.kind,
-        CacheList::KIND
-            | CacheWatch::KIND
-            | CacheNamespaces::KIND
-            | wire::message::CacheNeverEvicting::KIND
-            | QueueList::KIND
-            | QueuePeek::KIND
-            | QueueShow::KIND
-    )
-}
-
 /// What came of an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::shard) enum Served {
+pub enum Served {
     /// It is given.
     Yes,
     /// It is large, and enough is on its way: it is to wait.
@@ -301,7 +115,7 @@ pub(in crate::shard) enum Served {
 
 /// Answers a read for which leadership was confirmed from the applied state.
 #[inline]
-pub(in crate::shard) fn read(
+pub fn read(
     state: &State,
     at: ReadAt,
     step: &mut Step<'_>,
@@ -310,25 +124,27 @@ pub(in crate::shard) fn read(
     deadline: Time,
 ) -> Served {
     let now = step.now;
-    let mut desk = step.desk();
+    let mut responder = step.responder();
     if now >= deadline {
-        desk.error(caller, Code::DeadlineExceeded, Hint::NONE);
+        responder.error(caller, Code::DeadlineExceeded, Hint::NONE);
         return Served::Yes;
     }
     match state.read(probe, ask, at) {
-        View::Line { value, .. } if !desk.takes(caller, value.len()) => return Served::Later,
+        View::Line { value, .. } if !responder.takes(caller, value.len()) => return Served::Later,
         // Whoever has waited for it is not to keep it.
         View::Line { version, value } if ask.kind == CacheFill::KIND => {
-            desk.copy(caller, version, 0, value);
+            responder.copy(caller, version, 0, value);
         }
-        View::Line { version, value } => desk.value(caller, version, value),
+        View::Line { version, value } => responder.value(caller, version, value),
         View::Lines { mark, lines } => {
-            return if desk.lines(caller, mark, &lines) { Served::Yes } else { Served::Later };
+            return if responder.lines(caller, mark, &lines) { Served::Yes } else { Served::Later };
         }
-        View::Answer { body, .. } if !desk.takes(caller, body.len()) => return Served::Later,
-        View::Answer { kind, body } => desk.reply(caller, kind, |b| b.extend_from_slice(&body)),
-        View::Refused(code) => desk.error(caller, code, Hint::NONE),
-        View::RefusedFor(code, detail) => desk.detailed_error(caller, code, &detail),
+        View::Answer { body, .. } if !responder.takes(caller, body.len()) => return Served::Later,
+        View::Answer { kind, body } => {
+            responder.reply(caller, kind, |b| b.extend_from_slice(&body))
+        }
+        View::Refused(code) => responder.error(caller, code, Hint::NONE),
+        View::RefusedFor(code, detail) => responder.detailed_error(caller, code, &detail),
         View::Quiet => return Served::Quiet,
         View::Due => return Served::Due,
     }
@@ -338,7 +154,7 @@ pub(in crate::shard) fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::ConnId;
+    use crate::ids::{ConnId, Index};
 
     #[test]
     fn bodies_follow_their_reads_while_others_come_and_go() {

@@ -17,16 +17,14 @@
 //! - At most [`STAGED_MAX`] requests and [`STAGED_BYTES_MAX`] bytes wait. What gives something back finds
 //!   [`STAGED_RESERVED`] more places, as it does on its connection.
 
-use super::calls::{CallId, Caller};
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
 use crate::mutant::{self, Mutant};
-use crate::shard::clients::responder::Hint;
-use crate::shard::{Proposal, Shard, Step};
+use crate::shard::clients::caller::{CallId, Caller};
 use crate::time::Time;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
-use wire::{Code, Kind};
+use wire::Kind;
 
 /// What a request waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +35,23 @@ pub enum Awaited {
     Copies(u64),
     /// Until eviction has caught up with the writes. See [`evictions`](crate::shard::leader::cache::evictions).
     Room,
+}
+
+/// A client's request, vetted, that is to be proposed.
+#[derive(Clone, Copy, Debug)]
+pub struct Proposal<'a> {
+    /// Who asks.
+    pub caller: Caller,
+    /// What.
+    pub kind: Kind,
+    /// From which level on it exists as it is.
+    pub level: Level,
+    /// The call's name.
+    pub call: CallId,
+    /// When the caller gives up; [`Time::MAX`] = never.
+    pub deadline: Time,
+    /// The client's bytes.
+    pub body: &'a [u8],
 }
 
 /// A request that waits.
@@ -57,7 +72,7 @@ impl Staged {
     }
 
     /// The request, as it came.
-    fn proposal(&self) -> Proposal<'_> {
+    pub fn proposal(&self) -> Proposal<'_> {
         let Staged { caller, kind, level, call, deadline, ref body } = *self;
         Proposal { caller, kind, level, call, deadline, body }
     }
@@ -159,96 +174,8 @@ impl Stage {
     }
 }
 
-impl Shard {
-    /// Nothing is proposed while leadership is handed over: the request waits for what comes of it.
-    #[cold]
-    pub(in crate::shard) fn await_hand_over(
-        &mut self,
-        step: &mut Step<'_>,
-        request: &Proposal<'_>,
-    ) {
-        assert!(self.raft.is_handing_over(), "there is something to wait for");
-        if self.stage.put(Awaited::HandOver, request).is_err() {
-            step.desk().error(request.caller, Code::Busy, Hint::retry(5));
-        }
-    }
-
-    /// Refuses what has waited too long, and proposes what waits for nothing any more.
-    #[inline]
-    pub(in crate::shard) fn keep_stage(&mut self, step: &mut Step<'_>) {
-        // Mostly nothing waits.
-        if !self.stage.is_empty() {
-            self.go_on_with_stage(step);
-        }
-    }
-
-    #[cold]
-    fn go_on_with_stage(&mut self, step: &mut Step<'_>) {
-        // Whoever waits in another's term is sent there.
-        self.note_leader(step);
-        while let Some(staged) = self.stage.take_due(step.now) {
-            step.desk().error(staged.caller, Code::DeadlineExceeded, Hint::NONE);
-        }
-        if !self.raft.is_leader() || self.raft.is_handing_over() {
-            return;
-        }
-        self.propose_staged(step, Awaited::HandOver);
-    }
-
-    /// Proposes what waited for this, in its order.
-    pub(in crate::shard) fn propose_staged(&mut self, step: &mut Step<'_>, awaited: Awaited) {
-        let mut room = true;
-        while let Some(staged) = self.stage.take(awaited) {
-            let request = staged.proposal();
-            let waits_on = match awaited {
-                Awaited::HandOver => forgets_staged() || self.awaits_copies(step, &request),
-                Awaited::Copies(_) | Awaited::Room if self.raft.is_handing_over() => {
-                    self.await_hand_over(step, &request);
-                    true
-                }
-                Awaited::Room => self.awaits_copies(step, &request),
-                // It may write other lines too.
-                Awaited::Copies(_) => self.awaits_more_copies(step, &request),
-            };
-            if waits_on {
-                continue;
-            }
-            // Once one finds no room, none behind it may overtake it.
-            room = room && self.propose(step, &request);
-            if !room {
-                step.desk().error(staged.caller, Code::Busy, Hint::retry(5));
-            }
-        }
-    }
-
-    /// This replica leads no more: whoever waits to be proposed is sent to whom it handed over to, or to who leads.
-    pub(in crate::shard) fn send_staged_away(&mut self, step: &mut Step<'_>) {
-        if staged_outlive_leaders() {
-            return;
-        }
-        let leader = self.raft.leader().filter(|leader| *leader != self.node);
-        let node = leader.or(self.heir);
-        let hint = Hint { node, engine: step.shared.engine, retry_ms: 0 };
-        while let Some(staged) = self.stage.take_any() {
-            match node {
-                Some(_) => step.desk().error(staged.caller, Code::NotLeader, hint),
-                None => step.desk().error(staged.caller, Code::Unavailable, Hint::retry(20)),
-            }
-        }
-        assert!(self.stage.is_empty(), "nobody waits where nobody leads");
-    }
-}
-
 fn leaves_in_order() -> bool {
     !mutant::on(Mutant::StagedLifo)
-}
-
-fn forgets_staged() -> bool {
-    mutant::on(Mutant::StagedForgotten)
-}
-
-fn staged_outlive_leaders() -> bool {
-    mutant::on(Mutant::StagedOutliveLeader)
 }
 
 #[cfg(test)]

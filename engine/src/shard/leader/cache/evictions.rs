@@ -3,18 +3,21 @@
 //! One round of victims is under way at a time. Where writes are faster than that, they wait in the [stage](crate::shard::leader::base::stage), in their
 //! order. So the policy decides at any write rate, and a budget is exceeded only by a sixteenth and by what was already proposed.
 
-use super::near::lines_written;
+use super::keys::keys_written;
+use super::near::Directory;
 use crate::entry::kind;
 use crate::ids::Index;
 use crate::level::Level;
 use crate::machine::EvictionRound;
-use crate::shard::clients::responder::Hint;
-use crate::shard::leader::base::stage::Awaited;
-use crate::shard::{Proposal, Shard, Step};
+use crate::shard::leader::base::Context;
+use crate::shard::leader::base::stage::{Awaited, Proposal};
+use crate::shard::replica::Replica;
+use crate::shard::replica::state::State;
+use crate::shard::step::Step;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::bytes::Put;
-use wire::{Code, Kind};
+use wire::{Kind, Request};
 
 /// The pause after a round that found nothing to do, or whose entry was refused.
 const ROUND_RETRY: Duration = Duration::from_millis(10);
@@ -24,7 +27,7 @@ const READERS_GRACE: Duration = Duration::from_secs(1);
 const APPLIED_BYTES: usize = size_of::<u64>();
 
 /// What a leader remembers of evictions.
-pub(in crate::shard) struct Evictions {
+pub struct Evictions {
     /// [`Machine::is_crowded`](crate::machine::Machine::is_crowded) of the applied state.
     pub is_crowded: bool,
     /// Writes may be waiting for [`Awaited::Room`].
@@ -38,13 +41,17 @@ pub(in crate::shard) struct Evictions {
 }
 
 impl Evictions {
-    pub const NONE: Evictions = Evictions {
-        is_crowded: false,
-        has_waiters: false,
-        proposed: Index::ZERO,
-        round_at: Time::ZERO,
-        readers_due: Time::ZERO,
-    };
+    /// The state of a new leader.
+    pub fn new(state: &mut State, now: Time) -> Evictions {
+        state.begin_leading();
+        Evictions {
+            is_crowded: state.is_crowded(),
+            has_waiters: false,
+            proposed: Index::ZERO,
+            round_at: Time::ZERO,
+            readers_due: now + READERS_GRACE,
+        }
+    }
 
     #[inline]
     fn is_active(&self) -> bool {
@@ -52,125 +59,129 @@ impl Evictions {
     }
 }
 
-impl Shard {
-    /// This replica leads from now on.
-    pub(in crate::shard) fn begin_evicting(&mut self, now: Time) {
-        self.state.begin_leading();
-        let (is_crowded, readers_due) = (self.state.is_crowded(), now + READERS_GRACE);
-        self.evictions = Evictions { is_crowded, readers_due, ..Evictions::NONE };
-    }
-
+impl Evictions {
     /// Whether a request has to wait until entries are evicted. Then it does so, or was refused.
     #[inline]
-    pub(in crate::shard) fn awaits_room(
+    pub fn awaits_room(
         &mut self,
+        cx: &mut Context<'_>,
         step: &mut Step<'_>,
-        request: &Proposal<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
     ) -> bool {
-        self.evictions.is_active() && self.await_room(step, request)
+        self.is_active() && self.await_room(cx, step, proposal, request)
     }
 
     #[cold]
-    fn await_room(&mut self, step: &mut Step<'_>, request: &Proposal<'_>) -> bool {
-        let is_closed = self.evictions.has_waiters || self.state.lines().is_overfull();
-        if !is_closed || lines_written(request.kind, request.body).next().is_none() {
+    fn await_room(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> bool {
+        let is_closed = self.has_waiters || cx.replica.state.lines().is_overfull();
+        if !is_closed || keys_written(request).next().is_none() {
             return false;
         }
-        assert!(self.raft.is_leader(), "only a leader has a stage");
-        self.evictions.has_waiters = true;
-        if self.stage.put(Awaited::Room, request).is_err() {
-            step.desk().error(request.caller, Code::Busy, Hint::retry(5));
-        }
+        self.has_waiters = true;
+        cx.hold_back(step, Awaited::Room, proposal);
         true
     }
 
     /// When a leader has to go on with evictions, without any input.
     #[inline]
-    pub(in crate::shard) fn evictions_wake_at(&self) -> Time {
-        match self.evictions.is_active() {
+    pub fn wake_at(&self, replica: &Replica) -> Time {
+        match self.is_active() {
             false => Time::MAX,
-            true if self.may_admit() => Time::ZERO,
-            true => self.next_round().unwrap_or(Time::MAX),
+            true if self.may_admit(replica) => Time::ZERO,
+            true => self.next_round(replica).unwrap_or(Time::MAX),
         }
     }
 
-    fn may_admit(&self) -> bool {
-        self.evictions.has_waiters && !self.state.lines().is_overfull()
+    fn may_admit(&self, replica: &Replica) -> bool {
+        self.has_waiters && !replica.state.lines().is_overfull()
     }
 
     /// When the next round begins, if one is needed and the last one is applied.
-    fn next_round(&self) -> Option<Time> {
-        let Evictions { is_crowded, proposed, round_at, .. } = self.evictions;
-        (is_crowded && proposed <= self.applied && self.is_at(Level::CHOSEN)).then_some(round_at)
+    fn next_round(&self, replica: &Replica) -> Option<Time> {
+        let Evictions { is_crowded, proposed, round_at, .. } = *self;
+        (is_crowded && proposed <= replica.applied && replica.is_at(Level::CHOSEN))
+            .then_some(round_at)
     }
 
-    /// Names the entries that are to go while little room is left, and proposes the writes that waited for room.
+    /// Proposes evictions while little room is left. True if the writes that waited for room may be proposed now.
     #[inline]
-    pub(in crate::shard) fn keep_room(&mut self, step: &mut Step<'_>) {
-        if self.evictions.is_active() {
-            self.make_room(step);
-        }
+    pub fn keep_room(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        copies: &mut Directory,
+    ) -> bool {
+        self.is_active() && self.make_room(cx, step, copies)
     }
 
     #[cold]
-    fn make_room(&mut self, step: &mut Step<'_>) {
-        // Whoever waits in another's term is sent there.
-        self.note_leader(step);
-        if self.leads.is_none() {
-            self.evictions.has_waiters = false;
-            return;
+    fn make_room(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        copies: &mut Directory,
+    ) -> bool {
+        if self.next_round(cx.replica).is_some_and(|at| at <= step.now) {
+            let goes_on = self.evict(cx, step, copies) | self.adopt(cx, step);
+            self.round_at = if goes_on { step.now } else { step.now + ROUND_RETRY };
         }
-        if self.next_round().is_some_and(|at| at <= step.now) {
-            let goes_on = self.evict(step) | self.adopt(step);
-            self.evictions.round_at = if goes_on { step.now } else { step.now + ROUND_RETRY };
-        }
-        if self.may_admit() {
-            self.evictions.has_waiters = false;
-            self.propose_staged(step, Awaited::Room);
-        }
+        let admits = self.may_admit(cx.replica);
+        self.has_waiters &= !admits;
+        admits
     }
 
     /// One round of evictions. Whether the next one may follow at once.
-    fn evict(&mut self, step: &mut Step<'_>) -> bool {
-        assert!(self.evictions.proposed <= self.applied, "the last round's victims are gone");
-        assert!(self.evictions.proposed <= self.applied, "one round is under way at a time");
-        let awaits_readers = step.now < self.evictions.readers_due;
+    fn evict(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, copies: &mut Directory) -> bool {
+        assert!(self.proposed <= cx.replica.applied, "one round is under way at a time");
+        let awaits_readers = step.now < self.readers_due;
         let mut choice = EvictionRound {
             awaits_readers,
-            victims: self.begin_payload(step),
+            victims: self.begin_payload(cx.replica, step),
             ..EvictionRound::default()
         };
-        self.state.lines_mut().choose_lines(|key| self.copies.has_copy(key), &mut choice);
+        cx.replica.state.lines_mut().choose_lines(|key| copies.has_copy(key), &mut choice);
         for key in &choice.probed {
-            self.copies.revoke(step.now, key);
-            self.evictions.readers_due = step.now + READERS_GRACE;
+            copies.revoke(step.now, key);
+            self.readers_due = step.now + READERS_GRACE;
         }
-        self.propose_lines(step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
+        self.propose_lines(cx, step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
     }
 
     /// One round of adoption. Whether the next one may follow at once.
-    fn adopt(&mut self, step: &mut Step<'_>) -> bool {
-        assert!(self.leads.is_some(), "only a leader names entries");
-        let mut payload = self.begin_payload(step);
-        let adopts = self.state.lines_mut().choose_adopted(&mut payload);
-        self.propose_lines(step, kind::ADOPT, payload).unwrap_or(adopts)
+    fn adopt(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
+        let mut payload = self.begin_payload(cx.replica, step);
+        let adopts = cx.replica.state.lines_mut().choose_adopted(&mut payload);
+        self.propose_lines(cx, step, kind::ADOPT, payload).unwrap_or(adopts)
     }
 
-    fn begin_payload(&self, step: &mut Step<'_>) -> Vec<u8> {
+    fn begin_payload(&self, replica: &Replica, step: &mut Step<'_>) -> Vec<u8> {
         let mut payload = core::mem::take(&mut step.shared.scratch);
         payload.clear();
-        payload.put_u64(self.applied.0);
+        payload.put_u64(replica.applied.0);
         payload
     }
 
     /// Proposes a payload. Whether it was taken; none if it says nothing.
-    fn propose_lines(&mut self, step: &mut Step<'_>, kind: Kind, payload: Vec<u8>) -> Option<bool> {
+    fn propose_lines(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        kind: Kind,
+        payload: Vec<u8>,
+    ) -> Option<bool> {
         assert!(payload.len() >= APPLIED_BYTES, "a payload begins with the applied index");
-        let index = (payload.len() > APPLIED_BYTES).then(|| self.propose_own(step, kind, &payload));
+        let index = (payload.len() > APPLIED_BYTES).then(|| cx.propose_own(step, kind, &payload));
         step.shared.scratch = payload;
         if let Some(Some(index)) = index {
-            assert!(index <= self.raft.last_index(), "it was just proposed");
-            self.evictions.proposed = index;
+            assert!(index <= cx.replica.raft.last_index(), "it was just proposed");
+            self.proposed = index;
         }
         index.map(|index| index.is_some())
     }

@@ -1,4 +1,5 @@
-//! The leader's part of the cache service.
+//! The leader's part of the cache service: near-cache coherence and eviction. Both can make a write wait.
 
-pub(in crate::shard) mod evictions;
-pub(in crate::shard) mod near;
+pub mod evictions;
+mod keys;
+pub mod near;

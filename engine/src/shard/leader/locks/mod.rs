@@ -39,8 +39,8 @@
 mod homes;
 mod probes;
 
-use self::homes::{Homes, home, replaces_other_waits};
-use super::base::reads::Until;
+use self::homes::home;
+use super::base::Context;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
 use crate::level::Level;
@@ -50,14 +50,16 @@ use crate::limits::{
 };
 use crate::machine::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
 use crate::mutant::{self, Mutant};
-use crate::raft::Read;
-use crate::shard::{Shard, Step};
+use crate::shard::replica::Replica;
+use crate::shard::replica::reads::Until;
+use crate::shard::step::Step;
 use crate::status::CircleCounts;
 use crate::time::{Duration, Elapsed, Time, millis};
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use probes::{Confirmation, Edge, Saying, Search};
+use homes::{Homes, replaces_other_waits};
+use probes::{Confirmation, Edge, ProbeMessage, Search};
 use wire::Detail;
 use wire::detail::{self, Member};
 use wire::limits::DETAIL_BYTES_MAX;
@@ -75,7 +77,7 @@ const NOTICED_EVERY: Duration = Duration::from_millis(1);
 const REMEMBERED_MORE: Duration = Duration::from_millis(100);
 
 /// What a leader remembers of transactions that wait. All of it is thrown away with the leadership.
-pub struct Circles {
+pub struct Deadlocks {
     /// The ticket of the last wait that was noticed. Most are over before they are.
     noticed: u64,
     /// When the next one is to be, if there is one.
@@ -95,9 +97,10 @@ pub struct Circles {
     counts: CircleCounts,
 }
 
-impl Default for Circles {
-    fn default() -> Circles {
-        Circles {
+impl Deadlocks {
+    /// The state of a new leader. `counts` are those of its earlier terms.
+    pub fn new(counts: CircleCounts) -> Deadlocks {
+        Deadlocks {
             noticed: 0,
             notice_at: Time::MAX,
             waits: Default::default(),
@@ -106,15 +109,8 @@ impl Default for Circles {
             asked: VecDeque::new(),
             ending: BTreeMap::new(),
             homes: Homes::default(),
-            counts: CircleCounts::default(),
+            counts,
         }
-    }
-}
-
-impl Circles {
-    /// Another leader begins, or none: all is forgotten but what is counted.
-    pub fn begin(&mut self) {
-        *self = Circles { counts: self.counts, ..Circles::default() };
     }
 
     /// What was counted.
@@ -135,45 +131,42 @@ impl Circles {
     }
 }
 
-impl Shard {
+impl Deadlocks {
     /// A leader's duties to transactions that wait for each other over several shards.
     #[inline]
-    pub(in crate::shard) fn keep_circles(&mut self, step: &mut Step<'_>) {
+    pub fn detect(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Mostly no transaction waits.
-        let is_due = step.now >= self.circles.wake_at || self.circles.is_asked();
-        let waits = || self.state.waits_after(self.circles.noticed);
-        let is_known = self.circles.notice_at < Time::MAX;
-        let is_news = || !is_known && self.state.has_waits() && waits().next().is_some();
-        if self.leads.is_some() && (is_due || is_news()) {
-            self.look_for_circles(step);
+        let is_due = step.now >= self.wake_at || self.is_asked();
+        let waits = || cx.replica.state.waits_after(self.noticed);
+        let is_known = self.notice_at < Time::MAX;
+        let is_news = || !is_known && cx.replica.state.has_waits() && waits().next().is_some();
+        if is_due || is_news() {
+            self.look_for_circles(cx, step);
         }
     }
 
     #[cold]
-    fn look_for_circles(&mut self, step: &mut Step<'_>) {
-        if !self.raft.is_leader() {
-            return;
+    fn look_for_circles(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        self.wake_at = Time::MAX;
+        self.see_again(cx, step);
+        if cx.replica.is_at(Level::LOCKS) {
+            self.notice_waits(cx.replica, step.now);
+            self.search_for_circles(cx, step);
         }
-        self.circles.wake_at = Time::MAX;
-        self.see_again(step);
-        if self.is_at(Level::LOCKS) {
-            self.notice_waits(step.now);
-            self.search_for_circles(step);
-        }
-        let first = self.circles.waits.iter().filter_map(|line| line.front()).map(|(at, _)| *at);
-        let first = first.fold(self.circles.notice_at, Time::min);
-        self.circles.wake_at = self.circles.wake_at.min(first);
+        let first = self.waits.iter().filter_map(|line| line.front()).map(|(at, _)| *at);
+        let first = first.fold(self.notice_at, Time::min);
+        self.wake_at = self.wake_at.min(first);
     }
 
     /// Notes the waits that have lasted for the time before the first look, so many at a time.
-    fn notice_waits(&mut self, now: Time) {
-        let Circles { noticed, notice_at, waits, .. } = &mut self.circles;
-        let (clock, mut left) = (self.raft.clock(now), CIRCLE_SEARCHES_TURN_MAX);
+    fn notice_waits(&mut self, replica: &Replica, now: Time) {
+        let Deadlocks { noticed, notice_at, waits, .. } = self;
+        let (clock, mut left) = (replica.raft.clock(now), CIRCLE_SEARCHES_TURN_MAX);
         *notice_at = Time::MAX;
-        for wait in self.state.waits_after(*noticed) {
+        for wait in replica.state.waits_after(*noticed) {
             let ripe = wait.since + millis(LOOKS_MS[0]);
             if ripe > clock || left == 0 {
-                let next = self.raft.clock_moment(ripe).max(now + NOTICED_EVERY);
+                let next = replica.raft.clock_moment(ripe).max(now + NOTICED_EVERY);
                 *notice_at = if left == 0 { Time::ZERO } else { next };
                 return;
             }
@@ -188,155 +181,176 @@ impl Shard {
     }
 
     /// Looks at the waits that are due: so many at a time, each line in its order.
-    fn search_for_circles(&mut self, step: &mut Step<'_>) {
+    fn search_for_circles(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut left = CIRCLE_SEARCHES_TURN_MAX;
         for looks in 0..LOOKS_MS.len() {
             while left > 0
-                && let Some((at, wait)) = self.circles.waits[looks].front().copied()
+                && let Some((at, wait)) = self.waits[looks].front().copied()
                 && at <= step.now
             {
-                self.circles.waits[looks].pop_front();
+                self.waits[looks].pop_front();
                 left -= 1;
-                let Some(kept_since) = self.state.kept_since(&wait) else {
-                    self.circles.turns.remove(&wait.id);
+                let Some(kept_since) = cx.replica.state.kept_since(&wait) else {
+                    self.turns.remove(&wait.id);
                     continue;
                 };
                 let next = (looks + 1).min(LOOKS_MS.len() - 1);
                 let after = millis(LOOKS_MS[next]);
                 if is_looked_at_again() {
-                    self.circles.waits[next].push_back((step.now + after, wait));
+                    self.waits[next].push_back((step.now + after, wait));
                 }
-                let kept = is_kept(kept_since, self.raft.clock(step.now));
+                let kept = is_kept(kept_since, cx.replica.raft.clock(step.now));
                 if !kept && looks < LOOKS_UNTOLD {
                     continue;
                 }
                 let (wait, lasts) = (wait.id, 3 * after + REMEMBERED_MORE);
-                self.say(step, home(&wait.by, step.shared.shards), &Saying::Waits { wait, lasts });
+                self.say(
+                    cx,
+                    step,
+                    home(&wait.by, step.shared.shards),
+                    &ProbeMessage::Waits { wait, lasts },
+                );
                 if kept {
                     let search = Search { probes: CIRCLE_PROBES_MAX, path: Vec::new() };
-                    self.follow(step, wait, search);
+                    self.follow(cx, step, wait, search);
                 }
             }
         }
     }
 
-    fn say(&mut self, step: &mut Step<'_>, to: GroupId, saying: &Saying) {
+    fn say(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        to: GroupId,
+        saying: &ProbeMessage,
+    ) {
         let mut bytes = core::mem::take(&mut step.shared.scratch);
         bytes.clear();
         saying.encode(&mut bytes);
         // One that is not sent is as good as lost.
-        self.circles.counts.probes += u64::from(self.probe(step, to, &bytes));
+        self.counts.probes += u64::from(cx.probe(step, to, &bytes));
         step.shared.scratch = bytes;
     }
 
     /// A leader said something about transactions that wait. False: nothing that is known here.
-    pub(in crate::shard) fn on_saying(
+    pub fn on_probe(
         &mut self,
+        cx: &mut Context<'_>,
         step: &mut Step<'_>,
         from: GroupId,
         bytes: &[u8],
     ) -> bool {
-        match Saying::decode(bytes) {
+        match ProbeMessage::decode(bytes) {
             Ok(None) => return false,
             // One that can't be read is as good as lost.
             Err(_) => {}
-            Ok(Some(Saying::Waits { wait, lasts })) => {
-                self.circles.homes.remember(step.now, (wait, from), lasts);
+            Ok(Some(ProbeMessage::Waits { wait, lasts })) => {
+                self.homes.remember(step.now, (wait, from), lasts);
             }
-            Ok(Some(Saying::Seek(transaction, search))) => self.seek(step, &transaction, &search),
-            Ok(Some(Saying::Follow(wait, search))) => self.follow(step, wait, search),
-            Ok(Some(Saying::Confirm(circle))) => self.on_circle(step, circle),
+            Ok(Some(ProbeMessage::Seek(transaction, search))) => {
+                self.seek(cx, step, &transaction, &search)
+            }
+            Ok(Some(ProbeMessage::Follow(wait, search))) => self.follow(cx, step, wait, search),
+            Ok(Some(ProbeMessage::Confirm(circle))) => self.on_circle(cx, step, circle),
         }
         true
     }
 
     /// A search came to a transaction whose home is here: it goes on wherever that one waits.
-    fn seek(&mut self, step: &mut Step<'_>, transaction: &TransactionId, search: &Search) {
-        let places: Vec<_> = self.circles.homes.waits_of(*transaction).collect();
+    fn seek(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        transaction: &TransactionId,
+        search: &Search,
+    ) {
+        let places: Vec<_> = self.homes.waits_of(*transaction).collect();
         for ((wait, group), probes) in places.iter().zip(shares(search.probes, places.len())) {
             let search = Search { probes, path: search.path.clone() };
-            self.say(step, *group, &Saying::Follow(*wait, search));
+            self.say(cx, step, *group, &ProbeMessage::Follow(*wait, search));
         }
     }
 
     /// A search came to a wait here. It goes on with all who hold what the wait is for, or has come around.
-    fn follow(&mut self, step: &mut Step<'_>, wait: WaitId, search: Search) {
+    fn follow(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, wait: WaitId, search: Search) {
         let Search { probes, mut path } = search;
         assert!(path.len() < CIRCLE_MEMBERS_MAX, "one more edge is a circle at most");
-        let group = self.group;
+        let group = cx.replica.group;
         // The last one on the path that holds it closes the shortest circle.
         for at in (0..path.len()).rev() {
-            if let Some((_, fence)) = self.state.kept_waiting(&wait, &path[at].wait.by) {
+            if let Some((_, fence)) = cx.replica.state.kept_waiting(&wait, &path[at].wait.by) {
                 path.push(Edge { group, wait, fence });
-                return self.found(step, path.split_off(at));
+                return self.found(cx, step, path.split_off(at));
             }
         }
         if path.len() + 1 >= CIRCLE_MEMBERS_MAX {
             return;
         }
-        let before = self.circles.turns.get(&wait).copied().unwrap_or_default();
+        let before = self.turns.get(&wait).copied().unwrap_or_default();
         let mut turn = before;
-        let holders = self.state.holders_against(&wait, &mut turn, CIRCLE_HOLDERS_MAX);
+        let holders = cx.replica.state.holders_against(&wait, &mut turn, CIRCLE_HOLDERS_MAX);
         if turn != before {
-            self.circles.turns.insert(wait, turn);
+            self.turns.insert(wait, turn);
         }
         for ((holder, fence), probes) in holders.iter().zip(shares(probes, holders.len())) {
             path.push(Edge { group, wait, fence: *fence });
             let search = Search { probes, path: path.clone() };
-            self.say(step, home(holder, step.shared.shards), &Saying::Seek(*holder, search));
+            self.say(
+                cx,
+                step,
+                home(holder, step.shared.shards),
+                &ProbeMessage::Seek(*holder, search),
+            );
             path.pop();
         }
     }
 
     /// Edges that make a circle were seen, each at some moment. They are to be seen once more, the youngest's first.
-    fn found(&mut self, step: &mut Step<'_>, mut edges: Vec<Edge>) {
+    fn found(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut edges: Vec<Edge>) {
         assert!(edges.len() > 1, "nobody waits for itself");
         let youngest = (0..edges.len()).max_by_key(|at| yields(&edges[*at].wait.by));
         edges.rotate_left(youngest.expect("a circle has members"));
-        let began = (self.raft.term(), Time::ZERO);
+        let began = (cx.replica.raft.term(), Time::ZERO);
         let circle = Confirmation { began, edges, confirmed: 0, locks: Vec::new() };
         if !yields_alone() {
             let mut other = circle.clone();
             other.edges.rotate_left(1);
-            self.say(step, other.edges[0].group, &Saying::Confirm(other));
+            self.say(cx, step, other.edges[0].group, &ProbeMessage::Confirm(other));
         }
-        self.say(step, circle.edges[0].group, &Saying::Confirm(circle));
+        self.say(cx, step, circle.edges[0].group, &ProbeMessage::Confirm(circle));
     }
 
     // ---- The second look ----
 
     /// A circle came whose next edges are here, or all of whose edges were seen. They are seen as a read sees them: who is
     /// deposed and does not know would show what was long ago.
-    fn on_circle(&mut self, step: &mut Step<'_>, circle: Confirmation) {
-        let until = match self.raft.read(step.now, step.reads()) {
-            Read::NotLeader => return,
-            Read::After(time) => Until::Confirmed(time),
-            Read::Ready => Until::Applied(self.raft.commit()),
-        };
-        if self.circles.asked.len() < CIRCLE_ASKED_MAX {
-            self.circles.asked.push_back((until, circle));
+    fn on_circle(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, circle: Confirmation) {
+        let Some(until) = cx.replica.read_barrier(step) else { return };
+        if self.asked.len() < CIRCLE_ASKED_MAX {
+            self.asked.push_back((until, circle));
         }
     }
 
     /// Sees those edges again for which leadership was confirmed.
-    fn see_again(&mut self, step: &mut Step<'_>) {
-        let (commit, confirmed) = (self.raft.commit(), self.raft.confirmed_at());
-        let reached = |until: Until| until.is_reached(self.applied, commit, confirmed);
-        let count = self.circles.asked.iter().take_while(|(until, _)| reached(*until)).count();
-        for (_, circle) in self.circles.asked.drain(..count).collect::<Vec<_>>() {
-            self.confirm(step, circle);
+    fn see_again(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let reached = cx.replica.passed();
+        let count = self.asked.iter().take_while(|(until, _)| reached(*until)).count();
+        for (_, circle) in self.asked.drain(..count).collect::<Vec<_>>() {
+            self.confirm(cx, step, circle);
         }
     }
 
-    fn confirm(&mut self, step: &mut Step<'_>, mut circle: Confirmation) {
+    fn confirm(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut circle: Confirmation) {
         if circle.confirmed == 0 {
-            circle.began = (self.raft.term(), step.now);
+            circle.began = (cx.replica.raft.term(), step.now);
         }
         while let Some(edge) =
-            circle.edges.get(circle.confirmed).filter(|it| it.group == self.group)
+            circle.edges.get(circle.confirmed).filter(|it| it.group == cx.replica.group)
         {
             let next = &circle.edges[(circle.confirmed + 1) % circle.edges.len()];
-            let Some((lock, fence)) = self.state.kept_waiting(&edge.wait, &next.wait.by) else {
+            let Some((lock, fence)) = cx.replica.state.kept_waiting(&edge.wait, &next.wait.by)
+            else {
                 return;
             };
             if fence != edge.fence {
@@ -351,41 +365,46 @@ impl Shard {
         assert!(circle.confirmed <= circle.edges.len(), "each edge is seen once more");
         let next = circle.edges.get(circle.confirmed).filter(|_| is_seen_twice());
         let (next, first) = (next.map(|edge| edge.group), circle.edges[0].group);
-        if next.is_none() && first == self.group {
-            self.refuse_youngest(step, &circle);
+        if next.is_none() && first == cx.replica.group {
+            self.refuse_youngest(cx, step, &circle);
         } else {
-            self.say(step, next.unwrap_or(first), &Saying::Confirm(circle));
+            self.say(cx, step, next.unwrap_or(first), &ProbeMessage::Confirm(circle));
         }
     }
 
     /// All edges of a circle stood at the moment at which this leader saw its own: the youngest's wait is to end.
-    fn refuse_youngest(&mut self, step: &mut Step<'_>, circle: &Confirmation) {
+    fn refuse_youngest(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        circle: &Confirmation,
+    ) {
         assert!(circle.confirmed > 0, "the youngest's own wait was seen again");
         let (term, began) = circle.began;
         let is_old = step.now.since(began) > millis(CIRCLE_AGE_MS_MAX);
         // Another leader's clock shows something else.
-        if term != self.raft.term() || is_old || !self.is_at(Level::LOCKS) {
+        if term != cx.replica.raft.term() || is_old || !cx.replica.is_at(Level::LOCKS) {
             return;
         }
         let (wait, holder) = (circle.edges[0].wait, circle.edges[1].wait.by);
         // Each member's search finds the circle, and one entry does.
-        self.circles.ending.retain(|_, index| *index > self.applied);
-        let ends = self.circles.ending.contains_key(&wait);
-        if ends || self.state.kept_waiting(&wait, &holder).is_none() {
+        self.ending.retain(|_, index| *index > cx.replica.applied);
+        let ends = self.ending.contains_key(&wait);
+        if ends || cx.replica.state.kept_waiting(&wait, &holder).is_none() {
             return;
         }
         let mut payload = Vec::new();
         Deadlock { wait, holder, circle: told(circle) }.encode(&mut payload);
-        if self.outage.is_pending() || !step.has_room(payload.len()) {
+        if cx.base.outage.is_pending() || !step.has_room(payload.len()) {
             return;
         }
-        let time = self.raft.clock(step.now);
-        if let Ok(index) = self.raft.propose(kind::DEADLOCK, 0, time, &payload) {
+        let time = cx.replica.raft.clock(step.now);
+        if let Ok(index) = cx.replica.raft.propose(kind::DEADLOCK, 0, time, &payload) {
             step.take_room(payload.len());
-            self.circles.ending.insert(wait, index);
-            self.circles.counts.broken += 1;
+            self.ending.insert(wait, index);
+            self.counts.broken += 1;
             // It leaves with the next turn, which is to come at once.
-            self.circles.wake_at = Time::ZERO;
+            self.wake_at = Time::ZERO;
         }
     }
 }

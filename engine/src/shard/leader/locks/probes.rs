@@ -70,7 +70,7 @@ pub struct Confirmation {
 
 /// What a leader says to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Saying {
+pub enum ProbeMessage {
     /// A transaction waits in the group that says so.
     Waits {
         /// The wait.
@@ -86,30 +86,30 @@ pub enum Saying {
     Confirm(Confirmation),
 }
 
-impl Saying {
+impl ProbeMessage {
     /// Appends its bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Saying::Waits { wait, lasts } => {
+            ProbeMessage::Waits { wait, lasts } => {
                 out.put_u8(WAITS);
                 out.put_u32(
                     u32::try_from(lasts.as_millis()).expect("it is remembered for seconds"),
                 );
                 wait.put(out);
             }
-            Saying::Seek(transaction, search) => {
+            ProbeMessage::Seek(transaction, search) => {
                 out.put_u8(SEEK);
                 out.put_u16(search.probes);
                 transaction.put(out);
                 put_path(&search.path, out);
             }
-            Saying::Follow(wait, search) => {
+            ProbeMessage::Follow(wait, search) => {
                 out.put_u8(FOLLOW);
                 out.put_u16(search.probes);
                 wait.put(out);
                 put_path(&search.path, out);
             }
-            Saying::Confirm(Confirmation { began: (term, at), edges, confirmed, locks }) => {
+            ProbeMessage::Confirm(Confirmation { began: (term, at), edges, confirmed, locks }) => {
                 let count = |of: usize| u8::try_from(of).expect("a circle's members are limited");
                 out.put_u8(CONFIRM);
                 out.put_u8(count(*confirmed));
@@ -130,20 +130,20 @@ impl Saying {
     ///
     /// # Errors
     /// [`Short`].
-    pub fn decode(bytes: &[u8]) -> Result<Option<Saying>, Short> {
+    pub fn decode(bytes: &[u8]) -> Result<Option<ProbeMessage>, Short> {
         let from = &mut Reader::new(bytes);
         Ok(Some(match from.u8()? {
             WAITS => {
                 let lasts = millis(from.u32()?);
-                Saying::Waits { wait: WaitId::take(from)?, lasts }
+                ProbeMessage::Waits { wait: WaitId::take(from)?, lasts }
             }
             SEEK => {
                 let (probes, transaction) = (from.u16()?, TransactionId::take(from)?);
-                Saying::Seek(transaction, Search { probes, path: take_all(from)? })
+                ProbeMessage::Seek(transaction, Search { probes, path: take_all(from)? })
             }
             FOLLOW => {
                 let (probes, wait) = (from.u16()?, WaitId::take(from)?);
-                Saying::Follow(wait, Search { probes, path: take_all(from)? })
+                ProbeMessage::Follow(wait, Search { probes, path: take_all(from)? })
             }
             CONFIRM => {
                 let (confirmed, term, at) = (from.u8()?, Term(from.u64()?), Time(from.u64()?));
@@ -160,7 +160,7 @@ impl Saying {
                 if !is_circle || confirmed > edges.len() {
                     return Err(Short);
                 }
-                Saying::Confirm(Confirmation { began, edges, confirmed, locks })
+                ProbeMessage::Confirm(Confirmation { began, edges, confirmed, locks })
             }
             _ => return Ok(None),
         }))
@@ -208,31 +208,34 @@ mod tests {
         let search = Search { probes: 12, path: path(3) };
         let confirmation = |edges, locks| {
             let began = (Term(5), Time(77));
-            Saying::Confirm(Confirmation { began, edges, confirmed: 2, locks })
+            ProbeMessage::Confirm(Confirmation { began, edges, confirmed: 2, locks })
         };
         let name = |bytes: usize| alloc::vec![b'x'; bytes].into_boxed_slice();
         for said in [
-            Saying::Waits { wait: wait(1), lasts: Duration::from_millis(112) },
-            Saying::Seek(wait(2).by, search.clone()),
-            Saying::Follow(wait(3), search),
-            Saying::Follow(wait(3), Search { probes: 1, path: Vec::new() }),
+            ProbeMessage::Waits { wait: wait(1), lasts: Duration::from_millis(112) },
+            ProbeMessage::Seek(wait(2).by, search.clone()),
+            ProbeMessage::Follow(wait(3), search),
+            ProbeMessage::Follow(wait(3), Search { probes: 1, path: Vec::new() }),
             confirmation(path(2), Vec::new()),
             confirmation(path(CIRCLE_MEMBERS_MAX as u64), alloc::vec![name(511), name(512)]),
         ] {
             let mut bytes = Vec::new();
             said.encode(&mut bytes);
-            assert_eq!(Saying::decode(&bytes), Ok(Some(said)));
-            assert!(Saying::decode(&bytes[..bytes.len() - 1]).is_err());
+            assert_eq!(ProbeMessage::decode(&bytes), Ok(Some(said)));
+            assert!(ProbeMessage::decode(&bytes[..bytes.len() - 1]).is_err());
         }
         for too_long in [
-            Saying::Follow(wait(3), Search { probes: 1, path: path(CIRCLE_MEMBERS_MAX as u64) }),
+            ProbeMessage::Follow(
+                wait(3),
+                Search { probes: 1, path: path(CIRCLE_MEMBERS_MAX as u64) },
+            ),
             confirmation(path(CIRCLE_MEMBERS_MAX as u64 + 1), Vec::new()),
         ] {
             let mut bytes = Vec::new();
             too_long.encode(&mut bytes);
-            assert!(Saying::decode(&bytes).is_err());
+            assert!(ProbeMessage::decode(&bytes).is_err());
         }
-        assert_eq!(Saying::decode(&[200, 1, 2]), Ok(None));
-        assert!(Saying::decode(&[]).is_err());
+        assert_eq!(ProbeMessage::decode(&[200, 1, 2]), Ok(None));
+        assert!(ProbeMessage::decode(&[]).is_err());
     }
 }

@@ -11,31 +11,26 @@
 
 use crate::effects::Note;
 use crate::entry::kind;
-use crate::ids::{Index, NodeId, Term};
+use crate::ids::{Index, NodeId};
 use crate::level::Level;
 use crate::machine::LossCursor;
 use crate::mutant::{self, Mutant};
-use crate::shard::replica::pages::PageStore;
-use crate::shard::replica::pages::fetch::ASK_AGAIN;
-use crate::shard::{Shard, Step};
+use crate::shard::leader::base::Context;
+use crate::shard::replica::Replica;
+use crate::shard::replica::pages::ASK_AGAIN;
+use crate::shard::step::Step;
 use crate::time::{Duration, Time};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
-/// Reads in a row that must find a file damaged. A fault between disk and memory does not repeat so often.
-const BAD_READS_MIN: u8 = 8;
-/// Missing files up to which a leader gives pages up. More point to an incomplete copy of the data directory, or to a wrong
-/// mount, which an operator can still correct.
-const MISSING_FILES_MAX: usize = 8;
 /// How long a replica's answer counts, from when it was asked. It may get the page from a third one later.
 const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(2);
 
 /// A leader's inquiry about one page.
-pub(in crate::shard) struct Inquiry {
+pub struct Inquiry {
     page: u64,
-    term: Term,
     /// The members that can't read the page, each with the time at which it was asked.
     missing: BTreeMap<NodeId, Time>,
     ask_at: Time,
@@ -47,11 +42,10 @@ pub(in crate::shard) struct Inquiry {
 }
 
 impl Inquiry {
-    fn new(page: u64, term: Term) -> Inquiry {
+    fn new(page: u64) -> Inquiry {
         let (missing, cursor) = Default::default();
         Inquiry {
             page,
-            term,
             missing,
             ask_at: Time::ZERO,
             has_more: false,
@@ -60,7 +54,7 @@ impl Inquiry {
         }
     }
 
-    pub(in crate::shard) fn wake_at(&self) -> Time {
+    pub fn wake_at(&self) -> Time {
         if self.has_more { Time::ZERO } else { self.ask_at }
     }
 
@@ -70,97 +64,62 @@ impl Inquiry {
         others.all(|node| self.missing.get(&node).is_some_and(is_recent))
             || mutant::on(Mutant::PageLostUnasked)
     }
-}
 
-impl PageStore {
-    pub(in crate::shard) fn note_bad_read(&mut self, page: u64) {
-        let count = self.bad_reads.entry(page).or_default();
-        *count = count.saturating_add(1);
-    }
-
-    /// Whether this replica needs a page, and can't get it from its own disk.
-    pub(in crate::shard) fn is_unreadable(&self, page: u64) -> bool {
-        let is_damaged = self.bad_reads.get(&page).is_some_and(|count| *count >= BAD_READS_MIN);
-        self.lacks(page) && (is_damaged || !self.has(page))
-    }
-
-    /// The page that a leader asks about.
-    fn first_unreadable(&self) -> Option<u64> {
-        let mut lacking = self.fetches.lacking.iter().copied();
-        let too_many = lacking.clone().filter(|page| !self.has(*page)).nth(MISSING_FILES_MAX);
-        if too_many.is_some() { None } else { lacking.find(|page| self.is_unreadable(*page)) }
-    }
-}
-
-impl Shard {
-    /// Whether this replica leads, has applied all that earlier leaders committed, and knows its members for certain.
-    fn may_give_up_pages(&self) -> bool {
-        self.raft.is_leader()
-            && self.is_at(Level::SALVAGE)
-            && self.raft.log().term_at(self.applied) == Some(self.raft.term())
-            && self.raft.change_in_flight().is_none()
-    }
-
-    /// Asks the other members about a page that is unreadable here, and removes its messages if it is unreadable everywhere.
-    pub(in crate::shard) fn give_up_pages(&mut self, step: &mut Step<'_>) {
-        let before = self.pages.census.take();
-        if self.pages.fetches.len() == 0 || !self.may_give_up_pages() {
-            return;
-        }
-        let (Some(page), term) = (self.pages.first_unreadable(), self.raft.term()) else { return };
-        assert!(self.pages.get(page).is_none(), "a page that is in memory is not lacking");
-        let mut census = before
-            .filter(|it| (it.page, it.term) == (page, term))
-            .unwrap_or_else(|| Inquiry::new(page, term));
-        let members = self.raft.configuration().members().iter().map(|member| member.node);
-        let others = members.filter(|node| *node != self.node);
-        if census.ask_at <= step.now {
-            census.ask_at = step.now + ASK_AGAIN;
+    /// Begins or continues the inquiry about the first page that is unreadable here. `None` if there is no such page.
+    pub fn advance(
+        before: Option<Inquiry>,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+    ) -> Option<Inquiry> {
+        let replica = &*cx.replica;
+        let page = replica.pages.first_unreadable().filter(|_| may_give_up_pages(replica))?;
+        assert!(replica.pages.get(page).is_none(), "a page that is in memory is not lacking");
+        let mut inquiry = before.filter(|it| it.page == page).unwrap_or_else(|| Inquiry::new(page));
+        let members = replica.raft.configuration().members().iter().map(|member| member.node);
+        let others = members.filter(|node| *node != replica.node);
+        if inquiry.ask_at <= step.now {
+            inquiry.ask_at = step.now + ASK_AGAIN;
             let ask = PageCensus { page, sent_at: step.now.0 };
-            let header = Header { shard: self.group.0, ..Header::new(PageCensus::KIND, 0) };
+            let header = Header { shard: replica.group.0, ..Header::new(PageCensus::KIND, 0) };
             for to in others.clone() {
                 wire::frame(step.effects.peers.to(to.0), &header, |b| ask.encode(b));
             }
         }
-        let is_due = census.proposed <= self.applied && census.is_unanimous(others, step.now);
-        census.has_more = is_due && self.remove_lost(step, &mut census);
-        self.pages.census = Some(census);
+        let is_due = inquiry.proposed <= replica.applied && inquiry.is_unanimous(others, step.now);
+        inquiry.has_more = is_due && inquiry.remove_lost(cx, step);
+        Some(inquiry)
     }
 
-    /// Scans one slice for the page's messages, and proposes to remove those that it finds. False: it has to wait.
-    fn remove_lost(&mut self, step: &mut Step<'_>, census: &mut Inquiry) -> bool {
-        assert!(self.raft.is_leader(), "only a leader gives a page up");
-        assert!(census.proposed <= self.applied, "the last removal is applied");
-        let (machine, page, mut cursor) = (self.state.lines(), census.page, census.cursor);
+    /// Scans one slice for the page's messages, and proposes to remove those that it finds. False if it has to wait.
+    fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
+        assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
+        let (machine, page, mut cursor) = (cx.replica.state.lines(), self.page, self.cursor);
         if machine.bodies().usage(page).is_none() {
             return false;
         }
         if let Some(loss) = machine.find_lost(page, &mut cursor) {
-            let Some(index) = self.propose_own(step, kind::PAGE_LOST, &loss.encode()) else {
+            let Some(index) = cx.propose_own(step, kind::PAGE_LOST, &loss.encode()) else {
                 return false;
             };
-            census.proposed = index;
-            let (group, messages) = (self.group, Box::new(loss.messages()));
+            self.proposed = index;
+            let (group, messages) = (cx.replica.group, Box::new(loss.messages()));
             step.effects.notes.push(Note::MessagesLost { group, page, messages });
         }
-        census.cursor = cursor;
+        self.cursor = cursor;
         true
     }
 
-    /// The leader asks whether a page is unreadable here.
-    pub fn on_page_census(&mut self, step: &mut Step<'_>, from: NodeId, ask: PageCensus) {
-        let PageCensus { page, sent_at } = ask;
-        if self.pages.is_unreadable(page) {
-            let header = Header { shard: self.group.0, ..Header::new(PageMissing::KIND, 0) };
-            let reply = PageMissing { page, sent_at };
-            wire::frame(step.effects.peers.to(from.0), &header, |b| reply.encode(b));
+    /// Notes that another member cannot read a page.
+    pub fn on_missing(&mut self, from: NodeId, reply: PageMissing) {
+        if reply.page == self.page {
+            self.missing.insert(from, Time(reply.sent_at));
         }
     }
+}
 
-    /// Another member can't read a page.
-    pub fn on_page_missing(&mut self, from: NodeId, reply: PageMissing) {
-        if let Some(census) = self.pages.census.as_mut().filter(|it| it.page == reply.page) {
-            census.missing.insert(from, Time(reply.sent_at));
-        }
-    }
+/// True if the leader has applied all that earlier leaders committed, and knows its members for certain.
+fn may_give_up_pages(replica: &Replica) -> bool {
+    replica.is_at(Level::SALVAGE)
+        && replica.raft.log().term_at(replica.applied) == Some(replica.raft.term())
+        && replica.raft.change_in_flight().is_none()
 }

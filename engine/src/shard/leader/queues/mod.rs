@@ -1,6 +1,77 @@
-//! The leader's part of the queue service.
+//! The leader's part of the queue service: deliveries, schedules, the memory budget, and lost pages.
 
 mod cron;
-pub(in crate::shard) mod deliveries;
-pub(in crate::shard) mod lost_pages;
-pub(in crate::shard) mod schedules;
+mod deliveries;
+mod lost_pages;
+mod schedules;
+
+use super::base::Context;
+use super::base::stage::Proposal;
+use crate::ids::NodeId;
+use crate::shard::clients::responder::Hint;
+use crate::shard::replica::Replica;
+use crate::shard::step::Step;
+use crate::time::Time;
+use deliveries::Deliveries;
+use lost_pages::Inquiry;
+use schedules::QueueDuties;
+use wire::message::{CacheBatch, LockGuarded, QueuePush, QueueRequest, QueueSend};
+use wire::peer::PageMissing;
+use wire::{Code, Request};
+
+/// The queue service's leader state.
+pub struct Queues {
+    pub deliveries: Deliveries,
+    pub duties: QueueDuties,
+    /// The inquiry about a page that the leader cannot read.
+    inquiry: Option<Inquiry>,
+}
+
+impl Queues {
+    pub fn new() -> Queues {
+        Queues { deliveries: Deliveries::default(), duties: QueueDuties::NONE, inquiry: None }
+    }
+
+    /// Refuses an invalid schedule, and new messages while the disk is far behind. True if it refused the request.
+    #[inline]
+    pub fn refuses(
+        replica: &Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> bool {
+        if let Request::Queue(QueueRequest::QueueSchedule(it)) = request {
+            return schedules::refuses_schedule(replica, step, proposal.caller, it);
+        }
+        let may_push = matches!(
+            proposal.kind,
+            QueuePush::KIND | QueueSend::KIND | CacheBatch::KIND | LockGuarded::KIND
+        );
+        let refuses = may_push && replica.is_swamped(step.shared.queue_share.pages_bytes);
+        if refuses {
+            step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
+        }
+        refuses
+    }
+
+    /// Sends the replies whose pages have been loaded, has the replica tend its pages, and gives up lost ones.
+    pub fn tend_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let pinned = self.deliveries.serve_cold(cx, step);
+        cx.replica.tend_pages(step, &pinned);
+        cx.replica.pages.is_used |= !self.deliveries.is_empty();
+        self.inquiry = Inquiry::advance(self.inquiry.take(), cx, step);
+    }
+
+    /// Notes that another member cannot read a page.
+    pub fn on_page_missing(&mut self, from: NodeId, reply: PageMissing) {
+        if let Some(inquiry) = &mut self.inquiry {
+            inquiry.on_missing(from, reply);
+        }
+    }
+
+    #[inline]
+    pub fn wake_at(&self) -> Time {
+        let at = self.duties.wake_at.min(self.deliveries.wake_at());
+        self.inquiry.as_ref().map_or(at, |inquiry| at.min(inquiry.wake_at()))
+    }
+}

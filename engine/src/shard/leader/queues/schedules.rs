@@ -1,7 +1,6 @@
 //! What a leader does for queues, since only it has a calendar and knows its memory: it says ticks of schedules, and what queues may take.
 
-use super::cron;
-use super::cron::Ticks;
+use super::cron::{self, Ticks};
 use crate::effects::Note;
 use crate::entry::kind;
 use crate::ids::Index;
@@ -11,14 +10,16 @@ use crate::limits::{
     TICK_LATE_MS_MAX,
 };
 use crate::machine::{Machine, QueueRoom, Strike};
+use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
-use crate::shard::step::QueueBudget;
-use crate::shard::{Proposal, Shard, Step};
+use crate::shard::leader::base::Context;
+use crate::shard::replica::Replica;
+use crate::shard::step::{QueueBudget, Step};
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::message::{CacheBatch, LockGuarded, QueuePush, QueueSchedule, QueueSend};
+use wire::message::QueueSchedule;
 use wire::queues::{Missed, Schedule};
 
 /// The calendar may be set: while there are schedules it is looked at so often.
@@ -29,70 +30,31 @@ const RETRY: Duration = Duration::from_millis(20);
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
 /// What a leader remembers of that.
-pub(in crate::shard) struct QueueDuties {
+pub struct QueueDuties {
     /// The last entry that it proposed: no other one before that is applied.
     proposed: Index,
-    pub(in crate::shard) wake_at: Time,
+    pub wake_at: Time,
     tell_at: Time,
 }
 
 impl QueueDuties {
-    pub(in crate::shard) const NONE: QueueDuties =
+    pub const NONE: QueueDuties =
         QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, tell_at: Time::ZERO };
 }
 
-impl Shard {
-    /// Refuses a schedule that can't be read, and messages while the disk is far behind. False: it may be proposed.
-    #[inline]
-    pub(in crate::shard) fn refuses_for_queues(
-        &self,
-        step: &mut Step<'_>,
-        proposal: &Proposal<'_>,
-    ) -> bool {
-        let (code, hint) = match proposal.kind {
-            QueueSchedule::KIND => return self.refuses_schedule(step, proposal),
-            QueuePush::KIND | QueueSend::KIND | CacheBatch::KIND | LockGuarded::KIND
-                if self.is_swamped(step.shared.queue_share.pages_bytes) =>
-            {
-                (Code::Busy, Hint::retry(5))
-            }
-            _ => return false,
-        };
-        step.desk().error(proposal.caller, code, hint);
-        true
-    }
-
-    /// Refuses a schedule that never ticks, or can't be read at the group's level. A zone's name below its level is a bad schedule, as
-    /// it is to older builds: the client then sends the zone's rule.
-    #[cold]
-    fn refuses_schedule(&self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
-        let it = QueueSchedule::decode(proposal.body).expect("it was vetted when it came");
-        let ticks_at =
-            |level| Ticks::read(it.when, it.zone, level).and_then(|it| it.after(0)).is_some();
-        let level = self.state.level();
-        if it.when.is_empty() || ticks_at(level) {
-            return false;
-        }
-        if ticks_at(Level::SALVAGE) && cron::read_zone(it.zone, level).is_some() {
-            self.refuse_above(step, proposal.caller, Level::SALVAGE);
-        } else {
-            step.desk().error(proposal.caller, Code::BadSchedule, Hint::NONE);
-        }
-        true
-    }
-
+impl QueueDuties {
     /// Proposes what is due, with what was applied: the next turn sends it.
     #[inline]
-    pub(in crate::shard) fn keep_queues(&mut self, step: &mut Step<'_>) {
-        self.duties.wake_at = Time::MAX;
-        if self.leads.is_some() && self.state.has_queues() && self.duties.proposed <= self.applied {
-            self.do_duties(step);
+    pub fn propose_due(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        self.wake_at = Time::MAX;
+        if cx.replica.state.has_queues() && self.proposed <= cx.replica.applied {
+            self.do_duties(cx, step);
         }
     }
 
     /// Tells people of queues that are halted or have little room.
-    fn tell_of_queues(&mut self, step: &mut Step<'_>) {
-        let (machine, group) = (self.state.lines(), self.group);
+    fn tell_of_queues(&mut self, replica: &Replica, step: &mut Step<'_>) {
+        let (machine, group) = (replica.state.lines(), replica.group);
         let ((rows, room), bodies, partitions) =
             (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
         // Some time before the first push is refused.
@@ -100,7 +62,7 @@ impl Shard {
             |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
         let mut tell = |note| {
             step.effects.notes.push(note);
-            self.duties.tell_at = step.now + TELL_EVERY;
+            self.tell_at = step.now + TELL_EVERY;
         };
         if is_short(rows, room.rows_bytes) {
             tell(Note::QueuesFull { group, bytes: rows });
@@ -113,14 +75,14 @@ impl Shard {
         }
     }
 
-    fn do_duties(&mut self, step: &mut Step<'_>) {
-        if self.state.level() < Level::TOPICS {
+    fn do_duties(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        if cx.replica.state.level() < Level::TOPICS {
             return;
         }
-        if step.now >= self.duties.tell_at {
-            self.tell_of_queues(step);
+        if step.now >= self.tell_at {
+            self.tell_of_queues(cx.replica, step);
         }
-        let (machine, mut entries) = (self.state.lines(), Vec::new());
+        let (machine, mut entries) = (cx.replica.state.lines(), Vec::new());
         if let Some(room) = room_to_say(machine, step.shared.queue_share) {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
@@ -129,18 +91,41 @@ impl Shard {
             let Some(now_ms) = now_ms.filter(|now_ms| schedule.next_ms <= *now_ms) else {
                 let left = now_ms
                     .map_or(LOOK_EVERY, |now_ms| Duration::from_millis(schedule.next_ms - now_ms));
-                self.duties.wake_at = step.now + left.min(LOOK_EVERY);
+                self.wake_at = step.now + left.min(LOOK_EVERY);
                 break;
             };
             entries.push((kind::STRIKE, strike(number, &schedule, now_ms).encode()));
         }
         for (kind, payload) in entries {
-            match self.propose_own(step, kind, &payload) {
-                Some(index) => (self.duties.proposed, self.duties.wake_at) = (index, step.now),
-                None => self.duties.wake_at = self.duties.wake_at.min(step.now + RETRY),
+            match cx.propose_own(step, kind, &payload) {
+                Some(index) => (self.proposed, self.wake_at) = (index, step.now),
+                None => self.wake_at = self.wake_at.min(step.now + RETRY),
             }
         }
     }
+}
+
+/// Refuses a schedule that never ticks, or can't be read at the group's level. A zone's name below its level is a bad schedule, as
+/// it is to older builds: the client then sends the zone's rule.
+#[cold]
+pub fn refuses_schedule(
+    replica: &Replica,
+    step: &mut Step<'_>,
+    caller: Caller,
+    it: &QueueSchedule<'_>,
+) -> bool {
+    let ticks_at =
+        |level| Ticks::read(it.when, it.zone, level).and_then(|it| it.after(0)).is_some();
+    let level = replica.state.level();
+    if it.when.is_empty() || ticks_at(level) {
+        return false;
+    }
+    if ticks_at(Level::SALVAGE) && cron::read_zone(it.zone, level).is_some() {
+        replica.refuse_above(step, caller, Level::SALVAGE);
+    } else {
+        step.responder().error(caller, Code::BadSchedule, Hint::NONE);
+    }
+    true
 }
 
 /// The room that a leader with this share is to give its queues. What is far from the old and the new limits needs no entry.

@@ -5,7 +5,8 @@ use crate::ids::NodeId;
 use crate::limits::{PAGE_WAIT_MS_MAX, PAGES_AT_ONCE_MAX};
 use crate::machine::BodyPage;
 use crate::mutant::{self, Mutant};
-use crate::shard::{Shard, Step};
+use crate::shard::replica::Replica;
+use crate::shard::step::Step;
 use crate::time::{Duration, Time, millis};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,8 +20,8 @@ const DOUBLINGS_MAX: u32 = 2;
 
 /// The pages that a replica lacks.
 #[derive(Default)]
-pub(in crate::shard) struct Fetches {
-    pub(in crate::shard) lacking: BTreeSet<u64>,
+pub(super) struct Fetches {
+    pub(super) lacking: BTreeSet<u64>,
     /// Those that were asked for, and until when an answer is waited for.
     asked: BTreeMap<u64, Time>,
     /// The page that was asked for last: one that nobody has keeps no other waiting.
@@ -38,7 +39,7 @@ impl Fetches {
         Fetches { lacking, moved_at: Some(now), ..Fetches::default() }
     }
 
-    pub(in crate::shard) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.lacking.len()
     }
 
@@ -103,7 +104,7 @@ impl PageStore {
     }
 }
 
-impl Shard {
+impl Replica {
     /// Asks for pages that are lacking, as fast as the disk takes them: the leader first, then each other member.
     pub(super) fn fetch_pages(&mut self, step: &mut Step<'_>) {
         let (pages, now) = (&mut self.pages, step.now);
@@ -152,7 +153,7 @@ impl Shard {
     }
 
     /// A file was read, for which other replicas may wait.
-    pub(in crate::shard) fn lend_file(&mut self, step: &mut Step<'_>, page: u64, file: &[u8]) {
+    pub(super) fn lend_file(&mut self, step: &mut Step<'_>, page: u64, file: &[u8]) {
         for (_, to) in self.pages.borrowers.iter().filter(|(lent, _)| *lent == page) {
             self.give(step, *to, PageGive { page, file });
         }

@@ -20,16 +20,19 @@
 //! - One thing at a time is done with a page's file.
 //! - While a backup is under way none of its pages goes or loses a body.
 
-pub(in crate::shard) mod fetch;
+mod fetch;
+mod unreadable;
 
+pub(in crate::shard) use fetch::ASK_AGAIN;
+
+use super::Replica;
 use super::state::State;
 use crate::effects::{Note, PageJob};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{ANSWER_PAGES_MAX, PAGES_AT_ONCE_MAX, PAGES_UNSAVED_BYTES_MAX};
 use crate::machine::{Bodies, BodyPage, Corrupt, PageNews};
 use crate::mutant::{self, Mutant};
-use crate::shard::leader::queues::lost_pages::Inquiry;
-use crate::shard::{Shard, Step};
+use crate::shard::step::Step;
 use crate::status::PagesStatus;
 use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,7 +57,7 @@ const REVIEWS_TURN_MAX: usize = 256;
 #[derive(Default)]
 pub(in crate::shard) struct PageStore {
     /// Whether there is anything to be looked after.
-    is_used: bool,
+    pub(in crate::shard) is_used: bool,
     /// Whether the last turn left something to do.
     has_more: bool,
     /// Those in memory, with when each was needed last.
@@ -74,11 +77,9 @@ pub(in crate::shard) struct PageStore {
     shrunk: BTreeSet<u64>,
     /// Files that are to be written anew, and when.
     sparse: VecDeque<(Time, u64)>,
-    pub(in crate::shard) fetches: Fetches,
+    fetches: Fetches,
     /// How many reads in a row found each file damaged.
-    pub(in crate::shard) bad_reads: BTreeMap<u64, u8>,
-    /// The leader's inquiry about a page that it can't read.
-    pub(in crate::shard) census: Option<Inquiry>,
+    bad_reads: BTreeMap<u64, u8>,
     /// Who waits for a file to be read.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
@@ -206,7 +207,6 @@ impl PageStore {
                 sparse
                     .map_or(Time::MAX, |(at, _)| *at)
                     .min(self.fetches.wake_at())
-                    .min(self.census.as_ref().map_or(Time::MAX, Inquiry::wake_at))
                     .min(self.scrub.map_or(Time::MAX, |(at, _)| at))
             }
         }
@@ -314,7 +314,7 @@ impl PageStore {
     }
 }
 
-impl Shard {
+impl Replica {
     /// The files that the disk has of this replica's pages when it is opened: numbers and sizes.
     pub fn find_pages(&mut self, now: Time, files: impl Iterator<Item = (u64, u32)>) {
         assert!(self.pages.files.is_empty(), "it was just opened");
@@ -338,23 +338,16 @@ impl Shard {
         self.pages.is_swamped(budget)
     }
 
-    /// Looks after the pages, and after whoever waits for some.
-    #[inline]
-    pub(in crate::shard) fn keep_pages(&mut self, step: &mut Step<'_>) {
-        if self.pages.is_used {
-            self.tend_pages(step);
-        }
-    }
-
-    fn tend_pages(&mut self, step: &mut Step<'_>) {
-        let (budget, pinned) = (step.shared.queue_share.pages_bytes, self.serve_cold(step));
+    /// Saves, evicts, scrubs and fetches pages. The `pinned` ones stay in memory, because replies wait for them.
+    pub(in crate::shard) fn tend_pages(&mut self, step: &mut Step<'_>, pinned: &[u64]) {
+        let budget = step.shared.queue_share.pages_bytes;
         self.review_pages(step);
         for _ in 0..SAVES_TURN_MAX {
             let Some(page) = self.pages.next_to_save(budget) else { break };
             let file = self.file_of(page, &self.pages.resident[&page].0);
             self.pages.write(step, self.group, page, file);
         }
-        self.pages.fit(budget, &pinned);
+        self.pages.fit(budget, pinned);
         self.pages.scrub(step, self.group);
         self.fetch_pages(step);
         self.keep_saved(step);
@@ -364,8 +357,7 @@ impl Shard {
         pages.has_more = reviews || pages.next_to_save(budget).is_some();
         let is_idle =
             pages.resident.is_empty() && pages.files.is_empty() && pages.fetches.len() == 0;
-        pages.is_used = !is_idle || !self.cold.is_empty() || pages.is_busy();
-        self.give_up_pages(step);
+        pages.is_used = !is_idle || pages.is_busy();
     }
 
     /// A backup needs bodies that are not in use any more: those of the pages below this number.

@@ -25,7 +25,7 @@ type AgentId = [u8; 16];
 /// What a leader knows of the roll.
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
-pub(super) struct Roll {
+pub(super) struct LeaseHolders {
     /// The last one of its log, in order.
     newest: Vec<AgentId>,
     /// Agents came or went since that was compared with them.
@@ -45,7 +45,7 @@ struct RollCall {
     untold: BTreeSet<AgentId>,
 }
 
-impl Roll {
+impl LeaseHolders {
     /// The last one of the log.
     pub fn newest(&self) -> &[AgentId] {
         &self.newest
@@ -93,7 +93,7 @@ impl Directory {
         let untold: BTreeSet<AgentId> = agents.iter().copied().collect();
         let missed = (!agents.is_empty()).then(|| untold.clone());
         let call = self.closed_until.map(|_| RollCall { began, inherited, missed, untold });
-        self.roll = Roll { newest: agents.to_vec(), is_changed: true, call };
+        self.roll = LeaseHolders { newest: agents.to_vec(), is_changed: true, call };
     }
 
     /// An agent has dropped all that earlier leaders gave it.

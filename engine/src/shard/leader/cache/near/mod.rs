@@ -32,8 +32,7 @@ mod lease_holders;
 mod write_hot;
 mod serve;
 
-pub(in crate::shard) use self::serve::{hides_copied_line, lines_written};
-pub(in crate::shard) use write_hot::Restless;
+pub use serve::{NearCaches, hides_cached_key};
 
 use crate::ids::{Index, SessionId};
 use crate::limits::{
@@ -42,7 +41,7 @@ use crate::limits::{
 };
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
-use crate::shard::leader::base::calls::Caller;
+use crate::shard::clients::caller::Caller;
 use crate::shard::leader::base::stage::Awaited;
 use crate::status::CopiesStatus;
 use crate::time::{Duration, Time};
@@ -50,7 +49,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
-use lease_holders::Roll;
+use lease_holders::LeaseHolders;
 use wire::lines::{agent_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
@@ -67,7 +66,7 @@ type LineKey = Arc<[u8]>;
 
 /// Who has copies, and of what. All of it is thrown away with the leadership.
 #[cfg_attr(test, derive(Clone))]
-pub(in crate::shard) struct Directory {
+pub struct Directory {
     agents: BTreeMap<SessionId, Agent>,
     /// Each line of which somebody has a copy.
     lines: BTreeMap<LineKey, Copied>,
@@ -95,7 +94,7 @@ pub(in crate::shard) struct Directory {
     said: Index,
     /// No copy is given out before then: a write of several lines waits, and would never find all of them free.
     rests_until: Time,
-    roll: Roll,
+    roll: LeaseHolders,
     /// What happened here, since this replica was made.
     counts: CopiesStatus,
     /// Clients choose keys.
@@ -159,7 +158,7 @@ impl Directory {
             unseen: Index::ZERO,
             closed_until: None,
             rests_until: Time::ZERO,
-            roll: Roll::default(),
+            roll: LeaseHolders::default(),
             counts: CopiesStatus::default(),
             said: Index::ZERO,
             secret,

@@ -14,16 +14,16 @@ const EXCESS_MIN: u8 = 6;
 const EXCESS_MAX: u8 = 10;
 
 /// By how much lines were written more often than asked for lately.
-pub(in crate::shard) struct Restless {
+pub struct WriteHot {
     /// A part of a key's hash, and its line's excess. Empty before a line was written beside agents.
     places: Vec<(u16, u8)>,
     secret: Secret,
 }
 
-impl Restless {
+impl WriteHot {
     /// No line is.
-    pub fn new(secret: Secret) -> Restless {
-        Restless { places: Vec::new(), secret }
+    pub fn new(secret: Secret) -> WriteHot {
+        WriteHot { places: Vec::new(), secret }
     }
 
     /// Whether a line is restless.
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_line_is_restless_while_it_is_written_more_often_than_asked_for() {
-        let mut lines = Restless::new(Secret::new([7; 16]));
+        let mut lines = WriteHot::new(Secret::new([7; 16]));
         for _ in 0..100 {
             [&b"calm"[..], b"busy", b"busy"].iter().for_each(|key| lines.on_written(key));
             assert!(!lines.on_asked(b"calm"));

@@ -6,7 +6,7 @@ use super::store::{CLIENT, FIRST, GONE, How, Stepped, Store, Stored, Write};
 use super::{AGENTS_MAX, Effects, KEYS, LINES, Letter, News, Scope, Seat, Tick, agent_id};
 use crate::ids::{ConnId, Index, SessionId};
 use crate::secret::Secret;
-use crate::shard::leader::base::calls::Caller;
+use crate::shard::Caller;
 use crate::shard::leader::base::stage::Awaited;
 use crate::shard::leader::cache::near::{
     Asks, Directory, LEASE, WRITTEN, forgets_copies_of_before, is_said_first, shows_evicted_lines,
@@ -245,7 +245,7 @@ impl Leader {
         }
     }
 
-    /// As `hides_copied_line`: who reads that a line is gone may rely on it.
+    /// As `hides_cached_key`: who reads that a line is gone may rely on it.
     fn read(&mut self, now: Time, line: u8) {
         let key = KEYS[usize::from(line)];
         let may_be = self.copies.closed_until.is_some() || self.copies.lines.contains_key(key);

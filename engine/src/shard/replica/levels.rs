@@ -1,15 +1,15 @@
 //! A group's feature level: what may follow in its log, and what is refused until then. See
 //! [`level`](crate::level).
 
-use super::calls::Caller;
-use crate::entry::kind;
+use super::Replica;
 use crate::level::Level;
 use crate::mutant::{self, Mutant};
+use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
-use crate::shard::{Shard, Step};
+use crate::shard::step::Step;
 use wire::Code;
 
-impl Shard {
+impl Replica {
     /// Whether what exists from a level on may follow what was applied: a follower that does not know it refuses the
     /// entry that raises the group to that level, and takes none after it.
     pub(in crate::shard) fn is_at(&self, level: Level) -> bool {
@@ -19,19 +19,9 @@ impl Shard {
     /// Refuses what exists from a level on that the group is not at.
     pub(in crate::shard) fn refuse_above(&self, step: &mut Step<'_>, caller: Caller, level: Level) {
         if self.raft.log().term_at(self.applied) == Some(self.raft.term()) {
-            return step.desk().level_too_low(caller, level, self.state.level());
+            return step.responder().level_too_low(caller, level, self.state.level());
         }
         // A leader before this one may have raised the group, and taken this very call.
-        step.desk().error(caller, Code::Busy, Hint::retry(5));
-    }
-
-    /// Proposes that the group be at a higher feature level, unless that was done already. If it is refused, it is
-    /// tried again.
-    pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
-        if self.raised <= self.applied
-            && let Some(index) = self.propose_own(step, kind::LEVEL, &level.encode())
-        {
-            self.raised = index;
-        }
+        step.responder().error(caller, Code::Busy, Hint::retry(5));
     }
 }

@@ -1,0 +1,154 @@
+//! A leader's duties to time: renewals, ticks, and what is agreed with those who follow.
+//!
+//! What is refused stays due, and is tried again a little later.
+
+use super::Context;
+use crate::entry::kind;
+use crate::ids::Index;
+use crate::level::Level;
+use crate::mutant::{self, Mutant};
+use crate::raft::configuration::MEMBERS_BYTES_MAX;
+use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
+use crate::time::{Duration, Time};
+use wire::Kind;
+
+/// How long a leader waits with a tick or a renewal that was refused.
+const OWN_RETRY: Duration = Duration::from_millis(5);
+/// How often a leader tells what the clock shows, while something is due some day and nothing else is proposed.
+pub const TIME_TOLD_EVERY: Duration = Duration::from_secs(10);
+/// Ended sessions that a leader's memory may hold beside as many as live.
+const SESSIONS_FORGOTTEN_LATE: usize = 1024;
+
+impl Context<'_> {
+    /// A leader's duties to the machine's clock: renewals first, then what is due.
+    pub fn keep_time(&mut self, step: &mut Step<'_>) {
+        if self.base.renewals.is_due() {
+            let mut renewals = core::mem::take(&mut step.shared.scratch);
+            self.base.renewals.write_due(&mut renewals);
+            let proposed = self.propose_own(step, kind::RENEW, &renewals);
+            step.shared.scratch = renewals;
+            if are_renewals_done(proposed) {
+                self.base.renewals.on_proposed();
+            } else {
+                self.base.retry_at = step.now + OWN_RETRY;
+            }
+        }
+        // Sessions that ended are forgotten once they are the most of what is remembered.
+        let remembered = self.base.renewals.len();
+        if remembered > SESSIONS_FORGOTTEN_LATE
+            && remembered > SESSIONS_FORGOTTEN_LATE + 2 * self.replica.state.sessions()
+        {
+            let state = &self.replica.state;
+            self.base.renewals.sweep(|session| state.session_ttl(session).is_some());
+        }
+        let time = self.replica.raft.clock(step.now);
+        let due =
+            self.replica.due.is_some_and(|due| due <= time || self.is_time_to_be_told(step.now));
+        if due && step.now >= self.base.retry_at && ticks_by_itself() {
+            self.propose_tick(step);
+        }
+        if self.replica.state.level() >= Level::LOYALTY && self.replica.raft.is_to_agree() {
+            self.agree(step);
+        }
+        if self.replica.raft.last_index() == self.replica.applied {
+            for (kind, payload) in self.replica.state.founding() {
+                assert!(
+                    step.shared.kinds.since(*kind) == Some(Level::OLDEST),
+                    "a group begins at that"
+                );
+                self.replica.raft.propose_own(step.now, *kind, payload).ok();
+            }
+        }
+    }
+
+    /// Agrees with the others for how long they are loyal. If it is refused, it is tried again.
+    fn agree(&mut self, step: &mut Step<'_>) {
+        if step
+            .shared
+            .journal
+            .has_own_room(step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES)
+            && self.replica.raft.agree().is_ok()
+        {
+            step.take_room(MEMBERS_BYTES_MAX);
+        }
+    }
+
+    /// Whether something is due some day, and no entry has told the clock for [`TIME_TOLD_EVERY`]: what is not told
+    /// is lost when all nodes fall.
+    fn is_time_to_be_told(&self, now: Time) -> bool {
+        let told = self.replica.raft.log().last_time();
+        self.replica.due.is_some() && self.replica.raft.clock(now) >= told + TIME_TOLD_EVERY
+    }
+
+    /// Tells the others what the clock shows, if something is due some day: a replica that was restarted goes by the
+    /// newest entry of its log, which may be old.
+    pub fn tell_time(&mut self, step: &mut Step<'_>) {
+        if self.replica.due.is_some() {
+            self.propose_tick(step);
+        }
+    }
+
+    /// Proposes that the clock move on, unless that was done already. If it is refused, it is tried
+    /// again a little later: there may be no room for a while.
+    pub fn propose_tick(&mut self, step: &mut Step<'_>) {
+        if self.base.ticked > self.replica.applied {
+            return;
+        }
+        match self.propose_own(step, kind::TICK, &[]) {
+            Some(index) => self.base.ticked = index,
+            None => self.base.retry_at = step.now + OWN_RETRY,
+        }
+    }
+
+    /// Proposes that the group be at a higher feature level, unless that was done already. If it is refused, it is
+    /// tried again.
+    pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
+        if self.base.raised <= self.replica.applied
+            && let Some(index) = self.propose_own(step, kind::LEVEL, &level.encode())
+        {
+            self.base.raised = index;
+        }
+    }
+
+    /// Proposes an entry of the leader's own. It may be refused: it is tried again.
+    pub fn propose_own(
+        &mut self,
+        step: &mut Step<'_>,
+        kind: Kind,
+        payload: &[u8],
+    ) -> Option<Index> {
+        if !step
+            .shared
+            .journal
+            .has_own_room(step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES)
+        {
+            return None;
+        }
+        let since =
+            step.shared.kinds.since(kind).expect("a build knows what it proposes by itself");
+        if !self.replica.is_at(since) || self.base.outage.is_pending() && kind != kind::OUTAGE {
+            return None;
+        }
+        if !self.has_room_of_its_own() {
+            return Some(Index::ZERO);
+        }
+        let index = self.replica.raft.propose_own(step.now, kind, payload).ok()?;
+        step.take_room(payload.len());
+        Some(index)
+    }
+
+    /// A leader's own entries have room of their own: clients' entries may fill theirs.
+    fn has_room_of_its_own(&self) -> bool {
+        !(mutant::on(Mutant::OwnEntryDroppedUnderLoad) && self.replica.raft.is_full())
+    }
+}
+
+/// Renewals that are refused stay due.
+fn are_renewals_done(proposed: Option<Index>) -> bool {
+    proposed.is_some() || mutant::on(Mutant::RenewalsForgotten)
+}
+
+/// What is due is ended by itself, and does not wait for the next call.
+fn ticks_by_itself() -> bool {
+    !mutant::on(Mutant::TicksIdle)
+}

@@ -1,0 +1,30 @@
+//! The cache keys that a request writes.
+
+use wire::message::{CacheRequest, LockRequest};
+use wire::{Kind, Request, batch};
+
+/// The keys that a request writes, alone, in a batch, or guarded by a lock.
+pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let writes = match request {
+        Request::Cache(CacheRequest::CacheBatch(it)) => it.writes,
+        _ => &[],
+    };
+    let batched = batch::read(writes).map_while(Result::ok);
+    writes.is_empty().then_some(*request).into_iter().chain(batched).filter_map(key_written)
+}
+
+/// The line that one write is of, if it is of one.
+fn key_written(write: Request<'_>) -> Option<&[u8]> {
+    match write {
+        // What is owned has no copies.
+        Request::Cache(CacheRequest::CacheWriteBack(_)) => None,
+        Request::Cache(_) if write.facts().is_call => write.name(),
+        Request::Lock(LockRequest::LockGuarded(it)) => {
+            let Request::Cache(inner) = Request::read(Kind(it.kind), it.request).ok()? else {
+                return None;
+            };
+            Request::Cache(inner).name()
+        }
+        _ => None,
+    }
+}

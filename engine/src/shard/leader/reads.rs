@@ -1,0 +1,166 @@
+//! The read path, which is the same for all services: pass the read barrier, then answer from the applied state.
+//!
+//! A read whose answer is not there yet becomes a [watch](super::watches). A large answer to a slow client is
+//! [deferred](super::base::deferred).
+
+use super::Leader;
+use super::base::deferred::Item;
+use super::base::reads::{Query, Served, read};
+use super::services::Services;
+use crate::limits::LINES_READS_TURN_MAX;
+use crate::machine::{Probe, ReadAsk, WARM_MAX};
+use crate::shard::clients::caller::Caller;
+use crate::shard::clients::responder::Hint;
+use crate::shard::replica::Replica;
+use crate::shard::replica::reads::Until;
+use crate::shard::step::Step;
+use crate::time::Time;
+use alloc::boxed::Box;
+use wire::{Code, Request};
+
+impl Leader {
+    /// Holds a read until its barrier is passed, at the end of this loop iteration at the earliest.
+    #[inline]
+    pub fn on_read(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        query: &Query<'_>,
+        request: &Request<'_>,
+    ) {
+        let Query { caller, level, ask, deadline } = *query;
+        let Some(until) = replica.read_barrier(step) else { return replica.refuse(step, caller) };
+        if !replica.is_at(level) {
+            return replica.refuse_above(step, caller, level);
+        }
+        self.services.on_read(&mut self.base.with(replica), step, request);
+        self.base.reads.hold(caller, ask, until, deadline);
+    }
+
+    /// Answers the reads whose barrier is passed or whose deadline is over, oldest first.
+    #[inline]
+    pub(super) fn serve_reads(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        if self.base.reads.is_empty() {
+            return;
+        }
+        let (mut warm, mut nth) = (core::mem::take(&mut replica.warm), WARM_MAX);
+        let (passed, serves) = (replica.passed(), !self.base.outage.is_pending());
+        let mut scans = 0;
+        for _ in 0..self.base.reads.len() {
+            let Some((read, ask)) = self.base.reads.first() else { break };
+            if !(serves && passed(read.until)) && step.now < read.deadline {
+                break;
+            }
+            if nth == WARM_MAX {
+                nth = 0;
+                replica.state.warm(self.base.reads.asks().map(ReadAsk::line), &mut warm);
+            }
+            nth += 1;
+            if Services::is_scan(ask) {
+                scans += 1;
+                if scans > LINES_READS_TURN_MAX {
+                    step.responder().error(read.caller, Code::Busy, Hint::retry(5));
+                    self.base.reads.take();
+                    continue;
+                }
+            }
+            self.serve_first(replica, step, warm.probe(nth - 1), read.caller, read.deadline);
+        }
+        replica.warm = warm;
+    }
+
+    /// Answers the oldest read from the applied state, or moves it to where it waits next.
+    fn serve_first(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        probe: Option<Probe>,
+        caller: Caller,
+        deadline: Time,
+    ) {
+        let cx = &mut self.base.with(replica);
+        let served = self.services.serve_first_read(cx, step, probe, caller, deadline);
+        if served != Served::Yes {
+            self.postpone_first(replica, step, served, caller, deadline);
+        }
+        self.base.reads.take();
+    }
+
+    #[inline(never)]
+    fn postpone_first(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        served: Served,
+        caller: Caller,
+        deadline: Time,
+    ) {
+        let Some((_, ask)) = self.base.reads.first() else { return };
+        if served == Served::Quiet {
+            self.watches.begin(step, caller, ask, deadline);
+            return self.watches.note_upgrade(&replica.state, ask);
+        }
+        let (kind, body): (_, Box<[u8]>) = (ask.kind, ask.body.into());
+        if served == Served::Due {
+            return self.await_expiry(
+                replica,
+                step,
+                caller,
+                ReadAsk { kind, body: &body },
+                deadline,
+            );
+        }
+        self.base.deferred.put(Item::Read { caller, deadline, kind, body }, &mut step.shared.conns);
+    }
+
+    /// Holds a read of something that has expired, until the tick that logs the expiry is applied.
+    fn await_expiry(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        caller: Caller,
+        ask: ReadAsk<'_>,
+        deadline: Time,
+    ) {
+        self.base.with(replica).propose_tick(step);
+        self.base.reads.hold(caller, ask, Until::Applied(self.base.ticked), deadline);
+    }
+
+    /// Sends deferred replies, one connection after the other, as far as this iteration's budget allows.
+    #[inline]
+    pub fn serve_deferred(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        for _ in 0..self.base.deferred.ready() {
+            let Some((conn, mut items)) = self.base.deferred.take_ready() else { continue };
+            while items.front().is_some_and(|item| self.serve_item(replica, step, item)) {
+                items.pop_front();
+            }
+            if !items.is_empty() {
+                self.base.deferred.put_back(conn, items, &mut step.shared.conns);
+            }
+        }
+    }
+
+    /// Sends a deferred reply. False if it has to wait longer.
+    #[inline(never)]
+    fn serve_item(&mut self, replica: &mut Replica, step: &mut Step<'_>, item: &Item) -> bool {
+        let (caller, deadline, ask) = match *item {
+            Item::Read { caller, deadline, kind, ref body } => {
+                (caller, deadline, ReadAsk { kind, body })
+            }
+            Item::Messages { caller, ref wanted } => {
+                let cx = &mut self.base.with(replica);
+                return self.services.deliver(cx, step, caller, wanted) != Served::Later;
+            }
+        };
+        if self.services.refuses_read(replica, step, caller, ask) {
+            return true;
+        }
+        match read(&replica.state, replica.read_at(step.now), step, caller, (None, ask), deadline) {
+            Served::Yes => {}
+            Served::Later => return false,
+            Served::Due => self.await_expiry(replica, step, caller, ask, deadline),
+            Served::Quiet => unreachable!("the read had an answer, and still has one"),
+        }
+        true
+    }
+}

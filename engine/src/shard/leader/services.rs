@@ -1,0 +1,263 @@
+//! The services' leader state, and the points at which the generic request paths call it.
+//!
+//! This is the only place that knows which service cares about which event. A service sees a [`Context`] and its own
+//! state, and no other service.
+
+use super::base::Context;
+use super::base::deferred::Wanted;
+use super::base::reads::{Served, read};
+use super::base::stage::{Awaited, Proposal};
+use super::cache::evictions::Evictions;
+use super::cache::near::{NearCaches, hides_cached_key};
+use super::locks::Deadlocks;
+use super::queues::Queues;
+use crate::ids::{GroupId, Index, NodeId};
+use crate::machine::{Probe, ReadAsk};
+use crate::shard::clients::caller::Caller;
+use crate::shard::clients::responder::Hint;
+use crate::shard::replica::Replica;
+use crate::shard::replica::status::Counters;
+use crate::shard::step::Step;
+use crate::time::Time;
+use wire::message::{
+    CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheNamespaces, CacheNeverEvicting,
+    CacheRequest, CacheShow, CacheWatch, QueueList, QueuePeek, QueueShow,
+};
+use wire::peer::PageMissing;
+use wire::{Code, Request};
+
+/// The leader state of locks, queues and the cache.
+pub struct Services {
+    deadlocks: Deadlocks,
+    queues: Queues,
+    near_caches: NearCaches,
+    evictions: Evictions,
+}
+
+impl Services {
+    pub fn new(replica: &mut Replica, now: Time, counters: Counters) -> Services {
+        Services {
+            deadlocks: Deadlocks::new(counters.deadlocks),
+            queues: Queues::new(),
+            near_caches: NearCaches::new(replica, now, counters.near_caches),
+            evictions: Evictions::new(&mut replica.state, now),
+        }
+    }
+
+    /// Answers every request that waits in a service. Returns the counters for the next term.
+    pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> Counters {
+        self.queues.deliveries.depose(step, hint);
+        Counters {
+            deadlocks: self.deadlocks.counts(),
+            near_caches: self.near_caches.depose(step, hint),
+        }
+    }
+
+    pub fn counters(&self) -> Counters {
+        Counters {
+            deadlocks: self.deadlocks.counts(),
+            near_caches: self.near_caches.copies.status(),
+        }
+    }
+
+    // ---- Writes ----
+
+    /// True if a service has refused the write, or has put it in the stage.
+    #[inline]
+    pub fn intercepts(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> bool {
+        Queues::refuses(cx.replica, step, proposal, request)
+            || self.evictions.awaits_room(cx, step, proposal, request)
+            || self.near_caches.awaits_copies(cx, step, proposal, request)
+    }
+
+    /// The same for a write that leaves the stage, where it waited for `awaited`.
+    pub fn intercepts_again(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+        awaited: Awaited,
+    ) -> bool {
+        match awaited {
+            // It may write other keys too.
+            Awaited::Copies(_) => self.near_caches.awaits_more_copies(cx, step, proposal, request),
+            Awaited::HandOver | Awaited::Room => {
+                self.near_caches.awaits_copies(cx, step, proposal, request)
+            }
+        }
+    }
+
+    #[inline]
+    pub fn on_proposed(&mut self, request: &Request<'_>, index: Index) {
+        self.near_caches.note_written(request, index);
+    }
+
+    /// The next condition that staged writes no longer wait for. They must be proposed at once.
+    #[inline]
+    pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
+        let copies = &mut self.near_caches.copies;
+        if copies.is_idle() { None } else { copies.next_free(now) }
+    }
+
+    /// Proposes the services' own entries. Returns a condition that staged writes no longer wait for.
+    #[inline]
+    pub fn before_flush(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Option<Awaited> {
+        self.evictions.keep_room(cx, step, &mut self.near_caches.copies).then_some(Awaited::Room)
+    }
+
+    #[inline]
+    pub fn on_batch_applied(&mut self, replica: &Replica) {
+        self.evictions.is_crowded = replica.state.is_crowded();
+    }
+
+    /// Answers with messages: now, when their pages are loaded, or when the client has read.
+    #[inline]
+    pub fn answer_with(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        caller: Caller,
+        wanted: Wanted,
+    ) {
+        self.queues.deliveries.answer_with(cx, step, caller, wanted);
+    }
+
+    /// Tries again to send a reply with messages that was deferred.
+    pub fn deliver(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        caller: Caller,
+        wanted: &Wanted,
+    ) -> Served {
+        self.queues.deliveries.deliver(cx, step, caller, wanted)
+    }
+
+    // ---- Reads ----
+
+    /// Notes a read when it arrives, before its barrier is passed.
+    #[inline]
+    pub fn on_read(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, request: &Request<'_>) {
+        if let Request::Cache(CacheRequest::CacheFollow(it)) = request {
+            self.near_caches.on_follow(cx, step, it);
+        }
+    }
+
+    /// True if a read may have to scan many keys or messages.
+    #[inline]
+    pub fn is_scan(ask: ReadAsk<'_>) -> bool {
+        matches!(
+            ask.kind,
+            CacheList::KIND
+                | CacheWatch::KIND
+                | CacheNamespaces::KIND
+                | CacheNeverEvicting::KIND
+                | QueueList::KIND
+                | QueuePeek::KIND
+                | QueueShow::KIND
+        )
+    }
+
+    /// Refuses a read that would report a key as missing while a near cache may still serve it.
+    pub fn refuses_read(
+        &mut self,
+        replica: &Replica,
+        step: &mut Step<'_>,
+        caller: Caller,
+        ask: ReadAsk<'_>,
+    ) -> bool {
+        let hides = hides_cached_key(step.now, &mut self.near_caches.copies, &replica.state, ask);
+        if hides {
+            step.responder().error(caller, Code::Busy, Hint::retry(5));
+        }
+        hides
+    }
+
+    /// Answers the oldest held read: from a service's leader state if it needs that, else from the state machine.
+    #[inline]
+    pub fn serve_first_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        probe: Option<Probe>,
+        caller: Caller,
+        deadline: Time,
+    ) -> Served {
+        let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
+        let replica = &*cx.replica;
+        if !self.near_caches.copies.is_idle() && self.refuses_read(replica, step, caller, ask) {
+            return Served::Yes;
+        }
+        match ask.kind {
+            CacheFollow::KIND | CacheAnnounce::KIND | CacheShow::KIND => {
+                self.near_caches.serve_by_directory(replica, step, (caller, deadline), ask);
+                Served::Yes
+            }
+            QueuePeek::KIND if step.now < deadline => {
+                let wanted = Wanted::Peeked(ask.body.into());
+                self.answer_with(cx, step, caller, wanted);
+                Served::Yes
+            }
+            CacheFill::KIND => {
+                self.near_caches.serve_fill(replica, step, (probe, ask), caller, deadline)
+            }
+            _ => read(
+                &replica.state,
+                replica.read_at(step.now),
+                step,
+                caller,
+                (probe, ask),
+                deadline,
+            ),
+        }
+    }
+
+    // ---- Peers and time ----
+
+    /// Handles another leader's probe. False if no service knows it.
+    pub fn on_probe(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        from: GroupId,
+        bytes: &[u8],
+    ) -> bool {
+        self.deadlocks.on_probe(cx, step, from, bytes)
+    }
+
+    pub fn on_page_missing(&mut self, from: NodeId, reply: PageMissing) {
+        self.queues.on_page_missing(from, reply);
+    }
+
+    /// Has the replica tend its pages, and serves what waits for them.
+    pub fn tend_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        self.queues.tend_pages(cx, step);
+    }
+
+    /// Runs the work that depends on the newly applied state.
+    #[inline]
+    pub fn after_apply(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        self.deadlocks.detect(cx, step);
+        self.near_caches.notify(cx.replica, step);
+        self.queues.duties.propose_due(cx, step);
+    }
+
+    /// True if a service waits for leadership to be confirmed.
+    #[inline]
+    pub fn awaits_confirmation(&self) -> bool {
+        self.deadlocks.is_asked()
+    }
+
+    #[inline]
+    pub fn wake_at(&self, replica: &Replica) -> Time {
+        let at = self.deadlocks.wake_at().min(self.queues.wake_at());
+        at.min(self.near_caches.copies.wake_at()).min(self.evictions.wake_at(replica))
+    }
+}

@@ -1,0 +1,181 @@
+//! The write path, which is the same for all services: admit, propose, and answer when the entry is applied.
+
+use super::Leader;
+use super::base::deferred::Wanted;
+use super::base::stage::{Awaited, Proposal};
+use crate::machine::{Applied, Outcome, Wake};
+use crate::mutant::{self, Mutant};
+use crate::shard::clients::caller::{CallId, Caller};
+use crate::shard::clients::responder::Hint;
+use crate::shard::clients::timings::Timings;
+use crate::shard::replica::Replica;
+use crate::shard::step::Step;
+use wire::{Code, Request};
+
+impl Leader {
+    /// Proposes a client's write, makes it wait in the stage, or refuses it.
+    #[inline]
+    pub fn on_write(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) {
+        if !replica.is_at(proposal.level) {
+            return replica.refuse_above(step, proposal.caller, proposal.level);
+        }
+        let session = proposal.call.session;
+        if step.shared.conns.touches(proposal.caller.conn, (replica.group, session), step.now) {
+            self.base.with(replica).touch(step.now, session);
+        }
+        if self.base.outage.is_pending() {
+            return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
+        }
+        if self.services.intercepts(&mut self.base.with(replica), step, proposal, request)
+            || self.propose(replica, step, proposal, request)
+        {
+            return;
+        }
+        if replica.raft.is_handing_over() {
+            return self.base.with(replica).hold_back(step, Awaited::HandOver, proposal);
+        }
+        step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
+    }
+
+    /// Proposes a write. False if Raft or the WAL does not accept it; the caller has not been answered then.
+    #[inline(always)]
+    fn propose(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> bool {
+        if !step.has_room(proposal.body.len()) {
+            return false;
+        }
+        let time = replica.raft.clock(step.now);
+        let Ok(index) = replica.raft.propose(proposal.kind, 0, time, proposal.body) else {
+            return false;
+        };
+        assert!(index > replica.applied, "what is proposed is still to be applied");
+        step.take_room(proposal.body.len());
+        self.services.on_proposed(request, index);
+        let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
+        self.base.calls.propose(index, caller, proposal.call);
+        true
+    }
+
+    /// Refuses staged writes whose deadline has passed, and proposes those that waited for a transfer that failed.
+    #[inline]
+    pub fn keep_stage(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        if !self.base.stage.is_empty() {
+            self.review_stage(replica, step);
+        }
+    }
+
+    #[cold]
+    fn review_stage(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        while let Some(staged) = self.base.stage.take_due(step.now) {
+            step.responder().error(staged.proposal().caller, Code::DeadlineExceeded, Hint::NONE);
+        }
+        if !replica.raft.is_handing_over() {
+            self.propose_staged(replica, step, Awaited::HandOver);
+        }
+    }
+
+    /// Proposes the writes that waited for `awaited`, in their order of arrival.
+    #[cold]
+    pub(super) fn propose_staged(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        awaited: Awaited,
+    ) {
+        assert!(replica.raft.term() == self.base.term, "a write is proposed in its own term");
+        let mut has_room = true;
+        while let Some(staged) = self.base.stage.take(awaited) {
+            let proposal = &staged.proposal();
+            let request = &Request::read(proposal.kind, proposal.body).expect("it was validated");
+            let cx = &mut self.base.with(replica);
+            if cx.replica.raft.is_handing_over() {
+                cx.hold_back(step, Awaited::HandOver, proposal);
+            } else if !is_forgotten(awaited)
+                && !self.services.intercepts_again(cx, step, proposal, request, awaited)
+            {
+                // Once one write finds no room, no later one may overtake it.
+                has_room = has_room && self.propose(replica, step, proposal, request);
+                if !has_room {
+                    step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
+                }
+            }
+        }
+    }
+
+    /// Answers the caller of the entry that was just applied, and the callers whose wait it ended.
+    #[inline]
+    pub fn on_applied(&mut self, replica: &mut Replica, step: &mut Step<'_>, applied: Applied) {
+        if !self.watches.is_empty() {
+            self.watches.on_entry(replica, step, &applied);
+        }
+        if let Some((caller, call)) = self.base.calls.take(replica.applied) {
+            let timings = &mut step.shared.conns.timings;
+            let caller = timings.on_applied(step.now, caller, (replica.group, replica.applied));
+            match applied {
+                Applied::Done(outcome) => self.answer(replica, step, caller, outcome),
+                Applied::Waiting => {
+                    // A retry replaces the earlier request, which gets no reply.
+                    if let Some(replaced) = self.base.calls.wait(call, Timings::on_waiting(caller))
+                    {
+                        step.shared.conns.forsake(replaced);
+                    }
+                }
+                Applied::Nothing => panic!("a call's entry has an outcome"),
+            }
+        }
+        if !step.shared.wakes.is_empty() {
+            self.answer_woken(replica, step);
+        }
+    }
+
+    fn answer_woken(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        let mut wakes = core::mem::take(&mut step.shared.wakes);
+        for Wake { session, sequence, outcome } in wakes.drain(..) {
+            if let Some(caller) = self.base.calls.wake(CallId { session, sequence }) {
+                self.answer(replica, step, caller, outcome);
+            }
+        }
+        step.shared.wakes = wakes;
+    }
+
+    fn answer(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        caller: Caller,
+        outcome: Outcome,
+    ) {
+        let mut responder = step.responder();
+        let wanted = match outcome {
+            Outcome::Done { token } => return responder.done(caller, token, replica.applied),
+            Outcome::Refused { code, detail: None } => {
+                // Busy means that the request touched unfinished work, which ends within a few entries.
+                let hint = if code == Code::Busy { Hint::retry(5) } else { Hint::NONE };
+                return responder.error(caller, code, hint);
+            }
+            Outcome::Refused { code, detail: Some(detail) } => {
+                return responder.detailed_error(caller, code, &detail);
+            }
+            Outcome::Receipts(receipts) => return step.receipts(caller, &receipts),
+            Outcome::Delivered { id, delivery } => Wanted::Popped((id, delivery)),
+            Outcome::Deliveries(all) => Wanted::Received(all),
+        };
+        self.services.answer_with(&mut self.base.with(replica), step, caller, wanted);
+    }
+}
+
+/// Writes that waited for a transfer are proposed if the transfer fails.
+fn is_forgotten(awaited: Awaited) -> bool {
+    awaited == Awaited::HandOver && mutant::on(Mutant::StagedForgotten)
+}

@@ -1,0 +1,38 @@
+//! Cross-shard messages that an engine's shards send in one loop iteration. The engine routes them to the other
+//! shards' leaders.
+
+use crate::ids::GroupId;
+use crate::limits::PARCELS_TURN_BYTES_MAX;
+use alloc::vec::Vec;
+use wire::{Header, Kind};
+
+/// What the groups of an engine send to other groups in one turn: frames, each with the group that it is for.
+#[derive(Default)]
+pub struct Parcels {
+    frames: Vec<u8>,
+}
+
+impl Parcels {
+    /// Sends something to the leader of a group. False: there is no room in this turn.
+    pub fn put(&mut self, to: GroupId, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> bool {
+        let before = self.frames.len();
+        let header = Header { shard: to.0, ..Header::new(kind, 0) };
+        wire::frame(&mut self.frames, &header, body);
+        let fits = self.frames.len() <= PARCELS_TURN_BYTES_MAX;
+        if !fits {
+            self.frames.truncate(before);
+        }
+        assert!(self.frames.len() <= PARCELS_TURN_BYTES_MAX, "what a turn sends is bounded");
+        fits
+    }
+
+    /// Takes all of it.
+    pub fn take(&mut self) -> Vec<u8> {
+        core::mem::take(&mut self.frames)
+    }
+
+    /// Whether nothing is sent.
+    pub fn is_empty(&self) -> bool {
+        self.frames.is_empty()
+    }
+}

@@ -1,0 +1,75 @@
+//! Carries out Raft's output: WAL records, messages to peers, and notes.
+
+use super::Replica;
+use crate::effects::Note;
+use crate::ids::Position;
+use crate::raft::{Hold, Persist};
+use crate::shard::step::Step;
+use crate::wal::{Journal, Record};
+use alloc::vec::Vec;
+
+impl Replica {
+    /// Carries out what the last step of consensus said.
+    #[inline]
+    pub(in crate::shard) fn settle(&mut self, step: &mut Step<'_>) {
+        // Mostly it said nothing.
+        if !step.shared.out.is_empty() {
+            self.carry_out(step);
+        }
+    }
+
+    /// Records first, then messages, because a message that waits for a sync waits for the records before it.
+    fn carry_out(&mut self, step: &mut Step<'_>) {
+        let mut out = core::mem::take(&mut step.shared.out);
+        assert!(out.install.is_none(), "a piece is kept by whoever handed its message in");
+        if !out.persist.is_empty() {
+            let mut position = Position::ZERO;
+            for persist in out.persist.drain(..) {
+                position = self.persist(&mut step.shared.journal, persist);
+            }
+            assert!(
+                position > step.shared.journal.synced(),
+                "what was just appended is not synced"
+            );
+            self.raft.on_appended(position);
+        }
+        for message in out.messages.drain(..) {
+            match message.hold {
+                // Nothing that it waits for is left to sync.
+                Hold::AfterSync
+                    if step.shared.journal.appended() <= step.shared.journal.synced() =>
+                {
+                    self.encode(&message.body, step.effects.peers.to(message.to.0));
+                }
+                Hold::Now => self.encode(&message.body, step.effects.peers.to(message.to.0)),
+                Hold::AfterSync => {
+                    let mut frame = Vec::new();
+                    self.encode(&message.body, &mut frame);
+                    step.shared.held.hold(step.shared.journal.appended(), message.to, frame);
+                }
+            }
+        }
+        for event in out.events.drain(..) {
+            step.effects.notes.push(Note::of_raft(self.group, event));
+        }
+        let wanted = out.snapshot_wanted.take();
+        step.shared.out = out;
+        if wanted.is_some() {
+            self.offer_snapshot(step);
+        }
+    }
+
+    fn persist(&self, journal: &mut Journal, persist: Persist) -> Position {
+        let group = self.group;
+        journal.append(match persist {
+            Persist::Entries { first, last, last_term } => {
+                let bytes = self.raft.log().bytes(first, last);
+                let commit = self.raft.commit();
+                Record::Entries { group, first, last, last_term, commit, bytes }
+            }
+            Persist::Truncate { from } => Record::Truncate { group, from },
+            Persist::Vote { term, vote } => Record::Vote { group, term, vote },
+            Persist::Snapshot { index, term } => Record::Snapshot { group, index, term },
+        })
+    }
+}

@@ -1,0 +1,49 @@
+//! A replica's status report.
+
+use super::Replica;
+use crate::status::{CircleCounts, CopiesStatus, GroupStatus, PeerStatus};
+use crate::time::Time;
+
+/// Counters that only a leader increments. They add up over all terms that a replica has led.
+#[derive(Clone, Copy, Default)]
+pub struct Counters {
+    pub deadlocks: CircleCounts,
+    pub near_caches: CopiesStatus,
+}
+
+impl Replica {
+    /// The replica's state, for people.
+    pub(in crate::shard) fn status(&self, now: Time, counters: Counters) -> GroupStatus {
+        let peers = self.raft.progress().iter().map(|follower| PeerStatus {
+            node: follower.node,
+            match_index: follower.matched,
+            next_index: follower.next,
+            state: follower.state_name(),
+            silent: follower.heard_at.map(|at| now.since(at)),
+        });
+        GroupStatus {
+            group: self.group,
+            role: self.raft.role().as_str(),
+            term: self.raft.term(),
+            leader: self.raft.leader(),
+            preferred: self.preferred(),
+            confirmed: self.raft.confirmed_ago(now, None),
+            patience: self.raft.patience(),
+            has_caught_up: self.has_caught_up,
+            awaits_heir: self.awaits_heir(),
+            commit: self.raft.commit(),
+            applied: self.applied,
+            first_index: self.raft.first_index(),
+            last_index: self.raft.last_index(),
+            durable: self.raft.durable(),
+            members: self.raft.configuration().members().to_vec(),
+            changing: self.raft.change_in_flight().is_some(),
+            wanted: self.moves.wanted().to_vec(),
+            peers: peers.collect(),
+            circles: counters.deadlocks,
+            copies: counters.near_caches,
+            pages: self.pages.status(self.state.bodies()),
+            machine: self.state.status(),
+        }
+    }
+}
