@@ -67,77 +67,17 @@ pub mod limits;
 #[cfg(feature = "edge")]
 pub mod admin;
 #[cfg(feature = "edge")]
-pub mod backup;
+mod aliases;
 #[cfg(feature = "edge")]
-mod batch;
-#[cfg(feature = "edge")]
-mod cache;
-#[cfg(feature = "edge")]
-mod call;
+pub mod cache;
 #[cfg(feature = "edge")]
 mod client;
 #[cfg(feature = "edge")]
-mod clock;
-#[cfg(feature = "edge")]
-mod config;
-#[cfg(feature = "edge")]
-mod connection;
-#[cfg(feature = "edge")]
-mod error;
-#[cfg(feature = "edge")]
-mod fill;
-#[cfg(feature = "edge")]
-pub mod guest;
-#[cfg(feature = "edge")]
-mod handle;
-#[cfg(feature = "edge")]
-mod inbox;
-#[cfg(feature = "edge")]
-mod inner;
-#[cfg(feature = "edge")]
-pub mod lines;
-#[cfg(feature = "edge")]
-mod lock;
-#[cfg(feature = "edge")]
 pub mod locks;
 #[cfg(feature = "edge")]
-pub mod namespaces;
+pub mod queues;
 #[cfg(feature = "edge")]
-mod near;
-#[cfg(feature = "edge")]
-mod notice;
-#[cfg(feature = "edge")]
-mod paging;
-#[cfg(feature = "edge")]
-mod pending;
-#[cfg(feature = "edge")]
-mod probe;
-#[cfg(feature = "edge")]
-mod queue;
-#[cfg(feature = "edge")]
-mod semaphore;
-#[cfg(feature = "edge")]
-mod several;
-#[cfg(feature = "edge")]
-pub mod shelf;
-#[cfg(feature = "survey")]
-pub mod survey;
-#[cfg(feature = "edge")]
-mod tally;
-#[cfg(feature = "edge")]
-mod tenure;
-#[cfg(feature = "edge")]
-mod token;
-#[cfg(feature = "edge")]
-pub mod topic;
-#[cfg(feature = "edge")]
-mod trace;
-#[cfg(feature = "edge")]
-mod transaction;
-#[cfg(feature = "edge")]
-mod watch;
-#[cfg(feature = "edge")]
-pub mod words;
+mod runtime;
 
 #[cfg(test)]
 #[cfg(feature = "edge")]
@@ -149,26 +89,23 @@ pub use wire::topology::{Node, Placement};
 pub use wire::{Code, Detail};
 
 #[cfg(feature = "edge")]
+#[doc(inline)]
 pub use self::{
-    batch::Batch,
-    cache::{Cache, Delete, Line, Put},
-    client::Client,
-    config::Config,
-    error::Error,
-    fill::{Filled, Filler},
-    lock::{Lock, LockGuard},
-    near::NearCache,
-    notice::Awaited,
-    paging::Cursor,
-    pending::Pending,
-    probe::{Probe, probe},
-    queue::{Message, PRIORITY, Queue},
-    semaphore::Semaphore,
-    several::Several,
-    tally::NearStats,
-    trace::traced,
-    transaction::Transaction,
+    admin::{Probe, probe},
+    cache::{Cache, Delete, Filled, Filler, Line, NearCache, NearStats, Put},
+    client::{Batch, Client, proxy},
+    locks::{Awaited, Lock, LockGuard, Semaphore, Transaction},
+    queues::{Message, PRIORITY, Queue},
+    runtime::{
+        config::Config, error::Error, operation::Several, paging::Cursor, pending::Pending,
+        trace::traced,
+    },
 };
+
+#[cfg(feature = "survey")]
+pub use self::admin::survey;
+#[cfg(feature = "edge")]
+pub use self::{admin::backup, aliases::*, cache::namespaces, queues::topic};
 
 /// What README.md, docs/guide/rust-client.md, docs/guide/locks.md, docs/guide/recipes.md, docs/guide/queues.md, docs/guide/near-cache.md and docs/operate/monitoring.md show compiles.
 #[cfg(all(doctest, feature = "edge"))]

@@ -44,50 +44,34 @@
 //! Exactly-once by session and sequence: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. The shape:
 //! quinn-proto, a state machine that is told the time.
 
-mod ask;
-mod calls;
-mod chance;
-mod copies;
-mod end;
-mod guests;
-mod links;
-mod map;
-mod marks;
-pub mod mesi;
-mod outcome;
-mod owned;
-mod pushes;
-mod replies;
-mod routes;
-mod seats;
-pub(crate) mod seeds;
-mod session;
-mod slab;
+mod base;
+mod cache;
+mod multi_lock;
+mod protocol;
 #[cfg(test)]
 #[cfg(feature = "edge")]
 mod tests;
-mod time;
-mod timers;
-mod together;
-mod window;
-mod words;
+mod types;
 
-pub use ask::{Ask, Mode, Reply};
-pub use copies::{Copies, FillId, LineCopy};
-pub use guests::Numbering;
-pub use map::Map;
-pub use marks::{Freshness, Marks};
-pub use outcome::{
+pub use base::slab::Key;
+pub use base::time::Moment;
+pub use cache::entries::{Copies, FillId, LineCopy};
+pub use cache::mesi;
+pub use cache::owned::{Access, Backed, Lost, Owned, WriteBack, Wrote};
+pub use cache::watermarks::{Freshness, Marks};
+pub use multi_lock::Together;
+pub use protocol::proxied::Numbering;
+pub use protocol::subscriptions::{Feed, SubscriptionId};
+pub use protocol::window::Window;
+pub use types::map::Map;
+pub use types::outcome::{
     After, Doubt, End, Event, Failure, Finished, Loss, Obstacle, Outcome, Said, Standing, Trouble,
 };
-pub use owned::{Access, Backed, Lost, Owned, WriteBack, Wrote};
-pub use pushes::{Feed, SubscriptionId};
-pub use slab::Key;
-pub use time::Moment;
-pub use together::Together;
-pub use window::Window;
+pub use types::request::{Ask, Mode, Reply};
 
-pub(crate) use time::{millis, surely};
+pub(crate) use base::time::{millis, surely};
+#[cfg(feature = "edge")]
+pub(crate) use protocol::seeds::conflict;
 
 use crate::limits::SILENCE_MAX;
 use alloc::boxed::Box;
@@ -95,17 +79,18 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
-use calls::Call;
-use chance::Chance;
+use base::rng::Chance;
+use base::slab::Slab;
+use base::timers::Timers;
 use core::time::Duration;
-use guests::Guests;
-use links::{Link, LinkKey, Rest, What, place_of};
-use outcome::Out;
-use pushes::Pushes;
-use routes::Fetch;
-use session::Session;
-use slab::Slab;
-use timers::Timers;
+use protocol::calls::Call;
+use protocol::links::{Link, LinkKey, Rest, What, place_of};
+use protocol::proxied::Guests;
+use protocol::routes::Fetch;
+use protocol::seeds::SeedCheck;
+use protocol::session::Session;
+use protocol::subscriptions::Pushes;
+use types::outcome::Out;
 use wire::message::Hello;
 
 /// A session's 128 random bits.
@@ -204,7 +189,7 @@ pub struct Core<A> {
     ways: Vec<Option<LinkId>>,
     fetch: Fetch,
     /// The check of the configured addresses, which comes before the first topology.
-    seeds: Option<seeds::SeedCheck>,
+    seeds: Option<SeedCheck>,
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
     rests: BTreeMap<Arc<str>, Rest>,
@@ -253,7 +238,7 @@ impl<A: Ask> Core<A> {
             phase: Phase::Running,
             ways: vec![None; map.as_ref().map_or(0, |map| map.shards as usize)],
             unready: map.is_none().then(|| (now, now + settings.ready_within)),
-            seeds: seeds::SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),
+            seeds: SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),
             map,
             fetch: Fetch::default(),
             links: Slab::default(),

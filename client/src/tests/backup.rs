@@ -1,6 +1,6 @@
 use super::fake::backups::snapshot;
 use super::fake::{Act, Fake, refuse};
-use crate::backup::{Failure, take, verify};
+use crate::admin::backup::{Failure, take, verify};
 use crate::{Code, Error};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

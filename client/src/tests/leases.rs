@@ -3,7 +3,7 @@
 use super::fake::locks::party;
 use super::fake::{Act, Fake};
 use super::{config, eventually, ms};
-use crate::clock::Moment;
+use crate::runtime::clock::Moment;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use wire::locks::Party;

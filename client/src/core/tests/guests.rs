@@ -1,7 +1,7 @@
 //! Gateways that share a session, against a dumb twin of the shard's window.
 
 use super::*;
-use crate::core::guests::RUN_CALLS;
+use crate::core::protocol::proxied::RUN_CALLS;
 use std::collections::{BTreeSet, VecDeque};
 use wire::random::Random;
 

@@ -1,6 +1,6 @@
 use super::*;
 use crate::Error;
-use crate::core::seeds::{WAIT, WAIT_AFTER_MAJORITY};
+use crate::core::protocol::seeds::{WAIT, WAIT_AFTER_MAJORITY};
 
 const START: Moment = Moment(1_000_000);
 

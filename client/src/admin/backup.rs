@@ -1,0 +1,462 @@
+//! Online backups of a cluster's state to one file.
+//!
+//! Each shard's leader takes a snapshot of everything that it had committed when asked, and sends
+//! it in pieces. A backup therefore contains every write acknowledged before it began. Each shard
+//! is captured at one instant, but different shards at different instants. `tercetd restore`
+//! creates a new cluster from the file, whose format [`wire::backup`] describes.
+//!
+//! A shard is read again if its leader changes or its connection breaks. The file gets its final
+//! name only after it is complete, synced to disk and verified.
+
+use super::{Open, Tried, attempt, bring};
+use crate::limits::{ADMIN_ANSWER_MAX, BACKOFF_MAX, BACKUP_TRIES_MAX};
+use crate::runtime::error::{Error, text_of};
+use std::ffi::OsString;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+pub use wire::backup::{BackupError, Head};
+use wire::backup::{Parser, Part, Section, Writer, version_of_snapshot};
+use wire::message::Error as Refusal;
+use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
+
+/// How much of a file is read at a time, in bytes.
+const READ_BYTES: usize = 1 << 20;
+/// How much is written before it is synced, in bytes.
+const SYNC_BYTES: usize = 2 << 20;
+/// Symbolic links that are followed in a row, as many as Linux does.
+const LINKS_MAX: usize = 40;
+
+/// The reason why taking or verifying a backup failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// A request to the cluster failed.
+    #[error(transparent)]
+    Cluster(#[from] Error),
+    /// The file cannot be written or read.
+    #[error("{}: {why}", file.display())]
+    File {
+        /// The file's path.
+        file: PathBuf,
+        /// The operating system's error.
+        why: io::Error,
+    },
+    /// The output stream failed, or would have had to be rewound.
+    #[error("cannot stream the backup: {0}")]
+    Stream(io::Error),
+    /// The file is not a complete, intact backup.
+    #[error("{}: {why}", file.display())]
+    Damaged {
+        /// The file's path.
+        file: PathBuf,
+        /// The defect that was found.
+        why: BackupError,
+    },
+}
+
+/// A summary of a backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Summary {
+    /// The backup's header, which identifies the cluster and the time.
+    pub head: Head,
+    /// The size of the file, in bytes.
+    pub bytes: u64,
+}
+
+/// The progress of a backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Progress {
+    /// The shard being read: 0 for the meta shard, and `s + 1` for shard `s`.
+    pub group: u32,
+    /// The number of shards, including the meta shard.
+    pub groups: u32,
+    /// The bytes of this shard's snapshot received so far.
+    pub bytes: u64,
+    /// The size of this shard's snapshot, in bytes.
+    pub total: u64,
+}
+
+/// Backs up a cluster to `file`, replacing any existing file. `addresses` lists some of the
+/// cluster's nodes, and `told` receives progress reports. The backup fails if a shard makes no
+/// progress within the timeout `patience`.
+///
+/// A symbolic link is kept, and its target is replaced. A pipe, a character device or an open
+/// descriptor such as `/dev/stdout` is written in place, as by [`stream`].
+///
+/// # Errors
+/// A [`Failure`]. An existing regular `file` is then unchanged.
+pub fn take(
+    addresses: &[String],
+    file: &Path,
+    patience: Duration,
+    told: &mut dyn FnMut(Progress),
+) -> Result<Summary, Failure> {
+    let failed = |why| Failure::File { file: file.to_owned(), why };
+    if let Some(target) = replaceable(file).map_err(failed)? {
+        let mut out = Partial::create(&target)?;
+        let summary = read_into(&mut out, addresses, patience, told)?;
+        out.finish()?;
+        return Ok(summary);
+    }
+    let mut opened = open_in_place(file, patience).map_err(failed)?;
+    let put = &mut |bytes: &[u8]| opened.write_all(bytes);
+    let summary = read_into(&mut Stream { put, bytes: 0 }, addresses, patience, told)?;
+    if opened.metadata().map_err(failed)?.is_file() {
+        opened.sync_all().map_err(failed)?;
+    }
+    Ok(summary)
+}
+
+/// Opens a pipe, a device or a descriptor. A pipe that nobody reads is waited for, as long as `patience`.
+fn open_in_place(path: &Path, patience: Duration) -> io::Result<File> {
+    use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let begun = Instant::now();
+    loop {
+        match open(path, flags, Mode::empty()) {
+            Err(rustix::io::Errno::NXIO) if path.metadata()?.file_type().is_fifo() => {
+                if begun.elapsed() >= patience {
+                    return Err(io::Error::other("nobody reads this pipe. Start its reader"));
+                }
+                std::thread::sleep(BACKOFF_MAX);
+            }
+            opened => {
+                let opened = opened?;
+                // Writes block from here on.
+                fcntl_setfl(&opened, OFlags::APPEND)?;
+                return Ok(File::from(opened));
+            }
+        }
+    }
+}
+
+/// The name that a finished backup is renamed to: `path` with its symbolic links followed. None: it is written in place.
+fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let kind = match std::fs::symlink_metadata(&path) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(Some(path)),
+            found => found?.file_type(),
+        };
+        if kind.is_file() {
+            return Ok(Some(path));
+        } else if kind.is_fifo() || kind.is_char_device() {
+            return Ok(None);
+        } else if kind.is_dir() {
+            return Err(io::Error::other("it is a directory. Name a file in it"));
+        } else if !kind.is_symlink() {
+            return Err(io::Error::other(
+                "it is a socket or a block device. Name a file or a pipe",
+            ));
+        }
+        let dir = directory_of(&path).canonicalize()?;
+        // A link there stands for an open descriptor. A new file under its target's name would not reach who has that.
+        if dir.starts_with("/proc") {
+            return Ok(None);
+        }
+        path = dir.join(std::fs::read_link(&path)?);
+    }
+    Err(io::Error::other("its symbolic links form a loop"))
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Like [`take`], but passes the bytes to `put` as they arrive. It fails if a shard has to be read
+/// again.
+///
+/// # Errors
+/// A [`Failure`]. The bytes written are then not a valid backup, which [`verify`] detects.
+pub fn stream(
+    addresses: &[String],
+    put: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    patience: Duration,
+) -> Result<Summary, Failure> {
+    read_into(&mut Stream { put, bytes: 0 }, addresses, patience, &mut |_| {})
+}
+
+fn read_into(
+    out: &mut dyn Sink,
+    addresses: &[String],
+    patience: Duration,
+    told: &mut dyn FnMut(Progress),
+) -> Result<Summary, Failure> {
+    let taken_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+    let taken_us = u64::try_from(taken_us).unwrap_or(u64::MAX);
+    let topology = super::topology(addresses)?;
+    let mut addresses = addresses.to_vec();
+    addresses.extend(topology.nodes.iter().map(|node| node.address.clone()));
+    addresses.sort();
+    addresses.dedup();
+    let mut id = [0; 16];
+    getrandom::fill(&mut id).map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
+    let (cluster, shards) = (topology.cluster, topology.shards);
+    let head = Head { cluster, shards, cache_bytes_max: 0, taken_us };
+    let mut taking = Taking { addresses, id, patience, head, out, writer: None, told };
+    for group in 0..=shards {
+        taking.group(group)?;
+    }
+    let Taking { head, out, writer, .. } = taking;
+    let (writer, mut end) = (writer.expect("there is a group, hence a head"), Vec::new());
+    let before = writer.at();
+    writer.finish(&mut end);
+    let bytes = before + end.len() as u64;
+    out.put(&mut end)?;
+    Ok(Summary { head, bytes })
+}
+
+/// Reads a whole backup file and checks its integrity.
+///
+/// # Errors
+/// [`Failure::File`] if it cannot be read, and [`Failure::Damaged`] if it is incomplete or corrupt.
+pub fn verify(file: &Path) -> Result<Summary, Failure> {
+    let unread = |why| Failure::File { file: file.to_owned(), why };
+    let damaged = |why| Failure::Damaged { file: file.to_owned(), why };
+    let mut opened = File::open(file).map_err(unread)?;
+    let (mut parser, mut head, mut bytes) = (Parser::default(), None, 0);
+    let mut piece = vec![0; READ_BYTES];
+    loop {
+        let count = match opened.read(&mut piece) {
+            Ok(0) => break,
+            Ok(count) => count,
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+            Err(e) => return Err(unread(e)),
+        };
+        bytes += count as u64;
+        let fed = parser.feed(&piece[..count], &mut |part| {
+            if let Part::Head(it) = part {
+                head = Some(it);
+            }
+        });
+        fed.map_err(damaged)?;
+    }
+    parser.finish().map_err(damaged)?;
+    Ok(Summary { head: head.expect("a whole backup has a head"), bytes })
+}
+
+/// A backup that is being taken.
+struct Taking<'a> {
+    addresses: Vec<String>,
+    id: [u8; 16],
+    patience: Duration,
+    head: Head,
+    out: &'a mut dyn Sink,
+    /// What comes next; `None` before the head.
+    writer: Option<Writer>,
+    told: &'a mut dyn FnMut(Progress),
+}
+
+/// Why a group was not read.
+enum Trouble {
+    /// It is to be begun again.
+    Again(String),
+    Final(Failure),
+}
+
+impl<E: Into<Failure>> From<E> for Trouble {
+    fn from(error: E) -> Trouble {
+        Trouble::Final(error.into())
+    }
+}
+
+impl Taking<'_> {
+    /// Reads a group's snapshot, from whichever node leads it.
+    fn group(&mut self, group: u32) -> Result<(), Failure> {
+        let subject = format!("back up group {group}");
+        let begun = Instant::now();
+        let (mut tries, mut moved_at) = (0, begun);
+        loop {
+            let last = match self.try_group(group, &subject, &mut moved_at) {
+                Ok(()) => return Ok(()),
+                Err(Trouble::Final(failure)) => return Err(failure),
+                Err(Trouble::Again(why)) => why,
+            };
+            tries += 1;
+            if tries >= BACKUP_TRIES_MAX || moved_at.elapsed() >= self.patience {
+                let waited = begun.elapsed();
+                return Err(Error::Deadline { subject, waited, last }.into());
+            }
+            std::thread::sleep(BACKOFF_MAX);
+        }
+    }
+
+    fn try_group(
+        &mut self,
+        group: u32,
+        subject: &str,
+        moved_at: &mut Instant,
+    ) -> Result<(), Trouble> {
+        let begin = BackupBegin { backup: self.id, group };
+        let kinds = (BackupBegin::KIND, BackupReady::KIND);
+        let (mut node, body) = bring(&self.addresses, subject, self.patience, |address| {
+            match attempt(address, subject, group, kinds, |out| begin.encode(out)) {
+                // It changes nothing, so it is only late; asked again it goes on being made.
+                Tried::Unanswered(why) => Tried::NotYet(why),
+                tried => tried,
+            }
+        })?;
+        let ready = BackupReady::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
+        let BackupReady { index, term, total, cache_bytes_max } = ready;
+        *moved_at = Instant::now();
+        let (mut bytes, mut first) = (Vec::new(), None);
+        let writer = match self.writer {
+            Some(writer) => writer,
+            None => {
+                self.head.cache_bytes_max = cache_bytes_max;
+                let front = first.insert(self.piece(&mut node, group, 0)?);
+                let front =
+                    BackupPiece::decode(front).map_err(|e| Trouble::Again(e.to_string()))?;
+                Writer::begin_version(&self.head, version_of_snapshot(front.bytes), &mut bytes)
+            }
+        };
+        let at = writer.at() - bytes.len() as u64;
+        self.out.cut(at)?;
+        let mut writer = writer;
+        writer.section(&Section { group, index, term, length: total }, &mut bytes);
+        let mut offset = 0;
+        while offset < total {
+            let piece = first.take().map_or_else(|| self.piece(&mut node, group, offset), Ok)?;
+            let piece = BackupPiece::decode(&piece).map_err(|e| Trouble::Again(e.to_string()))?;
+            let count = piece.bytes.len() as u64;
+            if piece.offset != offset || count == 0 || count > total - offset {
+                return Err(Trouble::Again(String::from(
+                    "a snapshot piece has the wrong offset or length",
+                )));
+            }
+            offset += count;
+            writer.bytes(piece.bytes, &mut bytes);
+            self.out.put(&mut bytes)?;
+            *moved_at = Instant::now();
+            let groups = self.head.shards + 1;
+            (self.told)(Progress { group, groups, bytes: offset, total });
+        }
+        writer.end_section(&mut bytes);
+        self.out.put(&mut bytes)?;
+        self.writer = Some(writer);
+        Ok(())
+    }
+
+    fn piece(&self, node: &mut Open, group: u32, offset: u64) -> Result<Vec<u8>, Trouble> {
+        let read = BackupRead { backup: self.id, group, offset };
+        match node.ask(BackupRead::KIND, ADMIN_ANSWER_MAX, |out| read.encode(out)) {
+            Ok((BackupPiece::KIND, body)) => Ok(body),
+            Ok((Refusal::KIND, body)) => {
+                let refusal = Refusal::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
+                Err(Trouble::Again(text_of(&refusal)))
+            }
+            Ok((kind, _)) => Err(Trouble::Again(format!("unexpected reply kind {:#x}", kind.0))),
+            Err(why) => Err(Trouble::Again(why)),
+        }
+    }
+}
+
+/// Where a backup's bytes go.
+trait Sink {
+    /// Goes back to where it had so many bytes.
+    fn cut(&mut self, bytes: u64) -> Result<(), Failure>;
+    /// Takes the bytes, and empties them.
+    fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure>;
+}
+
+/// One that can't go back.
+struct Stream<'a> {
+    put: &'a mut dyn FnMut(&[u8]) -> io::Result<()>,
+    bytes: u64,
+}
+
+impl Sink for Stream<'_> {
+    fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
+        let why = || {
+            io::Error::other(
+                "a shard had to be read again, after a leader change, a damaged page or ten seconds in which the stream was not read, and a stream can't go back. Run it again, or write to a file",
+            )
+        };
+        if bytes == self.bytes { Ok(()) } else { Err(Failure::Stream(why())) }
+    }
+
+    fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure> {
+        (self.put)(bytes).map_err(Failure::Stream)?;
+        self.bytes += bytes.len() as u64;
+        bytes.clear();
+        Ok(())
+    }
+}
+
+/// A file that has another name until it is whole. Dropped before, it is removed.
+struct Partial {
+    last: PathBuf,
+    new: PathBuf,
+    /// `None` once it has its name.
+    file: Option<File>,
+    /// Bytes that were written and not synced.
+    unsynced: usize,
+}
+
+impl Partial {
+    fn create(last: &Path) -> Result<Partial, Failure> {
+        // A name of its own: another backup to the same file, at once or one that was killed, has another one.
+        let mut id = [0; 8];
+        getrandom::fill(&mut id)
+            .map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
+        let mut name = OsString::from(last);
+        name.push(format!(".{:016x}.tmp", u64::from_le_bytes(id)));
+        let new = PathBuf::from(name);
+        let mut options = OpenOptions::new();
+        // What is in it is whatever the cluster was given to keep.
+        options.write(true).create_new(true).mode(0o600);
+        let file = options.open(&new).map_err(|why| Failure::File { file: new.clone(), why })?;
+        Ok(Partial { last: last.to_owned(), new, file: Some(file), unsynced: 0 })
+    }
+
+    fn file(&mut self) -> &mut File {
+        self.file.as_mut().expect("it is open until it is finished")
+    }
+
+    fn failed(&self, why: io::Error) -> Failure {
+        Failure::File { file: self.new.clone(), why }
+    }
+
+    /// Ends the backup: it is on the disk under its name once this returns.
+    fn finish(mut self) -> Result<(), Failure> {
+        self.file().sync_all().map_err(|why| self.failed(why))?;
+        // What has the name now may be the last good one.
+        verify(&self.new)?;
+        let above = File::open(directory_of(&self.last));
+        let named = std::fs::rename(&self.new, &self.last).and_then(|()| above?.sync_all());
+        named.map_err(|why| self.failed(why))?;
+        self.file = None;
+        Ok(())
+    }
+}
+
+impl Sink for Partial {
+    fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
+        let file = self.file();
+        let cut = file.set_len(bytes).and_then(|()| file.seek(SeekFrom::Start(bytes)));
+        cut.map(|_| ()).map_err(|why| self.failed(why))
+    }
+
+    fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure> {
+        self.file().write_all(bytes).map_err(|why| self.failed(why))?;
+        self.unsynced += bytes.len();
+        bytes.clear();
+        // All at the end would hold a journal up that is on the same disk.
+        if self.unsynced >= SYNC_BYTES {
+            self.unsynced = 0;
+            self.file().sync_data().map_err(|why| self.failed(why))?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        if self.file.is_some() {
+            // What is left says by its name that it is not whole.
+            let _ = std::fs::remove_file(&self.new);
+        }
+    }
+}

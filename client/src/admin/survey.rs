@@ -1,0 +1,563 @@
+//! A cluster-wide view assembled from every node's status: replica placement, health and changes in
+//! progress.
+//!
+//! [`look`] queries the nodes and blocks. A [`View`] is computed from their responses, which may
+//! also be obtained in any other way. In this module a *group* is a shard's Raft group: group 0 is
+//! the meta shard, and shard `s` is group `s + 1`.
+
+use super::{Probe, Topology};
+use crate::runtime::text::ranges;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The state of the cluster, as reported by its nodes.
+#[derive(Clone, PartialEq, Debug)]
+pub struct View {
+    /// The cluster's id, as hexadecimal digits.
+    pub cluster: String,
+    /// A counter that increases whenever the cluster's nodes change.
+    pub epoch: u64,
+    /// The highest feature level that any node reports, if one does.
+    pub level: Option<u64>,
+    /// The nodes, sorted by id.
+    pub nodes: Vec<Node>,
+    /// All groups, in order: 0 is the meta shard, and shard `s` is group `s + 1`.
+    pub groups: Vec<Group>,
+}
+
+/// The state of one node.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Node {
+    /// The node's id.
+    pub id: u32,
+    /// The address at which other nodes and clients reach it.
+    pub address: String,
+    /// The reason why it did not answer, if it did not.
+    pub error: Option<String>,
+    /// The incarnation of its data directory, if it reported its status.
+    pub incarnation: Option<String>,
+    /// The highest feature level that it supports, if reported.
+    pub level_max: Option<u64>,
+    /// The failure detector's suspicion level for this node: the highest that any peer reports.
+    pub phi: Option<f64>,
+    /// The highest round-trip time from any peer, in microseconds.
+    pub round_trip_us: Option<f64>,
+    /// Its membership state, `in` or `drained`, if any node reports it. A drained node is assigned
+    /// no replicas.
+    pub standing: Option<String>,
+    /// The epoch of the topology that it knows, if reported.
+    pub epoch: Option<u64>,
+    /// The groups of which it reports a replica.
+    pub keeps: BTreeSet<u32>,
+}
+
+/// The state of a shard's Raft group, as reported by its leader or, without one, by its most
+/// up-to-date replica.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Group {
+    /// The group's number.
+    pub group: u32,
+    /// The serving leader: a node that reports that it has committed in its term and that a
+    /// majority has just acknowledged it.
+    pub leader: Option<u32>,
+    /// The replicas.
+    pub members: Vec<Member>,
+    /// The unavailable voters. With a leader, these are the voters that it cannot reach or that lag
+    /// behind it. Without one, they are the voters whose node does not report the replica. The
+    /// leader itself is listed while it cannot read a page of messages.
+    pub missing: Vec<u32>,
+    /// True if a follower knows a leader, even if that leader did not answer the probe.
+    pub hears_of_leader: bool,
+    /// The nodes that should have a replica, if reported.
+    pub wanted: Option<BTreeSet<u32>>,
+    /// The preferred leader.
+    pub preferred: Option<u32>,
+    /// True if the status reports an uncommitted membership change.
+    pub changing: bool,
+}
+
+/// A replica of a group.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Member {
+    /// The node that has the replica.
+    pub node: u32,
+    /// True for a voter, and false for a learner.
+    pub voter: bool,
+}
+
+impl View {
+    /// Builds a view from `probes`, which must be in the order of the topology's nodes.
+    pub fn new(topology: &Topology, probes: &[Result<Probe, crate::Error>]) -> View {
+        let own = |probe: &Result<Probe, crate::Error>| match probe {
+            Ok(probe) if probe.cluster != topology.cluster => {
+                Err(crate::Error::Connect { tried: "a node of another cluster answers".to_owned() })
+            }
+            probe => probe.clone(),
+        };
+        let probes = &Vec::from_iter(probes.iter().map(own));
+        let statuses = statuses(probes);
+        let nodes = topology.nodes.iter().zip(probes.iter().zip(&statuses));
+        let nodes = nodes.map(|(node, (probe, status))| Node {
+            id: node.id,
+            address: node.address.clone(),
+            error: probe.as_ref().err().map(why),
+            incarnation: text(status.as_ref(), "incarnation"),
+            phi: phi(&statuses, node.id),
+            round_trip_us: round_trip_us(&statuses, node.id),
+            level_max: status.as_ref().and_then(|status| status["level_max"].as_u64()),
+            standing: standing(&statuses, node.id),
+            epoch: status.as_ref().and_then(epoch),
+            keeps: status.iter().flat_map(groups).filter_map(|g| number(g, "group")).collect(),
+        });
+        let rows: Vec<(u32, &Value)> = (topology.nodes.iter().zip(&statuses))
+            .flat_map(|(node, status)| status.iter().flat_map(groups).map(|row| (node.id, row)))
+            .collect();
+        let nodes: Vec<Node> = nodes.collect();
+        let groups = (0..=topology.shards).map(|group| Group::new(group, &rows, &nodes)).collect();
+        View {
+            cluster: topology.cluster.iter().map(|byte| format!("{byte:02x}")).collect(),
+            epoch: topology.epoch,
+            level: statuses.iter().flatten().filter_map(|status| status["level"].as_u64()).max(),
+            nodes,
+            groups,
+        }
+    }
+
+    /// Returns the node with this id.
+    pub fn node(&self, id: u32) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Returns the numbers of the groups that satisfy the predicate `holds`.
+    pub fn groups(&self, holds: impl Fn(&Group) -> bool) -> Vec<u32> {
+        self.groups.iter().filter(|group| holds(group)).map(|group| group.group).collect()
+    }
+
+    /// Returns the groups in which a node is a voter or learner.
+    pub fn groups_of(&self, node: u32) -> Vec<u32> {
+        self.groups(|group| group.member(node).is_some())
+    }
+
+    /// Returns the groups that are in `state`.
+    pub fn those(&self, state: State) -> Vec<u32> {
+        self.groups(|group| group.state() == state)
+    }
+
+    /// Returns the worst state of any group.
+    pub fn state(&self) -> State {
+        self.groups.iter().map(Group::state).max().unwrap_or(State::Settled)
+    }
+
+    /// Returns the reason why the meta shard cannot accept a membership change, or `None` if it
+    /// can.
+    pub fn frozen(&self) -> Option<String> {
+        let own = self.groups.first().filter(|group| group.state() >= State::NoLeader)?;
+        let (voters, missing) = (own.those(Vote::Voters), &own.missing);
+        Some(match own.state() {
+            State::NoMajority if voters.is_empty() => String::from(
+                "no reachable node has a replica of the meta shard (group 0), which must commit the change. Start its nodes; if they are permanently lost, see `tercetd recover --help`",
+            ),
+            State::NoMajority => format!(
+                "the meta shard (group 0), which must commit the change, is without a majority: its voters are nodes {}, and nodes {} do not answer. Start them; if they are permanently lost, see `tercetd recover --help`",
+                ranges(&sorted(voters)),
+                ranges(&sorted(missing.clone()))
+            ),
+            _ => String::from(
+                "the meta shard (group 0), which must commit the change, has no leader. Run the command again",
+            ),
+        })
+    }
+
+    /// Returns the groups for which no node reports being the serving leader.
+    pub fn leaderless(&self) -> Vec<u32> {
+        self.groups(|group| group.leader.is_none())
+    }
+
+    /// Returns the nodes that lead a group but have not yet seen the latest membership change.
+    pub fn behind(&self) -> Vec<u32> {
+        let leads = |node: &&Node| self.groups.iter().any(|group| group.leader == Some(node.id));
+        let behind = |node: &&Node| node.epoch.is_some_and(|epoch| epoch < self.epoch);
+        self.nodes.iter().filter(leads).filter(behind).map(|node| node.id).collect()
+    }
+
+    /// Returns whether the target placement of every group was reported, so that none has to be
+    /// inferred.
+    pub fn is_exact(&self) -> bool {
+        self.groups.iter().all(|group| group.wanted.is_some())
+    }
+}
+
+impl Group {
+    fn new(id: u32, rows: &[(u32, &Value)], nodes: &[Node]) -> Group {
+        let rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
+        // Who says that it serves; of older versions, who says that it leads. Of several that of the highest term is
+        // the one that can commit.
+        let leads = |row: &Value| row["role"] == "leader" && row["serves"] != false;
+        let hears = |row: &Value| row["role"] == "follower" && row["leader"].is_u64();
+        let hears_of_leader = rows.clone().any(|(_, row)| hears(row));
+        let order = |row: &Value| (leads(row), row["term"].as_u64(), row["commit"].as_u64());
+        let Some((node, row)) = rows.max_by_key(|(_, row)| order(row)) else {
+            return Group {
+                group: id,
+                leader: None,
+                members: Vec::new(),
+                missing: Vec::new(),
+                hears_of_leader: false,
+                wanted: None,
+                preferred: None,
+                changing: false,
+            };
+        };
+        let member = |member: &Value| {
+            Some(Member { node: number(member, "node")?, voter: member["standing"] == "voter" })
+        };
+        let wanted = row["wanted"].as_array();
+        let wanted = wanted.map(|w| w.iter().filter_map(as_number).collect());
+        let members: Vec<Member> =
+            row["members"].as_array().into_iter().flatten().filter_map(member).collect();
+        let leader = leads(row).then_some(*node);
+        let told = |node: u32| {
+            let peers = row["peers"].as_array()?;
+            peers.iter().find(|peer| number(peer, "node") == Some(node))?["there"].as_bool()
+        };
+        let keeps = |node: u32| nodes.iter().any(|it| it.id == node && it.keeps.contains(&id));
+        let is_there = |node: u32| match leader {
+            Some(leader) if leader == node => row["pages"]["lacking"].as_u64().unwrap_or(0) == 0,
+            Some(_) => told(node).unwrap_or_else(|| keeps(node)),
+            None => keeps(node),
+        };
+        let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
+        let missing = voters.filter(|node| !is_there(*node)).collect();
+        Group {
+            group: id,
+            leader,
+            members,
+            missing,
+            hears_of_leader,
+            wanted,
+            preferred: number(row, "preferred"),
+            changing: row["changing"] == true,
+        }
+    }
+
+    /// Returns whether the leader cannot read a page of messages. Those messages are not delivered,
+    /// and backups and new replicas wait.
+    pub fn lacks_pages(&self) -> bool {
+        self.leader.is_some_and(|leader| self.missing.contains(&leader))
+    }
+
+    /// Returns the node's replica in this group, if it has one.
+    pub fn member(&self, node: u32) -> Option<&Member> {
+        self.members.iter().find(|member| member.node == node)
+    }
+
+    /// Returns the node ids of the voters or of the learners.
+    pub fn those(&self, vote: Vote) -> Vec<u32> {
+        let wanted = |member: &&Member| member.voter == (vote == Vote::Voters);
+        self.members.iter().filter(wanted).map(|member| member.node).collect()
+    }
+
+    /// Returns the group's health.
+    pub fn state(&self) -> State {
+        let voters = self.those(Vote::Voters);
+        let there = voters.len() - self.missing.len();
+        let wanted = self.wanted.as_ref().map_or(0, BTreeSet::len);
+        match self.leader {
+            None if there <= voters.len() / 2 && !self.hears_of_leader => State::NoMajority,
+            None => State::NoLeader,
+            Some(_) if there < voters.len().max(wanted) => State::Degraded,
+            Some(_) if !self.is_placed() => State::Moving,
+            Some(_) => State::Settled,
+        }
+    }
+
+    /// Returns whether the group has a leader and no membership change is known to be pending. A
+    /// member may still be down.
+    pub fn is_placed(&self) -> bool {
+        let members: BTreeSet<u32> = self.members.iter().map(|member| member.node).collect();
+        let preferred_is_there = self.preferred.is_none_or(|node| members.contains(&node));
+        self.leader.is_some()
+            && !self.changing
+            && preferred_is_there
+            && self.wanted.as_ref().is_none_or(|wanted| *wanted == members)
+            && self.members.iter().all(|member| member.voter)
+    }
+}
+
+/// The health of a group, ordered from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum State {
+    /// Healthy: the group has a leader, and all replicas are available and on their target nodes.
+    Settled,
+    /// All replicas are available, and some are moving between nodes.
+    Moving,
+    /// The group serves requests, but some replicas are unavailable.
+    Degraded,
+    /// No leader answers, but a majority does, or a follower knows a leader.
+    NoLeader,
+    /// Too few voters answer to elect a leader, and no follower knows one.
+    NoMajority,
+}
+
+impl State {
+    /// Returns the state's machine-readable name.
+    pub fn name(self) -> &'static str {
+        match self {
+            State::Settled => "settled",
+            State::Moving => "moving",
+            State::Degraded => "degraded",
+            State::NoLeader => "no-leader",
+            State::NoMajority => "no-majority",
+        }
+    }
+}
+
+/// A class of group members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Vote {
+    /// Members that count towards a majority.
+    Voters,
+    /// Members that only receive the log.
+    Learners,
+}
+
+/// Describes why a node did not answer.
+pub fn why(error: &crate::Error) -> String {
+    match error {
+        crate::Error::Connect { tried } => tried.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns the numbers in ascending order.
+pub fn sorted(mut numbers: Vec<u32>) -> Vec<u32> {
+    numbers.sort_unstable();
+    numbers
+}
+
+/// Probes all nodes concurrently, and blocks until each has answered or failed.
+pub fn look(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
+    super::at_once(nodes, |node| super::probe(&node.address))
+}
+
+/// Parses each probe's status JSON, with `None` for a node that reported none.
+pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
+    let told = probes.iter().map(|probe| probe.as_ref().ok()?.status.as_ref());
+    told.map(|status| serde_json::from_str(status?).ok()).collect()
+}
+
+/// Returns the number of messages that each group has removed because no replica could read their
+/// page. Groups without losses are omitted.
+pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
+    let mut lost = BTreeMap::new();
+    for row in statuses.iter().flatten().flat_map(groups) {
+        if let (Some(group), Some(count @ 1..)) =
+            (number(row, "group"), row["pages"]["messages_lost"].as_u64())
+        {
+            let most = lost.entry(group).or_default();
+            *most = count.max(*most);
+        }
+    }
+    lost
+}
+
+/// How surely a node is dead, by the node that says so most: the detector's phi.
+fn phi(statuses: &[Option<Value>], node: u32) -> Option<f64> {
+    let twins = statuses.iter().flatten().filter_map(|status| status["twins"].as_array());
+    let of_node = twins.flatten().filter(|twin| twin["node"] == node);
+    of_node.filter_map(|twin| twin["phi"].as_f64()).reduce(f64::max)
+}
+
+/// What the other nodes say of the way to a node, by the farthest of them: each by its nearest engine.
+fn round_trip_us(statuses: &[Option<Value>], node: u32) -> Option<f64> {
+    let of_one = |status: &Value| {
+        let twins = status["twins"].as_array()?.iter();
+        let twins =
+            twins.filter(|twin| number(twin, "node") == Some(node) && twin["linked"] == true);
+        twins.filter_map(|twin| twin["round_trip_us"].as_f64()).reduce(f64::min)
+    };
+    statuses.iter().flatten().filter_map(of_one).reduce(f64::max)
+}
+
+fn groups(status: &Value) -> impl Iterator<Item = &Value> {
+    status["groups"].as_array().into_iter().flatten()
+}
+
+/// What the nodes' statuses say of a node's standing. One that is to go is told so by the newest.
+fn standing(statuses: &[Option<Value>], node: u32) -> Option<String> {
+    let told = |status: &Value| {
+        let rows = status["members"].as_array()?;
+        let row = rows.iter().find(|row| number(row, "node") == Some(node))?;
+        Some((epoch(status), text(Some(row), "standing")?))
+    };
+    statuses.iter().flatten().filter_map(told).max_by_key(|(epoch, _)| *epoch).map(|(_, s)| s)
+}
+
+/// The epoch of the topology that a node knows.
+fn epoch(status: &Value) -> Option<u64> {
+    Some(status["nodes_epoch"].as_u64()? + 1)
+}
+
+fn text(value: Option<&Value>, key: &str) -> Option<String> {
+    Some(String::from(value?[key].as_str()?))
+}
+
+fn number(value: &Value, key: &str) -> Option<u32> {
+    as_number(&value[key])
+}
+
+fn as_number(value: &Value) -> Option<u32> {
+    u32::try_from(value.as_u64()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn member(node: u32, standing: &str) -> Value {
+        json!({ "node": node, "standing": standing })
+    }
+
+    fn row(role: &str, term: u64, members: &[Value]) -> Value {
+        json!({ "group": 1, "role": role, "term": term, "commit": 1, "preferred": 1, "members": members })
+    }
+
+    fn group(rows: &[(u32, Value)]) -> Group {
+        let all = json!({ "groups": [{ "group": 1 }] });
+        let probe = |id: u32| Node {
+            id,
+            address: format!("a:{id}"),
+            error: None,
+            incarnation: None,
+            level_max: None,
+            phi: None,
+            round_trip_us: None,
+            standing: None,
+            epoch: None,
+            keeps: groups(&all).filter_map(|g| number(g, "group")).collect(),
+        };
+        let nodes: Vec<Node> = (1..=3).map(probe).collect();
+        Group::new(1, &rows.iter().map(|(node, row)| (*node, row)).collect::<Vec<_>>(), &nodes)
+    }
+
+    #[test]
+    fn a_view_is_what_all_nodes_tell() {
+        let node = |id: u32| crate::Node { id, engines: 1, address: format!("a:{id}") };
+        let nodes = vec![node(1), node(2), node(3)];
+        let topology = Topology { epoch: 3, cluster: [1; 16], shards: 1, nodes, placement: vec![] };
+        let probe = |node: u32, epoch: u64, standing: &str, groups: Vec<Value>| {
+            let members = json!([{ "node": 2, "standing": standing }]);
+            let status = json!({
+                "incarnation": "0a", "nodes_epoch": epoch, "members": members, "groups": groups,
+            });
+            let status = Some(status.to_string());
+            let (cluster, round_trip) = ([1; 16], std::time::Duration::ZERO);
+            Ok(Probe { node, cluster, engines: 1, shards: 1, round_trip, status })
+        };
+        let leads = row("leader", 1, &[member(1, "voter"), member(2, "learner")]);
+        let probes = [
+            probe(1, 1, "in", vec![leads]),
+            probe(2, 2, "drained", vec![]),
+            Err(crate::Error::Connect { tried: String::from("nobody") }),
+        ];
+        let view = View::new(&topology, &probes);
+        assert_eq!(
+            (view.leaderless(), view.groups_of(2), view.behind()),
+            (vec![0], vec![1], vec![1])
+        );
+        assert_eq!(view.nodes[1].standing.as_deref(), Some("drained"), "the newest is believed");
+        assert!(view.nodes[2].error.is_some() && view.nodes[0].keeps.contains(&1));
+        assert!(!view.is_exact());
+    }
+
+    #[test]
+    fn the_leader_of_the_highest_term_is_believed() {
+        let old = row("leader", 3, &[member(1, "voter"), member(2, "voter")]);
+        let new = row("leader", 4, &[member(1, "voter")]);
+        let later = row("follower", 9, &[member(7, "voter")]);
+        let seen = group(&[(1, old), (2, new), (3, later)]);
+        assert_eq!((seen.leader, seen.those(Vote::Voters)), (Some(2), vec![1]));
+        let unled = group(&[(1, row("follower", 3, &[member(1, "voter")]))]);
+        assert_eq!((unled.leader, unled.those(Vote::Voters)), (None, vec![1]));
+        assert!(!unled.is_placed() && group(&[]).leader.is_none());
+    }
+
+    #[test]
+    fn a_leader_that_does_not_serve_is_none() {
+        let voters =
+            [member(1, "voter"), member(2, "voter"), member(7, "voter"), member(8, "voter")];
+        let mut cut_off = row("leader", 3, &voters);
+        cut_off["serves"] = json!(false);
+        let seen = group(&[(1, cut_off.clone())]);
+        assert_eq!((seen.leader, seen.state()), (None, State::NoMajority), "two of four answer");
+        let three = row("leader", 3, &voters[..3]);
+        let mut electing = cut_off;
+        electing["members"] = three["members"].clone();
+        assert_eq!(group(&[(1, electing)]).state(), State::NoLeader);
+        assert_eq!(group(&[(1, three)]).leader, Some(1), "an older version does not say so");
+        assert_eq!(group(&[]).state(), State::NoMajority, "nobody tells of it");
+    }
+
+    #[test]
+    fn a_group_that_lacks_a_replica_is_degraded_and_not_settled() {
+        let voters = [member(1, "voter"), member(2, "voter"), member(3, "voter")];
+        let mut led = row("leader", 3, &voters);
+        (led["serves"], led["wanted"]) = (json!(true), json!([1, 2, 3]));
+        led["peers"] = json!([{ "node": 2, "there": true }, { "node": 3, "there": true }]);
+        assert_eq!(group(&[(1, led.clone())]).state(), State::Settled);
+        led["peers"][1]["there"] = json!(false);
+        let seen = group(&[(1, led.clone())]);
+        assert_eq!((seen.state(), seen.missing), (State::Degraded, vec![3]));
+        led["members"] = json!(voters[..2]);
+        led["peers"] = json!([{ "node": 2, "there": true }]);
+        assert_eq!(group(&[(1, led.clone())]).state(), State::Degraded, "one is to come");
+        led["wanted"] = json!([1, 4]);
+        assert_eq!(group(&[(1, led)]).state(), State::Moving, "one is to be another");
+    }
+
+    #[test]
+    fn a_group_whose_leader_cannot_read_a_page_is_degraded_and_its_losses_are_counted() {
+        let mut led = row("leader", 3, &[member(1, "voter")]);
+        led["pages"] = json!({ "lacking": 1, "messages_lost": 0 });
+        let seen = group(&[(1, led.clone())]);
+        assert_eq!((seen.state(), seen.lacks_pages()), (State::Degraded, true));
+        let before = json!({ "groups": [led] });
+        led["pages"] = json!({ "lacking": 0, "messages_lost": 250 });
+        assert_eq!(group(&[(1, led.clone())]).state(), State::Settled);
+        let statuses = [Some(json!({ "groups": [led] })), Some(before), None];
+        assert_eq!(messages_lost(&statuses), [(1, 250)].into());
+        assert!(messages_lost(&statuses[1..]).is_empty());
+    }
+
+    #[test]
+    fn the_way_between_nodes_is_told_by_the_farthest_and_not_by_the_tool() {
+        let twin =
+            |node: u32, us: f64| json!({ "node": node, "linked": true, "round_trip_us": us });
+        let far = json!({ "twins": [twin(3, 9e4), twin(3, 8e4), twin(2, 500.0)] });
+        let near = json!({ "twins": [twin(3, 700.0)] });
+        let statuses = [Some(far), Some(near), None];
+        assert_eq!(round_trip_us(&statuses, 3), Some(8e4));
+        assert_eq!(round_trip_us(&statuses, 1), None);
+    }
+
+    #[test]
+    fn a_group_is_placed_once_all_vote_who_should() {
+        let voters = [member(1, "voter"), member(2, "voter")];
+        assert!(group(&[(1, row("leader", 1, &voters))]).is_placed());
+        let learns = [member(1, "voter"), member(2, "learner")];
+        assert!(!group(&[(1, row("leader", 1, &learns))]).is_placed());
+        let other = [member(2, "voter")];
+        assert!(
+            !group(&[(2, row("leader", 1, &other))]).is_placed(),
+            "it should lead, and is not there"
+        );
+        let mut told = row("leader", 1, &voters);
+        told["wanted"] = json!([1, 2, 3]);
+        assert!(!group(&[(1, told.clone())]).is_placed(), "one is missing");
+        told["wanted"] = json!([2, 1]);
+        assert!(group(&[(1, told.clone())]).is_placed());
+        told["changing"] = json!(true);
+        assert!(!group(&[(1, told)]).is_placed());
+    }
+}

@@ -1,0 +1,151 @@
+//! Watching where everything is: a node tells it as it changes.
+
+use crate::core::{Feed, SubscriptionId};
+use crate::runtime::config::Config;
+use crate::runtime::error::Error;
+use crate::runtime::handle::{Handle, launch};
+use crate::runtime::state::Told;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
+use wire::WireError;
+use wire::message::TopologyPush;
+use wire::topology::{Node, Placement, read_nodes, read_placement};
+
+/// Pushes that may be unread.
+const CREDIT: u32 = 32;
+
+/// A change in the cluster's topology, as known to the reporting node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// The watch has connected to this node, which reports the following changes.
+    Told {
+        /// The node's id.
+        node: u32,
+        /// The node's address.
+        address: String,
+    },
+    /// A node is newly known, or its details, such as its address, have changed.
+    Node(Node),
+    /// A node has left the cluster.
+    Gone(Node),
+    /// A shard's leader or replicas have changed.
+    Shard {
+        /// The previous placement, or `None` if it was unknown.
+        was: Option<Placement>,
+        /// The current placement. Leader 0 means that no leader is known.
+        is: Placement,
+    },
+}
+
+/// A watch of the cluster's topology. If the reporting node falls silent, the watch switches to
+/// another node and reports the differences from the last known state.
+///
+/// ```no_run
+/// let mut watch = client::admin::Watch::new(vec!["127.0.0.1:7400".into()]);
+/// loop {
+///     for change in watch.next(std::time::Duration::from_secs(60))? {
+///         println!("{change:?}");
+///     }
+/// }
+/// # Ok::<(), client::Error>(())
+/// ```
+pub struct Watch {
+    addresses: Vec<String>,
+    /// From the first look on.
+    feed: Option<Subscription>,
+    nodes: BTreeMap<u32, Node>,
+    placement: BTreeMap<u32, Placement>,
+}
+
+/// A client that makes no call, and what it subscribed to.
+struct Subscription {
+    handle: Arc<Handle>,
+    id: SubscriptionId,
+    told: Receiver<Told>,
+}
+
+impl Watch {
+    /// Creates a watch that uses the first of `addresses` that answers.
+    pub fn new(addresses: Vec<String>) -> Watch {
+        let (nodes, placement) = (BTreeMap::new(), BTreeMap::new());
+        Watch { addresses, feed: None, nodes, placement }
+    }
+
+    /// Returns the known nodes.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values()
+    }
+
+    /// Returns the known placement of each shard.
+    pub fn placement(&self) -> impl Iterator<Item = &Placement> {
+        self.placement.values()
+    }
+
+    /// Blocks until the next changes arrive. Returns an empty list if there are none within the
+    /// timeout.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] when no node answers any more. You can call it again, and it then waits
+    /// until a node answers.
+    pub fn next(&mut self, within: Duration) -> Result<Vec<Change>, Error> {
+        let until = Instant::now() + within;
+        let mut changes = Vec::new();
+        while changes.is_empty() {
+            let feed = match &mut self.feed {
+                Some(feed) => feed,
+                none => none.insert(Subscription::new(&self.addresses)?),
+            };
+            let left = until.saturating_duration_since(Instant::now());
+            match feed.told.recv_timeout(left) {
+                Ok(Told::By { node, address }) => {
+                    changes.push(Change::Told { node, address: String::from(&*address) });
+                }
+                Ok(Told::Push { cursor, body }) => {
+                    let id = feed.id;
+                    feed.handle.shared().with(|inner, now| inner.core.read_pushes(now, id, cursor));
+                    self.on_push(&body, &mut changes).expect("the core has vetted it");
+                }
+                Ok(Told::Nothing(error)) => return Err(error),
+                Err(_) => break,
+            }
+        }
+        Ok(changes)
+    }
+
+    fn on_push(&mut self, body: &[u8], changes: &mut Vec<Change>) -> Result<(), WireError> {
+        let push = TopologyPush::decode(body)?;
+        self.learn(read_nodes(push.nodes)?, read_placement(push.placement)?, changes);
+        Ok(())
+    }
+
+    /// Compares what is told with what is known. Where all nodes are told, those that are not have gone.
+    fn learn(&mut self, nodes: Vec<Node>, placement: Vec<Placement>, changes: &mut Vec<Change>) {
+        if !nodes.is_empty() {
+            let told: BTreeMap<u32, Node> = nodes.into_iter().map(|n| (n.id, n)).collect();
+            let was = std::mem::replace(&mut self.nodes, told);
+            let new = self.nodes.values().filter(|node| was.get(&node.id) != Some(node));
+            changes.extend(new.cloned().map(Change::Node));
+            let gone = was.into_values().filter(|node| !self.nodes.contains_key(&node.id));
+            changes.extend(gone.map(Change::Gone));
+        }
+        for is in placement {
+            let was = self.placement.insert(is.shard, is.clone());
+            if was.as_ref() != Some(&is) {
+                changes.push(Change::Shard { was, is });
+            }
+        }
+    }
+}
+
+impl Subscription {
+    fn new(addresses: &[String]) -> Result<Subscription, Error> {
+        let config = Config::new(addresses).name("watch");
+        config.check()?;
+        let (handle, _) = launch(config)?;
+        let feed = Feed::Topology { engine: 0 };
+        let (id, told) = handle.shared().with(|inner, now| inner.subscribe(now, feed, CREDIT));
+        Ok(Subscription { handle, id, told })
+    }
+}

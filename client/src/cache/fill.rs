@@ -1,0 +1,205 @@
+//! Lines that one makes for all who want them.
+//!
+//! # How it works
+//!
+//! 1. Whoever finds no line asks for a lock that belongs to it, if at most its holder is ahead. Who gets the lock is to make the line.
+//! 2. The others ask for the lock shared. They are let in together once the line is made, and read it.
+//! 3. If it was not made after all, the one who waited next is to make it, and the others wait again.
+//!
+//! The line is written under the lock: who took too long, and lost it, writes nothing.
+//!
+//! A filler may leave a *note*: a line of the namespace `fill`, with the same tag, written under the same lock. It is read only when the
+//! line is not there. An empty note says that there is nothing to make. Any other has the version, a u64, and the value that was made.
+
+use super::{Cache, Line, invalid, lives};
+use crate::locks::{Lock, LockGuard};
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::bytes::{Reader, u64_bytes};
+use wire::limits::{NAME_BYTES_MAX, WAIT_MS_MAX};
+use wire::{Code, name};
+
+/// How long one wait for a lock lasts at most.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
+
+/// The result of [`Cache::get_or_fill`]: an entry, or the duty to compute it.
+pub enum Filled {
+    /// The key exists, and this is its entry.
+    Line(Line),
+    /// The key is missing and another caller is filling it. This is the previous entry, which only
+    /// [`Cache::get_stale_or_fill`] returns.
+    Stale(Line),
+    /// The key is missing, and a negative result is cached; see [`Filler::put_absent`].
+    Absent,
+    /// The key is missing, and this caller must fill it while the others wait.
+    Missing(Filler),
+}
+
+/// The exclusive right to fill a missing key. Dropping it passes the right to the next waiting
+/// caller.
+#[must_use = "other callers wait for this key: put its value, or drop the filler"]
+pub struct Filler {
+    cache: Cache,
+    key: Vec<u8>,
+    note: Vec<u8>,
+    stale_ttl: Option<Duration>,
+    /// An earlier filler left a stale value.
+    has_stale: bool,
+    guard: LockGuard,
+}
+
+/// What a caller does while another one makes its line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Meanwhile {
+    Waits,
+    TakesStale,
+}
+
+impl Filler {
+    /// Also stores a stale copy of the value for [`Cache::get_stale_or_fill`]. The copy lasts for
+    /// `ttl` from the put unless it is evicted, so choose a longer TTL than the key's. It survives
+    /// deletion of the key. A later filler that does not keep a copy removes it.
+    pub fn keep_stale(mut self, ttl: Duration) -> Filler {
+        self.stale_ttl = Some(ttl);
+        self
+    }
+
+    /// Caches a negative result: for `ttl`, callers that find the key missing get
+    /// [`Filled::Absent`]. Fails like [`Filler::put`].
+    pub fn put_absent(self, ttl: Duration) -> Several<()> {
+        Several::new(async move {
+            let Filler { cache, note, guard, .. } = self;
+            cache.put(note, []).ttl(ttl).under(&guard).await.map(drop)
+        })
+    }
+
+    /// Writes the value, and releases the callers that wait for it. With a `ttl` of `None`, the
+    /// namespace's default applies.
+    ///
+    /// Fails with the code `GuardStale` if this client's session has ended in the meantime. Another
+    /// caller then fills the key.
+    pub fn put(self, value: impl Into<Vec<u8>>, ttl: impl Into<Option<Duration>>) -> Several<Line> {
+        let (value, ttl) = (value.into(), ttl.into());
+        Several::new(async move {
+            let Filler { cache, key, note, stale_ttl, has_stale, guard } = self;
+            lives(stale_ttl).map_err(|what| invalid("fill", &key, what))?;
+            if has_stale && stale_ttl.is_none() {
+                cache.delete(&note).under(&guard).await?;
+            }
+            let mut put = cache.put(key, value.clone()).under(&guard);
+            if let Some(ttl) = ttl {
+                put = put.ttl(ttl);
+            }
+            let version = put.await?;
+            if let Some(ttl) = stale_ttl {
+                let stale = [&u64_bytes(version)[..], &value].concat();
+                // The line is made. Without its note callers wait, as they do when that was evicted.
+                let _unkept = cache.put(note, stale).ttl(ttl).under(&guard).await;
+            }
+            // The others go on. Whether they do makes no difference to the line.
+            drop(guard);
+            Ok(Line { version, value: Bytes::from(value) })
+        })
+    }
+}
+
+/// Reads a line, or gets the right to make it, within a time.
+pub(crate) fn get_or_fill(
+    cache: Cache,
+    handle: Arc<Handle>,
+    key: Vec<u8>,
+    wait: Duration,
+    meanwhile: Meanwhile,
+) -> Several<Filled> {
+    Several::new(async move {
+        let until = Moment::now() + wait;
+        let left = || until.since(Moment::now()).min(LOCK_WAIT_MAX);
+        let Some((name, note)) = lock_of(&key).zip(note_of(&key)) else {
+            let what = "a key to fill must have at most 505 bytes, and no } without a { before it";
+            return Err(invalid("fill", &key, what.into()));
+        };
+        let lock = Lock::new(handle, name, None);
+        loop {
+            let stale = match look(&cache, &key, &note).await? {
+                Some(known @ (Filled::Line(_) | Filled::Absent)) => return Ok(known),
+                stale => stale.filter(|_| meanwhile == Meanwhile::TakesStale),
+            };
+            let wait = if stale.is_some() { Duration::ZERO } else { left() };
+            let error = match lock.clone().behind_at_most(0).wait(wait).acquire().await {
+                // Somebody may have made it just before the lock was granted.
+                Ok(guard) => {
+                    return Ok(match look(&cache, &key, &note).await? {
+                        Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
+                        stale => {
+                            let (stale_ttl, has_stale) = (None, stale.is_some());
+                            Filled::Missing(Filler {
+                                cache,
+                                key,
+                                note,
+                                stale_ttl,
+                                has_stale,
+                                guard,
+                            })
+                        }
+                    });
+                }
+                Err(error) => error,
+            };
+            match (error.code(), stale) {
+                (Some(Code::LockHeld | Code::WaitersFull), Some(stale)) => return Ok(stale),
+                (Some(Code::WaitersFull), None) => {
+                    drop(lock.clone().shared().wait(left()).acquire().await?);
+                }
+                _ => return Err(error),
+            }
+        }
+    })
+}
+
+/// A line, or else what its note says.
+async fn look(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, Error> {
+    if let Some(line) = cache.get(key).await? {
+        return Ok(Some(Filled::Line(line)));
+    }
+    Ok(cache.get(note).await?.map(|note| match Reader::new(&note.value).u64() {
+        Ok(version) => Filled::Stale(Line { version, value: note.value.slice(size_of::<u64>()..) }),
+        Err(_) => Filled::Absent,
+    }))
+}
+
+/// The lock of whoever makes a line: it lives where the line does.
+fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
+    let has_tag = name::tag(key).len() < key.len();
+    let lock = match has_tag {
+        true => [b"fill/", key].concat(),
+        false => [b"fill/{", key, b"}"].concat(),
+    };
+    (name::tag(&lock) == name::tag(key) && lock.len() <= NAME_BYTES_MAX).then_some(lock)
+}
+
+/// The key of a line's note. The lines `a` and `{a}` share a lock, and must not share that.
+fn note_of(key: &[u8]) -> Option<Vec<u8>> {
+    let has_tag = name::tag(key).len() < key.len();
+    let note = if has_tag { [b"fill//", key].concat() } else { lock_of(key)? };
+    name::is_valid(&note).then_some(note)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_of_a_line_lives_where_the_line_does() {
+        for key in ["a", "a/{b}/c", "{b}"] {
+            let lock = lock_of(key.as_bytes()).expect("it has one");
+            assert_eq!(name::tag(&lock), name::tag(key.as_bytes()), "{key}");
+        }
+        assert_eq!(lock_of(b"a}b"), None);
+        assert_ne!(note_of(b"a"), note_of(b"{a}"));
+    }
+}

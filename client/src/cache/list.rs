@@ -1,0 +1,120 @@
+//! Listing cache keys and watching them for changes. A *line* is a cache entry.
+//!
+//! ```no_run
+//! # fn main() -> Result<(), client::Error> {
+//! # let client = client::Client::connect(["127.0.0.1:7400"])?;
+//! let changes = client.cache().watch("config/").wait()?;
+//! // The watch started first, so each key is listed here or reported as a change.
+//! for line in client.cache().list().prefix("config/").each() {
+//!     println!("{}", line?.key.escape_ascii());
+//! }
+//! for change in changes {
+//!     let change = change?;
+//!     println!("{} became {:?}", change.key.escape_ascii(), change.became);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+use crate::runtime::call::{Given, Op};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::paging::{self, Cursor, Pages};
+use crate::runtime::pending::Pending;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::limits::LINE_ROWS_MAX;
+use wire::lines::read_rows;
+use wire::message::CacheList;
+
+/// Its rows are right: whoever took the answer looked at them.
+pub(super) const LOOKED_AT: &str = "the rows of an answer are looked at when it comes";
+
+/// A cache entry in a listing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Listed {
+    /// The key.
+    pub key: Vec<u8>,
+    /// The version.
+    pub version: u64,
+    /// The remaining TTL, or `None` if the entry has no TTL.
+    pub left: Option<Duration>,
+    /// The length of the value, in bytes.
+    pub value_bytes: u32,
+}
+
+/// A listing of cache entries, read shard by shard and page by page. Created by
+/// [`Cache::list`](crate::Cache::list).
+///
+/// It is not a snapshot. A key that exists throughout appears exactly once, even across leader
+/// changes. One that is created or removed during the listing may be missing.
+#[derive(Clone)]
+#[must_use = "it asks nothing before a page is asked for"]
+pub struct List {
+    pages: Pages,
+}
+
+/// One page of a cache listing.
+pub struct Page {
+    /// The entries, in no particular order. A page can be empty even if more pages follow.
+    pub lines: Vec<Listed>,
+    /// The remainder of the listing, or `None` after the last page.
+    pub rest: Option<List>,
+}
+
+impl List {
+    pub(super) fn new(handle: Arc<Handle>) -> List {
+        List { pages: Pages::new(handle) }
+    }
+
+    /// Lists only keys that start with `prefix`.
+    pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> List {
+        self.pages.prefix = prefix.as_ref().to_vec();
+        self
+    }
+
+    /// Returns the position of the next page.
+    pub fn cursor(&self) -> Cursor {
+        self.pages.cursor()
+    }
+
+    /// Resumes at a cursor from a listing of the same kind.
+    pub fn from(mut self, cursor: Cursor) -> List {
+        self.pages.seek(cursor);
+        self
+    }
+
+    /// Lists only one shard. Listing shard by shard lets you skip an unavailable one.
+    pub fn shard(mut self, shard: u32) -> List {
+        self.pages.shard = Some(shard);
+        self
+    }
+
+    /// Fetches the next page.
+    pub fn page(mut self) -> Pending<Page> {
+        let (shard, cursor) = self.pages.next();
+        let list = CacheList { cursor, rows_max: LINE_ROWS_MAX, prefix: &self.pages.prefix };
+        let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
+        handle.call_shard(op, shard, Duration::ZERO, move |_, outcome| {
+            let Given::Rows { cursor, rows } = outcome?.given else {
+                unreachable!("a list is answered with rows")
+            };
+            let rows = read_rows(&rows).expect(LOOKED_AT).into_iter();
+            let new = rows.filter(|row| self.pages.is_new(row.key));
+            let lines = new.map(|row| Listed {
+                key: row.key.to_vec(),
+                version: row.version,
+                left: (row.left_ms > 0).then(|| Duration::from_millis(row.left_ms)),
+                value_bytes: row.value_bytes,
+            });
+            let lines = lines.collect();
+            let goes_on = self.pages.turn(shard, cursor);
+            Ok(Page { lines, rest: goes_on.then_some(self) })
+        })
+    }
+
+    /// Returns an iterator over all entries, which blocks to fetch each page.
+    pub fn each(self) -> impl Iterator<Item = Result<Listed, Error>> {
+        paging::each(self, |list: List| list.page().wait().map(|page| (page.lines, page.rest)))
+    }
+}

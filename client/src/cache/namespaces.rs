@@ -1,0 +1,174 @@
+//! Policies of cache namespaces. A key's namespace is the part before its first `/`.
+
+use super::invalid;
+use crate::runtime::call::{Given, Op};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::limits::{LEASE_MS_MAX, LINE_TTL_MS_MAX};
+use wire::message::{CacheNamespaces, CacheNeverEvicting};
+pub use wire::message::{Eviction, OnFull, Sharing};
+pub use wire::namespaces::Policy;
+use wire::namespaces::{Row, read_rows};
+use wire::{Call, Code};
+
+/// A handle for setting and listing namespace policies. Created by
+/// [`Cache::namespaces`](crate::Cache::namespaces). Needs feature level 11.
+///
+/// ```no_run
+/// use client::namespaces::{Policy, Sharing};
+/// # fn main() -> Result<(), client::Error> {
+/// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+/// let policy = Policy { sharing: Sharing::WriteBack, ttl_ms: 60_000, ..Policy::DEFAULT };
+/// client.cache().namespaces().set("visits", policy).wait()?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct Namespaces {
+    handle: Arc<Handle>,
+}
+
+/// A namespace's policy and its statistics, summed over all shards.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Namespace {
+    /// The namespace's name.
+    pub name: Vec<u8>,
+    /// The policy in the first shard that has one.
+    pub policy: Policy,
+    /// The number of shards with a different policy or none. If it is not 0, an update is
+    /// incomplete; set the policy again.
+    pub shards_apart: u32,
+    /// The memory that its entries use of its own budgets, in bytes.
+    pub bytes: u64,
+    /// The number of reads that found their key, as counted by the current leaders.
+    pub hits: u64,
+    /// The number of reads that did not find their key, as counted by the current leaders.
+    pub misses: u64,
+}
+
+impl Namespaces {
+    pub(crate) fn new(handle: Arc<Handle>) -> Namespaces {
+        Namespaces { handle }
+    }
+
+    /// Sets a namespace's policy. [`Policy::DEFAULT`] removes it. Its TTL is a default for later
+    /// writes. From feature level 14 on, its budget also covers existing keys, and the namespace's
+    /// [`OnFull`] setting is unchanged.
+    ///
+    /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
+    /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
+    /// namespaces have a policy.
+    pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Several<()> {
+        self.configure(namespace.as_ref(), policy, None)
+    }
+
+    /// Like [`Namespaces::set`], but also sets the behaviour when the budget is full. Needs feature
+    /// level 14.
+    ///
+    /// [`OnFull::Refuse`] requires a budget. With it, the namespace's keys are never evicted, and a
+    /// write that would exceed the budget fails with the code `StateFull`.
+    ///
+    /// ```no_run
+    /// use client::namespaces::{OnFull, Policy};
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+    /// let policy = Policy { bytes_max: 4 << 20, ..Policy::DEFAULT };
+    /// client.cache().namespaces().set_with("counters", policy, OnFull::Refuse).wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn set_with(
+        &self,
+        namespace: impl AsRef<[u8]>,
+        policy: Policy,
+        on_full: OnFull,
+    ) -> Several<()> {
+        self.configure(namespace.as_ref(), policy, Some(on_full))
+    }
+
+    fn configure(&self, name: &[u8], policy: Policy, on_full: Option<OnFull>) -> Several<()> {
+        let (handle, name) = (Arc::clone(&self.handle), name.to_vec());
+        Several::new(async move {
+            if name.contains(&b'/') {
+                let what =
+                    "a namespace cannot contain /. Use only the part of the key before its first /";
+                return Err(invalid("configure namespace", &name, what.into()));
+            }
+            if policy.ttl_ms > LINE_TTL_MS_MAX || policy.jitter_ms > LEASE_MS_MAX {
+                let what = "the TTL must be at most 30 days, and the jitter at most 12 hours";
+                return Err(invalid("configure namespace", &name, what.into()));
+            }
+            for shard in 0..handle.shards() {
+                let op = match on_full {
+                    Some(on_full) => Op::new(policy.request_with(on_full, Call::NONE, &name)),
+                    None => Op::new(policy.request(Call::NONE, &name)),
+                };
+                handle
+                    .call_shard(op, shard, Duration::ZERO, |_, outcome| outcome.map(drop))
+                    .await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Lists the namespaces that have a policy, sorted by name.
+    pub fn list(&self) -> Several<Vec<Namespace>> {
+        let op = Op::new(CacheNamespaces { reserved: 0 });
+        Several::new(list(Arc::clone(&self.handle), op))
+    }
+
+    /// Like `list`, but includes each namespace's behaviour when full. [`OnFull::Refuse`] is
+    /// reported if any shard has it, and the other shards count towards `shards_apart`.
+    pub fn list_with_on_full(&self) -> Several<Vec<(Namespace, OnFull)>> {
+        let handle = Arc::clone(&self.handle);
+        Several::new(async move {
+            let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
+            let never = match list(handle, Op::new(CacheNeverEvicting { reserved: 0 })).await {
+                // A node that does not know the request keeps the cluster below the level.
+                Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
+                never => never?,
+            };
+            let with_on_full =
+                |it: Namespace| match never.iter().find(|never| never.name == it.name) {
+                    Some(never) => {
+                        let shards_apart = it.shards_apart.max(never.shards_apart);
+                        (Namespace { shards_apart, ..it }, OnFull::Refuse)
+                    }
+                    None => (it, OnFull::Evict),
+                };
+            Ok(all.into_iter().map(with_on_full).collect())
+        })
+    }
+}
+
+/// Asks each shard for namespaces, and sums them.
+async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Namespace>, Error> {
+    let (mut all, shards) = (BTreeMap::new(), handle.shards());
+    for shard in 0..shards {
+        let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.given));
+        let Given::Rows { rows, .. } = given.await? else {
+            unreachable!("a list is answered with rows")
+        };
+        for row in read_rows(&rows).expect("the core has read them") {
+            all.entry(row.name.to_vec()).or_insert_with(|| Namespace::of(&row, shards)).add(&row);
+        }
+    }
+    Ok(all.into_values().collect())
+}
+
+impl Namespace {
+    fn of(row: &Row<'_>, shards_apart: u32) -> Namespace {
+        let (name, policy) = (row.name.to_vec(), row.policy);
+        Namespace { name, policy, shards_apart, bytes: 0, hits: 0, misses: 0 }
+    }
+
+    fn add(&mut self, row: &Row<'_>) {
+        self.shards_apart -= u32::from(row.policy == self.policy);
+        self.bytes += row.bytes;
+        self.hits += row.hits;
+        self.misses += row.misses;
+    }
+}

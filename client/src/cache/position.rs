@@ -1,0 +1,61 @@
+//! How far a watch has come, as text that can be stored.
+
+use crate::runtime::error::Error;
+use std::fmt;
+use std::str::FromStr;
+
+/// The position of a [`Watch`](super::list::Watch), from which any process can resume with
+/// [`Cache::watch_from`](crate::Cache::watch_from). Store it with `to_string`, and restore it with
+/// `parse`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Position {
+    /// The start of the cluster's id. Another cluster numbers other changes alike.
+    pub(crate) cluster: u64,
+    /// The first of the shards that are watched.
+    pub(crate) first: u32,
+    /// For each of them, the lowest number of a change that was not handed out. Never 0, which would mean "from now on".
+    pub(crate) cursors: Vec<u64>,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}:{}:", self.cluster, self.first)?;
+        // A text that was cut short lacks the last mark, or a shard.
+        self.cursors.iter().try_for_each(|cursor| write!(f, "{cursor}_"))
+    }
+}
+
+impl FromStr for Position {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Position, Error> {
+        let read = || {
+            let (cluster, rest) = text.split_once(':')?;
+            let (first, cursors) = rest.strip_suffix('_')?.split_once(':')?;
+            let cursors = cursors.split('_').map(|it| it.parse().ok().filter(|cursor| *cursor > 0));
+            Some(Position {
+                cluster: u64::from_str_radix(cluster, 16).ok()?,
+                first: first.parse().ok()?,
+                cursors: cursors.collect::<Option<_>>()?,
+            })
+        };
+        read().ok_or_else(|| Error::Invalid {
+            subject: String::from("read the position of a watch"),
+            what: format!("{text:?} is not a position. Pass the whole text of a watch's position"),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_is_read_as_it_is_written_and_a_damaged_one_is_refused() {
+        let position = Position { cluster: 0xabc, first: 2, cursors: vec![17, u64::MAX] };
+        assert_eq!(position.to_string().parse(), Ok(position));
+        for wrong in ["", "abc", "abc:2:", "abc:2:17", "abc:2:17_0_", "abc:2:17__", "g:2:17_"] {
+            assert!(wrong.parse::<Position>().is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Writes that are done together, or not at all.
+
+use crate::cache::{Delete, Put, invalid, lives};
+use crate::limits::POLICY_CHANGES_MAX;
+use crate::locks::LockGuard;
+use crate::queues::topic::{Outgoing, Received, Routed, Topic};
+use crate::queues::{Message, Queue};
+use crate::runtime::call::{Expect, Guard, Op};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+use std::future::{Future, IntoFuture};
+use std::sync::Arc;
+use std::time::Duration;
+use wire::message::{
+    CacheBatch, CacheCheck, CacheDelete, CacheIncrement, CachePut, CacheTouch, QueueAck, QueuePush,
+    QueueSend,
+};
+use wire::{Call, Code, Detail, Kind};
+
+/// The writes that can be done under a lock.
+const GUARDABLE: [Kind; 5] =
+    [CachePut::KIND, CacheDelete::KIND, QueuePush::KIND, QueueAck::KIND, QueueSend::KIND];
+
+/// A set of up to 64 writes that are applied atomically. Created by
+/// [`Client::batch`](crate::Client::batch).
+///
+/// All names must have the same `{tag}`, which puts them in one shard. The values may total 1 MiB,
+/// and each key or message may appear once. If one write is refused, none is applied, and the
+/// error's detail identifies it ([`Detail::InBatch`]).
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # fn main() -> Result<(), client::Error> {
+/// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+/// let (cache, paid) = (client.cache(), client.queue("paid/{7}"));
+/// let orders = client.queue("orders/{7}");
+/// if let Some(order) = orders.pop(Duration::from_secs(30), Duration::ZERO).wait()? {
+///     // Acknowledge the order, update the keys and queue the next step atomically.
+///     client
+///         .batch()
+///         .ack(&order)
+///         .increment("total/{7}", 25, None)
+///         .put(cache.put("state/{7}", "paid").if_absent())
+///         .push(&paid, order.payload)
+///         .wait()?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "it is sent when it is waited for, awaited or sent"]
+pub struct Batch {
+    handle: Arc<Handle>,
+    writes: Vec<Write>,
+    guard: Option<Guard>,
+    invalid: Option<Error>,
+}
+
+enum Write {
+    Ready(Op),
+    /// Its partition is still to be found.
+    ToTopic(Box<Routed>),
+}
+
+impl Batch {
+    pub(crate) fn new(handle: Arc<Handle>) -> Batch {
+        Batch { handle, guard: None, writes: Vec::new(), invalid: None }
+    }
+
+    /// Adds a put, including its conditions.
+    pub fn put(self, put: Put) -> Batch {
+        self.and(put.op())
+    }
+
+    /// Adds a deletion. The batch fails if the key is missing.
+    pub fn delete(self, delete: Delete) -> Batch {
+        self.and(Ok(delete.op()))
+    }
+
+    /// Makes the batch conditional on a key having this version or, with `None`, being absent. The
+    /// key is invalidated in near caches as if it were written.
+    pub fn check(self, key: impl AsRef<[u8]>, version: impl Into<Option<u64>>) -> Batch {
+        let expect = version.into().map_or(Expect::Absent, Expect::Version);
+        let ((expect, version), call, key) = (expect.wire(), Call::NONE, key.as_ref());
+        self.and(Ok(Op::new(CacheCheck { call, version, expect, key })))
+    }
+
+    /// Adds a replacement of a key's TTL. The batch fails if the key is missing.
+    pub fn touch(self, key: impl AsRef<[u8]>, ttl: impl Into<Option<Duration>>) -> Batch {
+        let (call, key) = (Call::NONE, key.as_ref());
+        let ttl_ms = lives(ttl.into()).map_err(|what| invalid("touch", key, what));
+        self.and(ttl_ms.map(|ttl_ms| Op::new(CacheTouch { call, ttl_ms, key })))
+    }
+
+    /// Adds an increment of a counter. See [`Cache::increment`](crate::Cache::increment).
+    pub fn increment(
+        self,
+        key: impl AsRef<[u8]>,
+        by: i64,
+        ttl: impl Into<Option<Duration>>,
+    ) -> Batch {
+        let (call, by, key) = (Call::NONE, by.cast_unsigned(), key.as_ref());
+        let ttl_ms = lives(ttl.into()).map_err(|what| invalid("increment", key, what));
+        self.and(ttl_ms.map(|ttl_ms| Op::new(CacheIncrement { call, by, ttl_ms, key })))
+    }
+
+    /// Adds a push to a plain queue.
+    pub fn push(self, queue: &Queue, payload: impl AsRef<[u8]>) -> Batch {
+        self.and(Ok(queue.push_op(payload.as_ref())))
+    }
+
+    /// Adds an acknowledgement of a plain queue's message. The batch fails if the delivery is
+    /// stale.
+    pub fn ack(self, message: &Message) -> Batch {
+        self.and(Ok(message.ack_op()))
+    }
+
+    /// Adds a send to a topic. The batch fails if the message violates its uniqueness option. Needs
+    /// feature level 12.
+    pub fn publish(mut self, topic: &Topic, message: impl Into<Outgoing>) -> Batch {
+        self.writes.push(Write::ToTopic(Box::new(Routed::new(topic, message.into()))));
+        self
+    }
+
+    /// Adds an acknowledgement of a topic's message. The batch fails if the delivery is stale.
+    pub fn ack_received(self, message: &Received) -> Batch {
+        self.and(Ok(message.ack_op()))
+    }
+
+    /// Applies the batch only if `guard` still holds its lock exclusively. Otherwise the code is
+    /// `GuardStale`. The batch must contain a put, a deletion or a queue write that is not already
+    /// guarded by a lock.
+    pub fn under(mut self, guard: &LockGuard) -> Batch {
+        self.guard = Some(guard.guard());
+        self
+    }
+
+    fn and(mut self, write: Result<Op, Error>) -> Batch {
+        match write {
+            Ok(op) => self.writes.push(Write::Ready(op)),
+            Err(error) => self.invalid = self.invalid.or(Some(error)),
+        }
+        self
+    }
+
+    /// Sends the batch without waiting for the result. A batch that sends to a topic may need other
+    /// calls first, which advance only while you wait for the result or await it.
+    pub fn send(self) -> Pending<()> {
+        match self.invalid {
+            Some(invalid) => Pending::failed(invalid),
+            None if self.writes.iter().all(|write| matches!(write, Write::Ready(_))) => self.call(),
+            None => Pending::of_steps(Several::new(self.route()).begun()),
+        }
+    }
+
+    /// Tries it until each message is at its partition. A try that is refused does nothing.
+    async fn route(mut self) -> Result<(), Error> {
+        for write in &mut self.writes {
+            if let Write::ToTopic(routed) = write {
+                routed.begin().await?;
+            }
+        }
+        for _ in 0..POLICY_CHANGES_MAX as usize * self.writes.len() {
+            let Err(error) = self.call().await else { return Ok(()) };
+            let Some(Detail::InBatch { place, .. }) = error.detail() else { return Err(error) };
+            match (self.writes.get_mut(usize::from(*place)), error.code()) {
+                (Some(Write::ToTopic(routed)), Some(Code::TopicChanged)) => routed.follow().await?,
+                (Some(Write::ToTopic(routed)), Some(Code::TopicBehind)) => routed.repair().await?,
+                _ => return Err(error),
+            }
+        }
+        self.call().await
+    }
+
+    fn call(&self) -> Pending<()> {
+        let (mut name, mut writes, mut guard) = (None, Vec::new(), self.guard.as_ref());
+        for write in &self.writes {
+            let op = match write {
+                Write::Ready(op) => op,
+                Write::ToTopic(routed) => &routed.op(),
+            };
+            // The first write's name has the tag of all.
+            name.get_or_insert_with(|| op.name().to_vec());
+            // All is done or nothing, so one write under the lock guards all.
+            match guard.take_if(|_| GUARDABLE.contains(&op.facts().kind())) {
+                None => op.put_into(&mut writes),
+                guard => op.clone().guarded(guard).put_into(&mut writes),
+            }
+        }
+        let what = match (name, guard) {
+            (None, _) => "the batch is empty. Add at least one write",
+            (_, Some(_)) => "the batch has no write that a lock can guard. Add a put or a delete",
+            (Some(name), None) => {
+                let op = Op::new(CacheBatch { call: Call::NONE, name: &name, writes: &writes });
+                return self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop));
+            }
+        };
+        Pending::failed(Error::Invalid { subject: "write together".into(), what: what.into() })
+    }
+
+    /// Sends the batch and blocks until it is applied.
+    ///
+    /// # Errors
+    /// The batch's error. A refused batch applies none of its writes.
+    pub fn wait(self) -> Result<(), Error> {
+        self.send().wait()
+    }
+}
+
+impl IntoFuture for Batch {
+    type Output = <Pending<()> as Future>::Output;
+    type IntoFuture = Pending<()>;
+
+    fn into_future(self) -> Pending<()> {
+        self.send()
+    }
+}

@@ -1,0 +1,163 @@
+//! Proxied sessions, for gateways. A proxied session's owner runs no client, and may use a
+//! different gateway for each call.
+//!
+//! The owner has the session opened and renewed within its TTL, so the session survives the failure
+//! of a gateway. `core/guests.rs` describes how gateways avoid reusing each other's sequence
+//! numbers.
+
+use crate::core::{Numbering, SessionId};
+use crate::locks::Owner;
+use crate::queues::topic::Topic;
+use crate::runtime::call::Op;
+use crate::runtime::clock::millis;
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+use crate::{Cache, Client, Lock};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::Call;
+use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
+use wire::message::{CallCancel, LockRelease, LockWatch, SessionClose, SessionOpen};
+
+/// A client that makes calls on behalf of others. Created by [`Client::gateway`].
+#[derive(Clone)]
+pub struct Gateway {
+    handle: Arc<Handle>,
+    node: u32,
+}
+
+/// A proxied session, which its owner keeps alive instead of this client. Created by
+/// [`Gateway::guest`].
+#[derive(Clone)]
+pub struct Guest {
+    handle: Arc<Handle>,
+    id: SessionId,
+    /// Where it is open.
+    shards: Range<u32>,
+}
+
+impl Client {
+    /// Makes this client a gateway. Other gateways may then make calls in its session, and it in
+    /// theirs. Each gateway needs a distinct `node` id.
+    pub fn gateway(&self, node: u32) -> Gateway {
+        self.handle.shared().with(|inner, now| inner.read_calendar(now, node));
+        Gateway { handle: Arc::clone(&self.handle), node }
+    }
+}
+
+impl Gateway {
+    /// Returns a handle to the proxied session with this id, in all shards.
+    pub fn guest(&self, id: SessionId, numbering: Numbering) -> Guest {
+        let key = self.handle.shared().with(|inner, now| {
+            inner.read_calendar(now, self.node);
+            inner.core.host(now, id, numbering)
+        });
+        Guest { handle: self.handle.for_guest(key), id, shards: 0..self.handle.shards() }
+    }
+}
+
+impl Guest {
+    /// Restricts opening, renewing and closing the session to the shard of `name`.
+    #[must_use]
+    pub fn only_for(self, name: &[u8]) -> Guest {
+        let shard = wire::name::shard(name, self.handle.shards());
+        Guest { shards: shard..shard + 1, ..self }
+    }
+
+    /// Opens the session, or renews it if it is already open. It lasts for at least `ttl` from now,
+    /// which must be 1 s to 10 min.
+    ///
+    /// The id of a recently ended session is refused with the code `SessionUnknown`.
+    pub fn open(&self, ttl: Duration) -> Several<()> {
+        let (session, ttl_ms) = (self.id, millis(ttl));
+        if !(SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX).contains(&ttl_ms) {
+            let what = format!("the session TTL must be 1 s to 10 min; got {ttl_ms} ms");
+            return Several::new(Pending::failed(Error::Invalid {
+                subject: "open session".into(),
+                what,
+            }));
+        }
+        self.everywhere(&Op::new(SessionOpen { session, ttl_ms }))
+    }
+
+    /// Renews the session for at least its TTL from now. If it has ended in any shard, it is closed
+    /// in all, and the error is [`Error::SessionLost`].
+    pub fn renew(&self) -> Several<()> {
+        // An opening alone would make a session anew whose end is forgotten. This call does nothing, and only in one that lives.
+        let (lives, guest) = (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
+        Several::new(async move {
+            let lives = guest.everywhere(&lives).await;
+            if let Err(Error::SessionLost { .. }) = lives {
+                // Where that fails, it ends by its time.
+                let _closed = guest.close().await;
+            }
+            lives?;
+            // It keeps the time to live that it has.
+            guest.open(Duration::from_millis(SESSION_TTL_MS_MIN.into())).await
+        })
+    }
+
+    /// Closes the session, which releases everything that it holds. Closing an unknown session
+    /// succeeds.
+    pub fn close(&self) -> Several<()> {
+        self.everywhere(&Op::new(SessionClose { session: self.id }))
+    }
+
+    /// Returns a builder for acquiring the named lock outside any transaction.
+    pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
+        Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), None)
+    }
+
+    /// Like `lock`, but within the transaction with this number, which starts at 1. In a deadlock,
+    /// the transaction with the highest `begun_ms` is refused. A `begun_ms` of 0 declares that it
+    /// holds at most one lock.
+    pub fn lock_in(&self, name: impl AsRef<[u8]>, transaction: u64, begun_ms: u64) -> Lock {
+        let owner = Some(Owner { transaction, begun_ms });
+        Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), owner)
+    }
+
+    /// Checks that the session holds a lock with this fencing token. If it does not, the error is
+    /// the one that a release would return.
+    pub fn holds(&self, name: impl AsRef<[u8]>, fence: u64) -> Pending<()> {
+        let (session, name) = (self.id, name.as_ref());
+        let look = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
+        self.handle.call(Op::new(look), Duration::ZERO, None, |_, outcome| outcome.map(drop))
+    }
+
+    /// Releases a lock by its fencing token.
+    pub fn release(&self, name: impl AsRef<[u8]>, fence: u64) -> Pending<()> {
+        let op = Op::new(LockRelease { call: Call::NONE, fence, name: name.as_ref() });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop))
+    }
+
+    /// Returns a handle to the named topic. Its unacknowledged deliveries return to the topic when
+    /// the session ends.
+    pub fn topic(&self, name: impl AsRef<[u8]>) -> Topic {
+        Topic::new(Arc::clone(&self.handle), name.as_ref())
+    }
+
+    /// Returns a handle to the cache.
+    pub fn cache(&self) -> Cache {
+        Cache::new(Arc::clone(&self.handle))
+    }
+
+    /// Asks all its shards at once. An end of the session is told before any other failure.
+    fn everywhere(&self, op: &Op) -> Several<()> {
+        let ask =
+            |shard| self.handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
+        let calls: Vec<_> = self.shards.clone().map(ask).collect();
+        Several::new(async move {
+            let mut all = Ok(());
+            for call in calls {
+                match call.await {
+                    Err(lost @ Error::SessionLost { .. }) => all = Err(lost),
+                    outcome => all = all.and(outcome),
+                }
+            }
+            all
+        })
+    }
+}

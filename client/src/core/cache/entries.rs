@@ -1,0 +1,601 @@
+//! The copies of cache lines that a client keeps, and uses without asking: the other side of the shards' directories.
+//!
+//! # How it works
+//! A copy comes with a *fill* ([`Copies::begin_fill`]). It is good as long as the client follows its copies of that shard: a request
+//! ([`Copies::follow`]) that the shard's leader answers with news after a moment at most. Each answer is a lease on all copies of the
+//! shard, counted from when the request was sent. The next request says which news was carried out.
+//!
+//! All changes are made by one at a time. Any number of threads read meanwhile, without a lock: each copy says itself whether it may
+//! be used ([`LineCopy::read`]). How they find it is their driver's affair, who is told what came and went
+//! ([`Copies::drain_changes`]).
+//!
+//! Room is made by SIEVE (Zhang, Yang, Yue, Vigfusson, Rashmi, 2024): a hand goes from the oldest copy to the newest, and drops the first
+//! one that nobody read since it last came by.
+//!
+//! # Invariants
+//! - No copy is used after the lease on it, by the client's own clock.
+//! - No read that begins after a shard was told that a copy is dropped uses it, on any thread.
+//! - All copies of a shard are dropped when the lease ran out once, or another node leads. What follows has a higher epoch.
+//! - What is dropped while it is on its way is not kept when it comes.
+
+use crate::core::SessionId;
+use crate::core::base::time::{Moment, surely};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::{Drain, Vec};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use core::time::Duration;
+use wire::WireError;
+use wire::limits::COPIES_WAIT_MS_MAX;
+use wire::lines::read_keys;
+use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
+use wire::mutant::{self, Mutant};
+
+/// How long a request waits for news at most, and which part of what is left of the lease: that has to last until the next one
+/// is answered.
+const FOLLOW_MS: u32 = 150;
+const FOLLOW_PART: u32 = 3;
+/// What a copy takes beside its key and its value, about, in bytes, with the table in which threads find it.
+const COPY_OVERHEAD_BYTES: usize = 416;
+/// How long a shard is followed of which there is no copy any more.
+const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
+/// Copies that were given up, beside four times as many as there are, of which a shard is not told.
+const UNTOLD_MAX: usize = 1024;
+/// Copies that the hand passes for one that goes. Meanwhile no lease is renewed.
+const SPARED_MAX: usize = 1024;
+
+/// All copies of one agent. `V` is a value.
+pub struct Copies<V> {
+    agent: SessionId,
+    shards: BTreeMap<u32, Followed>,
+    lines: BTreeMap<Arc<[u8]>, Arc<LineCopy<V>>>,
+    /// The keys of all copies by their numbers.
+    order: BTreeMap<u64, Arc<[u8]>>,
+    /// From which number on a copy is looked for that makes room.
+    hand: u64,
+    fills: BTreeMap<FillId, Fill>,
+    /// The lines that are on their way.
+    coming: BTreeMap<Arc<[u8]>, Coming>,
+    /// What came and went since somebody looked.
+    changes: Vec<Arc<LineCopy<V>>>,
+    /// The last number.
+    number: u64,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+/// Numbers a fill.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct FillId(u64);
+
+/// How things stand with a shard.
+struct Followed {
+    epoch: u64,
+    /// Which leader told the last news; 0 = none did.
+    tenure: u64,
+    /// Which one was last told that there are no copies of those before it.
+    announced: u64,
+    /// That of the epoch.
+    lease: Arc<Lease>,
+    /// The last of the epoch's news.
+    dropped: u64,
+    /// The copies of its lines, by their numbers.
+    copies: BTreeSet<u64>,
+    /// How many copies of the epoch made room for others: the shard does not know that.
+    untold: usize,
+    /// When a line was last asked for.
+    used_at: Moment,
+}
+
+/// When the lease on a shard's copies is over, in an epoch; 0 = there is none yet, or never will be again.
+#[derive(Default)]
+struct Lease(AtomicU64);
+
+/// A copy of a line, as any thread may read it at any time. It can't be used any more once it was dropped, whoever still has it.
+pub struct LineCopy<V> {
+    key: Arc<[u8]>,
+    shard: u32,
+    number: u64,
+    version: u64,
+    value: V,
+    lease: Arc<Lease>,
+    /// When it may not be used any more, whatever the lease says; 0 = it was dropped.
+    until: AtomicU64,
+    /// Somebody read it since the hand came by.
+    is_read: AtomicBool,
+}
+
+#[derive(Clone)]
+struct Fill {
+    shard: u32,
+    epoch: u64,
+    key: Arc<[u8]>,
+    asked: Moment,
+    /// There was no lease when it was asked for.
+    is_void: bool,
+}
+
+/// A line that is on its way.
+#[derive(Clone, Default)]
+struct Coming {
+    fills: usize,
+    /// It was to be dropped since all fills up to this one were asked for.
+    void_to: u64,
+}
+
+impl Lease {
+    fn until(&self) -> Option<Moment> {
+        let until = self.0.load(Ordering::Acquire);
+        (until > 0).then_some(Moment(until))
+    }
+
+    fn is_over(&self, now: Moment) -> bool {
+        self.until().is_some_and(|until| until <= now) && !mutant::on(Mutant::FlushMissed)
+    }
+
+    /// What was dropped before is seen as dropped by whoever sees this.
+    fn extend(&self, until: Moment) {
+        self.0.fetch_max(until.0, Ordering::Release);
+    }
+
+    fn end(&self) {
+        self.0.store(0, Ordering::Release);
+    }
+}
+
+impl<V> LineCopy<V> {
+    /// The line's key.
+    pub fn key(&self) -> &Arc<[u8]> {
+        &self.key
+    }
+
+    /// Whether it can't be used any more, because it was dropped.
+    pub fn is_dropped(&self) -> bool {
+        self.until.load(Ordering::Acquire) == 0
+    }
+
+    /// The line's version and value, if it may be used now. Takes no lock, and writes to memory only the first time.
+    ///
+    /// Why that is right while others drop copies: a read is linearizable if the line had this value at one moment between the
+    /// read's begin and its end. That moment is the second look below.
+    /// 1. The lease says: until then the shard writes no line of whose copy it was not told that it is dropped.
+    /// 2. The copy is not dropped. So the shard was not told so.
+    /// 3. The clock, asked last, says that the lease is not over. So it was not over at 2, and the line stood as it is here.
+    ///
+    /// A thread that stands still after 2 may come back with it when the line was written long since. It began before that, and
+    /// so may answer what was there before. One that begins after a shard was told of the drop sees the drop at 2. A thread that stood
+    /// still before 3 sees at 3 how late it is.
+    #[inline]
+    pub fn read(&self, clock: impl FnOnce() -> Moment) -> Option<(u64, &V)> {
+        if !self.is_read.load(Ordering::Relaxed) {
+            self.is_read.store(true, Ordering::Relaxed);
+        }
+        let lease = self.lease.0.load(Ordering::Acquire);
+        let until = self.until.load(Ordering::Acquire);
+        (clock().0 < lease.min(until)).then_some((self.version, &self.value))
+    }
+}
+
+impl<V: Clone> Clone for Copies<V> {
+    /// Copies that go on by themselves from here, for models that try each next step. What came and went is not among them.
+    fn clone(&self) -> Copies<V> {
+        let lease = |followed: &Followed| {
+            Arc::new(Lease(AtomicU64::new(followed.lease.0.load(Ordering::Acquire))))
+        };
+        let shard = |(shard, it): (&u32, &Followed)| {
+            let &Followed { epoch, tenure, announced, dropped, untold, used_at, .. } = it;
+            let (lease, copies) = (lease(it), it.copies.clone());
+            (*shard, Followed { epoch, tenure, announced, lease, dropped, copies, untold, used_at })
+        };
+        let shards: BTreeMap<u32, Followed> = self.shards.iter().map(shard).collect();
+        let line = |(key, it): (&Arc<[u8]>, &Arc<LineCopy<V>>)| {
+            let (version, value) = (it.version, it.value.clone());
+            let until = AtomicU64::new(it.until.load(Ordering::Acquire));
+            let (shard, number) = (it.shard, it.number);
+            let (lease, copied) = (Arc::clone(&shards[&shard].lease), Arc::clone(key));
+            let is_read = AtomicBool::new(it.is_read.load(Ordering::Relaxed));
+            let copy =
+                LineCopy { key: copied, shard, number, version, value, lease, until, is_read };
+            (Arc::clone(key), Arc::new(copy))
+        };
+        let lines = self.lines.iter().map(line).collect();
+        let (order, fills, coming) = (self.order.clone(), self.fills.clone(), self.coming.clone());
+        let Copies { agent, hand, number, bytes, bytes_max, .. } = *self;
+        let changes = Vec::new();
+        Copies {
+            agent,
+            shards,
+            lines,
+            order,
+            hand,
+            fills,
+            coming,
+            changes,
+            number,
+            bytes,
+            bytes_max,
+        }
+    }
+}
+
+impl<V: AsRef<[u8]>> Copies<V> {
+    /// No copies, which may take so many bytes. `agent` is random, and nobody else's.
+    pub fn new(agent: SessionId, bytes_max: usize) -> Copies<V> {
+        let (shards, lines, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (fills, coming, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let (hand, number, bytes) = (0, 0, 0);
+        Copies {
+            agent,
+            shards,
+            lines,
+            order,
+            hand,
+            fills,
+            coming,
+            changes,
+            number,
+            bytes,
+            bytes_max,
+        }
+    }
+
+    /// A line's version and value, if there is a copy that may be used now. Threads find it without this.
+    pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
+        self.lines.get(key)?.read(|| now)
+    }
+
+    /// The copies that came and went since this was last asked. It must be asked after each change, since they take room until then.
+    pub fn drain_changes(&mut self) -> Drain<'_, Arc<LineCopy<V>>> {
+        self.changes.drain(..)
+    }
+
+    /// The shards that are to be followed: of each there are copies, or may be some soon.
+    pub fn followed(&self, now: Moment) -> impl Iterator<Item = u32> {
+        let is_used = move |shard: &Followed| {
+            !shard.copies.is_empty() || now.since(shard.used_at) < FOLLOWED_IDLE
+        };
+        self.shards.iter().filter(move |(_, shard)| is_used(shard)).map(|(shard, _)| *shard)
+    }
+
+    /// The agent.
+    pub fn agent(&self) -> SessionId {
+        self.agent
+    }
+
+    /// A shard is followed for a while although there is no copy of it: it may want a line back that the agent owns.
+    pub fn listen(&mut self, now: Moment, shard: u32) {
+        self.shard(shard).used_at = now;
+    }
+
+    /// What a shard's new leader is to be told, once: it may be waiting for that. If it never hears it, it waits for a lease.
+    pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
+        let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
+        // What was dropped is so for every thread before there is a request that says it.
+        fence(Ordering::SeqCst);
+        let is_new = core::mem::replace(announced, *tenure) != *tenure;
+        is_new.then_some(CacheAnnounce { agent: self.agent, tenure: *tenure })
+    }
+
+    /// Whether what comes of a shard now may be kept.
+    pub fn has_lease(&self, now: Moment, shard: u32) -> bool {
+        let until = self.shards.get(&shard).and_then(|followed| followed.lease.until());
+        until.is_some_and(|until| now < until)
+    }
+
+    /// A line is asked for, to be kept.
+    pub fn begin_fill<'k>(
+        &mut self,
+        now: Moment,
+        shard: u32,
+        key: &'k [u8],
+    ) -> (FillId, CacheFill<'k>) {
+        self.number += 1;
+        let id = FillId(self.number);
+        let followed = self.shard(shard);
+        followed.used_at = now;
+        // Without a lease nobody knows whether the leader that gives the copy out is the one that gives the lease.
+        let is_void = followed.lease.until().is_none_or(|until| until <= now);
+        let (epoch, line) = (followed.epoch, Arc::<[u8]>::from(key));
+        self.coming.entry(Arc::clone(&line)).or_default().fills += 1;
+        self.fills.insert(id, Fill { shard, epoch, key: line, asked: now, is_void });
+        (id, CacheFill { agent: self.agent, epoch, key })
+    }
+
+    /// A line came. `keep_ms`: as the answer says.
+    pub fn on_filled(&mut self, id: FillId, version: u64, keep_ms: u64, value: V) {
+        let Some(Fill { shard, key, asked, is_void, .. }) = self.take_fill(id) else { return };
+        let until = match keep_ms {
+            u64::MAX => Moment::MAX,
+            _ if outlives_line() => Moment::MAX,
+            keep_ms => asked + lasts(keep_ms),
+        };
+        let cost = cost_of(&key, &value);
+        if is_void || keep_ms == 0 || cost > self.bytes_max {
+            // The shard believes that there is a copy.
+            self.shard(shard).untold += usize::from(keep_ms > 0);
+            return;
+        }
+        self.drop_copy(&key);
+        while self.bytes + cost > self.bytes_max {
+            self.drop_unread();
+        }
+        self.number += 1;
+        let number = self.number;
+        self.order.insert(number, Arc::clone(&key));
+        self.bytes += cost;
+        let followed = self.shard(shard);
+        followed.copies.insert(number);
+        let (lease, until) = (Arc::clone(&followed.lease), AtomicU64::new(until.0));
+        let (line, is_read) = (Arc::clone(&key), AtomicBool::new(false));
+        let copy = Arc::new(LineCopy { key, shard, number, version, value, lease, until, is_read });
+        self.changes.push(Arc::clone(&copy));
+        self.lines.insert(line, copy);
+    }
+
+    /// Nothing came of a fill.
+    pub fn end_fill(&mut self, id: FillId) {
+        self.take_fill(id);
+    }
+
+    /// Ends a fill, and says whether what it brings is void.
+    fn take_fill(&mut self, id: FillId) -> Option<Fill> {
+        let mut fill = self.fills.remove(&id)?;
+        let line = self.coming.get_mut(&fill.key).expect("it has a fill");
+        line.fills -= 1;
+        fill.is_void |= id.0 <= line.void_to;
+        if line.fills == 0 {
+            self.coming.remove(&fill.key);
+        }
+        fill.is_void |= fill.epoch != self.shard(fill.shard).epoch;
+        Some(fill)
+    }
+
+    /// What a shard is asked next, so that its copies stay good.
+    pub fn follow(&mut self, now: Moment, shard: u32) -> CacheFollow {
+        let agent = self.agent;
+        if self.shard(shard).lease.is_over(now) {
+            self.drop_all(shard);
+        }
+        let followed = self.shard(shard);
+        if followed.untold > 4 * followed.copies.len() + UNTOLD_MAX {
+            // A new epoch is how the shard hears of it.
+            self.drop_all(shard);
+        }
+        // What was dropped is so for every thread before there is a request that says it.
+        fence(Ordering::SeqCst);
+        let Followed { epoch, dropped, lease, .. } = self.shard(shard);
+        let (epoch, dropped) = (*epoch, *dropped);
+        let left = lease.until().map_or(Duration::ZERO, |until| until.since(now) / FOLLOW_PART);
+        let wait_ms = u32::try_from(left.as_millis()).map_or(FOLLOW_MS, |left| left.min(FOLLOW_MS));
+        CacheFollow { agent, epoch, dropped, wait_ms }
+    }
+
+    /// The answer to a request that was sent at `sent`, in this epoch.
+    ///
+    /// # Errors
+    /// What it says makes no sense: nothing was done.
+    pub fn on_news(
+        &mut self,
+        now: Moment,
+        (shard, epoch, sent): (u32, u64, Moment),
+        news: &CacheNews<'_>,
+    ) -> Result<(), WireError> {
+        let keys = read_keys(news.keys)?;
+        let followed = self.shard(shard);
+        if followed.epoch != epoch || news.lease_ms == 0 {
+            return Ok(());
+        }
+        let is_other = followed.tenure != news.tenure && followed.tenure > 0;
+        if followed.lease.is_over(now) || (is_other && !outlive_tenure()) {
+            self.drop_all(shard);
+            self.shard(shard).tenure = news.tenure;
+            return Ok(());
+        }
+        for key in keys {
+            self.drop_copy(key);
+            if let Some(line) = self.coming.get_mut(key).filter(|_| !keeps_late_fills()) {
+                line.void_to = self.number;
+            }
+        }
+        let followed = self.shard(shard);
+        (followed.tenure, followed.dropped) = (news.tenure, news.last);
+        followed.lease.extend(sent + lasts(u64::from(news.lease_ms)));
+        Ok(())
+    }
+
+    /// Forgets all copies of a shard, and what is on its way.
+    fn drop_all(&mut self, shard: u32) {
+        let followed = self.shard(shard);
+        // None of them can be used from here on.
+        followed.lease.end();
+        followed.lease = Arc::default();
+        followed.epoch += 1;
+        (followed.dropped, followed.untold) = (0, 0);
+        for number in core::mem::take(&mut followed.copies) {
+            let key = Arc::clone(self.order.get(&number).expect("each copy has its turn"));
+            self.drop_copy(&key);
+        }
+    }
+
+    fn shard(&mut self, shard: u32) -> &mut Followed {
+        self.shards.entry(shard).or_insert_with(|| Followed {
+            epoch: 1,
+            tenure: 0,
+            announced: 0,
+            lease: Arc::default(),
+            dropped: 0,
+            copies: BTreeSet::new(),
+            untold: 0,
+            used_at: Moment(0),
+        })
+    }
+
+    fn drop_copy(&mut self, key: &[u8]) {
+        let Some(copy) = self.lines.remove(key) else { return };
+        copy.until.store(0, Ordering::Release);
+        self.bytes -= cost_of(key, &copy.value);
+        self.order.remove(&copy.number);
+        self.shard(copy.shard).copies.remove(&copy.number);
+        self.changes.push(copy);
+    }
+
+    fn drop_unread(&mut self) {
+        let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));
+        let mut lap = lap.map(|(_, key)| &self.lines[key]).peekable();
+        let first = *lap.peek().expect("what takes room has its turn");
+        let unread = lap.take(SPARED_MAX).find(|copy| {
+            self.hand = copy.number + 1;
+            !copy.is_read.swap(false, Ordering::Relaxed)
+        });
+        let copy = unread.unwrap_or(first);
+        let (key, shard) = (Arc::clone(&copy.key), copy.shard);
+        // At the newest one its lap ends: what comes now has its time to be read.
+        if self.order.range(self.hand..).next().is_none() {
+            self.hand = 0;
+        }
+        self.shard(shard).untold += 1;
+        self.drop_copy(&key);
+    }
+}
+
+/// What a copy takes, in bytes.
+fn cost_of(key: &[u8], value: &impl AsRef<[u8]>) -> usize {
+    key.len() + value.as_ref().len() + COPY_OVERHEAD_BYTES
+}
+
+/// How long something surely lasts that a shard says to last so long.
+fn lasts(ms: u64) -> Duration {
+    let time = surely(Duration::from_millis(ms));
+    if mutant::on(Mutant::CopyUsedTooLong) { time * 2 } else { time }
+}
+
+/// What is to be dropped is not kept when it comes.
+fn keeps_late_fills() -> bool {
+    mutant::on(Mutant::CopyFilledLate)
+}
+
+/// A copy ends with its line's time to live.
+fn outlives_line() -> bool {
+    mutant::on(Mutant::CopyOutlivesLine)
+}
+
+/// Who leads knows nothing of the copies that the one before gave out.
+fn outlive_tenure() -> bool {
+    mutant::on(Mutant::CopiesOutliveTenure)
+}
+
+const _: () = assert!(FOLLOW_MS <= COPIES_WAIT_MS_MAX);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Moment {
+        Moment(ms * 1_000_000)
+    }
+
+    fn news(tenure: u64, last: u64, keys: &[u8]) -> CacheNews<'_> {
+        CacheNews { tenure, lease_ms: 500, last, keys }
+    }
+
+    /// Copies of "a" and "b", followed at 0 ms.
+    fn two() -> Copies<&'static [u8]> {
+        let mut copies = Copies::new([1; 16], 4 * COPY_OVERHEAD_BYTES);
+        let asked = copies.follow(at(0), 0);
+        assert_eq!((asked.epoch, asked.dropped, asked.wait_ms), (1, 0, 0));
+        let (early, _) = copies.begin_fill(at(0), 0, b"a");
+        copies.on_news(at(1), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
+        copies.on_filled(early, 9, u64::MAX, &b"1"[..]);
+        assert_eq!(copies.get(at(1), b"a"), None, "it was asked for before there was a lease");
+        for (key, value) in [(b"a", &b"1"[..]), (b"b", &b"2"[..])] {
+            let (id, _) = copies.begin_fill(at(1), 0, key);
+            copies.on_filled(id, 9, u64::MAX, value);
+        }
+        copies
+    }
+
+    #[test]
+    fn a_copy_is_used_until_its_lease_is_over_by_the_clients_clock() {
+        let mut copies = two();
+        assert_eq!(copies.get(at(474), b"a"), Some((9, &&b"1"[..])));
+        assert_eq!(copies.get(at(475), b"a"), None);
+        // Once it is over, all that was there is void.
+        assert_eq!(copies.follow(at(475), 0).epoch, 2);
+        copies.on_news(at(480), (0, 2, at(475)), &news(7, 0, b"")).unwrap();
+        assert_eq!(copies.get(at(481), b"a"), None);
+    }
+
+    #[test]
+    fn what_is_to_be_dropped_is_dropped_and_said_so_also_while_it_comes() {
+        let mut copies = two();
+        let (late, _) = copies.begin_fill(at(2), 0, b"b");
+        copies.on_news(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
+        copies.on_filled(late, 9, u64::MAX, &b"2"[..]);
+        assert_eq!(copies.get(at(4), b"b"), None);
+        assert_eq!(copies.follow(at(4), 0).dropped, 4);
+        assert!(copies.get(at(4), b"a").is_some());
+    }
+
+    #[test]
+    fn another_leader_voids_all() {
+        let mut copies = two();
+        copies.on_news(at(3), (0, 1, at(2)), &news(8, 0, b"")).unwrap();
+        assert_eq!(copies.get(at(4), b"a"), None);
+        assert_eq!(copies.follow(at(4), 0).epoch, 2);
+    }
+
+    #[test]
+    fn a_copy_lives_no_longer_than_its_line_and_the_oldest_makes_room() {
+        let mut copies = two();
+        let (id, _) = copies.begin_fill(at(10), 0, b"c");
+        copies.on_filled(id, 9, 100, &b"3"[..]);
+        assert!(copies.get(at(104), b"c").is_some() && copies.get(at(105), b"c").is_none());
+        let (id, _) = copies.begin_fill(at(10), 0, b"d");
+        copies.on_filled(id, 9, u64::MAX, &[0; 2 * COPY_OVERHEAD_BYTES][..]);
+        assert!(copies.get(at(11), b"a").is_none() && copies.get(at(11), b"d").is_some());
+    }
+
+    #[test]
+    fn a_copy_that_is_read_outlives_a_scan() {
+        let mut copies = two();
+        for key in 0..90_u8 {
+            assert!(copies.get(at(2), b"a").is_some(), "after {key} others");
+            let (id, _) = copies.begin_fill(at(2), 0, &[key]);
+            copies.on_filled(id, 9, u64::MAX, b"once");
+        }
+        assert_eq!(copies.get(at(2), b"b"), None);
+    }
+
+    #[test]
+    fn whoever_still_has_a_copy_that_was_dropped_can_not_use_it() {
+        let mut copies = two();
+        let seen: Vec<_> = copies.drain_changes().collect();
+        let reads = |now| seen.iter().filter(|copy| copy.read(|| now).is_some()).count();
+        assert_eq!((seen.len(), reads(at(2))), (2, 2));
+        copies.on_news(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
+        assert_eq!(reads(at(3)), 1, "news said so of one");
+        assert!(copies.drain_changes().all(|copy| copy.is_dropped() && **copy.key() == *b"b"));
+        copies.on_news(at(4), (0, 1, at(3)), &news(8, 0, b"")).unwrap();
+        assert_eq!(reads(at(4)), 0, "another node leads");
+        assert!(copies.drain_changes().all(|copy| copy.is_dropped() && **copy.key() == *b"a"));
+        assert!(copies.lines.is_empty() && copies.order.is_empty() && copies.bytes == 0);
+    }
+
+    #[test]
+    fn news_of_many_lines_with_many_on_their_way_void_those_and_no_others() {
+        let mut copies = Copies::new([1; 16], 1 << 30);
+        copies.on_news(at(0), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
+        let keys: Vec<[u8; 4]> = (0..20_000_u32).map(u32::to_be_bytes).collect();
+        let ask = |copies: &mut Copies<&'static [u8]>| -> Vec<FillId> {
+            keys.iter().map(|key| copies.begin_fill(at(1), 0, key).0).collect()
+        };
+        let early = ask(&mut copies);
+        let rows: Vec<u8> = keys[1..].iter().flat_map(|key| [&[4, 0], &key[..]].concat()).collect();
+        copies.on_news(at(2), (0, 1, at(1)), &news(7, 1, &rows)).unwrap();
+        early.into_iter().for_each(|id| copies.on_filled(id, 9, u64::MAX, b"old"));
+        assert_eq!(copies.lines.len(), 1, "all but one were to be dropped");
+        let late = ask(&mut copies);
+        late.into_iter().for_each(|id| copies.on_filled(id, 10, u64::MAX, b"new"));
+        assert_eq!((copies.lines.len(), copies.coming.len()), (keys.len(), 0));
+    }
+}

@@ -1,0 +1,101 @@
+//! Several locks for one transaction, all or nothing.
+//!
+//! # How it works
+//! They are acquired one by one, in the order of their names, whatever order the caller gave. So two who want the same
+//! locks never wait for each other in a circle. Nobody is given anything before all are held. When one can't be had in
+//! time, what was acquired until then goes back.
+
+use super::base::time::Moment;
+use alloc::vec::Vec;
+use core::time::Duration;
+use wire::mutant::{self, Mutant};
+
+/// The locks that are acquired together, and what is held of them so far. `G` is a grant.
+#[derive(Debug)]
+pub struct Together<G> {
+    /// Places in the caller's list, as they are acquired.
+    order: Vec<usize>,
+    /// In that order.
+    held: Vec<G>,
+    until: Moment,
+}
+
+impl<G> Together<G> {
+    /// Locks that are to be had until a moment.
+    pub fn new<N: AsRef<[u8]>>(names: &[N], until: Moment) -> Together<G> {
+        let mut order: Vec<usize> = (0..names.len()).collect();
+        if is_ordered() {
+            order.sort_by_key(|at| names[*at].as_ref());
+        }
+        Together { order, held: Vec::new(), until }
+    }
+
+    /// The lock to acquire next, by its place in the caller's list, and for how long to wait for it; none: all are held.
+    pub fn next(&self, now: Moment) -> Option<(usize, Duration)> {
+        let at = *self.order.get(self.held.len())?;
+        Some((at, self.until.since(now)))
+    }
+
+    /// That one was granted.
+    pub fn on_granted(&mut self, grant: G) {
+        assert!(self.held.len() < self.order.len(), "each lock is acquired once");
+        self.held.push(grant);
+    }
+
+    /// What is held so far, in the order in which it was acquired.
+    pub fn held(&self) -> &[G] {
+        &self.held
+    }
+
+    /// One can't be had, or nobody wants them any more: what is held is to be released.
+    pub fn give_back(mut self) -> Vec<G> {
+        if keeps_one() {
+            self.held.pop();
+        }
+        self.held
+    }
+
+    /// All are held: the grants, in the order of the caller's list.
+    pub fn finish(self) -> Vec<G> {
+        assert_eq!(self.held.len(), self.order.len(), "nothing is given before all is held");
+        let mut grants: Vec<(usize, G)> = self.order.into_iter().zip(self.held).collect();
+        grants.sort_by_key(|(at, _)| *at);
+        grants.into_iter().map(|(_, grant)| grant).collect()
+    }
+}
+
+/// All who want the same locks go the same way.
+fn is_ordered() -> bool {
+    !mutant::on(Mutant::SetInAnyOrder)
+}
+
+/// Whoever does not get all keeps nothing.
+fn keeps_one() -> bool {
+    mutant::on(Mutant::SetKeepsHalf)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locks_are_acquired_in_the_order_of_their_names_and_given_in_the_callers() {
+        let mut together = Together::new(&["c", "a", "b"], Moment(5_000_000));
+        let mut asked = Vec::new();
+        while let Some((at, wait)) = together.next(Moment(2_000_000)) {
+            assert_eq!(wait, Duration::from_millis(3), "of the time of all");
+            asked.push(at);
+            together.on_granted(at);
+        }
+        assert_eq!(asked, [1, 2, 0]);
+        assert_eq!(together.finish(), [0, 1, 2]);
+    }
+
+    #[test]
+    fn what_was_acquired_goes_back_when_one_cant_be_had() {
+        let mut together = Together::new(&["b", "a"], Moment(1));
+        together.on_granted("a");
+        assert_eq!(together.next(Moment(9)), Some((0, Duration::ZERO)), "the time is over: a try");
+        assert_eq!(together.give_back(), ["a"]);
+    }
+}

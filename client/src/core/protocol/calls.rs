@@ -1,0 +1,537 @@
+//! Calls: how each is taken, brought on its way, tried again, and finished.
+
+use super::links::Sent;
+use super::session::{Asks, Opening};
+use crate::core::base::slab::Key;
+use crate::core::base::time::Moment;
+use crate::core::types::outcome::{After, Doubt, Failure, Finished, Loss, Obstacle, Outcome};
+use crate::core::types::request::Ask;
+use crate::core::{CallId, Caller, Core, LinkId, Order, Phase, SessionId, SessionKey};
+use crate::limits::{
+    BACKOFF_MAX, BACKOFF_MIN, CALL_BYTES_MAX, CALLS_MAX, GIVE_BACKS_MAX, WAIT_AMONG_OTHERS_MS_MAX,
+};
+use alloc::vec::Vec;
+use core::time::Duration;
+use wire::Kind;
+use wire::message::{CacheAnnounce, CacheFollow, CacheWriteBack, QueuePop, SessionClose};
+
+/// Where a call is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::core) enum Place {
+    /// Waits until the window of its shard has room.
+    Window,
+    /// Tried again at that moment, or when the topology is known.
+    Backoff(Moment),
+    /// Waits for credit on a connection.
+    Queued(LinkId),
+    /// Sent there.
+    Flying(LinkId),
+}
+
+/// A sequence of a call, and of which life of its session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::core) struct Seated {
+    pub life: u32,
+    pub sequence: u64,
+}
+
+/// Whether a call's place in the window was given away while it waits: it must not be sent again as it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::core) enum Aside {
+    No,
+    /// So that it does not hold the window back: it is asked anew if need be.
+    Moved,
+    /// It was given up.
+    Cancelled,
+}
+
+/// Whether a call has nowhere to go.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::core) enum Routed {
+    Yes,
+    /// It is tried again as soon as the topology is known.
+    No,
+}
+
+/// A call that is open.
+pub(in crate::core) struct Call<A> {
+    pub ask: A,
+    pub session: SessionKey,
+    pub shard: u32,
+    pub caller: Caller,
+    /// Counts all calls of the core, in the order in which they were made.
+    pub number: u64,
+    pub begun: Moment,
+    pub deadline: Moment,
+    pub place: Place,
+    /// Its last try; none: it was answered, or there was none.
+    pub sent: Option<Sent>,
+    /// When its timer rings.
+    pub timer: Moment,
+    pub seated: Option<Seated>,
+    /// The only session under which it makes sense.
+    pub bound: Option<SessionId>,
+    pub aside: Aside,
+    pub routed: Routed,
+    /// A frame was sent whose answer will never come.
+    pub ambiguous: bool,
+    pub attempts: u32,
+    /// How often it had to pause: each pause is longer than the last.
+    pub pauses: u32,
+    /// What is left of its time to wait beyond that for which it is asked now, in milliseconds.
+    pub rest_ms: u32,
+    pub first_sent: Option<Moment>,
+    /// What stood in its way last, unless it was sent since.
+    pub last: Option<Obstacle>,
+}
+
+impl<A: Ask> Call<A> {
+    /// Makes a pop that gave its place away a new one, for what is left of its wait. If the old one took
+    /// a message, that comes back when its visibility runs out.
+    pub fn renew_wait(&mut self, now: Moment) {
+        self.aside = Aside::No;
+        self.seated = None;
+        self.ambiguous = false;
+        if self.is_pop() {
+            let passed = crate::core::millis(now.since(self.begun));
+            self.ask.set_wait_ms(self.ask.wait_ms().saturating_sub(passed));
+            self.begun = now;
+        }
+    }
+
+    /// It has a number from now on.
+    #[inline]
+    pub fn sit(&mut self, life: u32, sequence: u64, asks: Asks) {
+        self.seated = Some(Seated { life, sequence });
+        if asks == Asks::Apart && !wire::Call::is_apart(sequence) {
+            self.cut_wait();
+        }
+    }
+
+    /// It waits under a number as others have: not for long, since it holds them back. Then it is asked anew.
+    #[cold]
+    fn cut_wait(&mut self) {
+        let all_ms = self.ask.wait_ms() + self.rest_ms;
+        self.rest_ms = all_ms.saturating_sub(WAIT_AMONG_OTHERS_MS_MAX);
+        if self.rest_ms > 0 {
+            self.ask.set_wait_ms(WAIT_AMONG_OTHERS_MS_MAX);
+        }
+    }
+
+    /// Whether its wait was cut, and goes on.
+    pub fn waits_on(&self) -> bool {
+        self.rest_ms > 0 && self.aside == Aside::No
+    }
+
+    /// Whether it may have been applied already.
+    pub fn may_be_applied(&self) -> bool {
+        self.seated.is_some() && (self.ambiguous || matches!(self.place, Place::Flying(..)))
+    }
+
+    /// Whether its last try was sent on a connection, and nothing came of that yet.
+    pub fn flies_on(&self, link: LinkId) -> bool {
+        self.place == Place::Flying(link)
+    }
+
+    /// What stands in its way.
+    pub fn obstacle(&self) -> Obstacle {
+        match &self.last {
+            Some(last) => last.clone(),
+            None if self.attempts == 0 => Obstacle::Unsent,
+            None => Obstacle::Nothing,
+        }
+    }
+
+    pub fn is_pop(&self) -> bool {
+        self.ask.kind() == QueuePop::KIND
+    }
+}
+
+/// Whether the calls that take all room may be waiting for one of this kind. A near cache has one open for each shard, and one
+/// for each line that it owns: so they are bounded.
+fn is_awaited(kind: Kind) -> bool {
+    matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
+}
+
+impl<A: Ask> Core<A> {
+    /// Takes a call. It is finished once, whatever happens, if somebody waits for it. Where everything is must be
+    /// known: see [`crate::core::Event::Ready`].
+    #[inline]
+    pub fn submit(&mut self, now: Moment, order: Order<A>) -> CallId {
+        let refused = match self.phase {
+            Phase::Running => self.excess(&order).filter(|_| !is_awaited(order.ask.kind())),
+            Phase::Leaving | Phase::Gone => Some(Failure::Closed),
+        };
+        if let Some(failure) = refused {
+            let none = CallId(Key::NONE);
+            self.tell(none, order.ask, order.caller, Outcome::Failed(failure));
+            return none;
+        }
+        let shards = self.map.as_ref().expect("calls are made once the topology is known").shards;
+        let shard = order.shard.unwrap_or_else(|| wire::name::shard(order.ask.name(), shards));
+        assert!(shard < shards, "the caller names a shard that there is");
+        self.take(now, shard, order)
+    }
+
+    /// What there is too much of for a call.
+    #[inline]
+    fn excess(&self, order: &Order<A>) -> Option<Failure> {
+        // The client's own calls give things back, and are few: one for each that was granted. Those that a caller
+        // waits for find room when nothing else does.
+        if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
+            return None;
+        }
+        let gives_back = order.ask.facts().gives_back;
+        let calls_max = if gives_back { CALLS_MAX + GIVE_BACKS_MAX } else { CALLS_MAX };
+        if self.calls.len() >= calls_max {
+            return Some(Failure::TooManyCalls { calls_max });
+        }
+        let heavy = !gives_back && self.call_bytes + order.ask.bytes() > CALL_BYTES_MAX;
+        heavy.then_some(Failure::TooManyBytes)
+    }
+
+    /// Takes a call to a shard.
+    #[inline]
+    pub(in crate::core) fn take(&mut self, now: Moment, shard: u32, order: Order<A>) -> CallId {
+        let Order { ask, session, limit, bound, caller, shard: _ } = order;
+        assert!((session.0 as usize) < self.sessions.len(), "the session is the core's");
+        assert!(
+            self.phase == Phase::Running || ask.kind() == SessionClose::KIND,
+            "nothing else is asked while the client leaves"
+        );
+        self.call_bytes += ask.bytes();
+        self.taken += 1;
+        let number = self.taken;
+        let key = self.calls.insert_with(|| Call {
+            ask,
+            session,
+            shard,
+            caller,
+            number,
+            begun: now,
+            deadline: now + limit,
+            place: Place::Window,
+            sent: None,
+            timer: Moment::MAX,
+            seated: None,
+            bound,
+            aside: Aside::No,
+            routed: Routed::Yes,
+            ambiguous: false,
+            attempts: 0,
+            pauses: 0,
+            rest_ms: 0,
+            first_sent: None,
+            last: None,
+        });
+        let id = CallId(key);
+        self.dispatch(now, id);
+        id
+    }
+
+    /// Brings a call as far as it goes.
+    pub(in crate::core) fn dispatch(&mut self, now: Moment, id: CallId) {
+        let Some(call) = self.calls.get_mut(id.0) else { return };
+        call.routed = Routed::Yes;
+        let shard = call.shard;
+        let (mut exact, mut is_open) = (wire::Call::NONE, true);
+        if call.ask.facts().is_call {
+            let session = &mut self.sessions[call.session.0 as usize];
+            let (of, life) = (session.id, session.life);
+            if call.seated.is_none() && call.bound.is_some_and(|bound| bound != of) {
+                return self.fail(now, id, Failure::SessionLost(Loss::Before));
+            }
+            let seat = session.take_seat(shard, now);
+            let sequence = match call.seated {
+                Some(seated) => seated.sequence,
+                None => {
+                    if let Opening::Resumed { .. } = seat.opening {
+                        self.sessions_due = self.sessions_due.min(seat.beat_at);
+                        self.due_at = self.due_at.min(seat.beat_at);
+                    }
+                    if let Some(run) = self.guests.run(now, call.session) {
+                        seat.catch_up(run);
+                    }
+                    let asks = Asks::of(&call.ask);
+                    let Some(sequence) = seat.sit(id, asks) else {
+                        return self.stand(now, id);
+                    };
+                    call.sit(life, sequence, asks);
+                    sequence
+                }
+            };
+            exact = seat.exact(of, sequence);
+            is_open = seat.opening.is_known();
+        }
+        // After a replica that did not answer comes the leader.
+        let is_first = call.attempts == 0 && call.last.is_none();
+        let to_any = is_first && call.ask.is_for_any_replica();
+        // The straight way, which nearly every call goes: nothing has to be made or waited for.
+        if is_open
+            && !to_any
+            && let Some(Some(to)) = self.ways.get(shard as usize).copied()
+            && let Some(link) = self.links.get_mut(to.0)
+            && link.takes_at_once(&call.ask)
+        {
+            call.timer = call.deadline;
+            self.timers.set(id.0.index() as u32, call.deadline);
+            self.requests += 1;
+            let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
+            call.fly(now, (to, link), (self.requests, id), epoch, exact);
+            if link.has_news() {
+                self.is_sent(now, to);
+            }
+            return;
+        }
+        let replica = to_any.then(|| self.way_to_replica(now, shard)).flatten();
+        match replica.map_or_else(|| self.way(now, shard), Ok) {
+            Ok(link) => {
+                let to = self.links.get_mut(link.0).expect("it was just found");
+                to.line(&self.calls[id.0].ask).push_back(id);
+                self.place(id, Place::Queued(link));
+                self.pump(now, link);
+            }
+            Err((why, until)) => {
+                let at = until.unwrap_or_else(|| now + self.pause(id));
+                self.park(now, id, at, why);
+                self.want_map(now);
+            }
+        }
+    }
+
+    /// Tries a call again after a pause.
+    pub(in crate::core) fn retry(
+        &mut self,
+        now: Moment,
+        id: CallId,
+        pause: Duration,
+        why: Obstacle,
+    ) {
+        let Some(call) = self.calls.get_mut(id.0) else { return };
+        if call.caller == Caller::Nobody && call.ask.facts().grants && !call.ambiguous {
+            // It was not done, and nobody wants it any more.
+            return self.fail(now, id, Failure::Closed);
+        }
+        match call.aside {
+            Aside::No => call.last = Some(why),
+            Aside::Cancelled => {
+                return self.fail(now, id, Failure::Unknown(Doubt::Told(why)));
+            }
+            Aside::Moved if call.caller == Caller::Nobody => {
+                // Nobody wants a message any more; one that it took comes back by itself.
+                return self.fail(now, id, Failure::Closed);
+            }
+            Aside::Moved => {
+                call.last = Some(why);
+                call.renew_wait(now);
+            }
+        }
+        if pause.is_zero() {
+            self.dispatch(now, id);
+        } else {
+            call.pauses += 1;
+            self.place(id, Place::Backoff(now + pause));
+        }
+    }
+
+    /// Tries a call again at a moment, or once the topology is known.
+    fn park(&mut self, now: Moment, id: CallId, at: Moment, why: Obstacle) {
+        if let Some(call) = self.calls.get_mut(id.0) {
+            call.routed = Routed::No;
+        }
+        self.retry(now, id, at.since(now).max(BACKOFF_MIN), why);
+    }
+
+    /// Tries every call again that had no route.
+    pub(in crate::core) fn unpark(&mut self, now: Moment) {
+        let waits = |c: &Call<A>| c.routed == Routed::No && matches!(c.place, Place::Backoff(_));
+        for id in self.calls_that(waits) {
+            self.dispatch(now, id);
+        }
+    }
+
+    /// Open calls, in the order in which they were made.
+    pub(in crate::core) fn calls_that(&self, holds: impl Fn(&Call<A>) -> bool) -> Vec<CallId> {
+        let found = self.calls.iter().filter(|(_, call)| holds(call));
+        let mut found: Vec<(u64, CallId)> =
+            found.map(|(key, call)| (call.number, CallId(key))).collect();
+        found.sort_unstable();
+        found.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// How long a call waits before its next try: doubling, with chance, within limits.
+    pub(in crate::core) fn pause(&mut self, id: CallId) -> Duration {
+        let tries = self.calls.get(id.0).map_or(0, |c| c.pauses).min(8);
+        let full = (BACKOFF_MIN * (1 << tries)).min(BACKOFF_MAX);
+        self.chance.part_of(full)
+    }
+
+    /// Puts a call into a place and sets its timer.
+    #[inline]
+    pub(in crate::core) fn place(&mut self, id: CallId, place: Place) {
+        let call = self.calls.get_mut(id.0).expect("a call is placed while it is open");
+        call.place = place;
+        call.timer = match place {
+            Place::Backoff(at) => at.min(call.deadline),
+            _ => call.deadline,
+        };
+        self.timers.set(id.0.index() as u32, call.timer);
+    }
+
+    /// Ends a call without an answer.
+    pub(in crate::core) fn fail(&mut self, now: Moment, id: CallId, failure: Failure) {
+        let Some(call) = self.remove(id) else { return };
+        let (session, shard, seated, aside) = (call.session, call.shard, call.seated, call.aside);
+        self.tell(id, call.ask, call.caller, Outcome::Failed(failure));
+        if let Some(seated) = seated.filter(|_| aside == Aside::No) {
+            self.leave_seat(now, session, shard, seated);
+        }
+    }
+
+    /// Takes a call out of the table.
+    #[inline]
+    pub(in crate::core) fn remove(&mut self, id: CallId) -> Option<Call<A>> {
+        let call = self.calls.remove(id.0)?;
+        self.put_aside(id, call.place, call.sent);
+        self.forget(call.ask.bytes());
+        Some(call)
+    }
+
+    /// A call with so many bytes was taken out of the table.
+    #[inline]
+    pub(in crate::core) fn forget(&mut self, bytes: usize) {
+        self.call_bytes -= bytes;
+        if self.phase == Phase::Leaving && self.calls.is_empty() {
+            self.event(crate::core::Event::Left);
+        }
+    }
+
+    /// Tells whoever waits for a call what it came to.
+    fn tell(&mut self, call: CallId, ask: A, caller: Caller, outcome: Outcome<'static>) {
+        if caller == Caller::Waits {
+            self.out.finished.push_back(Finished { call, ask, outcome });
+        }
+    }
+
+    /// The caller has given a call up.
+    pub fn abandon(&mut self, now: Moment, id: CallId) {
+        let Some(call) = self.calls.get_mut(id.0) else { return };
+        call.caller = Caller::Nobody;
+        if call.ask.is_owed() {
+            return self.orphan(id);
+        }
+        if !call.may_be_applied() {
+            return self.fail(now, id, Failure::Closed);
+        }
+        if call.ask.facts().grants {
+            self.orphan(id);
+            self.cancel_apart(now, id);
+        }
+    }
+
+    /// A call that waits in a shard is given up: later ones say that it was answered, and the shard then ends its wait. One
+    /// that is numbered apart is given up by a call of its own. It is finished when it is answered, since it may have been
+    /// served before.
+    pub fn cancel(&mut self, now: Moment, id: CallId) {
+        let Some(call) = self.calls.get_mut(id.0) else { return };
+        let Some(Seated { sequence, .. }) = call.seated else { return };
+        if wire::Call::is_apart(sequence) {
+            return self.cancel_apart(now, id);
+        }
+        if call.aside != Aside::No || !matches!(call.place, Place::Flying(..)) {
+            return;
+        }
+        call.aside = Aside::Cancelled;
+        let session = &mut self.sessions[call.session.0 as usize];
+        let seat = session.seat_mut(call.shard).expect("its sequence is of a seat");
+        seat.window.free(sequence);
+    }
+
+    /// Gives up a call that waits, if it is numbered apart. Should it have to be sent again, it does not wait.
+    fn cancel_apart(&mut self, now: Moment, id: CallId) {
+        let seated = self.calls.get(id.0).and_then(|call| call.seated);
+        if seated.is_some_and(|seated| wire::Call::is_apart(seated.sequence)) {
+            self.end_wait(now, id);
+        }
+    }
+
+    /// Whether a call is still tried, perhaps for nobody.
+    pub fn is_open(&self, id: CallId) -> bool {
+        self.calls.get(id.0).is_some()
+    }
+
+    /// Ends the wait of a call by a call of its own, which needs feature level 6. It stays open until it is answered.
+    pub fn end_wait(&mut self, now: Moment, id: CallId) {
+        let Some(call) = self.calls.get_mut(id.0) else { return };
+        let Some(Seated { sequence, life }) = call.seated else { return };
+        let is_over = life != self.sessions[call.session.0 as usize].life;
+        if call.ask.wait_ms() == 0 || is_over {
+            return;
+        }
+        call.ask.set_wait_ms(0);
+        let (session, shard) = (call.session, call.shard);
+        let order = Order {
+            ask: A::cancel_call(sequence),
+            session,
+            shard: Some(shard),
+            limit: Duration::MAX,
+            bound: Some(self.session_id(session)),
+            caller: Caller::Nobody,
+        };
+        self.submit(now, order);
+    }
+
+    /// Sends a call once more, as another request, while an earlier one may still be answered: a shard must bear it.
+    pub fn ask_again(&mut self, now: Moment, id: CallId) {
+        let Some(call) = self.calls.get_mut(id.0) else { return };
+        if call.aside == Aside::No && matches!(call.place, Place::Flying(..)) {
+            call.ambiguous = true;
+            let (place, sent) = (call.place, call.sent.take());
+            self.put_aside(id, place, sent);
+            self.dispatch(now, id);
+        }
+    }
+
+    /// Keeps a call until it is answered, for nobody: what it brings must be given back, or it gives something back
+    /// itself.
+    fn orphan(&mut self, id: CallId) {
+        let call = self.calls.get_mut(id.0).expect("the caller found it");
+        call.caller = Caller::Nobody;
+        call.deadline = Moment::MAX;
+        let place = call.place;
+        self.place(id, place);
+    }
+
+    /// The timer of a place in the table of calls may have rung.
+    pub(in crate::core) fn on_ring(&mut self, now: Moment, index: u32) {
+        let Some(key) = self.calls.key_at(index) else { return };
+        let call = self.calls.get_mut(key).expect("it was just found");
+        if call.timer > now {
+            return self.timers.set(index, call.timer);
+        }
+        call.timer = Moment::MAX;
+        self.on_timer(now, CallId(key));
+    }
+
+    fn on_timer(&mut self, now: Moment, id: CallId) {
+        let call = &self.calls[id.0];
+        if now < call.deadline {
+            return self.dispatch(now, id);
+        }
+        let (waited, last) = (now.since(call.begun), call.obstacle());
+        let owed = call.ask.is_owed();
+        if !owed && !call.may_be_applied() {
+            return self.fail(now, id, Failure::Deadline { waited, last });
+        }
+        let after = if owed { After::GoesOn } else { After::Nothing };
+        let unknown = Failure::Unknown(Doubt::NoAnswer { waited, last, after });
+        if owed || call.ask.facts().grants {
+            let (ask, caller) = (call.ask.clone(), call.caller);
+            self.tell(id, ask, caller, Outcome::Failed(unknown));
+            self.orphan(id);
+            self.cancel_apart(now, id);
+        } else {
+            self.fail(now, id, unknown);
+        }
+    }
+}

@@ -1,0 +1,560 @@
+//! Connections as the core sees them: credit, what is unanswered, and silence.
+
+use super::calls::{Call, Place, Seated};
+use super::session::Asks;
+use crate::core::base::slab::Slab;
+use crate::core::base::time::Moment;
+use crate::core::types::outcome::{Event, Obstacle, Trouble};
+use crate::core::types::request::Ask;
+use crate::core::{CallId, Core, LinkId, Phase, SessionKey, SubscriptionId};
+use crate::limits::{
+    CALL_FRAME_BYTES_MAX, CREDIT_GIVE_BACK, CREDIT_RESERVED, CREDIT_RESERVED_BYTES, REST_MAX,
+};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+use wire::Header;
+use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, NAME_BYTES_MAX, WINDOW_WAITS_MAX};
+use wire::lines::renews_lease;
+use wire::message::{QueueSettle, Topology, Welcome};
+
+/// What a connection is to.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(in crate::core) struct LinkKey {
+    /// "host:port".
+    pub address: Arc<str>,
+    pub engine: u32,
+    /// Which of the connections to that engine.
+    pub lane: u32,
+}
+
+/// A request is numbered by what was sent before it, and below that by the place of its call in the table.
+const PLACE_BITS: u32 = 24;
+/// The place of what is no call.
+const NO_PLACE: u64 = (1 << PLACE_BITS) - 1;
+
+/// The place of the call that a request is a try of.
+#[inline]
+pub(in crate::core) fn place_of(request: u64) -> u32 {
+    (request & NO_PLACE) as u32
+}
+
+/// A frame that was sent and not answered.
+#[derive(Clone, Copy)]
+pub(in crate::core) struct Sent {
+    pub request: u64,
+    pub at: Moment,
+    bytes: u32,
+    /// The answer is due at once: its absence is a sign of trouble.
+    prompt: bool,
+    /// It takes nothing of the connection's credit, since it may wait for long.
+    apart: bool,
+}
+
+/// What a frame was that is not the last try of an open call.
+pub(in crate::core) enum What {
+    /// An earlier try, or one of a call that is over.
+    Call(CallId),
+    Open {
+        session: SessionKey,
+        life: u32,
+        shard: u32,
+    },
+    Beat(Box<Beat>),
+    Map,
+    Subscription(SubscriptionId),
+    PushesRead,
+}
+
+/// A heartbeat, and the shards that it should confirm.
+pub(in crate::core) struct Beat {
+    pub session: SessionKey,
+    pub life: u32,
+    pub shards: Vec<u32>,
+}
+
+/// A connection.
+pub(in crate::core) struct Link {
+    pub key: LinkKey,
+    /// It was welcomed.
+    pub up: bool,
+    /// By the node of this id.
+    pub node: u32,
+    /// Something was subscribed to on it: it must not be silent for long.
+    pub tells: bool,
+    /// Calls that wait for credit.
+    pub queue: VecDeque<CallId>,
+    /// Those of them that may wait for long.
+    pub queue_apart: VecDeque<CallId>,
+    /// Those that keep a near cache's leases: they have credit of their own, and pass the waits for locks.
+    pub queue_near: VecDeque<CallId>,
+    /// Those of them that give something back: they go first, past the credit.
+    pub owed: VecDeque<CallId>,
+    /// How many frames are unanswered. The last try of each open call is in the call's row.
+    pub unanswered: usize,
+    /// The others, by request: in the order in which they were sent.
+    pub others: BTreeMap<u64, (What, Sent)>,
+    /// How many of all are answered at once, and how many are heartbeats.
+    prompts: u32,
+    beats: u32,
+    /// When anything was heard on it last.
+    pub heard: Moment,
+    /// What a node said about the connection before it closed it.
+    pub complaint: Option<Trouble>,
+    /// Bytes that its driver is to send.
+    pub out: Vec<u8>,
+    /// Whether its driver knows that there are some.
+    pub is_dirty: bool,
+    credit_frames: usize,
+    credit_bytes: usize,
+    bytes: usize,
+    /// Unanswered frames that take nothing of the credit, and their bytes.
+    apart: usize,
+    apart_bytes: usize,
+}
+
+impl Link {
+    fn new(key: LinkKey, now: Moment) -> Link {
+        Link {
+            key,
+            up: false,
+            node: 0,
+            tells: false,
+            queue: VecDeque::new(),
+            queue_apart: VecDeque::new(),
+            queue_near: VecDeque::new(),
+            owed: VecDeque::new(),
+            unanswered: 0,
+            others: BTreeMap::new(),
+            prompts: 0,
+            beats: 0,
+            heard: now,
+            complaint: None,
+            out: Vec::new(),
+            is_dirty: false,
+            credit_frames: 0,
+            credit_bytes: 0,
+            bytes: 0,
+            apart: 0,
+            apart_bytes: 0,
+        }
+    }
+
+    #[inline]
+    fn has_credit(&self, ask: &impl Ask) -> bool {
+        // The room past the credit is for small frames: many receipts at once are none.
+        let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
+        if ask.facts().gives_back && !is_large() {
+            return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
+        }
+        let more = ask.bytes() + CALL_FRAME_BYTES_MAX;
+        if ask.facts().apart {
+            let is_near = usize::from(renews_lease(ask.kind()));
+            return self.apart < WINDOW_WAITS_MAX as usize + is_near * CREDIT_NEAR_FRAMES as usize
+                && self.apart_bytes + more
+                    <= self.credit_bytes + is_near * CREDIT_NEAR_BYTES as usize;
+        }
+        let bytes = self.bytes + more;
+        self.unanswered == 0 || (self.unanswered < self.credit_frames && bytes <= self.credit_bytes)
+    }
+
+    /// Whether a call may be sent now, and nothing waits that goes before it.
+    #[inline]
+    pub fn takes_at_once(&self, ask: &impl Ask) -> bool {
+        self.up && !self.has_line() && self.has_credit(ask)
+    }
+
+    /// Whether calls wait for credit.
+    #[inline]
+    pub fn has_line(&self) -> bool {
+        !(self.owed.is_empty()
+            && self.queue.is_empty()
+            && self.queue_apart.is_empty()
+            && self.queue_near.is_empty())
+    }
+
+    /// The line of calls in which one waits for credit.
+    pub fn line(&mut self, ask: &impl Ask) -> &mut VecDeque<CallId> {
+        match Asks::of(ask) {
+            Asks::Call => &mut self.queue,
+            Asks::GiveBack => &mut self.owed,
+            Asks::Apart if renews_lease(ask.kind()) => &mut self.queue_near,
+            Asks::Apart => &mut self.queue_apart,
+        }
+    }
+
+    /// Writes a frame: when, whether its answer is due at once, and whether it takes nothing of the credit.
+    #[inline]
+    fn send(
+        &mut self,
+        header: &Header,
+        (at, prompt, apart): (Moment, bool, bool),
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> Sent {
+        let before = self.out.len();
+        wire::frame(&mut self.out, header, body);
+        let bytes = self.out.len() - before;
+        let (frames, all_bytes) = self.taken_by(apart);
+        *frames += 1;
+        *all_bytes += bytes;
+        self.prompts += u32::from(prompt);
+        let bytes = u32::try_from(bytes).expect("limits keep a frame under 4 GiB");
+        Sent { request: header.request, at, bytes, prompt, apart }
+    }
+
+    /// Unanswered frames and their bytes: those that take credit, or the others.
+    #[inline]
+    fn taken_by(&mut self, apart: bool) -> (&mut usize, &mut usize) {
+        match apart {
+            true => (&mut self.apart, &mut self.apart_bytes),
+            false => (&mut self.unanswered, &mut self.bytes),
+        }
+    }
+
+    /// Whether what was just sent on it is the first that its driver has to send, or the first whose answer is due.
+    #[inline]
+    pub fn has_news(&self) -> bool {
+        !self.is_dirty || self.prompts == 1
+    }
+
+    /// A frame was answered.
+    #[inline]
+    fn answered(&mut self, sent: Sent) {
+        let (frames, bytes) = self.taken_by(sent.apart);
+        *frames -= 1;
+        *bytes -= sent.bytes as usize;
+        self.prompts -= u32::from(sent.prompt);
+    }
+
+    /// The open call whose last try is answered by `request`.
+    #[inline]
+    pub fn answers<A: Ask>(
+        &mut self,
+        id: LinkId,
+        calls: &mut Slab<Call<A>>,
+        request: u64,
+    ) -> Option<CallId> {
+        let (key, call) = calls.at_mut(place_of(request))?;
+        if !call.flies_on(id) {
+            return None;
+        }
+        let sent = call.sent.take_if(|sent| sent.request == request)?;
+        self.answered(sent);
+        if call.attempts > 1 {
+            self.end_tries(CallId(key), request);
+        }
+        Some(CallId(key))
+    }
+
+    /// A try of a call was answered. What was tried before it is answered, too, or never will be: of a call that waits a
+    /// shard answers the last try only. So its credit is free.
+    fn end_tries(&mut self, of: CallId, answered: u64) {
+        let is_of = |what: &What| matches!(what, What::Call(call) if *call == of);
+        let before = self.others.range(..answered).filter(|(_, (what, _))| is_of(what));
+        let before: Vec<u64> = before.map(|(request, _)| *request).collect();
+        for request in before {
+            self.other_answered(request);
+        }
+    }
+
+    /// What was answered by `request`, and when it was sent, unless it was the last try of an open call.
+    pub fn other_answered(&mut self, request: u64) -> Option<(What, Moment)> {
+        let (what, sent) = self.others.remove(&request)?;
+        self.answered(sent);
+        self.beats -= u32::from(matches!(what, What::Beat(_)));
+        Some((what, sent.at))
+    }
+}
+
+/// An address that failed, and rests.
+pub(in crate::core) struct Rest {
+    failures: u32,
+    until: Moment,
+    /// What happened there.
+    pub why: Trouble,
+}
+
+impl<A: Ask> Core<A> {
+    /// The connection to `key`, made if there is none; or the moment up to which the address rests.
+    pub(in crate::core) fn link_to(
+        &mut self,
+        now: Moment,
+        key: &LinkKey,
+    ) -> Result<LinkId, Moment> {
+        if let Some(id) = self.by_key.get(key) {
+            return Ok(*id);
+        }
+        if let Some(rest) = self.rests.get(&key.address)
+            && rest.until > now
+        {
+            return Err(rest.until);
+        }
+        let id = LinkId(self.links.insert(Link::new(key.clone(), now)));
+        self.by_key.insert(key.clone(), id);
+        let (address, engine) = (Arc::clone(&key.address), key.engine);
+        self.event(Event::Connect { link: id, address, engine });
+        Ok(id)
+    }
+
+    /// A connection was welcomed.
+    pub fn on_connected(&mut self, now: Moment, id: LinkId, welcome: &Welcome) {
+        let cluster = self.map.as_ref().map(|map| map.cluster);
+        let Some(link) = self.links.get_mut(id.0) else { return };
+        if cluster.is_some_and(|cluster| cluster != welcome.cluster) {
+            return self.break_off(now, id, Trouble::OtherCluster);
+        }
+        if link.key.engine != welcome.engine {
+            let (wanted, got) = (link.key.engine, welcome.engine);
+            return self.break_off(now, id, Trouble::OtherEngine { wanted, got });
+        }
+        (link.up, link.node) = (true, welcome.node);
+        link.heard = now;
+        let frames = usize::try_from(welcome.credit_frames).unwrap_or(usize::MAX);
+        link.credit_frames = frames.saturating_sub(CREDIT_RESERVED).max(1);
+        let bytes = usize::try_from(welcome.credit_bytes).unwrap_or(usize::MAX);
+        link.credit_bytes = bytes.saturating_sub(CREDIT_RESERVED_BYTES);
+        self.rests.remove(&link.key.address);
+        if let Some(seeds) = &mut self.seeds {
+            seeds.on_welcome(now, &link.key.address, welcome.cluster);
+        }
+        self.pump(now, id);
+        if self.fetch.is_from(id) {
+            self.send_fetch(now, id);
+        }
+        self.subscribe_on(now, id);
+        self.beat_soon(now);
+        self.tick_seeds(now);
+    }
+
+    /// A connection is gone, or was never made.
+    pub fn on_closed(&mut self, now: Moment, id: LinkId, why: Trouble) {
+        let Some(link) = self.links.remove(id.0) else { return };
+        self.by_key.remove(&link.key);
+        for way in self.ways.iter_mut().filter(|way| **way == Some(id)) {
+            *way = None;
+        }
+        if self.phase == Phase::Gone {
+            return;
+        }
+        let address = link.key.address;
+        let why = link.complaint.unwrap_or(why);
+        let failures = self.rests.get(&address).map_or(0, |r| r.failures) + u32::from(!link.up);
+        let full = (Duration::from_millis(10) * (1 << failures.min(8))).min(REST_MAX);
+        let until = now + self.chance.part_of(full);
+        self.rests.insert(Arc::clone(&address), Rest { failures, until, why: why.clone() });
+        let lost = Obstacle::Lost(Arc::new((address, why)));
+        let mut unanswered = link.others;
+        for (key, call) in self.calls.iter().filter(|(_, call)| call.flies_on(id)) {
+            unanswered
+                .extend(call.sent.map(|sent| (sent.request, (What::Call(CallId(key)), sent))));
+        }
+        for (what, _) in unanswered.into_values() {
+            match what {
+                What::Call(call) => self.on_call_lost(now, id, call, &lost),
+                What::Open { session, life, shard } => self.on_unopened(id, session, life, shard),
+                What::Beat(_) | What::Map | What::Subscription(_) | What::PushesRead => {}
+            }
+        }
+        let apart = link.queue_near.into_iter().chain(link.queue_apart);
+        for call in link.owed.into_iter().chain(link.queue).chain(apart) {
+            if self.calls.get(call.0).is_some_and(|c| c.place == Place::Queued(id)) {
+                let pause = self.pause(call);
+                self.retry(now, call, pause, lost.clone());
+            }
+        }
+        self.beat_soon(now);
+        self.on_fetch_lost(now, id);
+        self.on_teller_lost(now, id);
+        self.want_map(now);
+    }
+
+    /// The core gives a connection up.
+    pub(in crate::core) fn break_off(&mut self, now: Moment, id: LinkId, why: Trouble) {
+        self.event(Event::Close { link: id });
+        self.on_closed(now, id, why);
+    }
+
+    pub(in crate::core) fn on_call_lost(
+        &mut self,
+        now: Moment,
+        link: LinkId,
+        id: CallId,
+        why: &Obstacle,
+    ) {
+        let Some(call) = self.calls.get_mut(id.0) else { return };
+        if !call.flies_on(link) {
+            return;
+        }
+        call.ambiguous = true;
+        let pause = self.pause(id);
+        self.retry(now, id, pause, why.clone());
+    }
+
+    /// Sends what waits on a connection, as far as its credit goes.
+    pub(in crate::core) fn pump(&mut self, now: Moment, id: LinkId) {
+        self.pump_line(now, id, |link| &mut link.owed);
+        self.pump_line(now, id, |link| &mut link.queue);
+        self.pump_line(now, id, |link| &mut link.queue_near);
+        self.pump_line(now, id, |link| &mut link.queue_apart);
+    }
+
+    fn pump_line(&mut self, now: Moment, id: LinkId, line: fn(&mut Link) -> &mut VecDeque<CallId>) {
+        loop {
+            let Some(link) = self.links.get_mut(id.0).filter(|l| l.up) else { return };
+            let Some(next) = line(link).front().copied() else { return };
+            let call = self.calls.get(next.0).filter(|c| c.place == Place::Queued(id));
+            if call.is_some_and(|call| !link.has_credit(&call.ask)) {
+                return;
+            }
+            line(link).pop_front();
+            if call.is_some() {
+                self.send_call(now, id, next);
+            }
+        }
+    }
+
+    /// Sends a call; ahead of it its session is opened in its shard, unless that is done.
+    fn send_call(&mut self, now: Moment, to: LinkId, id: CallId) {
+        let call = self.calls.get(id.0).expect("the caller found it");
+        let (key, shard) = (call.session, call.shard);
+        let mut exact = wire::Call::NONE;
+        if let Some(Seated { sequence, .. }) = call.seated {
+            let session = &mut self.sessions[key.0 as usize];
+            let of = session.id;
+            let seat = session.seat_mut(shard).expect("a sequence is of a seat");
+            exact = seat.exact(of, sequence);
+            if !seat.opening.is_known() {
+                self.open_ahead(now, to, key, shard);
+            }
+        }
+        self.requests += 1;
+        let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
+        let call = self.calls.get_mut(id.0).expect("an opening ends no call");
+        let link = self.links.get_mut(to.0).expect("the caller found it");
+        call.fly(now, (to, link), (self.requests, id), epoch, exact);
+        self.is_sent(now, to);
+    }
+
+    /// Something was written that is to be sent on a connection.
+    pub(in crate::core) fn is_sent(&mut self, now: Moment, id: LinkId) {
+        let link = self.links.get_mut(id.0).expect("the caller found it");
+        if !core::mem::replace(&mut link.is_dirty, true) {
+            self.out.dirty.push(id);
+        }
+        if link.prompts == 1 {
+            // While there are some, `tick_links` looks after them.
+            self.due(now + self.half_silence);
+        }
+    }
+
+    /// The last try of a call is none any more, or the call is over: until it is answered it takes credit.
+    pub(in crate::core) fn put_aside(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
+        if let (Place::Flying(link), Some(sent)) = (place, sent)
+            && let Some(link) = self.links.get_mut(link.0)
+        {
+            link.others.insert(sent.request, (What::Call(id), sent));
+        }
+    }
+
+    /// Sends a frame whose answer is due at once.
+    pub(in crate::core) fn send_prompt(
+        &mut self,
+        now: Moment,
+        id: LinkId,
+        mut header: Header,
+        what: What,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> u64 {
+        self.requests += 1;
+        header.request = self.requests << PLACE_BITS | NO_PLACE;
+        let link = self.links.get_mut(id.0).expect("the caller found it");
+        link.beats += u32::from(matches!(what, What::Beat(_)));
+        let sent = link.send(&header, (now, true, false), body);
+        link.others.insert(sent.request, (what, sent));
+        self.is_sent(now, id);
+        header.request
+    }
+
+    /// Asks for the topology on a connection that is up.
+    pub(in crate::core) fn send_fetch(&mut self, now: Moment, id: LinkId) {
+        let known = self.map.as_ref().map_or(0, |m| m.epoch);
+        let header = Header::new(Topology::KIND, 0);
+        self.send_prompt(now, id, header, What::Map, |out| Topology { known }.encode(out));
+    }
+
+    /// Since when an answer is overdue on a connection.
+    fn waits_since(&self, id: LinkId) -> Option<Moment> {
+        let link = self.links.get(id.0)?;
+        let tries = self.calls.iter().filter(|(_, call)| call.flies_on(id));
+        let tries = tries.filter_map(|(_, call)| call.sent.as_ref());
+        let all = link.others.values().map(|(_, sent)| sent).chain(tries);
+        let oldest = all.filter(|sent| sent.prompt).map(|sent| sent.at).min()?;
+        Some(oldest.max(link.heard))
+    }
+
+    /// Probes connections that are silent, and gives up those that stay so.
+    pub(in crate::core) fn tick_links(&mut self, now: Moment) {
+        let silence = self.silence;
+        let is_due = |link: &Link| link.up && (link.prompts > 0 || link.tells);
+        let waits = self.links.iter().filter(|(_, link)| is_due(link));
+        let waits: Vec<LinkId> = waits.map(|(key, _)| LinkId(key)).collect();
+        for id in waits {
+            let Some(link) = self.links.get(id.0) else { continue };
+            if now.since(link.heard) < self.half_silence {
+                let look_at = link.heard + self.half_silence;
+                self.due(look_at);
+                continue;
+            }
+            // Whoever tells and has nothing to tell is asked for a sign of life.
+            let Some(since) = self.waits_since(id) else {
+                self.send_heartbeat(now, id, SessionKey(0), Vec::new());
+                continue;
+            };
+            let quiet = now.since(since);
+            if quiet >= silence {
+                self.break_off(now, id, Trouble::Silent(quiet));
+            } else if quiet >= self.half_silence {
+                if self.links[id.0].beats == 0 {
+                    self.send_heartbeat(now, id, SessionKey(0), Vec::new());
+                }
+                self.due(since + silence);
+            } else {
+                self.due(since + self.half_silence);
+            }
+        }
+    }
+}
+
+impl<A: Ask> Call<A> {
+    /// Writes it to a connection. `number`: how many frames there were, and which call it is.
+    #[inline]
+    pub(in crate::core) fn fly(
+        &mut self,
+        now: Moment,
+        (to, link): (LinkId, &mut Link),
+        (number, id): (u64, CallId),
+        epoch: u64,
+        exact: wire::Call,
+    ) {
+        // Its timer stays what it is in the line: the deadline.
+        debug_assert!(self.timer == self.deadline);
+        let deadline_ms = match self.deadline {
+            Moment::MAX => 0,
+            at => at.millis_since(now),
+        };
+        let (shard, kind) = (self.shard, self.ask.kind());
+        let place = id.0.index() as u64;
+        assert!(place < NO_PLACE, "limits keep open calls far under 16 M");
+        let request = number << PLACE_BITS | place;
+        let header = Header { kind, request, shard, deadline_ms, epoch, trace: self.ask.trace() };
+        let (ask, prompt) = (&self.ask, self.ask.wait_ms() == 0);
+        let sent = (now, prompt, ask.facts().apart);
+        self.sent = Some(link.send(&header, sent, |out| ask.encode(exact, out)));
+        self.place = Place::Flying(to);
+        self.attempts += 1;
+        self.first_sent.get_or_insert(now);
+        self.last = None;
+    }
+}

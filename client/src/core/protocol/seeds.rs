@@ -1,0 +1,120 @@
+//! The check of the seeds: before a client uses any configured address, all that answer must belong to one cluster.
+//!
+//! Two clusters behind one address list would each grant the same lock. So the client greets all seeds at once, and asks
+//! for the topology only when each has answered, has failed, or has had its time. A seed that is silent then is not
+//! compared, but is refused later if it belongs to another cluster than the topology.
+
+use super::links::LinkKey;
+use crate::core::base::time::Moment;
+use crate::core::types::outcome::{Event, Said, Trouble};
+use crate::core::types::request::Ask;
+use crate::core::{Core, LinkId};
+use alloc::borrow::Cow;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+use wire::Code;
+
+/// How long the other seeds may take after the first has answered.
+pub(in crate::core) const WAIT: Duration = Duration::from_secs(1);
+/// The same, once most seeds have answered: one dead host must not slow every start.
+pub(in crate::core) const WAIT_AFTER_MAJORITY: Duration = Duration::from_millis(100);
+
+/// The state of the check.
+pub(in crate::core) struct SeedCheck {
+    /// Each seed, with its cluster once it has answered.
+    seeds: BTreeMap<Arc<str>, Option<[u8; 16]>>,
+    first_answer_at: Option<Moment>,
+    /// Set when the answers are being judged. After a conflict it stays set, and nothing is asked any more.
+    is_over: bool,
+}
+
+impl SeedCheck {
+    /// A check of these addresses, unless there is only one.
+    pub fn of(addresses: &[Arc<str>]) -> Option<SeedCheck> {
+        let seeds: BTreeMap<_, _> = addresses.iter().map(|it| (Arc::clone(it), None)).collect();
+        (seeds.len() > 1).then_some(SeedCheck { seeds, first_answer_at: None, is_over: false })
+    }
+
+    /// Takes the cluster that an address has answered for.
+    pub fn on_welcome(&mut self, now: Moment, address: &str, cluster: [u8; 16]) {
+        if let Some(seed) = self.seeds.get_mut(address) {
+            *seed = Some(cluster);
+            self.first_answer_at.get_or_insert(now);
+        }
+    }
+
+    fn answers(&self) -> impl Iterator<Item = (&Arc<str>, [u8; 16])> {
+        self.seeds.iter().filter_map(|(address, cluster)| Some((address, (*cluster)?)))
+    }
+}
+
+/// The report for each address, if the addresses answer for more than one cluster.
+pub(crate) fn conflict<'a>(
+    answers: impl Iterator<Item = (&'a str, [u8; 16])> + Clone,
+) -> Option<Vec<(Arc<str>, Trouble)>> {
+    let clusters: BTreeSet<[u8; 16]> = answers.clone().map(|(_, cluster)| cluster).collect();
+    let report = |(address, cluster): (&str, [u8; 16])| {
+        let text = format!("cluster {:032x}", u128::from_be_bytes(cluster));
+        let (code, text) = (Code::WrongCluster.number(), Cow::Owned(text.into_bytes()));
+        (Arc::from(address), Trouble::Said(Said { code, text, detail: None }))
+    };
+    (clusters.len() > 1).then(|| answers.map(report).collect())
+}
+
+impl<A: Ask> Core<A> {
+    /// Advances the check, if one is under way.
+    pub(in crate::core) fn tick_seeds(&mut self, now: Moment) {
+        let Some(check) = self.seeds.as_ref().filter(|check| !check.is_over) else { return };
+        let Some(first_answer_at) = check.first_answer_at else {
+            for key in self.seed_keys() {
+                if let Err(rests_until) = self.link_to(now, &key) {
+                    self.due(rests_until);
+                }
+            }
+            return;
+        };
+        let has_majority = 2 * check.answers().count() > check.seeds.len();
+        let wait = if has_majority { WAIT_AFTER_MAJORITY } else { WAIT };
+        let until = first_answer_at + wait.min(self.settings.ready_within / 4);
+        if now < until && self.seed_links().iter().any(|link| !self.links[link.0].up) {
+            return self.due(until);
+        }
+        self.end_seed_check(now);
+    }
+
+    fn end_seed_check(&mut self, now: Moment) {
+        let check = self.seeds.as_mut().expect("the check is under way");
+        check.is_over = true;
+        let answers: Vec<_> = check.answers().map(|(at, cluster)| (&**at, cluster)).collect();
+        let conflict = conflict(answers.into_iter());
+        // One connection is kept for the topology. The others would take slots at nodes that may never be used.
+        let links = self.seed_links();
+        let kept = links.iter().find(|link| self.links[link.0].up && conflict.is_none());
+        for link in links.iter().filter(|link| Some(*link) != kept) {
+            let address = Arc::clone(&self.links[link.0].key.address);
+            self.break_off(now, *link, Trouble::Unwanted);
+            self.rests.remove(&address);
+        }
+        if let Some(tried) = conflict {
+            self.unready = None;
+            return self.event(Event::Unreached { tried: tried.into() });
+        }
+        self.seeds = None;
+        self.want_map(now);
+    }
+
+    fn seed_keys(&self) -> Vec<LinkKey> {
+        let key = |address: &Arc<str>| LinkKey { address: Arc::clone(address), engine: 0, lane: 0 };
+        self.settings.addresses.iter().map(key).collect()
+    }
+
+    /// The connections to seeds, each once, in the configured order.
+    fn seed_links(&self) -> Vec<LinkId> {
+        let mut seen = BTreeSet::new();
+        let links = self.seed_keys().into_iter().filter_map(|key| self.by_key.get(&key).copied());
+        links.filter(|link| seen.insert(*link)).collect()
+    }
+}

@@ -1,0 +1,633 @@
+mod guests;
+mod near;
+mod pushes;
+mod seeds;
+
+use super::*;
+use crate::limits::SEATS_RESERVED;
+use crate::runtime::call::{Errand, Op, To};
+use crate::runtime::pending::Slot;
+use wire::limits::{FRAME_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
+use wire::message::*;
+use wire::topology::{Node, Placement, write_node, write_placement};
+use wire::{Call, Code, Header, Kind};
+
+const ONE: SessionKey = SessionKey(0);
+const SHARDS: u32 = 2;
+
+fn ms(n: u64) -> Duration {
+    Duration::from_millis(n)
+}
+
+/// A core and what a test makes it live through. Node 1 and node 2 keep two shards, and node 1 leads them.
+struct World {
+    core: Core<Errand>,
+    now: Moment,
+    /// Every frame that was sent.
+    all: Vec<u8>,
+}
+
+/// A frame that the core sent.
+#[derive(Clone, PartialEq, Debug)]
+struct Frame {
+    link: LinkId,
+    header: Header,
+    body: Vec<u8>,
+}
+
+impl Frame {
+    /// The sequence and the answered-below of a put.
+    fn put(&self) -> (u64, u64) {
+        let put = CachePut::decode(&self.body).unwrap();
+        (put.call.sequence, put.call.answered_below)
+    }
+}
+
+fn settings(sessions: u32) -> Settings {
+    Settings {
+        addresses: vec![Arc::from("one:1")],
+        map: None,
+        session_ttl: Duration::from_secs(10),
+        ready_within: Duration::from_secs(3),
+        lanes: 1,
+        sessions,
+        resume: None,
+        seed: *b"a seed of chance",
+    }
+}
+
+fn topology(leader: u32) -> Vec<u8> {
+    let (mut nodes, mut placement, mut body) = (Vec::new(), Vec::new(), Vec::new());
+    for (id, address) in [(1, "one:1"), (2, "two:1")] {
+        write_node(&Node { id, engines: 1, address: address.into() }, &mut nodes);
+    }
+    for shard in 0..SHARDS {
+        write_placement(&Placement { shard, leader, replicas: vec![1, 2] }, &mut placement);
+    }
+    let (nodes, placement) = (&nodes, &placement);
+    TopologyReply { epoch: 1, cluster: [7; 16], shards: SHARDS, nodes, placement }
+        .encode(&mut body);
+    body
+}
+
+impl World {
+    /// A core that knows where everything is.
+    fn new(sessions: u32) -> World {
+        let now = Moment(1_000_000);
+        let core = Core::new(now, settings(sessions));
+        let mut world = World { core, now, all: Vec::new() };
+        let link = world.connect();
+        let asked = world.sent();
+        assert_eq!(asked.len(), 1);
+        world.hear(link, TopologyReply::KIND, asked[0].header.request, &topology(1));
+        assert!(matches!(world.core.next_event(), Some(Event::Ready)));
+        world
+    }
+
+    /// Makes the connection that the core asks for.
+    fn connect(&mut self) -> LinkId {
+        loop {
+            let event = self.core.next_event().expect("a connection is asked for");
+            let Event::Connect { link, engine, .. } = event else { continue };
+            let welcome = Welcome {
+                cluster: [7; 16],
+                node: 1,
+                engine,
+                engines: 1,
+                shards: SHARDS,
+                epoch: 1,
+                credit_frames: 512,
+                credit_bytes: 1 << 20,
+                version: 1,
+            };
+            self.core.on_connected(self.now, link, &welcome);
+            return link;
+        }
+    }
+
+    /// What was sent since the last look.
+    fn sent(&mut self) -> Vec<Frame> {
+        let mut frames = Vec::new();
+        while let Some(link) = self.core.next_to_send() {
+            let bytes = std::mem::take(self.core.bytes_of(link).unwrap());
+            let mut rest = &bytes[..];
+            while let Some(frame) = wire::split(rest, FRAME_BYTES_MAX).unwrap() {
+                rest = &rest[frame.used..];
+                frames.push(Frame { link, header: frame.header, body: frame.body.to_vec() });
+            }
+            assert!(rest.is_empty(), "frames are whole");
+            self.all.extend(bytes);
+        }
+        frames
+    }
+
+    fn kinds(&mut self) -> Vec<Kind> {
+        self.sent().iter().map(|frame| frame.header.kind).collect()
+    }
+
+    /// The one frame that was sent since.
+    fn only(&mut self, kind: Kind) -> Frame {
+        let mut sent = self.sent();
+        assert_eq!(sent.iter().map(|frame| frame.header.kind).collect::<Vec<_>>(), [kind]);
+        sent.remove(0)
+    }
+
+    fn hear(&mut self, link: LinkId, kind: Kind, request: u64, body: &[u8]) -> Option<String> {
+        let header = Header::new(kind, request);
+        let finished = self.core.on_frame(self.now, link, &header, body);
+        finished.map(|finished| format!("{:?}", finished.outcome))
+    }
+
+    /// A node answers that something was done.
+    fn done(&mut self, frame: &Frame, token: u64) -> Option<String> {
+        let mut body = Vec::new();
+        Done { token, index: 9 }.encode(&mut body);
+        self.hear(frame.link, Done::KIND, frame.header.request, &body)
+    }
+
+    fn refuse(&mut self, frame: &Frame, code: Code, node: u32) -> Option<String> {
+        let mut body = Vec::new();
+        let (code, engine, text) = (code.number(), 0, &b"words"[..]);
+        Error { code, retry_ms: 0, node, engine, text }.encode(&mut body);
+        self.hear(frame.link, Error::KIND, frame.header.request, &body)
+    }
+
+    fn pass(&mut self, time: Duration) {
+        let until = self.now + time;
+        while self.core.wake_at() <= until {
+            self.now = self.now.max(self.core.wake_at());
+            self.core.tick(self.now);
+        }
+        self.now = until;
+        self.core.tick(self.now);
+    }
+
+    fn ask(&mut self, session: SessionKey, shard: u32, op: Op) -> CallId {
+        let (limit, caller) = (Duration::from_secs(5), Caller::Waits);
+        let ask = Errand::new(op, To::Caller(Arc::<Slot>::default()));
+        let order = Order { ask, session, shard: Some(shard), limit, bound: None, caller };
+        self.core.submit(self.now, order)
+    }
+
+    fn put(&mut self, session: SessionKey, shard: u32) -> CallId {
+        let (call, version, ttl_ms, expect) = (Call::NONE, 0, 0, Expect::Any);
+        let put = CachePut { call, version, ttl_ms, expect, key: b"k", value: b"v" };
+        self.ask(session, shard, Op::new(put))
+    }
+
+    /// A session that is open in a shard, with one put behind it.
+    fn open(&mut self, session: SessionKey, shard: u32) {
+        self.put(session, shard);
+        for frame in self.sent() {
+            self.done(&frame, 1);
+        }
+        while self.core.next_event().is_some() {}
+    }
+
+    fn finished(&mut self) -> Vec<(CallId, String)> {
+        let mut all = Vec::new();
+        while let Some(finished) = self.core.next_finished() {
+            all.push((finished.call, format!("{:?}", finished.outcome)));
+        }
+        all
+    }
+}
+
+fn acquire(wait_ms: u32) -> Op {
+    let (call, lease_ms, mode, name) = (Call::NONE, 0, LockMode::Exclusive, b"l");
+    Op::new(LockAcquire { call, wait_ms, lease_ms, mode, name })
+}
+
+#[test]
+fn the_opening_goes_ahead_and_an_answer_ends_its_call() {
+    let mut world = World::new(1);
+    let call = world.put(ONE, 0);
+    let sent = world.sent();
+    let kinds: Vec<Kind> = sent.iter().map(|frame| frame.header.kind).collect();
+    assert_eq!(kinds, [SessionOpen::KIND, CachePut::KIND]);
+    assert_eq!(sent[1].put(), (1, 1));
+    assert_eq!(world.core.until(ONE, 0), Some(Moment::MAX), "it is being opened");
+    assert_eq!(world.done(&sent[0], 0), None);
+    let until = world.now + surely(Duration::from_secs(10));
+    assert_eq!(world.core.until(ONE, 0), Some(until));
+    let event = world.core.next_event();
+    assert!(
+        matches!(event, Some(Event::Renewed { standing, .. }) if standing.until == until),
+        "{event:?}"
+    );
+    assert!(world.core.ask(call).is_some());
+    let outcome = world.done(&sent[1], 5).unwrap();
+    assert!(outcome.contains("token: 5"), "{outcome}");
+    assert!(world.core.ask(call).is_none() && world.core.calls() == 0);
+    assert_eq!(world.done(&sent[1], 5), None, "it is answered once");
+}
+
+#[test]
+fn what_is_given_before_the_opening_is_confirmed_is_held_for_a_time_to_live_at_most() {
+    let mut world = World::new(1);
+    let begun = world.now;
+    world.ask(ONE, 0, acquire(5_000));
+    let sent = world.sent();
+    world.pass(ms(500));
+    // The answer to the opening was lost, or overtaken.
+    let outcome = world.done(&sent[1], 5).unwrap();
+    let until = begun + surely(Duration::from_secs(10));
+    assert!(outcome.contains(&format!("until: {until:?}")), "{outcome}");
+}
+
+#[test]
+fn a_call_keeps_its_sequence_over_a_lost_connection_and_a_late_answer_is_none() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    world.put(ONE, 0);
+    let first = world.sent().remove(0);
+    world.core.on_closed(world.now, first.link, Trouble::world("cut"));
+    world.pass(ms(300));
+    world.connect();
+    let again = world.sent().into_iter().find(|f| f.header.kind == CachePut::KIND).unwrap();
+    assert_eq!(again.put(), first.put());
+    assert_ne!(again.link, first.link);
+    assert_eq!(world.done(&first, 1), None, "of a connection that is gone");
+    assert!(world.done(&again, 1).is_some());
+}
+
+#[test]
+fn a_call_whose_answer_is_none_of_its_kind_is_asked_again_elsewhere() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    world.put(ONE, 0);
+    let first = world.sent().remove(0);
+    let mut body = Vec::new();
+    Value { version: 1, value: b"v" }.encode(&mut body);
+    assert_eq!(world.hear(first.link, Value::KIND, first.header.request, &body), None);
+    let event = world.core.next_event();
+    assert!(matches!(event, Some(Event::Close { link }) if link == first.link), "{event:?}");
+    world.pass(ms(300));
+    world.connect();
+    let again = world.sent().into_iter().find(|f| f.header.kind == CachePut::KIND).unwrap();
+    assert_eq!(again.put(), first.put());
+    assert!(world.done(&again, 1).is_some());
+}
+
+#[test]
+fn a_core_that_is_told_where_everything_is_asks_nobody() {
+    let map = World::new(1).core.map().cloned();
+    let settings = Settings { map, ..settings(1) };
+    let core = Core::new(Moment(1_000_000), settings);
+    let mut world = World { core, now: Moment(1_000_000), all: Vec::new() };
+    assert!(world.core.next_event().is_none() && world.core.wake_at() == Moment::MAX);
+    world.put(ONE, 1);
+    world.connect();
+    assert_eq!(world.kinds(), [SessionOpen::KIND, CachePut::KIND]);
+}
+
+#[test]
+fn a_redirect_is_followed_and_remembered() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    world.put(ONE, 0);
+    let first = world.sent().remove(0);
+    assert_eq!(world.refuse(&first, Code::NotLeader, 2), None);
+    let two = world.connect();
+    let again = world.sent().into_iter().find(|f| f.header.kind == CachePut::KIND).unwrap();
+    assert_eq!((again.link, again.put()), (two, first.put()));
+    world.done(&again, 1);
+    world.put(ONE, 0);
+    assert!(world.sent().iter().all(|frame| frame.link == two));
+    world.core.believe(world.now, 0, 1);
+    world.put(ONE, 0);
+    assert!(world.sent().iter().all(|frame| frame.link == first.link), "as it is told");
+}
+
+#[test]
+fn sessions_of_a_core_have_windows_and_ends_of_their_own() {
+    let mut world = World::new(2);
+    let other = SessionKey(1);
+    for session in [ONE, other] {
+        world.open(session, 0);
+    }
+    let room = WINDOW_REPLIES_MAX - SEATS_RESERVED;
+    for _ in 0..room + 5 {
+        world.put(ONE, 0);
+    }
+    assert_eq!(world.sent().len() as u64, room);
+    let unanswered = world.put(other, 0);
+    let sent = world.sent();
+    assert_eq!((sent.len(), sent[0].put()), (1, (2, 2)));
+
+    let ids = [world.core.session_id(ONE), world.core.session_id(other)];
+    let outcome = world.refuse(&sent[0], Code::SessionUnknown, 0);
+    assert_eq!(outcome, None, "the end of a session comes as data");
+    let finished = world.finished();
+    assert_eq!(finished.len(), 1, "{finished:?}");
+    assert!(finished[0].0 == unanswered && finished[0].1.contains("SessionLost"));
+    let event = world.core.next_event();
+    assert!(
+        matches!(event, Some(Event::Ended { session, id, .. }) if (session, id) == (other, ids[1]))
+    );
+    assert_eq!(world.core.session_id(ONE), ids[0]);
+    assert_ne!(world.core.session_id(other), ids[1]);
+    assert_eq!(world.kinds(), [SessionClose::KIND], "the old one is closed where it was");
+}
+
+#[test]
+fn a_wait_that_is_given_up_leaves_its_place_and_ends_as_it_is_answered() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    let waits = world.ask(ONE, 0, acquire(60_000));
+    let acquire = world.sent().remove(0);
+    world.put(ONE, 0);
+    assert_eq!(world.sent()[0].put(), (3, 2), "it holds the window back");
+    world.core.cancel(world.now, waits);
+    world.core.cancel(world.now, waits);
+    world.put(ONE, 0);
+    assert_eq!(world.sent()[0].put(), (4, 3));
+    assert_eq!(world.refuse(&acquire, Code::SequenceStale, 0), None);
+    let finished = world.finished();
+    assert!(finished[0].0 == waits && finished[0].1.contains("Unknown"), "{finished:?}");
+    world.put(ONE, 0);
+    assert_eq!(world.sent()[0].put(), (5, 3));
+}
+
+/// An acquire that is numbered apart.
+fn acquire_apart(wait_ms: u32) -> Op {
+    Op::new(LockAcquireFor {
+        call: Call::NONE,
+        transaction: 1,
+        begun_ms: 0,
+        wait_ms,
+        lease_ms: 0,
+        hold_min_ms: 0,
+        ahead_max: u32::MAX,
+        permits: 0,
+        weight: 0,
+        mode: LockMode::Exclusive,
+        name: b"l",
+        note: b"",
+    })
+}
+
+#[test]
+fn a_thousand_waits_for_locks_hold_no_other_call_back() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    for _ in 0..1_000 {
+        world.ask(ONE, 0, acquire_apart(60_000));
+    }
+    assert_eq!(world.sent().len(), 1_000, "a connection's credit of 512 is not theirs");
+    for number in 2..600 {
+        world.put(ONE, 0);
+        let put = world.only(CachePut::KIND);
+        assert_eq!(put.put(), (number, number));
+        assert!(world.done(&put, 1).is_some());
+    }
+}
+
+#[test]
+fn a_wait_that_nobody_wants_any_more_is_cancelled_at_once() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    let waits = world.ask(ONE, 0, acquire_apart(60_000));
+    let acquire = world.only(LockAcquireFor::KIND);
+    world.core.abandon(world.now, waits);
+    let cancel = world.only(CallCancel::KIND);
+    assert_eq!(CallCancel::decode(&cancel.body).unwrap().waits, Call::APART + 1);
+    // It was granted a moment before: what nobody wants goes back.
+    assert_eq!(world.done(&acquire, 7), None);
+    assert_eq!(LockRelease::decode(&world.only(LockRelease::KIND).body).unwrap().fence, 7);
+}
+
+#[test]
+fn an_acquire_that_nobody_wants_any_more_is_not_asked_again() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    let waits = world.ask(ONE, 0, acquire_apart(60_000));
+    let acquire = world.only(LockAcquireFor::KIND);
+    world.core.abandon(world.now, waits);
+    world.only(CallCancel::KIND);
+    // It was not done: a lock that is held for a time at least would be closed for nobody.
+    assert_eq!(world.refuse(&acquire, Code::Busy, 0), None);
+    world.pass(ms(500));
+    assert!(!world.kinds().contains(&LockAcquireFor::KIND));
+}
+
+#[test]
+fn a_wait_for_which_there_is_no_number_apart_lasts_a_second_at_a_time() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    world.ask(ONE, 0, acquire_apart(600_000));
+    world.only(LockAcquireFor::KIND);
+    for _ in 1..WINDOW_WAITS_MAX {
+        world.ask(ONE, 0, acquire_apart(0));
+        let granted = world.only(LockAcquireFor::KIND);
+        assert!(world.done(&granted, 7).is_some());
+    }
+    world.ask(ONE, 0, acquire_apart(2_500));
+    for (sequence, wait_ms) in [(2, 1_000), (3, 1_000), (4, 500)] {
+        let sent = world.only(LockAcquireFor::KIND);
+        let asked = LockAcquireFor::decode(&sent.body).unwrap();
+        assert_eq!((asked.call.sequence, asked.wait_ms), (sequence, wait_ms));
+        let refused = world.refuse(&sent, Code::LockTimeout, 0);
+        assert_eq!(refused.is_some(), wait_ms == 500, "then its time is over");
+    }
+}
+
+#[test]
+fn a_call_may_be_asked_twice_at_once() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    let call = world.put(ONE, 0);
+    world.core.ask_again(world.now, call);
+    let sent = world.sent();
+    assert_eq!(sent.len(), 2);
+    assert_eq!(sent[0].put(), sent[1].put());
+    assert_ne!(sent[0].header.request, sent[1].header.request);
+    assert_eq!(world.done(&sent[0], 1), None, "the later one counts");
+    assert!(world.done(&sent[1], 1).is_some());
+}
+
+#[test]
+fn a_call_that_waits_and_was_sent_twice_leaves_nothing_unanswered() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    let call = world.ask(ONE, 0, acquire(60_000));
+    let other = world.put(ONE, 0);
+    for _ in 0..2 {
+        world.core.ask_again(world.now, call);
+        world.core.ask_again(world.now, other);
+    }
+    let sent = world.sent();
+    let unanswered = |world: &World| world.core.links[sent[0].link.0].unanswered;
+    assert_eq!((sent.len(), unanswered(&world)), (6, 6));
+    // The shard knows the waiting call once, and answers who asked last. It answers each put.
+    assert!(world.done(&sent[4], 7).is_some());
+    assert_eq!(unanswered(&world), 3);
+    for (put, left) in [(&sent[1], 2), (&sent[3], 1), (&sent[5], 0)] {
+        assert_eq!(world.done(put, 1).is_some(), left == 0);
+        assert_eq!(unanswered(&world), left);
+    }
+}
+
+#[test]
+fn timers_of_calls_that_were_answered_leave_nothing() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    for _ in 0..5_000 {
+        for _ in 0..4 {
+            world.put(ONE, 0);
+        }
+        for frame in world.sent() {
+            assert!(world.done(&frame, 1).is_some());
+        }
+        world.now = world.now + Duration::from_micros(10);
+    }
+    assert!(world.core.timers.len() <= 8, "{}", world.core.timers.len());
+    // And a call that is not answered ends at its own deadline, though its place has an older entry.
+    world.now = world.now + ms(100);
+    let call = world.put(ONE, 0);
+    world.sent();
+    world.pass(ms(4_999));
+    assert!(world.core.ask(call).is_some());
+    world.pass(ms(2));
+    let finished = world.finished();
+    assert!(finished[0].0 == call && finished[0].1.contains("NoAnswer"), "{finished:?}");
+}
+
+#[test]
+fn the_same_inputs_give_the_same_outputs() {
+    let life = || {
+        let mut world = World::new(3);
+        for n in 0..200 {
+            world.put(SessionKey(n % 3), n % SHARDS);
+            world.ask(SessionKey(n % 3), n % SHARDS, acquire(50));
+            for (at, frame) in world.sent().into_iter().enumerate() {
+                let known = frame.header.kind != Heartbeat::KIND;
+                match at % 4 {
+                    0 if n % 50 == 49 => {
+                        world.core.on_closed(world.now, frame.link, Trouble::world("cut"));
+                    }
+                    1 => drop(world.refuse(&frame, Code::Busy, 0)),
+                    _ if frame.header.kind == Topology::KIND => {
+                        let request = frame.header.request;
+                        world.hear(frame.link, TopologyReply::KIND, request, &topology(1));
+                    }
+                    _ if known => drop(world.done(&frame, 1)),
+                    _ => {}
+                }
+            }
+            world.pass(ms(20));
+            while let Some(event) = world.core.next_event() {
+                if let Event::Connect { link, engine, .. } = event {
+                    let (cluster, node, engines, shards) = ([7; 16], 1, 1, SHARDS);
+                    let (epoch, credit_frames, credit_bytes, version) = (1, 512, 1 << 20, 1);
+                    let welcome = Welcome {
+                        cluster,
+                        node,
+                        engine,
+                        engines,
+                        shards,
+                        epoch,
+                        credit_frames,
+                        credit_bytes,
+                        version,
+                    };
+                    world.core.on_connected(world.now, link, &welcome);
+                }
+            }
+        }
+        (world.finished(), world.sent(), world.all)
+    };
+    let (one, other) = (life(), life());
+    assert!(one.2.len() > 10_000, "{} bytes", one.2.len());
+    assert!(one == other);
+}
+
+#[test]
+fn what_is_left_is_closed_and_then_nothing_is() {
+    let mut world = World::new(2);
+    world.open(ONE, 0);
+    world.open(SessionKey(1), 1);
+    let open = world.put(ONE, 0);
+    world.sent();
+    world.core.leave(world.now, ms(500));
+    assert_eq!(world.finished().len(), 1, "{open:?} has an end");
+    let closes = world.sent();
+    assert!(closes.len() == 2 && closes.iter().all(|f| f.header.kind == SessionClose::KIND));
+    assert_eq!(world.put(ONE, 0), CallId(Key::NONE), "nothing new is taken");
+    assert_eq!(world.finished().len(), 1);
+    let left = |world: &mut World| {
+        let events = std::iter::from_fn(|| world.core.next_event());
+        events.filter(|event| matches!(event, Event::Left)).count()
+    };
+    world.done(&closes[0], 0);
+    assert_eq!(left(&mut world), 0);
+    world.done(&closes[1], 0);
+    assert_eq!(left(&mut world), 1);
+    world.core.vanish(world.now);
+    assert!(matches!(world.core.next_event(), Some(Event::Ended { .. })));
+    assert_eq!((world.core.phase(), world.core.wake_at()), (Phase::Gone, Moment::MAX));
+}
+
+mod window {
+    use crate::core::protocol::window::Window;
+    use wire::limits::WINDOW_REPLIES_MAX;
+
+    #[test]
+    fn answers_out_of_order_move_the_mark_when_the_gap_closes() {
+        let mut window = Window::new(1);
+        let taken: Vec<u64> = (0..4).map(|call| window.take(call, 256).unwrap()).collect();
+        assert_eq!(taken, [1, 2, 3, 4]);
+        window.free(2);
+        window.free(3);
+        assert_eq!((window.answered_below(), window.oldest()), (1, Some((1, 0))));
+        window.free(1);
+        assert_eq!((window.answered_below(), window.oldest()), (4, Some((4, 3))));
+        window.free(4);
+        assert_eq!((window.answered_below(), window.oldest()), (5, None));
+    }
+
+    #[test]
+    fn one_open_call_stops_the_window_after_as_many_as_a_group_remembers() {
+        let mut window = Window::new(1 << 40);
+        let first = window.take(0, WINDOW_REPLIES_MAX).unwrap();
+        for call in 1..WINDOW_REPLIES_MAX as u32 {
+            let sequence = window.take(call, WINDOW_REPLIES_MAX).unwrap();
+            window.free(sequence);
+        }
+        assert_eq!(window.take(1, WINDOW_REPLIES_MAX), None);
+        window.free(first);
+        assert_eq!(window.answered_below(), (1 << 40) + WINDOW_REPLIES_MAX);
+        assert!(window.take(1, WINDOW_REPLIES_MAX).is_some());
+    }
+}
+
+mod slab {
+    use crate::core::base::slab::{Key, Slab};
+
+    #[test]
+    fn a_place_that_is_used_again_has_another_key() {
+        let mut slab = Slab::default();
+        let one = slab.insert("one");
+        let two = slab.insert("two");
+        assert_eq!(slab.remove(one), Some("one"));
+        assert_eq!((slab.remove(one), slab.get(one), slab.len()), (None, None, 1));
+        let three = slab.insert("three");
+        assert_eq!(three.index(), one.index());
+        assert_ne!(three, one);
+        assert_eq!((slab[three], slab[two], slab.get(one)), ("three", "two", None));
+        assert_eq!(slab.get(Key::NONE), None);
+        let keys: Vec<Key> = slab.iter().map(|(key, _)| key).collect();
+        assert_eq!(keys, [three, two]);
+    }
+}
+
+#[test]
+fn a_write_back_is_sent_although_the_calls_that_wait_for_it_take_all_room() {
+    let mut world = World::new(2);
+    (0..=crate::limits::CALLS_MAX).for_each(|_| _ = world.put(ONE, 0));
+    assert_eq!(world.finished().len(), 1, "the last one found no room");
+    let (call, back) = (Call::NONE, Back::Written);
+    let written = CacheWriteBack { call, version: 1, back, key: b"k", value: b"v" };
+    world.ask(SessionKey(1), 0, Op::new(written));
+    assert_eq!(world.kinds().last(), Some(&CacheWriteBack::KIND));
+}

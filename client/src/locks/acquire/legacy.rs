@@ -1,0 +1,130 @@
+//! Plain locks on a cluster below feature level 6, which knows only [`LockAcquire`].
+//!
+//! Such a grant belongs to the session, so the cluster would give it to two threads of one client at once. The client
+//! therefore keeps a wait queue of its own for each name, and asks the cluster only when no earlier guard conflicts.
+//! The cluster counts a session's acquires, so a release that arrives late frees nothing that the next guard holds.
+
+use super::LockGuard;
+use crate::core::Mode;
+use crate::limits::LEVEL_RISES_WITHIN;
+use crate::runtime::call::Op;
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::{Next, Pending};
+use crate::runtime::session::Life;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+use wire::message::LockAcquire;
+use wire::text::Readable;
+use wire::{Call, Code};
+
+/// How often an acquire that waits behind a guard of the same client checks whether it is next.
+const POLL_EVERY: Duration = Duration::from_millis(5);
+
+/// An acquire that needs nothing but feature level 1.
+pub(crate) struct Plain {
+    pub name: Vec<u8>,
+    pub mode: Mode,
+    pub wait: Duration,
+    pub lease: Option<Duration>,
+}
+
+/// A client's own wait queues.
+#[derive(Default)]
+pub(crate) struct WaitQueues {
+    /// The guards and waiting acquires of each name, oldest first.
+    by_name: Mutex<BTreeMap<Vec<u8>, Vec<Weak<Place>>>>,
+    /// Whether the cluster was ever found below the level.
+    was_needed: AtomicBool,
+}
+
+/// A place in a wait queue. Dropping it lets the next acquire go on.
+pub(crate) struct Place {
+    is_exclusive: AtomicBool,
+    /// Once it is granted: its session, and when its lease is certainly over.
+    granted: OnceLock<(Arc<Life>, Moment)>,
+}
+
+impl Place {
+    /// Its guard may be upgraded, which level 5 allows.
+    pub fn make_exclusive(&self) {
+        self.is_exclusive.store(true, Ordering::SeqCst);
+    }
+
+    fn blocks(&self, mode: Mode) -> bool {
+        let is_over = |(life, until): &(Arc<Life>, Moment)| {
+            life.ended.get().is_some() || Moment::now() > *until
+        };
+        let conflicts = self.is_exclusive.load(Ordering::SeqCst) || mode == Mode::Exclusive;
+        conflicts && !self.granted.get().is_some_and(is_over)
+    }
+}
+
+impl WaitQueues {
+    fn join(&self, name: &[u8], mode: Mode) -> (Arc<Place>, Vec<Weak<Place>>) {
+        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        by_name.retain(|_, places| {
+            places.retain(|place| place.strong_count() > 0);
+            !places.is_empty()
+        });
+        let is_exclusive = AtomicBool::new(mode == Mode::Exclusive);
+        let place = Arc::new(Place { is_exclusive, granted: OnceLock::new() });
+        let places = by_name.entry(name.to_vec()).or_default();
+        let ahead = places.clone();
+        places.push(Arc::downgrade(&place));
+        (place, ahead)
+    }
+}
+
+impl Plain {
+    /// Sends `op`, the same acquire in its usual form, and falls back if the cluster does not know that.
+    pub fn acquire(self, handle: &Arc<Handle>, op: Op) -> Pending<LockGuard> {
+        // A new cluster reaches its level in a moment. That is waited for once, and only if the call has the time.
+        let is_short = handle.shared().config.deadline + self.wait < LEVEL_RISES_WITHIN * 4 / 3;
+        let at_once = is_short || handle.wait_queues.was_needed.load(Ordering::Relaxed);
+        let op = if at_once { op.at_present_level() } else { op };
+        handle.call_then(op, self.wait, move |handle, outcome| match outcome {
+            Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) => {
+                handle.wait_queues.was_needed.store(true, Ordering::Relaxed);
+                Ok(Next::Steps(Several::new(self.acquire_for_session(handle))))
+            }
+            outcome => {
+                let Plain { name, mode, lease, .. } = self;
+                Ok(Next::Done(LockGuard::new(handle, outcome?, name, lease, (mode, true))))
+            }
+        })
+    }
+
+    async fn acquire_for_session(self, handle: Arc<Handle>) -> Result<LockGuard, Error> {
+        let Plain { name, mode, wait, lease } = self;
+        let until = Moment::now() + wait;
+        let (place, ahead) = handle.wait_queues.join(&name, mode);
+        while ahead.iter().filter_map(Weak::upgrade).any(|it| it.blocks(mode)) {
+            if Moment::now() >= until {
+                let code = if wait.is_zero() { Code::LockHeld } else { Code::LockTimeout };
+                let subject = format!("acquire lock \"{}\"", name.readable());
+                let (node, text) = (String::from("this client"), String::from(code.advice()));
+                return Err(Error::Refused { code, subject, node, text, detail: None });
+            }
+            handle.sleep(Moment::now() + POLL_EVERY).await?;
+        }
+        // A wait that is used up still ends as `lock-timeout`.
+        let wait_ms = millis(until.since(Moment::now())).max(u32::from(!wait.is_zero()));
+        let (call, lease_ms) = (Call::NONE, lease.map_or(0, millis));
+        let op = Op::new(LockAcquire { call, wait_ms, lease_ms, mode, name: &name });
+        let granted = handle.call(op, wait, None, move |handle, outcome| {
+            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, true)))
+        });
+        let mut guard = granted.await?;
+        // The cluster's clock may be slower by a twentieth, and it may end a lease a second late.
+        let over = |lease: Duration| Moment::now() + lease * 11 / 10 + Duration::from_secs(1);
+        let life = Arc::clone(&guard.held.tenure.life);
+        place.granted.get_or_init(|| (life, lease.map_or(Moment::MAX, over)));
+        guard.place = Some(place);
+        Ok(guard)
+    }
+}

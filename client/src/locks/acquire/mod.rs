@@ -1,0 +1,645 @@
+//! Locks: shared or exclusive, with a fence.
+
+mod lease;
+mod legacy;
+mod semaphore;
+mod token;
+mod transaction;
+
+pub use semaphore::Semaphore;
+pub use transaction::Transaction;
+
+pub(crate) use legacy::WaitQueues;
+pub(crate) use transaction::Owner;
+
+use super::watch::{Awaited, Held, News};
+use crate::core::{CallId, Mode, SessionId, surely};
+use crate::runtime::call::{Answer, Given, Guard, Op};
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+use bytes::Bytes;
+use lease::Grants;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use token::Token;
+use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX, LOCK_VALUE_BYTES_MAX, NOTE_BYTES_MAX, WAIT_MS_MAX};
+use wire::message::{
+    LockAcquireFor, LockConvert, LockHandOver, LockReleaseWith, LockResume, LockValue,
+};
+use wire::text::Readable;
+use wire::{Call, Code};
+
+/// A builder for acquiring a lock. Created by [`Client::lock`](crate::Client::lock).
+///
+/// By default the lock is exclusive, has no lease, and is waited for up to the client's deadline.
+///
+/// Guards exclude each other even within one client, across its threads, tasks and clones. A thread
+/// that requests a lock that it already holds exclusively waits for itself, unless both requests
+/// belong to one [`Transaction`].
+#[derive(Clone)]
+#[must_use = "it does nothing before it is acquired"]
+pub struct Lock {
+    handle: Arc<Handle>,
+    name: Vec<u8>,
+    /// None: each guard is by itself.
+    owner: Option<Owner>,
+    /// The guards of its [`Transaction`].
+    grants: Option<Arc<Grants>>,
+    mode: Mode,
+    wait: Duration,
+    /// The most who may wait for it already.
+    ahead_max: u32,
+    lease: Option<Duration>,
+    hold_min: Duration,
+    /// Of a semaphore: how many there are, and how many are asked for.
+    permits: u32,
+    weight: u32,
+    note: String,
+}
+
+impl Lock {
+    pub(crate) fn new(handle: Arc<Handle>, name: Vec<u8>, owner: Option<Owner>) -> Lock {
+        let wait = handle.shared().config.deadline;
+        let (mode, lease, hold_min) = (Mode::Exclusive, None, Duration::ZERO);
+        let (permits, weight, ahead_max, note) = (0, 0, u32::MAX, String::new());
+        let grants = None;
+        #[rustfmt::skip]
+        let lock = Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, hold_min, permits, weight, note };
+        lock
+    }
+
+    /// The client that it is of.
+    pub(crate) fn handle(&self) -> &Arc<Handle> {
+        &self.handle
+    }
+
+    /// Its name.
+    pub(crate) fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    /// Why it can't be acquired together with others, or in place of them.
+    pub(crate) fn stands_alone(&self) -> Option<&'static str> {
+        if !self.hold_min.is_zero() {
+            return Some(
+                "a lock with a minimum hold time would stay closed if the others were unavailable. Acquire it separately",
+            );
+        }
+        self.owner.is_some().then_some(
+            "a lock belongs to a transaction, but this call begins its own. Use Client::lock",
+        )
+    }
+
+    /// Requests `weight` permits of a [semaphore](crate::Semaphore) that has `permits` in total.
+    pub fn counted(self, weight: u32, permits: u32) -> Lock {
+        Lock { mode: Mode::Counted, weight, permits, ..self }
+    }
+
+    /// Of a semaphore: how many permits.
+    pub(crate) fn with_weight(self, weight: u32) -> Lock {
+        Lock { weight, ..self }
+    }
+
+    /// To be held by a transaction.
+    pub(crate) fn within(self, transaction: &Transaction) -> Lock {
+        Lock { owner: Some(transaction.owner()), grants: Some(transaction.grants()), ..self }
+    }
+
+    /// Requests shared mode, which admits other shared holders.
+    pub fn shared(mut self) -> Lock {
+        self.mode = Mode::Shared;
+        self
+    }
+
+    /// Requests exclusive mode, which admits no other holder. This is the default.
+    pub fn exclusive(mut self) -> Lock {
+        self.mode = Mode::Exclusive;
+        self
+    }
+
+    /// Sets how long to wait for the lock, at most 10 min. Waiters are served in arrival order.
+    pub fn wait(mut self, wait: Duration) -> Lock {
+        self.wait = wait;
+        self
+    }
+
+    /// Fails with [`wire::Code::LockHeld`] instead of waiting if the lock is not available.
+    pub fn try_once(mut self) -> Lock {
+        self.wait = Duration::ZERO;
+        self
+    }
+
+    /// Fails immediately with [`wire::Code::WaitersFull`] if more than `others` requests are
+    /// already waiting. With 0, only the first waiter is queued and later ones are refused.
+    pub fn behind_at_most(mut self, others: u32) -> Lock {
+        self.ahead_max = others;
+        self
+    }
+
+    /// Sets a lease: the grant ends after this time, at most 12 hours, even if the session
+    /// continues.
+    ///
+    /// The lease starts at the grant, however long the wait took. Within a [`Transaction`],
+    /// acquiring the lock again with a longer lease extends it for all guards of the grant.
+    pub fn lease(mut self, lease: Duration) -> Lock {
+        self.lease = Some(lease);
+        self
+    }
+
+    /// Sets a minimum hold time of up to 30 days. The lock stays closed for this long after the
+    /// grant, even if it is released earlier or its holder crashes. Use it for a job that must run
+    /// at most once per period. It requires exclusive mode.
+    ///
+    /// More than 12 hours needs feature level 14. [`Locks::reopen`](super::inspect::Locks::reopen)
+    /// ends the period early.
+    pub fn hold_at_least(mut self, hold_min: Duration) -> Lock {
+        self.hold_min = hold_min;
+        self
+    }
+
+    /// Sets a note that is shown, after the host name and process id, to anyone who inspects the
+    /// lock. The three together are truncated to 128 bytes.
+    pub fn note(mut self, note: impl AsRef<str>) -> Lock {
+        self.note = String::from(note.as_ref());
+        self
+    }
+
+    /// Acquires the lock.
+    ///
+    /// Fails with [`Error::Refused`] and the code `LockHeld` or `LockTimeout` if another holder has
+    /// it. If the pending call is dropped, any grant that it obtains is released immediately.
+    pub fn acquire(self) -> Pending<LockGuard> {
+        let owner = self.owner.unwrap_or_else(|| by_itself(&self.handle));
+        let Some(lease) = self.lease.filter(|_| !self.wait.is_zero()) else {
+            return self.ask(owner);
+        };
+        let asked = Lock { owner: Some(owner), ..self.clone() };
+        let granted = self.ask(owner);
+        let guard = async move { Ok(lease::recount(granted.await?, asked, lease).await) };
+        Pending::of_steps(Several::new(guard))
+    }
+
+    /// Sends the acquire.
+    fn ask(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
+        let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
+        let Lock { hold_min, permits, weight, .. } = self;
+        let (wait_ms, lease_ms) = (millis(wait), lease.map_or(0, millis));
+        let note = full_note(&handle.shared().whoami, &self.note);
+        let subject = || format!("acquire lock \"{}\"", name.readable());
+        if wait_ms > WAIT_MS_MAX {
+            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
+            return Pending::failed(Error::Invalid { subject: subject(), what });
+        }
+        if let Some(what) = wrong_lease(lease) {
+            return Pending::failed(Error::Invalid { subject: subject(), what });
+        }
+        let hold_min_ms = millis(hold_min);
+        if hold_min_ms > HOLD_MS_MAX || (hold_min_ms > 0 && mode != Mode::Exclusive) {
+            let got = crate::runtime::text::span(hold_min);
+            let what =
+                format!("a minimum hold time needs an exclusive lock and at most 30d; got {got}");
+            return Pending::failed(Error::Invalid { subject: subject(), what });
+        }
+        let stands_alone = owner.is_none();
+        let op = Op::new(LockAcquireFor {
+            call: Call::NONE,
+            transaction,
+            begun_ms,
+            wait_ms,
+            lease_ms,
+            hold_min_ms,
+            ahead_max,
+            permits,
+            weight,
+            mode,
+            name: &name,
+            note: note.as_bytes(),
+        });
+        let is_plain = mode != Mode::Counted && hold_min_ms == 0 && ahead_max == u32::MAX;
+        if is_plain && stands_alone && !handle.is_guest() {
+            return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
+        }
+        handle.call(op, wait, None, move |handle, outcome| {
+            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)).among(grants))
+        })
+    }
+
+    /// Takes over a lock from an earlier session, ahead of all waiters, for example after a
+    /// restart. `token` comes from [`LockGuard::resume_token`]. The new guard has a new fencing
+    /// token, and calls that use the old one fail with the code `Taken`. Of this builder's options,
+    /// only the lease, the note and the transaction apply.
+    ///
+    /// Fails with [`Error::Refused`] and the code `NotHolder`, `StaleFence` or `Taken` if that
+    /// session no longer holds the lock. In that case, acquire the lock normally. Do the same after
+    /// a missed deadline: if the takeover is applied later, the lock is released to the next
+    /// waiter.
+    pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
+        let Lock { handle, name, owner, grants, lease, .. } = self;
+        let subject = || format!("resume lock \"{}\"", name.readable());
+        let Some(Token { session: from, fence, mode }) = Token::read(token.as_ref()) else {
+            let what = String::from(
+                "the resume token is malformed. Pass the whole text from resume_token",
+            );
+            return Pending::failed(Error::Invalid { subject: subject(), what });
+        };
+        if let Some(what) = wrong_lease(lease) {
+            return Pending::failed(Error::Invalid { subject: subject(), what });
+        }
+        let note = full_note(&handle.shared().whoami, &self.note);
+        let stands_alone = owner.is_none();
+        let Owner { transaction, begun_ms } = owner.unwrap_or_else(|| by_itself(&handle));
+        let op = Op::new(LockResume {
+            call: Call::NONE,
+            from,
+            fence,
+            transaction,
+            begun_ms,
+            lease_ms: lease.map_or(0, millis),
+            name: &name,
+            note: note.as_bytes(),
+        });
+        handle.call(op, Duration::ZERO, None, move |handle, outcome| {
+            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)).among(grants))
+        })
+    }
+}
+
+/// The owner of a guard that stands alone.
+fn by_itself(handle: &Handle) -> Owner {
+    let transaction = handle.shared().with(|inner, _| inner.core.new_transaction());
+    Owner { transaction, begun_ms: 0 }
+}
+
+fn wrong_lease(lease: Option<Duration>) -> Option<String> {
+    let wrong = lease.filter(|lease| lease.is_zero() || millis(*lease) > LEASE_MS_MAX)?;
+    Some(format!("the lease must be 1 to {LEASE_MS_MAX} ms; got {} ms", millis(wrong)))
+}
+
+/// Who asks, and what for: as much of it as a note takes.
+fn full_note(whoami: &str, what_for: &str) -> String {
+    let mut note = format!("{whoami} {what_for}");
+    let mut whole = (0..=note.len().min(NOTE_BYTES_MAX)).rev();
+    note.truncate(whole.find(|end| note.is_char_boundary(*end)).unwrap_or(0));
+    note.truncate(note.trim_end().len());
+    note
+}
+
+/// A held lock. Dropping the guard releases it.
+///
+/// The lock can be lost while the guard exists: the session ends, no heartbeat is confirmed within
+/// the session's TTL, or the lease expires. The guard detects expiry by its own clock, never later
+/// than the cluster does. It learns of a [revocation](super::inspect::Locks::take) immediately if
+/// [`LockGuard::until_lost`] has been called, and otherwise at its release or next guarded write.
+///
+/// A process can pause for any time after checking [`LockGuard::is_valid`]. For safety, pass the
+/// [fencing token](LockGuard::fence) to the protected resource, and make the resource reject tokens
+/// below the highest that it has seen.
+#[must_use = "dropping it releases the lock"]
+pub struct LockGuard {
+    handle: Arc<Handle>,
+    held: Arc<Held>,
+    mode: Mode,
+    /// Whether no other guard can be of the same grant.
+    stands_alone: bool,
+    /// What releases it; none: it is being released, or is to stay.
+    back: Option<Op>,
+    /// The guards of its [`Transaction`], this one among them.
+    grants: Option<Arc<Grants>>,
+    /// Its conversion that is under way, if other guards can be of the same grant.
+    converting: Option<Arc<OnceLock<CallId>>>,
+    /// Below feature level 6: its place in the client's own wait queue. It is dropped after the release was sent.
+    place: Option<Arc<legacy::Place>>,
+}
+
+impl LockGuard {
+    /// Of a lock that was granted.
+    fn new(
+        handle: Arc<Handle>,
+        answer: Answer,
+        name: Vec<u8>,
+        lease: Option<Duration>,
+        (mode, stands_alone): (Mode, bool),
+    ) -> LockGuard {
+        let Given::Token(fence) = answer.given else {
+            unreachable!("a grant is answered with a token")
+        };
+        let (back, _) = answer.undo.expect("what was granted can be given back");
+        let tenure = answer.tenure.expect("a grant is stamped");
+        let until = lease.map_or(Moment::MAX, |lease| answer.granted_at + surely(lease));
+        let held = Held::new(name, fence, tenure, until);
+        LockGuard {
+            handle,
+            held,
+            mode,
+            stands_alone,
+            back: Some(back),
+            grants: None,
+            converting: None,
+            place: None,
+        }
+    }
+
+    /// The same, as one of a transaction's guards.
+    fn among(mut self, grants: Option<Arc<Grants>>) -> LockGuard {
+        self.grants = grants.inspect(|grants| grants.add(&self.held));
+        self
+    }
+
+    /// Returns the fencing token, which is higher than that of any earlier grant of this lock.
+    pub fn fence(&self) -> u64 {
+        self.held.fence
+    }
+
+    /// What a write says that is done only while this guard holds the lock.
+    pub(crate) fn guard(&self) -> Guard {
+        Guard { lock: self.held.name.clone(), fence: self.held.fence }
+    }
+
+    /// Returns the lock's name.
+    pub fn name(&self) -> &[u8] {
+        &self.held.name
+    }
+
+    /// Returns the id of the session that holds the lock.
+    pub fn session(&self) -> SessionId {
+        self.held.tenure.life.id
+    }
+
+    /// Returns a token with which another process can [take over](Lock::resume) the lock. It is
+    /// valid while this session lasts, which after a crash is up to the session's TTL. For a
+    /// planned restart, call [`LockGuard::leave`] and [`Client::detach`](crate::Client::detach)
+    /// before exiting.
+    ///
+    /// Keep the token secret, because it lets anyone act as this session. It changes after an
+    /// upgrade or a downgrade.
+    pub fn resume_token(&self) -> String {
+        let (session, fence, mode) = (self.session(), self.fence(), self.mode);
+        Token { session, fence, mode }.to_string()
+    }
+
+    /// Returns whether the lock is certain to be still held, based on the last confirmed heartbeat.
+    pub fn is_valid(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    /// Returns how much longer the lock is certain to be held if no further heartbeat is confirmed.
+    pub fn remaining(&self) -> Duration {
+        let now = Moment::now();
+        match self.held.lost(now) {
+            Some(_) => Duration::ZERO,
+            None => self.held.until().min(self.held.tenure.until()).since(now),
+        }
+    }
+
+    /// Returns the reason why the lock was lost, or `None` while it is held.
+    pub fn lost(&self) -> Option<Error> {
+        self.held.lost(Moment::now())
+    }
+
+    /// Waits until the lock is lost, and returns the reason: the session ended or was not confirmed
+    /// in time, the lease expired, or the lock was revoked. A revocation is reported immediately.
+    /// If the guard was released or upgraded, the result is [`Error::Refused`] with the code
+    /// `NotHolder`, within 1 min.
+    ///
+    /// Dropping the pending call is free, and a later call continues the same watch, so it is safe
+    /// in a `select!` loop. After the first call, [`LockGuard::lost`] also reports a revocation
+    /// immediately. A cluster below feature level 7 sends no notification of a revocation.
+    ///
+    /// ```no_run
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+    /// let guard = client.lock("jobs/nightly").acquire().wait()?;
+    /// let lost = guard.until_lost();
+    /// std::thread::spawn(move || {
+    ///     if let Ok(why) = lost.wait() {
+    ///         eprintln!("stop: {why}");
+    ///     }
+    /// });
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn until_lost(&self) -> Pending<Error> {
+        self.handle.watch(&self.held, News::Loss, |outcome| match outcome {
+            Err(why @ (Error::SessionLost { .. } | Error::Refused { .. })) => Ok(why),
+            Err(error) => Err(error),
+            Ok(_) => unreachable!("a loss is an error"),
+        })
+    }
+
+    /// Waits until another request is waiting for this lock, and completes immediately if one
+    /// already is. The holder can then yield by releasing the lock and acquiring it again behind
+    /// the waiters.
+    ///
+    /// Fails as soon as the lock is lost, with the error that [`LockGuard::until_lost`] returns.
+    /// Needs feature level 7.
+    ///
+    /// ```no_run
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+    /// let guard = client.lock("scan").acquire().wait()?;
+    /// let others = guard.awaited().wait()?;
+    /// println!("{} wait, the next for {:?}", others.waiters, others.since);
+    /// guard.release().wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn awaited(&self) -> Pending<Awaited> {
+        self.handle.watch(&self.held, News::Waiters, |outcome| match outcome?.given {
+            Given::Notice(awaited) => Ok(awaited),
+            _ => unreachable!("who watches a lock is answered with a notice"),
+        })
+    }
+
+    /// Converts a shared lock to an exclusive one once all other holders have released it. Other
+    /// waiters queue behind the upgrade. The returned guard has a new fencing token.
+    ///
+    /// On failure the lock is released, so data read under this guard may change before you hold
+    /// the lock again. The error is [`Error::Refused`] with the code `LockTimeout`, or `Deadlock`
+    /// if another holder is already waiting to upgrade.
+    pub fn upgrade(self, wait: Duration) -> Pending<LockGuard> {
+        self.convert(Mode::Exclusive, wait)
+    }
+
+    /// Converts an exclusive lock to a shared one without releasing it.
+    pub fn downgrade(self) -> Pending<LockGuard> {
+        self.convert(Mode::Shared, Duration::ZERO)
+    }
+
+    fn convert(mut self, mode: Mode, wait: Duration) -> Pending<LockGuard> {
+        let wait_ms = millis(wait);
+        if wait_ms > WAIT_MS_MAX {
+            let subject = format!("convert lock \"{}\"", self.held.name.readable());
+            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
+            return Pending::failed(Error::Invalid { subject, what });
+        }
+        let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
+        if let Some(place) = &self.place {
+            place.make_exclusive();
+        }
+        let op = Op::new(LockConvert { call, fence, wait_ms, mode, name });
+        let (handle, bound) = (Arc::clone(&self.handle), Some(self.held.tenure.life.id));
+        let converting = (!self.stands_alone).then(Arc::<OnceLock<CallId>>::default);
+        self.converting = converting.clone();
+        // If it comes to nothing the guard is dropped, which releases the lock.
+        let pending = handle.call(op, wait, bound, move |_, outcome| {
+            let answer = outcome?;
+            self.converting = None;
+            let Given::Token(fence) = answer.given else {
+                unreachable!("a conversion is answered with a token")
+            };
+            self.mode = mode;
+            // Under the same fence it is the same grant: what it is released by, and who waits for news of it, stay.
+            if let Some((back, _)) = answer.undo {
+                let Held { name, tenure, .. } = &*self.held;
+                let held = Held::new(name.clone(), fence, Arc::clone(tenure), self.held.until());
+                if let Some(grants) = &self.grants {
+                    grants.remove(&self.held);
+                    grants.add(&held);
+                }
+                std::mem::replace(&mut self.held, held).leave();
+                self.back = Some(back);
+            }
+            Ok(self)
+        });
+        if let (Some(converting), Some(call)) = (converting, pending.call()) {
+            converting.get_or_init(|| call);
+        }
+        pending
+    }
+
+    /// Releases the lock. Success means that it was held until now. Otherwise the error is
+    /// [`Error::SessionLost`], or [`Error::Refused`] with the code `NotHolder`, `StaleFence` or
+    /// `Taken`. The last includes the reason for the revocation.
+    ///
+    /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps
+    /// retrying for as long as its session lasts.
+    pub fn release(mut self) -> Pending<()> {
+        let op = self.back.take().expect("a guard is released once");
+        let bound = Some(self.held.tenure.life.id);
+        self.handle.call(op, Duration::ZERO, bound, |_, outcome| outcome.map(|_| ()))
+    }
+
+    /// Passes the lock to a chosen waiter, ahead of all others. `to` is the
+    /// [`owner`](super::inspect::Party::owner) of a waiter listed by
+    /// [`Locks::show`](super::inspect::Locks::show).
+    ///
+    /// If that waiter has left, the guard is returned and the lock is still held. After any error
+    /// the lock is released to the next waiter. The lock must be held exclusively, and not by a
+    /// [`Transaction`], which may hold it several times.
+    pub fn hand_over(self, to: u64) -> Pending<Option<LockGuard>> {
+        let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
+        if !self.stands_alone {
+            let subject = format!("hand lock \"{}\" over", name.readable());
+            let what = String::from(
+                "a transaction's lock cannot be handed over. Acquire it outside a transaction",
+            );
+            return Pending::failed(Error::Invalid { subject, what });
+        }
+        let op = Op::new(LockHandOver { call, fence, to, name });
+        let (handle, bound) = (Arc::clone(&self.handle), Some(self.session()));
+        // If it comes to nothing the guard is dropped, which releases the lock.
+        handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
+            Ok(_) => {
+                self.leave();
+                Ok(None)
+            }
+            Err(error) if error.code() == Some(Code::NotWaiting) => Ok(Some(self)),
+            Err(error) => Err(error),
+        })
+    }
+
+    /// Reads the value that an exclusive holder last stored with the lock, which is empty if there
+    /// is none. The value does not change while this guard holds the lock.
+    pub fn value(&self) -> Pending<Bytes> {
+        let op = Op::new(LockValue { name: &self.held.name });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
+            Given::Value { value, .. } => Ok(value),
+            _ => unreachable!("a read of a value is answered with one"),
+        })
+    }
+
+    /// Releases an exclusive lock and stores a value of up to 256 bytes for later holders. An empty
+    /// value removes the stored one.
+    ///
+    /// If the lock was lost, nothing is stored and the error is as for [`LockGuard::release`]. A
+    /// shared holder gets the code `HeldShared`, and its lock is released without storing the
+    /// value.
+    pub fn release_with(mut self, value: impl AsRef<[u8]>) -> Pending<()> {
+        let (call, fence, value) = (Call::NONE, self.held.fence, value.as_ref());
+        if value.len() > LOCK_VALUE_BYTES_MAX {
+            let subject = format!("release lock \"{}\" with a value", self.held.name.readable());
+            let what = format!(
+                "the value must have at most {LOCK_VALUE_BYTES_MAX} bytes; got {}",
+                value.len()
+            );
+            return Pending::failed(Error::Invalid { subject, what });
+        }
+        let op = Op::new(LockReleaseWith { call, fence, name: &self.held.name, value });
+        let (handle, bound) = (Arc::clone(&self.handle), Some(self.held.tenure.life.id));
+        // The client goes on trying, whoever waits for it. A release beside that could come first, and the value were lost.
+        let back = self.back.take();
+        if self.mode != Mode::Exclusive {
+            // A node would take it if another guard of the transaction holds the lock exclusively.
+            let code = if self.mode == Mode::Shared { Code::HeldShared } else { Code::HeldCounted };
+            let (subject, node) = (op.to_string(), String::from("this client"));
+            let text = String::from(code.advice());
+            let refused = Error::Refused { code, subject, node, text, detail: None };
+            let back = back.expect("a guard is released once");
+            return handle
+                .call(back, Duration::ZERO, bound, |_, outcome| outcome.and(Err(refused)));
+        }
+        handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
+            Ok(_) => {
+                self.leave();
+                Ok(())
+            }
+            Err(error) => {
+                if !error.is_outcome_unknown() {
+                    self.release_when_dropped(back);
+                }
+                Err(error)
+            }
+        })
+    }
+
+    /// What it was to be released by was refused for good: it is released without a value.
+    fn release_when_dropped(&mut self, back: Option<Op>) {
+        self.back = self.back.take().or(back);
+    }
+
+    /// Discards the guard without releasing the lock. The lock stays held until its lease expires,
+    /// its session ends, or it is released with
+    /// [`Client::release_lock`](crate::Client::release_lock).
+    pub fn leave(mut self) {
+        self.back = None;
+    }
+}
+
+impl Drop for LockGuard {
+    fn drop(&mut self) {
+        self.held.leave();
+        if let Some(grants) = &self.grants {
+            grants.remove(&self.held);
+        }
+        let life = &self.held.tenure.life;
+        let Some(back) = self.back.take().filter(|_| life.ended.get().is_none()) else { return };
+        // The release must not overtake a conversion that was given up:
+        // 1. Guards A and B are of one grant. A's conversion is lost with its connection.
+        // 2. A's release arrives, and the grant is B's alone.
+        // 3. The conversion is sent again. It converts B's grant, and its new fence is released.
+        match self.converting.as_ref().and_then(|call| call.get()) {
+            Some(call) => self.handle.send_off_after(*call, back, life.id),
+            None => self.handle.send_off(back, life.id),
+        }
+    }
+}
+
+impl std::fmt::Debug for LockGuard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let name = self.held.name.readable();
+        f.debug_struct("LockGuard").field("name", &name).field("fence", &self.held.fence).finish()
+    }
+}

@@ -1,0 +1,276 @@
+//! Why a lock is not to be had: who holds it, and what its holder waits for, over all locks and shards.
+//!
+//! Each lock is looked at by itself, and what is between two looks may change. So a circle is looked at once more: if each of
+//! its grants and waits is still there, all of them stood together at one moment.
+
+use super::{Deadlock, Listed, Locks, Party, Seen};
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use wire::Detail;
+
+/// The way is followed over so many locks.
+const LOCKS_MAX: usize = 32;
+/// Of those who share a lock so many are followed.
+const HOLDERS_MAX: usize = 8;
+/// A holder's transaction may wait for nothing while others of its client do: so many of these are followed.
+const OTHER_WAITS_MAX: usize = 4;
+
+/// An explanation of why a lock is unavailable: the chain of holders and the locks that they wait
+/// for.
+#[derive(Clone, Debug)]
+pub struct Why {
+    /// The findings, in the order of the search. The first is the requested lock.
+    pub steps: Vec<Step>,
+    /// The most recent retained deadlock that involved a wait for the lock, or the error that
+    /// prevented reading it.
+    pub broken: Result<Option<Deadlock>, Error>,
+}
+
+/// One step of the search.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Step {
+    /// The number of waits followed to reach this step.
+    pub depth: usize,
+    /// The finding.
+    pub found: Found,
+}
+
+/// A finding of the search.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Found {
+    /// A lock's name and state.
+    Lock(Vec<u8>, Seen),
+    /// A holder of that lock.
+    Holder(Party),
+    /// The number of further holders, which are not followed.
+    OtherHolders(usize),
+    /// The holder is not waiting for any lock.
+    NoWait,
+    /// The holder is waiting to upgrade the same lock to exclusive mode.
+    Upgrade(Hop),
+    /// The holder, or its client, is waiting for a lock.
+    Wait(Hop),
+    /// The awaited lock appears in an earlier step.
+    Earlier(Vec<u8>),
+    /// The awaited lock is not inspected, because the search has reached its limit of 32 locks.
+    TooFar(Vec<u8>),
+    /// The wait closes a deadlock cycle, which a second read confirmed.
+    Circle(Circle),
+    /// The wait closed a cycle that had dissolved by the second read.
+    CircleGone,
+}
+
+/// A link in a wait chain: a holder of one lock that is waiting for another.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Hop {
+    /// The name of the held lock.
+    pub lock: Vec<u8>,
+    /// The holder.
+    pub holder: Party,
+    /// The awaited lock, with the waiting request.
+    pub wait: Listed,
+}
+
+/// A deadlock cycle, in which each holder waits for the next one's lock.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Circle {
+    /// The links, starting with the lock to which the search returned.
+    pub hops: Vec<Hop>,
+}
+
+impl Locks {
+    /// Explains why a lock is unavailable by following its holders, the locks that they wait for,
+    /// the holders of those locks, and so on.
+    pub fn why(&self, name: impl AsRef<[u8]>) -> Several<Why> {
+        let (looks, lock) = (self.clone(), name.as_ref().to_vec());
+        Several::new(async move {
+            let (steps, path, waits) = (Vec::new(), Vec::new(), BTreeMap::new());
+            let mut way = Way { looks, steps, path, looked_at: BTreeSet::new(), waits };
+            way.follow(lock.clone()).await?;
+            let broken = last_broken(&way.looks, &lock).await;
+            Ok(Why { steps: way.steps, broken })
+        })
+    }
+}
+
+impl Why {
+    /// Returns whether the requested lock is free.
+    pub fn is_free(&self) -> bool {
+        self.locks().next().is_none_or(|(_, seen)| seen.is_free())
+    }
+
+    /// Returns the locks that were inspected.
+    pub fn locks(&self) -> impl Iterator<Item = (&[u8], &Seen)> {
+        self.steps.iter().filter_map(|step| match &step.found {
+            Found::Lock(name, seen) => Some((&name[..], seen)),
+            _ => None,
+        })
+    }
+
+    /// Returns the waits that were followed.
+    pub fn hops(&self) -> impl Iterator<Item = &Hop> {
+        self.steps.iter().filter_map(|step| match &step.found {
+            Found::Wait(hop) => Some(hop),
+            _ => None,
+        })
+    }
+
+    /// Returns the confirmed deadlock cycles.
+    pub fn circles(&self) -> impl Iterator<Item = &Circle> {
+        self.steps.iter().filter_map(|step| match &step.found {
+            Found::Circle(circle) => Some(circle),
+            _ => None,
+        })
+    }
+}
+
+impl Hop {
+    /// Returns whether the same transaction both holds and waits. Otherwise only the client is the
+    /// same, and possibly the thread.
+    pub fn is_one(&self) -> bool {
+        self.holder.transaction == self.wait.party.transaction
+    }
+
+    /// Returns whether the wait is for semaphore permits, so that any holder's release may end it.
+    pub fn is_for_any(&self) -> bool {
+        self.wait.party.weight > 0
+    }
+}
+
+impl Circle {
+    /// Returns a human-readable explanation of the cycle and of what can end it.
+    pub fn meaning(&self) -> &'static str {
+        match (self.hops.len(), self.hops.iter().all(Hop::is_one)) {
+            _ if self.hops.iter().any(Hop::is_for_any) => {
+                "they wait for each other, unless another holder releases permits"
+            }
+            (1, _) => "its own client waits for it, unless another of its threads releases it",
+            (_, true) => "they wait for each other, until one is refused or times out",
+            (_, false) => {
+                "their clients wait for each other, unless one of their other threads releases a lock"
+            }
+        }
+    }
+}
+
+/// The search.
+struct Way {
+    looks: Locks,
+    steps: Vec<Step>,
+    /// From the first lock to where it is.
+    path: Vec<Hop>,
+    looked_at: BTreeSet<Vec<u8>>,
+    /// What each owner waits for.
+    waits: BTreeMap<u64, Vec<Listed>>,
+}
+
+impl Way {
+    fn note(&mut self, found: Found) {
+        self.steps.push(Step { depth: self.path.len(), found });
+    }
+
+    /// Notes who holds a lock, and goes on with what they wait for. It comes back to itself, so its future is boxed.
+    fn follow(
+        &mut self,
+        lock: Vec<u8>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + '_>> {
+        Box::pin(async move {
+            let seen = self.looks.show(&lock).await?;
+            self.looked_at.insert(lock.clone());
+            self.note(Found::Lock(lock.clone(), seen.clone()));
+            for party in seen.held.iter().take(HOLDERS_MAX) {
+                self.note(Found::Holder(party.clone()));
+                self.follow_holder(&lock, party).await?;
+            }
+            let others = (seen.holders as usize).saturating_sub(HOLDERS_MAX);
+            if others > 0 {
+                self.note(Found::OtherHolders(others));
+            }
+            Ok(())
+        })
+    }
+
+    /// Notes what somebody waits for who holds a lock.
+    async fn follow_holder(&mut self, lock: &[u8], party: &Party) -> Result<(), Error> {
+        if !self.waits.contains_key(&party.owner) {
+            self.waits.insert(party.owner, waits_of(&self.looks, party.owner).await?);
+        }
+        let all = self.waits[&party.owner].iter().cloned();
+        let (own, others): (Vec<Listed>, Vec<Listed>) =
+            all.partition(|wait| wait.party.transaction == party.transaction);
+        let most = if own.is_empty() { OTHER_WAITS_MAX } else { 0 };
+        let waits: Vec<Listed> = own.into_iter().chain(others.into_iter().take(most)).collect();
+        if waits.is_empty() {
+            self.note(Found::NoWait);
+        }
+        for wait in waits {
+            let hop = Hop { lock: lock.to_vec(), holder: party.clone(), wait };
+            if hop.wait.name == lock && hop.is_one() {
+                self.note(Found::Upgrade(hop));
+                continue;
+            }
+            self.note(Found::Wait(hop.clone()));
+            self.path.push(hop);
+            self.follow_wait().await?;
+            self.path.pop();
+        }
+        Ok(())
+    }
+
+    /// Goes on with the lock for which the last one on the path waits.
+    async fn follow_wait(&mut self) -> Result<(), Error> {
+        let next = self.path.last().expect("somebody waits").wait.name.clone();
+        let found = if let Some(begins) = self.path.iter().position(|hop| hop.lock == next) {
+            let circle = Circle { hops: self.path[begins..].to_vec() };
+            match stands(&self.looks, &circle).await? {
+                true => Found::Circle(circle),
+                false => Found::CircleGone,
+            }
+        } else if self.looked_at.contains(&next) {
+            Found::Earlier(next)
+        } else if self.looked_at.len() >= LOCKS_MAX {
+            Found::TooFar(next)
+        } else {
+            return self.follow(next).await;
+        };
+        self.note(found);
+        Ok(())
+    }
+}
+
+/// Whether each grant and each wait of a circle is still there.
+async fn stands(looks: &Locks, circle: &Circle) -> Result<bool, Error> {
+    for Hop { lock, holder, wait } in &circle.hops {
+        let held = looks.show(lock).await?.held;
+        let waits = waits_of(looks, holder.owner).await?;
+        let waits =
+            waits.iter().any(|now| now.party.number == wait.party.number && now.name == wait.name);
+        if !waits || !held.iter().any(|now| now.number == holder.number) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// All that an owner waits for: each lock once for each of its transactions.
+async fn waits_of(looks: &Locks, owner: u64) -> Result<Vec<Listed>, Error> {
+    let mut told = BTreeSet::new();
+    let mut waits = looks.list().waits().owner(owner).first(usize::MAX).await?;
+    waits.retain(|wait| told.insert((wait.name.clone(), wait.party.transaction)));
+    Ok(waits)
+}
+
+/// The last deadlock in which somebody waited for a lock.
+async fn last_broken(looks: &Locks, lock: &[u8]) -> Result<Option<Deadlock>, Error> {
+    let has_it = |it: &Deadlock| match &it.circle {
+        Detail::Circle { members, .. } => members.iter().any(|member| *member.lock == *lock),
+        _ => false,
+    };
+    let mut broken = Vec::new();
+    for shard in looks.deadlocks() {
+        broken.extend(shard.await?.into_iter().filter(has_it));
+    }
+    Ok(broken.into_iter().min_by_key(|it| it.ended))
+}

@@ -1,0 +1,263 @@
+//! Who waits for whom, over all locks and shards.
+//!
+//! Each lock is looked at by itself. So a graph does not stand for one moment, and a circle in it may never have been.
+
+use super::{Locks, Party, Seen};
+use crate::runtime::operation::Several;
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+
+/// Locks that are looked at at a time.
+const LOOKS_AT_ONCE: usize = 64;
+
+/// The identity of a holder or waiter: its owner number and transaction number.
+pub type Who = (u64, u64);
+
+/// A wait-for graph across all locks and shards. Each lock is read separately, so the graph is not
+/// a snapshot, and a cycle in it may never have existed.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Graph {
+    /// The locks that have waiters, by name. Their wait queues are not limited to the first 64
+    /// waiters.
+    pub locks: BTreeMap<Vec<u8>, Seen>,
+    /// The parties that are in a deadlock cycle.
+    pub circles: BTreeSet<Who>,
+    /// True if the graph was truncated because there are more waits than requested.
+    pub is_cut: bool,
+}
+
+impl Locks {
+    /// Builds the wait-for graph from at most `waits_max` waits and the locks that they wait for.
+    pub fn graph(&self, waits_max: usize) -> Several<Graph> {
+        let looks = self.clone();
+        Several::new(async move {
+            let waits = looks.list().waits().first(waits_max.saturating_add(1)).await?;
+            let is_cut = waits.len() > waits_max;
+            let mut lines: BTreeMap<Vec<u8>, Vec<Party>> = BTreeMap::new();
+            for wait in waits.into_iter().take(waits_max) {
+                lines.entry(wait.name).or_default().push(wait.party);
+            }
+            let mut locks = BTreeMap::new();
+            while !lines.is_empty() {
+                let some = std::iter::from_fn(|| lines.pop_first()).take(LOOKS_AT_ONCE);
+                let asked: Vec<_> = some.map(|lock| (looks.show(&lock.0), lock)).collect();
+                for (seen, (name, listed)) in asked {
+                    locks.insert(name, with_whole_line(seen.await?, listed));
+                }
+            }
+            locks.retain(|_, lock| !lock.line.is_empty());
+            let circles = circles(&edges(&locks));
+            Ok(Graph { locks, circles, is_cut })
+        })
+    }
+}
+
+impl Graph {
+    /// Merges each client's transactions into one party. The cluster does not break a cycle of
+    /// clients, because another thread of one of them may still make progress. If none does, the
+    /// cycle lasts until a wait times out.
+    #[must_use]
+    pub fn by_client(mut self) -> Graph {
+        let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
+        parties.for_each(|party| party.transaction = 0);
+        Graph { circles: circles(&edges(&self.locks)), ..self }
+    }
+
+    /// Returns the edges as (waiter, holder, lock name).
+    pub fn waits(&self) -> impl Iterator<Item = (&Party, &Party, &[u8])> {
+        self.locks.iter().flat_map(|(name, lock)| {
+            let line = lock.line.iter();
+            line.flat_map(move |waits| {
+                let holders = lock.held.iter().filter(move |holds| holds.who() != waits.who());
+                holders.map(move |holds| (waits, holds, &name[..]))
+            })
+        })
+    }
+
+    /// Returns whether the edge from a waiter to a holder is part of a deadlock cycle.
+    pub fn is_caught(&self, waits: &Party, holds: &Party) -> bool {
+        let caught = |party: &Party| self.circles.contains(&party.who());
+        caught(waits) && caught(holds) && is_needed(waits, holds)
+    }
+
+    /// Returns all holders and waiters in the graph.
+    pub fn parties(&self) -> BTreeMap<Who, &Party> {
+        let parties = self.locks.values().flat_map(|lock| lock.held.iter().chain(&lock.line));
+        parties.map(|party| (party.who(), party)).collect()
+    }
+
+    /// Lays out the graph, returning a column and a row for each party. Where possible, a waiter is
+    /// to the left of the holders that it waits for, and edges do not cross.
+    pub fn places(&self) -> BTreeMap<Who, (usize, usize)> {
+        let mut depths: BTreeMap<Who, usize> =
+            self.parties().keys().map(|node| (*node, 0)).collect();
+        // Each round brings whoever waits behind somebody a column further; a circle would go on for ever.
+        for _ in 0..depths.len().min(16) {
+            let before = depths.clone();
+            for (waits, holds, _) in
+                self.waits().filter(|(waits, holds, _)| !self.is_caught(waits, holds))
+            {
+                let behind = before[&holds.who()] + 1;
+                let depth = depths.get_mut(&waits.who()).expect("everybody has a place");
+                *depth = behind.max(*depth);
+            }
+            if depths == before {
+                break;
+            }
+        }
+        let last = depths.values().copied().max().unwrap_or(0);
+        let rows = self.rows(&depths);
+        depths.into_iter().map(|(node, depth)| (node, (last - depth, rows[&node]))).collect()
+    }
+
+    /// Assigns rows in depth-first order. Each connected part gets rows of its own, and the waiters
+    /// of one holder stay together, so the edges of a tree never cross.
+    fn rows(&self, depths: &BTreeMap<Who, usize>) -> BTreeMap<Who, usize> {
+        let mut neighbours: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+        for (waits, holds, _) in self.waits() {
+            neighbours.entry(waits.who()).or_default().insert(holds.who());
+            neighbours.entry(holds.who()).or_default().insert(waits.who());
+        }
+        let mut roots: Vec<Who> = depths.keys().copied().collect();
+        roots.sort_by_key(|node| depths[node]);
+        let (mut rows, mut free_rows) = (BTreeMap::new(), BTreeMap::new());
+        for root in roots {
+            let mut pending = vec![(root, free_rows.values().copied().max().unwrap_or(0))];
+            while let Some((node, least)) = pending.pop() {
+                let Entry::Vacant(unplaced) = rows.entry(node) else { continue };
+                let free = free_rows.entry(depths[&node]).or_insert(0);
+                let row = *unplaced.insert(least.max(*free));
+                *free = row + 1;
+                let next = neighbours.get(&node).into_iter().flatten();
+                pending.extend(next.rev().map(|next| (*next, row)));
+            }
+        }
+        rows
+    }
+}
+
+/// Of a long line a look shows the first, and the list knows those behind.
+fn with_whole_line(mut seen: Seen, mut listed: Vec<Party>) -> Seen {
+    let last = seen.line.last().map_or(0, |last| last.number);
+    listed.retain(|party| party.number > last);
+    listed.sort_by_key(|party| party.number);
+    listed.truncate((seen.waiters as usize).saturating_sub(seen.line.len()));
+    seen.line.extend(listed);
+    seen
+}
+
+/// Whether a wait lasts until that holder gives the lock back. For permits it does not: any of those who have some may give
+/// back enough.
+fn is_needed(waits: &Party, holds: &Party) -> bool {
+    waits.weight == 0 || holds.weight == 0
+}
+
+/// For whom each one waits.
+fn edges(locks: &BTreeMap<Vec<u8>, Seen>) -> BTreeMap<Who, BTreeSet<Who>> {
+    let mut edges: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+    for lock in locks.values() {
+        for waits in &lock.line {
+            let needed = lock.held.iter().filter(|holds| is_needed(waits, holds));
+            let others = needed.map(Party::who).filter(|holds| *holds != waits.who());
+            edges.entry(waits.who()).or_default().extend(others);
+        }
+    }
+    edges
+}
+
+/// Who can be reached from itself. Whoever waits for nobody, or for those alone who are in no circle, is in none: so they
+/// are taken away, the last ones first, and then from the other end.
+fn circles(edges: &BTreeMap<Who, BTreeSet<Who>>) -> BTreeSet<Who> {
+    let mut left: BTreeSet<Who> = edges.keys().copied().collect();
+    loop {
+        let awaited: BTreeSet<Who> = left.iter().flat_map(|node| &edges[node]).copied().collect();
+        let waits = |node: &Who| edges[node].iter().any(|next| left.contains(next));
+        let still: BTreeSet<Who> =
+            left.iter().copied().filter(|node| waits(node) && awaited.contains(node)).collect();
+        if still.len() == left.len() {
+            // What lies between two circles is left, too.
+            return left.iter().copied().filter(|node| comes_back(edges, &left, *node)).collect();
+        }
+        left = still;
+    }
+}
+
+/// Whether the way from somebody comes back.
+fn comes_back(edges: &BTreeMap<Who, BTreeSet<Who>>, among: &BTreeSet<Who>, start: Who) -> bool {
+    let (mut seen, mut ways) = (BTreeSet::new(), vec![start]);
+    while let Some(node) = ways.pop() {
+        for next in edges[&node].iter().copied().filter(|next| among.contains(next)) {
+            if next == start {
+                return true;
+            }
+            if seen.insert(next) {
+                ways.push(next);
+            }
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A graph with one exclusive lock for each (waiter, holder).
+    fn graph(waits: impl IntoIterator<Item = (u64, u64)>) -> Graph {
+        let party = |owner| Party {
+            owner,
+            transaction: 0,
+            number: 1,
+            since: None,
+            left: None,
+            acquires: 0,
+            weight: 0,
+            mode: wire::message::LockMode::Exclusive,
+            note: Vec::new(),
+        };
+        let lock = |(waiter, holder)| {
+            let (held, line) = (vec![party(holder)], vec![party(waiter)]);
+            let (closed, value) = Default::default();
+            let seen =
+                Seen { holders: 1, waiters: 1, permits: 0, taken: 0, closed, value, held, line };
+            (format!("{waiter}-{holder}").into_bytes(), seen)
+        };
+        Graph { locks: waits.into_iter().map(lock).collect(), ..Graph::default() }
+    }
+
+    #[test]
+    fn independent_waits_each_get_a_row() {
+        let places = graph((0..10).map(|n| (n, 100 - n))).places();
+        for n in 0..10 {
+            let row = 9 - n as usize;
+            assert_eq!((places[&(n, 0)], places[&(100 - n, 0)]), ((0, row), (1, row)));
+        }
+    }
+
+    #[test]
+    fn no_edges_of_a_forest_cross() {
+        let mut chance = wire::random::Random::new(7);
+        for _ in 0..100 {
+            let mut owners: Vec<u64> = (0..14).collect();
+            chance.shuffle(&mut owners);
+            let waits: Vec<_> = (3..14).map(|n| (owners[n], owners[chance.usize(..n)])).collect();
+            let places = graph(waits.clone()).places();
+            assert_eq!(places.values().collect::<BTreeSet<_>>().len(), places.len(), "{waits:?}");
+            let edges = waits.iter().map(|(from, to)| (places[&(*from, 0)], places[&(*to, 0)]));
+            for (a, b) in edges.clone().flat_map(|a| edges.clone().map(move |b| (a, b))) {
+                let crosses = a.0.0 == b.0.0 && a.0.1 < b.0.1 && a.1.1 > b.1.1;
+                assert!(!crosses, "{waits:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn who_waits_for_each_other_is_told_from_who_waits_behind_or_between() {
+        let waits = [(1, 2), (2, 1), (3, 1), (2, 4), (4, 5), (5, 6), (6, 5), (7, 8)];
+        let mut edges: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+        for (from, to) in waits {
+            edges.entry((from, 0)).or_default().insert((to, 0));
+        }
+        let found: Vec<u64> = circles(&edges).into_iter().map(|node| node.0).collect();
+        assert_eq!(found, [1, 2, 5, 6]);
+    }
+}

@@ -1,0 +1,257 @@
+//! What happened to locks lately.
+
+use super::Locks;
+use crate::runtime::call::{Given, Op};
+use crate::runtime::pending::Pending;
+use bytes::Bytes;
+use std::time::Duration;
+use wire::detail::Detail;
+use wire::message::{LockJournal, LockMode, Told};
+use wire::past::{self, Ended, Rows};
+
+/// A lock's recent history of finished grants and waits. For current ones, see
+/// [`Seen`](super::Seen).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Journal {
+    /// The age of the oldest part of the history; earlier events may be missing. `None` if nothing
+    /// has been recorded yet.
+    pub reaches: Option<Duration>,
+    /// Up to 32 finished grants and waits, most recent first.
+    pub stays: Vec<Stay>,
+}
+
+impl Journal {
+    /// Estimates the wait at position `place` in the wait queue, where 1 is the next waiter.
+    /// Returns `None` if no finished grant is known.
+    ///
+    /// The estimate per position is the time during which recent grants held the lock, divided by
+    /// their number. Overlapping grants of a shared lock or semaphore count their common time once.
+    pub fn expected_wait(&self, place: u32) -> Option<Duration> {
+        let grants = self.stays.iter().filter(|stay| !stay.end.is_of_wait());
+        let spans = grants.filter_map(|stay| Some((stay.ended, stay.ended + stay.lasted?)));
+        // From now on backwards.
+        let mut spans: Vec<(Duration, Duration)> = spans.collect();
+        spans.sort_unstable();
+        let (mut held, mut back_to) = (Duration::ZERO, Duration::ZERO);
+        for (ended, began) in &spans {
+            held += began.saturating_sub(back_to.max(*ended));
+            back_to = back_to.max(*began);
+        }
+        Some(held.checked_div(u32::try_from(spans.len()).ok()?)?.saturating_mul(place))
+    }
+}
+
+/// A history record: one finished grant or wait.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stay {
+    /// The time since it ended.
+    pub ended: Duration,
+    /// Its duration, or `None` if the cluster does not know it.
+    pub lasted: Option<Duration>,
+    /// The number that identifies its session; see [`owner`](super::owner).
+    pub owner: u64,
+    /// Its transaction's number within the session, or 0 for the session itself.
+    pub transaction: u64,
+    /// A grant's fencing token, or a wait's number.
+    pub number: u64,
+    /// The number of semaphore permits held or requested, or 0 for a lock.
+    pub weight: u32,
+    /// The mode held or requested.
+    pub mode: LockMode,
+    /// The way in which it ended.
+    pub end: Ended,
+    /// The first 47 bytes of the client's note.
+    pub note: Vec<u8>,
+}
+
+/// A lock's recent activity.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Busy {
+    /// The first 39 bytes of the lock's name.
+    pub name: Vec<u8>,
+    /// True if the name was truncated.
+    pub is_cut: bool,
+    /// The number of grants that ended during the period.
+    pub grants: u32,
+    /// The number of waits that ended during the period.
+    pub waits: u32,
+    /// The total duration of those waits.
+    pub waited: Duration,
+    /// The length of the period, which ends now.
+    pub within: Duration,
+}
+
+/// A record of a deadlock that was broken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Deadlock {
+    /// The time since it was broken.
+    pub ended: Duration,
+    /// The deadlock cycle, as a [`Detail::Circle`]. Its first member is the one that was refused.
+    pub circle: Detail<'static>,
+}
+
+/// A record of a lock revocation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Forced {
+    /// The time since the revocation.
+    pub ended: Duration,
+    /// The lock's name.
+    pub name: Vec<u8>,
+    /// The fencing token of the revoked grant.
+    pub fence: u64,
+    /// The [`owner`](super::owner) number of the former holder, or 0 if a closed lock was reopened.
+    pub owner: u64,
+    /// The owner number of the session that revoked it.
+    pub by: u64,
+    /// The reason given for the revocation.
+    pub reason: Vec<u8>,
+}
+
+impl Locks {
+    /// Reads a lock's recent history, as far as its shard's leader retains it.
+    pub fn journal(&self, name: impl AsRef<[u8]>) -> Pending<Journal> {
+        let lock = name.as_ref();
+        let shard = wire::name::shard(lock, self.handle.shards());
+        self.look_back((Told::Lock, lock), shard, |reaches_ms, rows| {
+            let Rows::Stays(stays) = rows else { unreachable!("{ASKED}") };
+            let reaches = (reaches_ms > 0).then(|| Duration::from_millis(reaches_ms));
+            Journal { reaches, stays: stays.iter().map(Stay::of).collect() }
+        })
+    }
+
+    /// Reads each shard's busiest locks from the history that its leader retains. Returns one
+    /// concurrent call per shard.
+    pub fn busiest(&self) -> Vec<Pending<Vec<Busy>>> {
+        self.look_back_everywhere(Told::Busiest, |rows| {
+            let Rows::Busy(rows) = rows else { unreachable!("{ASKED}") };
+            rows.iter().map(Busy::of).collect()
+        })
+    }
+
+    /// Reads recently broken deadlocks, each from the shard in which a request was refused. Returns
+    /// one concurrent call per shard.
+    pub fn deadlocks(&self) -> Vec<Pending<Vec<Deadlock>>> {
+        self.look_back_everywhere(Told::Deadlocks, |rows| {
+            let Rows::Broken(rows) = rows else { unreachable!("{ASKED}") };
+            let deadlock = |row: past::Broken<'_>| Deadlock {
+                ended: Duration::from_millis(row.ended_ms),
+                circle: row.circle.into_owned(),
+            };
+            rows.into_iter().map(deadlock).collect()
+        })
+    }
+
+    /// Reads recent [revocations](Locks::take). Returns one concurrent call per shard.
+    pub fn taken(&self) -> Vec<Pending<Vec<Forced>>> {
+        self.look_back_everywhere(Told::Taken, |rows| {
+            let Rows::Forced(rows) = rows else { unreachable!("{ASKED}") };
+            rows.iter().map(Forced::of).collect()
+        })
+    }
+
+    fn look_back_everywhere<T: 'static>(
+        &self,
+        told: Told,
+        read: impl Fn(Rows<'_>) -> T + Copy + Send + 'static,
+    ) -> Vec<Pending<T>> {
+        let shards = 0..self.handle.shards();
+        let ask = |shard| self.look_back((told, &[]), shard, move |_, rows| read(rows));
+        shards.map(ask).collect()
+    }
+
+    fn look_back<T>(
+        &self,
+        (told, lock): (Told, &[u8]),
+        shard: u32,
+        read: impl FnOnce(u64, Rows<'_>) -> T + Send + 'static,
+    ) -> Pending<T> {
+        let op = Op::new(LockJournal { told, lock });
+        self.handle.call_shard(op, shard, Duration::ZERO, |_, outcome| {
+            let Given::Past { told, reaches_ms, rows } = outcome?.given else {
+                unreachable!("a journal is answered with what happened")
+            };
+            Ok(read(reaches_ms, rows_of(told, &rows)))
+        })
+    }
+}
+
+const ASKED: &str = "what is told is what was asked for";
+
+fn rows_of(told: Told, rows: &Bytes) -> Rows<'_> {
+    Rows::read(told, rows).expect(super::LOOKED_AT)
+}
+
+impl Stay {
+    fn of(row: &past::Stay<'_>) -> Stay {
+        Stay {
+            ended: Duration::from_millis(row.ended_ms),
+            lasted: (row.lasted_ms > 0).then(|| Duration::from_millis(row.lasted_ms)),
+            owner: row.owner,
+            transaction: row.transaction,
+            number: row.number,
+            weight: row.weight,
+            mode: row.mode,
+            end: row.end,
+            note: row.note.to_vec(),
+        }
+    }
+}
+
+impl Busy {
+    fn of(row: &past::Busy<'_>) -> Busy {
+        Busy {
+            name: row.name.to_vec(),
+            is_cut: row.is_cut == 1,
+            grants: row.grants,
+            waits: row.waits,
+            waited: Duration::from_millis(row.waited_ms),
+            within: Duration::from_millis(row.within_ms),
+        }
+    }
+
+    /// Returns the number of grants per second.
+    pub fn rate(&self) -> f64 {
+        f64::from(self.grants) / self.within.as_secs_f64().max(0.001)
+    }
+
+    /// Returns the mean duration of a wait, or `None` if there were no waits.
+    pub fn wait(&self) -> Option<Duration> {
+        self.waited.checked_div(self.waits)
+    }
+}
+
+impl Forced {
+    fn of(row: &past::Forced<'_>) -> Forced {
+        Forced {
+            ended: Duration::from_millis(row.ended_ms),
+            name: row.name.to_vec(),
+            fence: row.fence,
+            owner: row.owner,
+            by: row.by,
+            reason: row.reason.to_vec(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A grant that lasted from so many milliseconds ago to so many.
+    fn held(began: u64, ended: u64) -> Stay {
+        let ms = Duration::from_millis;
+        let (ended, lasted) = (ms(ended), Some(ms(began - ended)));
+        let (mode, end, note) = (LockMode::Shared, Ended::Released, Vec::new());
+        Stay { ended, lasted, owner: 1, transaction: 0, number: 1, weight: 0, mode, end, note }
+    }
+
+    #[test]
+    fn who_waits_expects_the_pace_of_the_last_grants() {
+        let expected = |stays| Journal { reaches: None, stays }.expected_wait(3);
+        assert_eq!(expected(Vec::new()), None);
+        let one_by_one = vec![held(40, 10), held(100, 90), held(90, 40)];
+        assert_eq!(expected(one_by_one), Some(Duration::from_millis(90)));
+        let shared = vec![held(40, 10), held(40, 20), held(20, 10)];
+        assert_eq!(expected(shared), Some(Duration::from_millis(30)), "they held it together");
+    }
+}

@@ -1,0 +1,352 @@
+//! Lock inspection: holders, waiters, listings and revocation. The submodules add the history, the
+//! wait-for graph and the explanation of a wait.
+
+mod graph;
+mod history;
+mod explain;
+
+pub use self::graph::{Graph, Who};
+pub use explain::{Circle, Found, Hop, Step, Why};
+pub use history::{Busy, Deadlock, Forced, Journal, Stay};
+
+use crate::runtime::call::{Given, Op};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use crate::runtime::paging::{self, Cursor, Pages};
+use crate::runtime::pending::Pending;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::limits::{LOCK_ROWS_MAX, NOTE_BYTES_MAX};
+use wire::locks::{read_parties, read_rows};
+use wire::message::{self, LockList, LockMode, LockRows, LockShow, LockState, LockTake};
+use wire::text::Readable;
+use wire::{Call, Code};
+
+/// A handle for inspecting and revoking locks. Created by [`Client::locks`](crate::Client::locks).
+#[derive(Clone)]
+pub struct Locks {
+    handle: Arc<Handle>,
+}
+
+/// A snapshot of a lock's state.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Seen {
+    /// The number of holders.
+    pub holders: u32,
+    /// The number of waiters.
+    pub waiters: u32,
+    /// The total number of permits of a semaphore, or 0 for a lock.
+    pub permits: u32,
+    /// The number of permits in use.
+    pub taken: u32,
+    /// The remaining time for which a minimum hold time keeps the released lock closed.
+    pub closed: Duration,
+    /// The value stored with the lock.
+    pub value: Vec<u8>,
+    /// The first 64 holders, oldest grant first.
+    pub held: Vec<Party>,
+    /// The wait queue: the first 64 waiters, in the order in which they will be served.
+    pub line: Vec<Party>,
+}
+
+/// A holder or waiter of a lock.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Party {
+    /// The number that identifies its session; see [`owner`].
+    pub owner: u64,
+    /// Its transaction's number within the session, or 0 for the session itself.
+    pub transaction: u64,
+    /// A holder's fencing token, or a waiter's number, which increases in arrival order.
+    pub number: u64,
+    /// The time for which it has held or waited for the lock, or `None` if the cluster does not
+    /// know it.
+    pub since: Option<Duration>,
+    /// The remaining time of the lease or wait, or `None` for a grant without a lease.
+    pub left: Option<Duration>,
+    /// The number of reentrant acquires in the grant, or 0 for a waiter.
+    pub acquires: u32,
+    /// The number of semaphore permits held or requested, or 0 for a lock.
+    pub weight: u32,
+    /// The mode held or requested.
+    pub mode: LockMode,
+    /// The client's human-readable note.
+    pub note: Vec<u8>,
+}
+
+/// A lock in a listing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Listed {
+    /// The lock's name.
+    pub name: Vec<u8>,
+    /// The number of holders.
+    pub holders: u32,
+    /// The number of waiters.
+    pub waiters: u32,
+    /// The oldest holder or, in a listing of waits, the waiter. Owner 0 means that the lock has no
+    /// holder; see [`Listed::closed`].
+    pub party: Party,
+}
+
+impl Listed {
+    /// Returns the remaining time for which a minimum hold time keeps the released lock closed, if
+    /// it does.
+    pub fn closed(&self) -> Option<Duration> {
+        self.party.left.filter(|_| self.party.owner == 0)
+    }
+}
+
+/// One page of a lock listing.
+pub struct Page {
+    /// The locks, in no particular order. A page can be empty even if more pages follow.
+    pub locks: Vec<Listed>,
+    /// The remainder of the listing, or `None` after the last page.
+    pub rest: Option<List>,
+}
+
+/// A listing of locks, read shard by shard and page by page.
+///
+/// It is not a snapshot. A lock or wait that exists throughout appears exactly once, even across
+/// leader changes. One that starts or ends during the listing may be missing.
+#[derive(Clone)]
+#[must_use = "it asks nothing before a page is asked for"]
+pub struct List {
+    pages: Pages,
+    listed: message::Listed,
+    owner: u64,
+}
+
+/// Returns the owner number that identifies a session in lock inspection results.
+pub fn owner(session: [u8; 16]) -> u64 {
+    wire::detail::owner(session)
+}
+
+impl Locks {
+    pub(crate) fn new(handle: Arc<Handle>) -> Locks {
+        Locks { handle }
+    }
+
+    /// Reads a lock's holders and waiters. The read is linearizable.
+    pub fn show(&self, name: impl AsRef<[u8]>) -> Pending<Seen> {
+        let op = Op::new(LockShow { name: name.as_ref() });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
+            Given::Lock(seen) => Ok(*seen),
+            _ => unreachable!("a look at a lock is answered with what is seen"),
+        })
+    }
+
+    /// Revokes a grant, which admits the next waiter, and returns the revoked fencing token.
+    ///
+    /// `fence` selects one of the grants listed by [`Locks::show`], and `None` selects the oldest.
+    /// If there is no such grant, the code is `NotHolder`. `reason` must have 1 to 128 bytes.
+    ///
+    /// Revocation does not stop the holder, so make sure that it is gone or that the protected
+    /// resource rejects old fencing tokens. The holder is notified immediately if it
+    /// [watches for the loss](crate::LockGuard::until_lost). Otherwise its next release or guarded
+    /// write fails with the code `Taken` and the reason.
+    ///
+    /// From feature level 14 on, this also ends a [minimum hold time](crate::Lock::hold_at_least),
+    /// and reopens a lock that is closed by one.
+    pub fn take(
+        &self,
+        name: impl AsRef<[u8]>,
+        fence: Option<u64>,
+        reason: impl AsRef<str>,
+    ) -> Pending<u64> {
+        let (name, reason) = (name.as_ref(), reason.as_ref().as_bytes());
+        if reason.is_empty() || reason.len() > NOTE_BYTES_MAX {
+            let subject = format!("take away lock \"{}\"", name.readable());
+            let what =
+                format!("the reason must have 1 to {NOTE_BYTES_MAX} bytes; got {}", reason.len());
+            return Pending::failed(Error::Invalid { subject, what });
+        }
+        let (call, fence) = (Call::NONE, fence.unwrap_or(0));
+        let op = Op::new(LockTake { call, fence, name, reason });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
+            Given::Token(fence) => Ok(fence),
+            _ => unreachable!("who takes a lock away is answered with a token"),
+        })
+    }
+
+    /// Reopens a lock that a [minimum hold time](crate::Lock::hold_at_least) keeps closed, and
+    /// returns the fencing token of its last grant. Unlike [`Locks::take`], it never revokes a
+    /// grant.
+    ///
+    /// Returns `None` if the lock is not closed or the cluster is below feature level 14.
+    pub fn reopen(&self, name: impl AsRef<[u8]>, reason: impl AsRef<str>) -> Several<Option<u64>> {
+        let (name, reason) = (name.as_ref().to_vec(), String::from(reason.as_ref()));
+        let shard = wire::name::shard(&name, self.handle.shards());
+        // Only a list shows the fence of a closed lock.
+        let (locks, mut rest) = (self.clone(), Some(self.list().prefix(&name).shard(shard)));
+        Several::new(async move {
+            while let Some(list) = rest {
+                let page = list.page().await?;
+                if let Some(lock) =
+                    page.locks.iter().find(|it| it.name == name && it.closed().is_some())
+                {
+                    return match locks.take(&name, Some(lock.party.number), reason).await {
+                        Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
+                        taken => taken.map(Some),
+                    };
+                }
+                rest = page.rest;
+            }
+            Ok(None)
+        })
+    }
+
+    /// Begins a listing of the locks that are held, or closed by a minimum hold time.
+    pub fn list(&self) -> List {
+        let pages = Pages::new(Arc::clone(&self.handle));
+        List { pages, listed: message::Listed::Held, owner: 0 }
+    }
+}
+
+impl List {
+    /// Lists only locks whose names start with `prefix`.
+    pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> List {
+        self.pages.prefix = prefix.as_ref().to_vec();
+        self
+    }
+
+    /// Lists only locks that have waiters.
+    pub fn awaited(mut self) -> List {
+        self.listed = message::Listed::Awaited;
+        self
+    }
+
+    /// Lists each waiting request instead of each lock.
+    pub fn waits(mut self) -> List {
+        self.listed = message::Listed::Waits;
+        self
+    }
+
+    /// Lists only the locks whose oldest holder is this [`owner`] or, in a listing of waits, that
+    /// owner's waits.
+    pub fn owner(mut self, owner: u64) -> List {
+        self.owner = owner;
+        self
+    }
+
+    /// Returns the position of the next page.
+    pub fn cursor(&self) -> Cursor {
+        self.pages.cursor()
+    }
+
+    /// Resumes at a cursor from a listing of the same kind.
+    pub fn from(mut self, cursor: Cursor) -> List {
+        self.pages.seek(cursor);
+        self
+    }
+
+    /// Lists only one shard. Listing shard by shard lets you skip an unavailable one.
+    pub fn shard(mut self, shard: u32) -> List {
+        self.pages.shard = Some(shard);
+        self
+    }
+
+    /// Fetches the next page.
+    pub fn page(mut self) -> Pending<Page> {
+        let (shard, cursor) = self.pages.next();
+        let list = LockList {
+            cursor,
+            owner: self.owner,
+            rows_max: LOCK_ROWS_MAX,
+            listed: self.listed,
+            prefix: &self.pages.prefix,
+        };
+        let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
+        handle.call_shard(op, shard, Duration::ZERO, move |_, outcome| {
+            let Given::Locks { cursor, locks } = outcome?.given else {
+                unreachable!("a list is answered with locks")
+            };
+            let waits = self.listed == message::Listed::Waits;
+            let mut is_new = |lock: &Listed| {
+                let wait = if waits { lock.party.number } else { 0 };
+                self.pages.is_new((&lock.name, wait))
+            };
+            let locks = locks.into_iter().filter(|lock| is_new(lock)).collect();
+            let goes_on = self.pages.turn(shard, cursor);
+            Ok(Page { locks, rest: goes_on.then_some(self) })
+        })
+    }
+
+    /// Fetches the first `count` items, or all of them if there are fewer.
+    pub fn first(self, count: usize) -> Several<Vec<Listed>> {
+        Several::new(async move {
+            let (mut locks, mut rest) = (Vec::new(), Some(self));
+            while let Some(list) = rest.filter(|_| locks.len() < count) {
+                let page = list.page().await?;
+                locks.extend(page.locks);
+                rest = page.rest;
+            }
+            locks.truncate(count);
+            Ok(locks)
+        })
+    }
+
+    /// Returns an iterator over all items, which blocks to fetch each page.
+    pub fn each(self) -> impl Iterator<Item = Result<Listed, Error>> {
+        paging::each(self, |list: List| list.page().wait().map(|page| (page.locks, page.rest)))
+    }
+}
+
+/// Its rows are right: whoever took the answer looked at them.
+const LOOKED_AT: &str = "the rows of an answer are looked at when it comes";
+
+impl Seen {
+    /// Returns whether the lock has no holder and is not closed, so that any request is granted
+    /// immediately.
+    pub fn is_free(&self) -> bool {
+        self.holders == 0 && self.closed.is_zero()
+    }
+
+    pub(crate) fn of(state: &LockState<'_>) -> Seen {
+        let parties = |rows| read_parties(rows).expect(LOOKED_AT).iter().map(Party::of).collect();
+        Seen {
+            holders: state.holders,
+            waiters: state.waiters,
+            permits: state.permits,
+            taken: state.taken,
+            closed: Duration::from_millis(state.closed_ms),
+            value: state.value.to_vec(),
+            held: parties(state.held),
+            line: parties(state.line),
+        }
+    }
+}
+
+impl Party {
+    /// Returns its owner and transaction numbers.
+    pub fn who(&self) -> Who {
+        (self.owner, self.transaction)
+    }
+
+    fn of(party: &wire::locks::Party<'_>) -> Party {
+        let known = |ms: u64| (ms > 0).then(|| Duration::from_millis(ms));
+        Party {
+            owner: party.owner,
+            transaction: party.transaction,
+            number: party.number,
+            since: known(party.since_ms),
+            left: known(party.left_ms),
+            acquires: party.acquires,
+            weight: party.weight,
+            mode: party.mode,
+            note: party.note.to_vec(),
+        }
+    }
+}
+
+impl Listed {
+    pub(crate) fn all_of(page: &LockRows<'_>) -> Vec<Listed> {
+        let rows = read_rows(page.rows).expect(LOOKED_AT);
+        let row = |row: &wire::locks::Row<'_>| Listed {
+            name: row.name.to_vec(),
+            holders: row.holders,
+            waiters: row.waiters,
+            party: Party::of(&row.party),
+        };
+        rows.iter().map(row).collect()
+    }
+}

@@ -1,0 +1,37 @@
+//! Locks, semaphores and lock transactions.
+//!
+//! [`Lock`] and [`Semaphore`] acquire, and a [`LockGuard`] holds the grant. A [`Transaction`] owns
+//! several locks. [`Locks`] inspects and revokes the locks of any client.
+//!
+//! Holders and waiters are identified by an owner number, which is derived from the session's id
+//! but cannot be used in its place.
+//!
+//! ```no_run
+//! # fn main() -> Result<(), client::Error> {
+//! # let client = client::Client::connect(["127.0.0.1:7400"])?;
+//! let nightly = client.locks().show("jobs/nightly").wait()?;
+//! if let Some(holder) = nightly.held.first() {
+//!     println!("held under fence {}, and {} wait", holder.number, nightly.waiters);
+//! }
+//! for lock in client.locks().list().prefix("jobs/").each() {
+//!     println!("{}", lock?.name.escape_ascii());
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+mod inspect;
+mod acquire;
+mod watch;
+
+pub use acquire::{Lock, LockGuard, Semaphore, Transaction};
+pub use inspect::{
+    Busy, Circle, Deadlock, Forced, Found, Graph, Hop, Journal, Stay, Step, Who, Why,
+};
+pub use inspect::{List, Listed, Locks, Page, Party, Seen, owner};
+pub use watch::Awaited;
+pub use wire::past::Ended;
+
+pub(crate) use acquire::Owner;
+pub(crate) use acquire::WaitQueues;
+pub(crate) use watch::{Held, News, Notices, WatchKey, Ways};

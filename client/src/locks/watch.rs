@@ -1,0 +1,285 @@
+//! What guards are told without asking each time: that others wait for the lock, or that it is lost.
+//!
+//! # How it works
+//! A guard has at most one request of each kind at its shard's leader, which answers once there is something to tell.
+//! However many wait for it here, and however often they begin anew, they share that one. What ends by the client's own
+//! clock (the session, the lease) is told by that, also when no node answers.
+
+use crate::core::{Caller, Core, Failure, Order, Outcome as Came, Reply, SessionKey};
+use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
+use crate::runtime::call::{Answer, Errand, Given, Op, To};
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::pending::{Outcome, Slot};
+use crate::runtime::session::Tenure;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use wire::Code;
+use wire::message::{LockMode, LockNotice, LockWatch};
+use wire::text::Readable;
+
+/// A notification that other requests are waiting for a guard's lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Awaited {
+    /// The number of waiters.
+    pub waiters: u32,
+    /// The time that the first waiter has waited, or `None` if the cluster does not know it.
+    pub since: Option<Duration>,
+    /// The mode that the first waiter requests.
+    pub mode: LockMode,
+}
+
+impl Awaited {
+    pub(crate) fn of(notice: &LockNotice) -> Awaited {
+        let &LockNotice { waiters, since_ms, mode } = notice;
+        let since = (since_ms > 0).then(|| Duration::from_millis(since_ms));
+        Awaited { waiters, since, mode }
+    }
+}
+
+/// What a guard holds, and what is known of that.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub name: Vec<u8>,
+    pub fence: u64,
+    pub tenure: Arc<Tenure>,
+    /// When the lease runs out.
+    until: AtomicU64,
+    /// What a node said when it was lost.
+    told: OnceLock<Error>,
+    /// Whether the guard is there.
+    guarded: AtomicBool,
+    /// What it is known by once somebody waits for news of it.
+    number: OnceLock<u64>,
+}
+
+impl Held {
+    pub fn new(name: Vec<u8>, fence: u64, tenure: Arc<Tenure>, until: Moment) -> Arc<Held> {
+        let (told, guarded, number) = (OnceLock::new(), AtomicBool::new(true), OnceLock::new());
+        let until = AtomicU64::new(until.0);
+        Arc::new(Held { name, fence, tenure, until, told, guarded, number })
+    }
+
+    /// When the lease runs out.
+    pub fn until(&self) -> Moment {
+        Moment(self.until.load(Ordering::Acquire))
+    }
+
+    /// The lease is known to last until then at least.
+    pub fn extend(&self, until: Moment) {
+        self.until.fetch_max(until.0, Ordering::AcqRel);
+    }
+
+    /// Why it is lost, if it is.
+    pub fn lost(&self, now: Moment) -> Option<Error> {
+        if let Some(error) = self.told.get() {
+            return Some(error.clone());
+        }
+        let run_out = (now >= self.until()).then(|| String::from("the lease ran out"));
+        let why = self.tenure.lost(now).or(run_out)?;
+        let subject = format!("lock \"{}\"", self.name.readable());
+        Some(Error::SessionLost { subject, why })
+    }
+
+    /// The guard is gone: what nobody waits for is not asked again.
+    pub fn leave(&self) {
+        self.guarded.store(false, Ordering::Relaxed);
+    }
+}
+
+/// What is to be told.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum News {
+    /// That the lock is lost.
+    Loss,
+    /// That others wait for it.
+    Waiters,
+}
+
+impl News {
+    /// How many have to wait for that to be told.
+    fn waiters_min(self) -> u32 {
+        match self {
+            News::Loss => u32::MAX,
+            News::Waiters => 1,
+        }
+    }
+}
+
+/// A guard's number, and what it is to be told.
+pub(crate) type WatchKey = (u64, News);
+
+struct Watch {
+    held: Arc<Held>,
+    /// Who waits for it.
+    slots: Vec<Arc<Slot>>,
+}
+
+impl Watch {
+    /// Whether it is to go on when there was nothing to tell.
+    fn is_wanted(&mut self, news: News) -> bool {
+        self.slots.retain(|slot| slot.is_awaited());
+        let guarded = news == News::Loss && self.held.guarded.load(Ordering::Relaxed);
+        guarded || !self.slots.is_empty()
+    }
+}
+
+/// All that guards of a client are to be told.
+#[derive(Default)]
+pub(crate) struct Notices {
+    watches: BTreeMap<WatchKey, Watch>,
+    /// Those that no node takes for now, and when they are asked again.
+    rests: BTreeSet<(Moment, WatchKey)>,
+    /// How many guards have a number.
+    guards: u64,
+}
+
+/// What notices are made with: calls, and outcomes to hand over.
+pub(crate) struct Ways<'a> {
+    pub core: &'a mut Core<Errand>,
+    pub session: SessionKey,
+    pub done: &'a mut Vec<(Arc<Slot>, Outcome)>,
+}
+
+impl Notices {
+    /// Somebody waits for news of what a guard holds.
+    pub fn begin(
+        &mut self,
+        now: Moment,
+        (held, news): (&Arc<Held>, News),
+        slot: Arc<Slot>,
+        ways: &mut Ways<'_>,
+    ) {
+        let number = held.number.get_or_init(|| {
+            self.guards += 1;
+            self.guards
+        });
+        let key = (*number, news);
+        if let Some(watch) = self.watches.get_mut(&key) {
+            watch.slots.retain(|slot| slot.is_awaited());
+            return watch.slots.push(slot);
+        }
+        if self.watches.len() >= NOTICES_MAX {
+            let subject = format!("watch lock \"{}\"", held.name.readable());
+            let what = format!("{NOTICES_MAX} lock watches");
+            return ways.done.push((slot, Err(Error::TooManyCalls { subject, what })));
+        }
+        self.watches.insert(key, Watch { held: Arc::clone(held), slots: vec![slot] });
+        self.ask(now, key, ways);
+    }
+
+    /// Asks the shard's leader, unless it is lost already. One from which nothing comes for long is not waited for: the
+    /// connection to it may be dead.
+    fn ask(&mut self, now: Moment, key: WatchKey, ways: &mut Ways<'_>) {
+        let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
+        if let Some(error) = held.lost(now) {
+            return self.end(key, &Err(error), ways);
+        }
+        let op = Op::new(LockWatch {
+            session: held.tenure.life.id,
+            fence: held.fence,
+            waiters_min: key.1.waiters_min(),
+            wait_ms: millis(NOTICE_WAIT),
+            name: &held.name,
+        });
+        let limit = held.until().since(now).min(2 * NOTICE_WAIT);
+        let (ask, session) = (Errand::own(op, To::Watch(key)), ways.session);
+        let (shard, bound, caller) = (None, None, Caller::Waits);
+        ways.core.submit(now, Order { ask, session, shard, limit, bound, caller });
+    }
+
+    /// A request came to its end.
+    pub fn on_answer(
+        &mut self,
+        now: Moment,
+        (key, op): (WatchKey, &Op),
+        came: Came<'_>,
+        ways: &mut Ways<'_>,
+    ) {
+        // None: it was lost meanwhile, by the client's own clock.
+        let Some(watch) = self.watches.get_mut(&key) else { return };
+        match came {
+            Came::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
+                let given = Given::Notice(Awaited::of(&notice));
+                let answer = Answer::of_news(now, given);
+                self.end(key, &Ok(answer), ways);
+            }
+            // Nothing came up, or the lease ran out.
+            Came::Done { .. } | Came::Failed(Failure::Deadline { .. }) => {
+                if watch.is_wanted(key.1) {
+                    self.ask(now, key, ways);
+                } else {
+                    self.watches.remove(&key);
+                }
+            }
+            Came::Refused { code, by, said } => {
+                let error = Error::refused(op, code, &by, &said);
+                if matches!(code, Code::Taken | Code::NotHolder | Code::SessionUnknown) {
+                    // The first reason is the one to tell.
+                    let _known = watch.held.told.set(error.clone());
+                } else if key.1 == News::Loss {
+                    // An older cluster can't tell. What the client's clock says holds all the same.
+                    let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
+                    let rest = if older { NOTICE_WAIT } else { NOTICE_REST };
+                    return self.rest(now, key, rest);
+                }
+                self.end(key, &Err(error), ways);
+            }
+            // Too many calls are under way just now.
+            Came::Failed(Failure::TooManyCalls { .. }) if key.1 == News::Loss => {
+                self.rest(now, key, NOTICE_REST);
+            }
+            Came::Failed(failure) => self.end(key, &Err(Error::failed(op, failure)), ways),
+        }
+    }
+
+    /// No node is asked for a while, at most until the lease ends.
+    fn rest(&mut self, now: Moment, key: WatchKey, rest: Duration) {
+        let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
+        self.rests.insert(((now + rest).min(held.until()), key));
+    }
+
+    /// Tells all who wait for it.
+    fn end(&mut self, key: WatchKey, outcome: &Outcome, ways: &mut Ways<'_>) {
+        let watch = self.watches.remove(&key);
+        let slots = watch.into_iter().flat_map(|watch| watch.slots);
+        ways.done.extend(slots.map(|slot| (slot, outcome.clone())));
+    }
+
+    /// The session ended: what was held by it is lost.
+    pub fn on_session_ended(&mut self, now: Moment, ways: &mut Ways<'_>) {
+        let lost = |watch: &Watch| watch.held.lost(now);
+        let lost = self.watches.iter().filter_map(|(key, watch)| Some((*key, lost(watch)?)));
+        for (key, error) in lost.collect::<Vec<_>>() {
+            self.end(key, &Err(error), ways);
+        }
+    }
+
+    /// The client ends. Those that ask a node just now end with their call.
+    pub fn vanish(&mut self, ways: &mut Ways<'_>) {
+        for (_, key) in std::mem::take(&mut self.rests) {
+            let subject = String::from("watch a lock");
+            self.end(key, &Err(Error::Closed { subject }), ways);
+        }
+    }
+
+    /// Time passed.
+    pub fn tick(&mut self, now: Moment, ways: &mut Ways<'_>) {
+        while self.wake_at() <= now
+            && let Some((_, key)) = self.rests.pop_first()
+        {
+            if self.watches.get_mut(&key).is_some_and(|watch| watch.is_wanted(key.1)) {
+                self.ask(now, key, ways);
+            } else {
+                self.watches.remove(&key);
+            }
+        }
+    }
+
+    /// When it wants to be told of the time.
+    pub fn wake_at(&self) -> Moment {
+        self.rests.first().map_or(Moment::MAX, |(at, _)| *at)
+    }
+}

@@ -1,0 +1,146 @@
+//! Messages that are in a topic: which ones are meant, and how they are removed, delayed, prioritized and redriven.
+
+use super::{MessageId, Side, Stage, Topic, partly};
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use std::num::NonZeroU32;
+use std::time::Duration;
+use wire::Call;
+use wire::limits::{DELAY_MS_MAX, RECEIVE_MESSAGES_MAX};
+use wire::message::QueueChange;
+use wire::queues::{Action, Receipt};
+
+/// In how many steps a second a redrive keeps its rate.
+const STEPS_A_SECOND: u32 = 10;
+
+/// A filter that selects messages of a topic. Each condition narrows it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[must_use = "it only says which messages are meant"]
+pub struct Selection {
+    pub(super) side: Side,
+    pub(super) id: Option<MessageId>,
+    pub(super) states: u8,
+    pub(super) group: Vec<u8>,
+    pub(super) tag: Vec<u8>,
+}
+
+impl Selection {
+    /// Selects all messages of a sub-queue: live, dead-letter or retained.
+    pub fn of(side: Side) -> Selection {
+        Selection { side, id: None, states: Stage::ANY, group: Vec::new(), tag: Vec::new() }
+    }
+
+    /// Selects only the message with this id.
+    pub fn id(mut self, id: MessageId) -> Self {
+        self.id = Some(id);
+        self
+    }
+
+    /// Selects only messages in this state.
+    pub fn stage(mut self, stage: Stage) -> Self {
+        self.states &= stage.bit();
+        self
+    }
+
+    /// Selects only messages of this group. An empty name selects nothing.
+    pub fn group(self, group: impl Into<Vec<u8>>) -> Self {
+        let group = group.into();
+        Selection { states: if group.is_empty() { 0 } else { self.states }, group, ..self }
+    }
+
+    /// Selects only messages with this tag. An empty tag selects nothing.
+    pub fn tag(self, tag: impl Into<Vec<u8>>) -> Self {
+        let tag = tag.into();
+        Selection { states: if tag.is_empty() { 0 } else { self.states }, tag, ..self }
+    }
+
+    /// Whether a partition may have some.
+    pub(super) fn reaches(&self, partition: u32) -> bool {
+        self.states > 0 && self.id.is_none_or(|id| id.partition == partition)
+    }
+}
+
+impl Topic {
+    /// Removes the selected messages, including those in flight, and returns their number. Like the
+    /// other bulk changes, it does not affect messages that arrive while it runs.
+    pub fn purge(&self, which: Selection) -> Several<u64> {
+        self.steps(|topic| topic.change(which, Action::Remove, 0, None))
+    }
+
+    /// Removes the selected messages that are not in flight, and returns their number.
+    pub fn cancel(&self, which: Selection) -> Several<u64> {
+        self.purge(Selection { states: which.states & !Stage::InFlight.bit(), ..which })
+    }
+
+    /// Makes the selected messages that are not in flight ready after `delay` from now, and returns
+    /// their number.
+    pub fn reschedule(&self, which: Selection, delay: Duration) -> Several<u64> {
+        self.steps(|topic| topic.change(which, Action::Delay, millis(delay), None))
+    }
+
+    /// Sets the priority of the selected messages that are not in flight, and returns their number.
+    pub fn reprioritize(&self, which: Selection, priority: u8) -> Several<u64> {
+        self.steps(|topic| topic.change(which, Action::Prioritize, priority.into(), None))
+    }
+
+    /// Moves the selected dead letters to the end of their queue, at most `rate` per second, and
+    /// returns their number.
+    pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Several<u64> {
+        let which = Selection { side: Side::Dead, ..which };
+        self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
+    }
+
+    async fn change(
+        self,
+        which: Selection,
+        action: Action,
+        amount: u32,
+        rate: Option<NonZeroU32>,
+    ) -> Result<u64, Error> {
+        if amount > DELAY_MS_MAX {
+            return Err(self.invalid("change queue", "the delay must be at most 30 days"));
+        }
+        let most = rate
+            .map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND)
+            .clamp(1, RECEIVE_MESSAGES_MAX);
+        let Selection { side, states, ref group, ref tag, id } = which;
+        let (call, mut count) = (Call::NONE, 0_u64);
+        for (partition, standing) in (0..).zip(self.stats().await?.partitions) {
+            // A topic that was created below level 14 may name a queue that is not its partition.
+            if partition > 0 && standing.partition != partition {
+                continue;
+            }
+            let name = &self.partition(partition);
+            let (mut from, to) = id.map_or((1, standing.mark), |it| (it.id, it.id));
+            while which.reaches(partition) && (1..=to).contains(&from) {
+                let begun = Moment::now();
+                let change = QueueChange {
+                    call,
+                    from,
+                    to,
+                    most,
+                    amount,
+                    action,
+                    side,
+                    states,
+                    group,
+                    tag,
+                    name,
+                };
+                let page = self.ask(change).await.map_err(|error| match count {
+                    0 => error,
+                    _ => partly(self.subject("change queue"), &format!("{count} changed"), &error),
+                })?;
+                let Receipt { id: next, number } = page.only()?;
+                (from, count) = (next, count + u64::from(number));
+                if let Some(rate) = rate {
+                    self.handle
+                        .sleep(begun + Duration::from_secs(number.into()) / rate.get())
+                        .await?;
+                }
+            }
+        }
+        Ok(count)
+    }
+}

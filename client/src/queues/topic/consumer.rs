@@ -1,0 +1,107 @@
+//! A consumer: it receives from all partitions of a topic.
+
+use super::lanes::{Lanes, Wish};
+use super::{Fill, Received, Side, Topic};
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The options of a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Consume {
+    /// The visibility timeout, 1 ms to 12 hours, counted from when the message reaches the client.
+    pub visibility: Duration,
+    /// The number of messages fetched ahead of the application, divided equally among the
+    /// partitions, with at most 256 per partition. Below one per partition, each message is fetched
+    /// on demand, which costs a round trip.
+    ///
+    /// A prefetched message is given back instead of delivered once half of its visibility timeout
+    /// has passed.
+    pub prefetch: u32,
+    /// The composition of a batch. With `Group`, a batch has messages of one group in order, and
+    /// nothing is prefetched. If one of them fails, give the later ones back.
+    pub fill: Fill,
+    /// True for an overflow consumer, which receives only messages that other consumers leave.
+    /// Nothing is prefetched.
+    pub overflow: bool,
+    /// The sub-queue to consume: `Live`, or `Dead` for dead letters.
+    pub side: Side,
+}
+
+impl Consume {
+    /// The default options: live messages, a visibility timeout of 30 s, and no prefetch.
+    pub const DEFAULT: Consume = Consume {
+        visibility: Duration::from_secs(30),
+        prefetch: 0,
+        fill: Fill::Spread,
+        overflow: false,
+        side: Side::Live,
+    };
+}
+
+/// A consumer that receives from all partitions of a topic in turn, including partitions added
+/// later. Created by [`Topic::consumer`].
+///
+/// It serves one receive at a time, and survives leader elections and session loss. Dropping it
+/// gives back its prefetched messages. Call [`Consumer::drain`] to wait for that before you close
+/// the client.
+pub struct Consumer {
+    lanes: Arc<Mutex<Lanes>>,
+}
+
+impl Topic {
+    /// Creates a consumer. It sends no request until its first receive.
+    pub fn consumer(&self, how: Consume) -> Consumer {
+        Consumer { lanes: Arc::new(Mutex::new(Lanes::new(self.clone(), how))) }
+    }
+
+    /// Receives one message from any partition, waiting up to `wait`. Returns `None` if all
+    /// partitions are empty. For many messages, a [`Consumer`] is much cheaper.
+    pub fn pop(&self, how: Consume, wait: Duration) -> Several<Option<Received>> {
+        let batch = self.pop_batch(how, 1, wait);
+        Several::new(async move { Ok(batch.await?.pop()) })
+    }
+
+    /// Like `pop`, but receives up to `most` messages. It waits only for the first.
+    pub fn pop_batch(&self, how: Consume, most: usize, wait: Duration) -> Several<Vec<Received>> {
+        let mut consumer = self.consumer(Consume { prefetch: 0, ..how });
+        Several::new(async move {
+            let batch = consumer.next_batch(most, wait).await?;
+            consumer.take_trouble().filter(|_| batch.is_empty()).map_or(Ok(batch), Err)
+        })
+    }
+}
+
+impl Consumer {
+    /// Receives the next message, or returns `None` if none arrives within `wait`. It may take
+    /// longer than `wait` while replies are outstanding.
+    pub fn next(&mut self, wait: Duration) -> Several<Option<Received>> {
+        let batch = self.next_batch(1, wait);
+        Several::new(async move { Ok(batch.await?.pop()) })
+    }
+
+    /// Like `next`, but receives up to `most` messages. It waits only for the first.
+    pub fn next_batch(&mut self, most: usize, wait: Duration) -> Several<Vec<Received>> {
+        let (lanes, wish) = (Arc::clone(&self.lanes), Wish { most, until: Moment::now() + wait });
+        Several::new(poll_fn(move |context| lock(&lanes).poll(context, wish)))
+    }
+
+    /// Returns and clears the last transient error that the consumer continued after, such as a
+    /// leaderless partition, a lost session, or a queue without memory for more deliveries.
+    pub fn take_trouble(&mut self) -> Option<Error> {
+        lock(&self.lanes).trouble.take()
+    }
+
+    /// Stops receiving and gives back the prefetched messages, without counting a failure against
+    /// them.
+    pub fn drain(self) -> Several<()> {
+        lock(&self.lanes).drain()
+    }
+}
+
+fn lock(lanes: &Mutex<Lanes>) -> MutexGuard<'_, Lanes> {
+    lanes.lock().unwrap_or_else(PoisonError::into_inner)
+}

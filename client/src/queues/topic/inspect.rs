@@ -1,0 +1,294 @@
+//! Seeing topics: which there are, what they hold, and what happened to their messages. And the quotas of namespaces.
+
+use super::{Event, Halt, MessageId, Page, Quota, Standing, Topic, Transition, all};
+use crate::runtime::call::Op;
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use crate::runtime::paging::shards_of;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use wire::Call;
+use wire::message::{QueueList, QueueQuota};
+use wire::queues::{Row, Shown, Tally, partition};
+
+/// A handle for listing queues and topics and for managing namespace quotas. Created by
+/// [`Client::topics`](crate::Client::topics).
+pub struct Topics {
+    handle: Arc<Handle>,
+}
+
+/// The statistics of a topic or plain queue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stats {
+    /// The name of the topic or queue.
+    pub name: Vec<u8>,
+    /// The totals over all partitions, with the first partition's policy, the greatest age, and the
+    /// reason why delivery is halted in any partition.
+    pub total: Standing<'static>,
+    /// The statistics of each partition, without its name.
+    pub partitions: Vec<Standing<'static>>,
+}
+
+/// The statistics of the messages of one priority, consumer or group.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Share {
+    /// The number of messages.
+    pub messages: u64,
+    /// The age of a consumer's oldest message, or of a group's first waiting message.
+    pub oldest: Duration,
+    /// A group's recent dwell time, from push to delivery.
+    pub dwell: Duration,
+}
+
+/// A reader of the state transitions of a topic's messages, as far as the leaders retain them.
+/// Created by [`Topic::tail`].
+pub struct Tail {
+    topic: Topic,
+    cursors: Arc<Mutex<Vec<u64>>>,
+}
+
+impl Topics {
+    pub(crate) fn new(handle: Arc<Handle>) -> Topics {
+        Topics { handle }
+    }
+
+    /// Lists the queues and topics whose names start with `prefix`, sorted by name.
+    pub fn list(&self, prefix: impl Into<Vec<u8>>) -> Several<Vec<Stats>> {
+        let prefix = prefix.into();
+        let (first, last) = shards_of(&self.handle, &prefix);
+        self.list_some(prefix, (first..=last).collect(), usize::MAX)
+    }
+
+    /// Like `list`, but reads only `shards`, and stops after the page that brings the number of
+    /// partitions to `partitions_max`. A topic's totals cover only the partitions that were found.
+    pub fn list_some(
+        &self,
+        prefix: impl Into<Vec<u8>>,
+        shards: Vec<u32>,
+        partitions_max: usize,
+    ) -> Several<Vec<Stats>> {
+        let (handle, prefix) = (Arc::clone(&self.handle), prefix.into());
+        Several::new(async move {
+            let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
+            let (mut at, mut cursor, mut partitions) = (0, 0, 0);
+            while let Some(&shard) = shards.get(at).filter(|_| partitions < partitions_max) {
+                let op = Op::new(QueueList { cursor, prefix: &prefix });
+                let page =
+                    handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of)).await?;
+                for row in page.rows::<Standing<'_>>()? {
+                    let topic = partition::topic(row.name, row.partition).to_vec();
+                    found.entry(topic).or_default().insert(row.partition, nameless(row));
+                    partitions += 1;
+                }
+                (at, cursor) = (at + usize::from(page.cursor == 0), page.cursor);
+            }
+            Ok(found
+                .into_iter()
+                .map(|(name, parts)| Stats::of(name, parts.into_values().collect()))
+                .collect())
+        })
+    }
+
+    /// Reads a namespace's per-shard queue quota from one shard.
+    pub fn quota(&self, namespace: impl AsRef<[u8]>) -> Several<Quota> {
+        let any = Topic::new(Arc::clone(&self.handle), &[namespace.as_ref(), b"/"].concat());
+        Several::new(async move { any.show(0, Shown::Quota, 0).await?.only() })
+    }
+
+    /// Sets a namespace's queue quota in all shards. [`Quota::NONE`] removes it. After a failure
+    /// only some shards may have it, so repeat the call.
+    pub fn set_quota(&self, namespace: impl Into<Vec<u8>>, mut quota: Quota) -> Several<()> {
+        let (handle, namespace) = (Arc::clone(&self.handle), namespace.into());
+        quota.policy.settled = quota.policy.partitions;
+        let quota = if quota == Quota::NONE { Vec::new() } else { quota.to_bytes() };
+        Several::new(async move {
+            let op = Op::new(QueueQuota { call: Call::NONE, namespace: &namespace, quota: &quota });
+            if namespace.contains(&b'/') {
+                let what =
+                    "a namespace cannot contain /. Use only the part of the name before its first /".into();
+                return Err(Error::Invalid { subject: op.to_string(), what });
+            }
+            let set =
+                |shard| handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
+            all((0..handle.shards()).map(set)).await.map(drop)
+        })
+    }
+}
+
+impl Stats {
+    fn of(name: Vec<u8>, partitions: Vec<Standing<'static>>) -> Stats {
+        let mut total = partitions[0];
+        for part in &partitions[1..] {
+            total.ready += part.ready;
+            total.in_flight += part.in_flight;
+            total.delayed += part.delayed;
+            total.dead += part.dead;
+            total.kept += part.kept;
+            total.bytes += part.bytes;
+            total.groups += part.groups;
+            total.waiters += part.waiters;
+            total.has_strays |= part.has_strays;
+            total.oldest_ms = total.oldest_ms.max(part.oldest_ms);
+            total.halt = if total.halt == Halt::No { part.halt } else { total.halt };
+            total.totals.add(&part.totals);
+        }
+        Stats { name, total, partitions }
+    }
+}
+
+impl Topic {
+    /// Reads the topic's statistics.
+    pub fn stats(&self) -> Several<Stats> {
+        self.steps(|topic| async move {
+            let partitions = topic.standings(topic.read().await?.policy.partitions).await?;
+            Ok(Stats::of(topic.name.to_vec(), partitions))
+        })
+    }
+
+    /// Counts the ready messages by priority.
+    pub fn priorities(&self) -> Several<BTreeMap<u64, Share>> {
+        self.shares(Shown::Priorities, |tally| tally.number)
+    }
+
+    /// Counts the messages in flight by consumer, identified by its session's owner number. Large
+    /// counts take several reads, so they are not a snapshot.
+    pub fn consumers(&self) -> Several<BTreeMap<u64, Share>> {
+        self.shares(Shown::Consumers, |tally| tally.number)
+    }
+
+    /// Reads the statistics of every group that has messages.
+    pub fn groups(&self) -> Several<BTreeMap<Vec<u8>, Share>> {
+        self.shares(Shown::Groups, |tally| tally.name.to_vec())
+    }
+
+    /// Reads a message's state transitions, including those under its later ids, as far as its
+    /// shard's leader retains them. The policy's `trace_one_in` determines which messages are
+    /// traced.
+    pub fn trace(&self, message: MessageId) -> Several<Vec<Transition>> {
+        self.steps(|topic| async move {
+            let (mut all, mut ids) =
+                (topic.transitions(message.partition, &mut 0).await?, vec![message.id]);
+            all.retain(|step| {
+                let is_its = ids.contains(&step.id);
+                if is_its && matches!(step.event, Event::Buried | Event::Redriven | Event::Acked) {
+                    ids.push(step.other);
+                }
+                is_its
+            });
+            Ok(all)
+        })
+    }
+
+    /// Creates a reader of the topic's message transitions, starting at the oldest one retained.
+    pub fn tail(&self) -> Tail {
+        Tail { topic: self.clone(), cursors: Arc::default() }
+    }
+
+    pub(super) async fn standings(&self, partitions: u32) -> Result<Vec<Standing<'static>>, Error> {
+        let pages = all((0..partitions).map(|it| self.show(it, Shown::Standing, 0))).await?;
+        pages.iter().map(|page| page.only().map(nameless)).collect()
+    }
+
+    fn shares<K: Ord + 'static>(
+        &self,
+        shown: Shown,
+        key: fn(&Tally<'_>) -> K,
+    ) -> Several<BTreeMap<K, Share>> {
+        self.steps(|topic| async move {
+            let partitions = topic.read().await?.policy.partitions;
+            let firsts = all((0..partitions).map(|it| topic.show(it, shown, 0))).await?;
+            let mut pages = Vec::new();
+            for (partition, first) in (0..).zip(firsts) {
+                pages.extend(topic.tallies(partition, shown, first).await?);
+            }
+            let mut shares = BTreeMap::<K, Share>::new();
+            for page in &pages {
+                for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
+                    let share = shares.entry(key(&tally)).or_default();
+                    // A group that emptied and came back between two reads is told twice.
+                    let before = if shown == Shown::Groups { 0 } else { share.messages };
+                    share.messages = before + tally.messages;
+                    share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
+                    share.dwell = share.dwell.max(Duration::from_micros(tally.dwell_us));
+                }
+            }
+            Ok(shares)
+        })
+    }
+
+    /// All pages of a partition's tallies from its first one on, as one leader gave them.
+    async fn tallies(&self, partition: u32, shown: Shown, first: Page) -> Result<Vec<Page>, Error> {
+        let mut pages = vec![first];
+        while let Some(cursor @ 1..) = pages.last().map(|it| it.cursor) {
+            let page = self.show(partition, shown, cursor).await?;
+            if page.rows()?.first() == Some(&Tally::NONE) {
+                pages.clear();
+            }
+            pages.push(page);
+        }
+        Ok(pages)
+    }
+
+    async fn transitions(
+        &self,
+        partition: u32,
+        cursor: &mut u64,
+    ) -> Result<Vec<Transition>, Error> {
+        let mut all = Vec::new();
+        for _ in 0..crate::limits::TRANSITION_PAGES_MAX {
+            let page = self.show(partition, Shown::Transitions, *cursor).await?;
+            all.extend(page.rows::<Transition>()?);
+            *cursor = page.cursor;
+            if page.bytes.is_empty() {
+                break;
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Tail {
+    /// Reads the transitions since the previous call, partition by partition. It does not wait for
+    /// new ones.
+    pub fn look(&mut self) -> Several<Vec<(MessageId, Transition)>> {
+        let kept = Arc::clone(&self.cursors);
+        self.topic.steps(|topic| async move {
+            let lock = || kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let (mut cursors, mut all) = (lock().clone(), Vec::new());
+            cursors.resize(topic.read().await?.policy.partitions as usize, 0);
+            for (partition, cursor) in (0..).zip(&mut cursors) {
+                let steps = topic.transitions(partition, cursor).await?;
+                all.extend(steps.into_iter().map(|it| (MessageId { partition, id: it.id }, it)));
+            }
+            *lock() = cursors;
+            Ok(all)
+        })
+    }
+}
+
+fn nameless(standing: Standing<'_>) -> Standing<'static> {
+    let Standing { version, partition, policy, halt, has_strays, mark, totals, .. } = standing;
+    let Standing { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = standing;
+    let Standing { waiters, oldest_ms, .. } = standing;
+    Standing {
+        version,
+        partition,
+        policy,
+        halt,
+        has_strays,
+        mark,
+        ready,
+        in_flight,
+        delayed,
+        dead,
+        kept,
+        bytes,
+        groups,
+        waiters,
+        oldest_ms,
+        totals,
+        name: &[],
+    }
+}

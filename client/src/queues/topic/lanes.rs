@@ -1,0 +1,367 @@
+//! What a consumer has under way: a *lane* for each partition.
+//!
+//! # How it works
+//! A lane has one receive standing in its shard, with its share of the prefetch as credit. It asks again once all that came is
+//! handed out. An answer without messages is a *ring*: the credit was 0, or a suspect is first. A lane that rang *takes* when its
+//! turn comes and the application waits. Nothing moves here while the application does not wait.
+//!
+//! # Invariants
+//! - What was taken is handed out by itself, or given back. So a suspect has no neighbour.
+//! - A lane that failed rests. No lane waits for another for longer than [`TAKE_PATIENCE`].
+
+use super::{Consume, Fill, Letter, Page, Received, Side, Topic, Verdict};
+use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_PATIENCE};
+use crate::runtime::call::Op;
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use wire::limits::{LEASE_MS_MAX, RECEIVE_MESSAGES_MAX};
+use wire::message::QueueReceive;
+use wire::{Call, Code};
+
+/// What the application waits for.
+#[derive(Clone, Copy)]
+pub(super) struct Wish {
+    pub most: usize,
+    pub until: Moment,
+}
+
+pub(super) struct Lanes {
+    topic: Topic,
+    how: Consume,
+    /// None until the policy is known.
+    lanes: Vec<Lane>,
+    /// Whose turn it is, modulo their count.
+    turn: usize,
+    /// The look at the policy that is under way, and when the next one is due.
+    tending: Option<Several<u64>>,
+    tend_at: Moment,
+    /// The version of the policy for which nothing is left to do.
+    tended: u64,
+    alarm: Option<(Moment, Pending<()>)>,
+    pub trouble: Option<Error>,
+}
+
+enum Lane {
+    /// Until then; after that it looks.
+    Resting(Moment),
+    Asking(Asked, Pending<Stock>),
+    Rung,
+    Holding(Asked, Stock),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asked {
+    /// For its share, without a wait: nobody is told "nothing" before the answer.
+    Look,
+    /// For its share, with a wait.
+    Stand,
+    /// For what the application waits for. Other lanes wait until then.
+    Take { most: usize, until: Moment },
+}
+
+/// What an answer brought. What is left of it when it is dropped goes back.
+struct Stock {
+    messages: VecDeque<Received>,
+    fresh_until: Moment,
+}
+
+impl Lanes {
+    pub fn new(topic: Topic, how: Consume) -> Lanes {
+        let turn = usize::from(topic.handle.draw() as u16);
+        Lanes {
+            topic,
+            how,
+            lanes: Vec::new(),
+            turn,
+            tending: None,
+            tend_at: Moment(0),
+            tended: 0,
+            alarm: None,
+            trouble: None,
+        }
+    }
+
+    pub fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        wish: Wish,
+    ) -> Poll<Result<Vec<Received>, Error>> {
+        self.vet(wish)?;
+        loop {
+            let now = Moment::now();
+            self.tend(now, context)?;
+            for at in 0..self.lanes.len() {
+                while self.advance(now, at, context)? {}
+            }
+            match self.next_lane(now).map(|at| (at, &self.lanes[at])) {
+                Some((at, Lane::Rung)) => {
+                    self.ask(at, Asked::Take { most: wish.most, until: now + TAKE_PATIENCE });
+                    continue;
+                }
+                Some((at, _)) => return Poll::Ready(Ok(self.hand_out(at, wish.most))),
+                None if now >= wish.until && !self.expects_answer(now, wish) => {
+                    self.end_takes();
+                    return Poll::Ready(Ok(Vec::new()));
+                }
+                None => std::task::ready!(self.sleep(now, wish, context)),
+            }
+        }
+    }
+
+    pub fn drain(&mut self) -> Several<()> {
+        let lanes = std::mem::take(&mut self.lanes);
+        for lane in &lanes {
+            if let Lane::Asking(_, call) = lane {
+                call.cut_short();
+            }
+        }
+        Several::new(async move {
+            let mut left = Vec::new();
+            for lane in lanes {
+                let stock = match lane {
+                    Lane::Asking(_, call) => call.await,
+                    Lane::Holding(_, stock) => Ok(stock),
+                    Lane::Resting(_) | Lane::Rung => continue,
+                };
+                // A wait that was cut short ends with an error.
+                if let Ok(mut stock) = stock {
+                    left.extend(stock.messages.drain(..));
+                }
+            }
+            let results = Received::settle_all(&left, Verdict::GiveBack).await?;
+            // After any other error the message is not this consumer's.
+            results
+                .into_iter()
+                .filter_map(Result::err)
+                .find(Error::is_outcome_unknown)
+                .map_or(Ok(()), Err)
+        })
+    }
+
+    fn vet(&self, wish: Wish) -> Result<(), Error> {
+        let what = match millis(self.how.visibility) {
+            _ if wish.most == 0 => "request at least 1 message",
+            _ if self.how.side == Side::Kept => {
+                "retained messages cannot be consumed. Read them with a replay"
+            }
+            1..=LEASE_MS_MAX => return Ok(()),
+            _ => "the visibility timeout must be 1 ms to 12 hours",
+        };
+        Err(self.topic.invalid("receive from queue", what))
+    }
+
+    /// Looks after the policy, and has a lane for each partition.
+    fn tend(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
+        let (is_first, done) = (self.lanes.is_empty(), self.tended);
+        if self.tending.is_none() && now >= self.tend_at {
+            self.tend_at = now + POLICY_READ_EVERY;
+            self.tending = Some(self.topic.steps(|topic| async move {
+                if is_first { topic.known().await.map(|_| done) } else { topic.tend(done).await }
+            }));
+        }
+        let Some(tending) = &mut self.tending else { return Ok(()) };
+        match Pin::new(tending).poll(context) {
+            Poll::Pending if is_first => return Ok(()),
+            Poll::Pending => {}
+            Poll::Ready(Ok(done)) => (self.tending, self.tended) = (None, done),
+            Poll::Ready(Err(error)) => {
+                self.tending = None;
+                return self.bear(error);
+            }
+        }
+        let partitions = self.topic.memory().known.map_or(1, |known| known.policy.partitions);
+        self.lanes.resize_with(partitions as usize, || Lane::Resting(now));
+        Ok(())
+    }
+
+    /// Goes on from a failure that passes.
+    fn bear(&mut self, error: Error) -> Result<(), Error> {
+        match error {
+            Error::SessionLost { .. } if self.topic.handle.is_guest() => return Err(error),
+            Error::Deadline { .. }
+            | Error::OutcomeUnknown { .. }
+            | Error::SessionLost { .. }
+            | Error::Refused { code: Code::QueueMemory, .. } => self.trouble = Some(error),
+            _ => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Whether a lane made a step by itself.
+    fn advance(
+        &mut self,
+        now: Moment,
+        at: usize,
+        context: &mut Context<'_>,
+    ) -> Result<bool, Error> {
+        match &mut self.lanes[at] {
+            Lane::Resting(until) if *until <= now => self.ask(at, Asked::Look),
+            Lane::Holding(_, stock) if !stock.is_fresh(now) => self.lanes[at] = Lane::Rung,
+            Lane::Asking(asked, call) => match (*asked, Pin::new(call).poll(context)) {
+                (_, Poll::Pending) => return Ok(false),
+                (asked, Poll::Ready(Ok(stock))) if !stock.messages.is_empty() => {
+                    self.lanes[at] = Lane::Holding(asked, stock)
+                }
+                // Others rang too, and are about to take.
+                (Asked::Stand, Poll::Ready(Ok(_))) if self.how.overflow => {
+                    self.lanes[at] = Lane::Resting(now + OVERFLOW_GRACE)
+                }
+                (Asked::Look | Asked::Stand, Poll::Ready(Ok(_))) => self.lanes[at] = Lane::Rung,
+                (_, Poll::Ready(Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. }))) => {
+                    self.ask(at, Asked::Stand)
+                }
+                (_, Poll::Ready(Err(error))) => {
+                    self.lanes[at] = Lane::Resting(now + BACKOFF_MAX);
+                    self.bear(error)?;
+                }
+            },
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Each lane's share of the prefetch.
+    fn share(&self) -> usize {
+        if self.how.fill == Fill::Group || self.how.overflow {
+            0
+        } else {
+            self.how.prefetch as usize / self.lanes.len()
+        }
+    }
+
+    fn ask(&mut self, at: usize, asked: Asked) {
+        // What the lane has goes back first.
+        self.lanes[at] = Lane::Rung;
+        let (most, ahead) = match asked {
+            Asked::Take { most, .. } => (most, 0),
+            Asked::Look | Asked::Stand => (self.share(), u8::from(self.share() > 0)),
+        };
+        let wait = if asked == Asked::Stand { RECEIVE_WAIT } else { Duration::ZERO };
+        let Consume { visibility, fill, overflow, side, .. } = self.how;
+        let (topic, partition) = (self.topic.clone(), at as u32);
+        let op = Op::new(QueueReceive {
+            call: Call::NONE,
+            wait_ms: millis(wait),
+            visibility_ms: millis(visibility),
+            most: most.min(RECEIVE_MESSAGES_MAX as usize) as u32,
+            side,
+            fill,
+            ahead,
+            overflow: overflow.into(),
+            name: &topic.partition(partition),
+        });
+        let call = self.topic.handle.call(op, wait, None, move |_, outcome| {
+            let answer = outcome?;
+            let (came_at, tenure) =
+                (answer.came_at, answer.tenure.clone().expect("a grant is stamped"));
+            let letters = Letter::all_of(&Page::of(answer), partition)?;
+            // An answer that was repeated has less left than was asked for.
+            let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
+            // With a very short visibility nothing would ever be handed out.
+            let left = if ahead == 0 && visibility < TAKE_PATIENCE { TAKE_PATIENCE } else { left };
+            let messages = letters.into_iter().map(|letter| Received {
+                topic: topic.clone(),
+                letter,
+                tenure: Arc::clone(&tenure),
+            });
+            Ok(Stock { messages: messages.collect(), fresh_until: came_at + left / 2 })
+        });
+        self.lanes[at] = Lane::Asking(asked, call);
+    }
+
+    /// The lane that is to hand out or to take now.
+    fn next_lane(&self, now: Moment) -> Option<usize> {
+        let has_taken = |lane: &Lane| matches!(lane, Lane::Holding(Asked::Take { .. }, _));
+        let takes = |lane: &Lane| matches!(lane, Lane::Asking(Asked::Take { until, .. }, _) if now < *until);
+        let taken = self.lanes.iter().position(has_taken);
+        if taken.is_some() || self.lanes.iter().any(takes) {
+            return taken;
+        }
+        let mut in_turn = (0..self.lanes.len()).map(|step| (self.turn + step) % self.lanes.len());
+        in_turn.find(|at| matches!(self.lanes[*at], Lane::Rung | Lane::Holding(..)))
+    }
+
+    fn hand_out(&mut self, first: usize, most: usize) -> Vec<Received> {
+        let (count, mut batch) = (self.lanes.len(), Vec::new());
+        for at in (first..first + count).map(|at| at % count) {
+            let (asked, stock) = match &mut self.lanes[at] {
+                Lane::Holding(asked, stock) => (*asked, &mut stock.messages),
+                // It is next.
+                Lane::Rung => break,
+                Lane::Resting(_) | Lane::Asking(..) => continue,
+            };
+            batch.extend(stock.drain(..stock.len().min(most - batch.len())));
+            let is_taken = matches!(asked, Asked::Take { .. });
+            if is_taken || stock.is_empty() {
+                match self.share() {
+                    0 => self.lanes[at] = Lane::Rung,
+                    _ => self.ask(at, Asked::Stand),
+                }
+            }
+            self.turn = at + 1;
+            if is_taken || batch.len() == most {
+                break;
+            }
+        }
+        self.end_takes();
+        batch
+    }
+
+    /// The application waits no more: what was taken for it goes back.
+    fn end_takes(&mut self) {
+        for at in 0..self.lanes.len() {
+            if let Lane::Asking(Asked::Take { .. }, _) | Lane::Holding(Asked::Take { .. }, _) =
+                self.lanes[at]
+            {
+                self.ask(at, Asked::Stand);
+            }
+        }
+    }
+
+    /// Whether it is too early to say that there is nothing. That ends with the first failure, or well after the calls' deadline.
+    fn expects_answer(&self, now: Moment, wish: Wish) -> bool {
+        let is_due = |lane: &Lane| match lane {
+            Lane::Asking(Asked::Look, _) => self.trouble.is_none(),
+            lane => matches!(lane, Lane::Asking(Asked::Take { .. }, _)),
+        };
+        let opens = self.lanes.is_empty() && self.tending.is_some();
+        let is_late = now.since(wish.until) / 2 > self.topic.handle.shared().config.deadline;
+        opens || (!is_late && self.lanes.iter().any(is_due))
+    }
+
+    /// Is ready when something may be due. One alarm serves many wishes.
+    fn sleep(&mut self, now: Moment, wish: Wish, context: &mut Context<'_>) -> Poll<()> {
+        let lanes = self.lanes.iter().filter_map(|lane| match lane {
+            Lane::Resting(until) | Lane::Asking(Asked::Take { until, .. }, _) => Some(*until),
+            _ => None,
+        });
+        let ahead = lanes.chain([wish.until, self.tend_at]).filter(|at| *at > now);
+        let due = ahead.fold(now + POLICY_READ_EVERY, Moment::min);
+        self.alarm.take_if(|(at, _)| *at > due);
+        let (_, alarm) = self.alarm.get_or_insert_with(|| (due, self.topic.handle.sleep(due)));
+        Pin::new(alarm).poll(context).map(|_| self.alarm = None)
+    }
+}
+
+impl Stock {
+    fn is_fresh(&self, now: Moment) -> bool {
+        now < self.fresh_until
+            && self.messages.front().is_none_or(|it| it.tenure.lost(now).is_none())
+    }
+}
+
+impl Drop for Stock {
+    fn drop(&mut self) {
+        if !self.messages.is_empty() {
+            drop(Received::settle_all(self.messages.make_contiguous(), Verdict::GiveBack));
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Messages as they are read or received, and how a delivery ends.
+
+use super::{Failure, Page, Stage, Topic};
+use crate::runtime::call::Op;
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+use crate::runtime::session::Tenure;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::limits::{LEASE_MS_MAX, RECEIVE_MESSAGES_MAX};
+use wire::message::{QueueAck, QueueSettle};
+use wire::queues::{Envelope, Header, Receipt, Row, Settlement};
+use wire::{Call, Code};
+
+const SETTLE: &str = "settle in queue";
+
+/// The id of a message in a topic. Its text form is `PARTITION:ID`, or just `ID` in partition 0.
+///
+/// ```
+/// use client::topic::MessageId;
+/// assert_eq!("3:78".parse(), Ok(MessageId { partition: 3, id: 78 }));
+/// assert_eq!(MessageId { partition: 0, id: 78 }.to_string(), "78");
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct MessageId {
+    /// The partition.
+    pub partition: u32,
+    /// The id within the partition.
+    pub id: u64,
+}
+
+/// A message of a topic, with its state at the time when it was read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Letter {
+    /// The id in its current sub-queue: live, dead-letter or retained.
+    pub id: MessageId,
+    /// The original id, assigned when it was sent.
+    pub first: MessageId,
+    /// The number of deliveries from its current sub-queue.
+    pub delivery: u32,
+    /// The number of failed deliveries.
+    pub failures: u32,
+    /// The priority; 0 is delivered first.
+    pub priority: u8,
+    /// The delivery state.
+    pub stage: Stage,
+    /// The time spent in its current sub-queue, or zero if that is unknown.
+    pub age: Duration,
+    /// The remaining delay or visibility timeout.
+    pub due: Duration,
+    /// The message group, which is empty if there is none.
+    pub group: Bytes,
+    /// The tag, which is empty if there is none.
+    pub tag: Bytes,
+    /// The headers, as names and values.
+    pub headers: Vec<(Bytes, Bytes)>,
+    /// The last 8 failures. For a dead letter, the last one is the reason why it was dead-lettered.
+    pub history: Vec<Failure>,
+    /// The payload.
+    pub payload: Bytes,
+}
+
+/// A delivered message, which dereferences to a [`Letter`]. It is hidden from other consumers until
+/// the consumer ends the delivery, its visibility timeout expires, or the client's session ends.
+///
+/// Dropping it has no effect. An ack, nack or other verdict is still sent if its pending call is
+/// dropped.
+#[derive(Clone)]
+pub struct Received {
+    pub(super) topic: Topic,
+    pub(super) letter: Letter,
+    pub(super) tenure: Arc<Tenure>,
+}
+
+/// A consumer's response to a delivery, such as an ack or a nack. Each duration is at most 12
+/// hours.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// Acknowledges the message as processed.
+    Ack,
+    /// Records a failure, and makes the message ready again after the delay.
+    Nack(Duration),
+    /// Records a failure, and makes the message ready again after the policy's backoff.
+    Backoff,
+    /// Makes an unprocessed message ready again, without recording a failure.
+    GiveBack,
+    /// Restarts the visibility timeout with this duration.
+    Extend(Duration),
+    /// Dead-letters the message immediately. A plain queue has no dead letters.
+    Reject,
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.partition {
+            0 => self.id.fmt(f),
+            partition => f.pad(&format!("{partition}:{}", self.id)),
+        }
+    }
+}
+
+impl std::str::FromStr for MessageId {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<MessageId, Self::Err> {
+        let (partition, id) = text.split_once(':').unwrap_or(("0", text));
+        Ok(MessageId { partition: partition.parse()?, id: id.parse()? })
+    }
+}
+
+impl Letter {
+    /// Returns the value of the first header with this name.
+    pub fn header(&self, name: impl AsRef<[u8]>) -> Option<&[u8]> {
+        self.headers.iter().find(|(it, _)| it == name.as_ref()).map(|(_, value)| &value[..])
+    }
+
+    pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<Letter>, Error> {
+        let keep = |part: &[u8]| page.bytes.slice_ref(part);
+        let header = |Header { name, value }| (keep(name), keep(value));
+        let letters = page.rows()?.into_iter().map(|Envelope { label, body }| Letter {
+            id: MessageId { partition, id: label.id },
+            first: MessageId { partition, id: body.first },
+            delivery: label.delivery,
+            failures: label.failures,
+            priority: label.priority,
+            stage: label.stage,
+            age: Duration::from_micros(label.age_us),
+            due: Duration::from_millis(label.due_ms.into()),
+            group: keep(body.group),
+            tag: keep(label.tag),
+            headers: Header::each(body.headers).flatten().map(header).collect(),
+            history: Failure::each(label.history).flatten().collect(),
+            payload: keep(body.payload),
+        });
+        Ok(letters.collect())
+    }
+}
+
+impl std::ops::Deref for Received {
+    type Target = Letter;
+
+    fn deref(&self) -> &Letter {
+        &self.letter
+    }
+}
+
+impl fmt::Debug for Received {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.letter.fmt(f)
+    }
+}
+
+impl Received {
+    /// Returns the id of the session that received the message.
+    pub fn session(&self) -> [u8; 16] {
+        self.tenure.life.id
+    }
+
+    /// Returns how much longer the receiving session is certain to last if no further heartbeat is
+    /// confirmed. At zero, another consumer may have the message even if its visibility timeout has
+    /// not expired, because a session that ends in one shard is closed in all.
+    pub fn session_remaining(&self) -> Duration {
+        let now = Moment::now();
+        if self.tenure.lost(now).is_some() {
+            Duration::ZERO
+        } else {
+            self.tenure.until().since(now)
+        }
+    }
+
+    /// Acknowledges the message as processed.
+    pub fn ack(&self) -> Pending<()> {
+        self.settle(Verdict::Ack)
+    }
+
+    /// Records a failure, and makes the message ready again after `delay`.
+    pub fn nack(&self, delay: Duration) -> Pending<()> {
+        self.settle(Verdict::Nack(delay))
+    }
+
+    /// Records a failure, and makes the message ready again after the policy's backoff.
+    pub fn backoff(&self) -> Pending<()> {
+        self.settle(Verdict::Backoff)
+    }
+
+    /// Makes an unprocessed message ready again, without recording a failure.
+    pub fn give_back(&self) -> Pending<()> {
+        self.settle(Verdict::GiveBack)
+    }
+
+    /// Restarts the visibility timeout: the message stays hidden for `visibility` from now.
+    pub fn extend(&self, visibility: Duration) -> Pending<()> {
+        self.settle(Verdict::Extend(visibility))
+    }
+
+    /// Dead-letters the message immediately. A plain queue has no dead letters.
+    pub fn reject(&self) -> Pending<()> {
+        self.settle(Verdict::Reject)
+    }
+
+    /// Acks, nacks or otherwise ends or extends the delivery. After the visibility timeout the code
+    /// is `StaleDelivery`, or `MessageUnknown` if the message has been removed or dead-lettered.
+    pub fn settle(&self, verdict: Verdict) -> Pending<()> {
+        self.topic.settle(self.id, self.delivery, verdict)
+    }
+
+    /// Like `settle` for many messages, batched by partition. Returns one result per message.
+    pub fn settle_all(messages: &[Received], verdict: Verdict) -> Several<Vec<Result<(), Error>>> {
+        let mut parts = BTreeMap::<_, Vec<usize>>::new();
+        for (at, Received { topic, letter, .. }) in messages.iter().enumerate() {
+            let part = (Arc::as_ptr(&topic.handle), topic.name(), letter.id.partition);
+            parts.entry(part).or_default().push(at);
+        }
+        let parts = parts.values().flat_map(|part| part.chunks(RECEIVE_MESSAGES_MAX as usize));
+        let calls = parts.map(|places| {
+            let part = places.iter().map(|at| (messages[*at].id, messages[*at].delivery));
+            let topic = &messages[places[0]].topic;
+            (places.to_vec(), topic.settle_together(&part.collect::<Vec<_>>(), verdict, Ok))
+        });
+        let (calls, mut results) = (calls.collect::<Vec<_>>(), vec![Ok(()); messages.len()]);
+        Several::new(async move {
+            for (places, call) in calls {
+                let part = call.await.unwrap_or_else(|error| vec![Err(error); places.len()]);
+                places.into_iter().zip(part).for_each(|(at, result)| results[at] = result);
+            }
+            Ok(results)
+        })
+    }
+
+    /// What acknowledges it in a batch.
+    pub(crate) fn ack_op(&self) -> Op {
+        let name = &self.topic.partition(self.id.partition);
+        Op::new(QueueAck { call: Call::NONE, id: self.id.id, delivery: self.delivery, name })
+    }
+}
+
+impl Topic {
+    /// Like [`Received::settle`], but identifies a delivery to this session by its message id and
+    /// delivery number.
+    pub fn settle(&self, id: MessageId, delivery: u32, verdict: Verdict) -> Pending<()> {
+        self.settle_together(&[(id, delivery)], verdict, |mut results| results.remove(0))
+    }
+
+    /// Settles deliveries of one partition.
+    fn settle_together<T>(
+        &self,
+        part: &[(MessageId, u32)],
+        verdict: Verdict,
+        finish: impl FnOnce(Vec<Result<(), Error>>) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
+        let (topic, partition, count) = (self.clone(), part[0].0.partition, part.len());
+        let (how, time_ms) = match verdict {
+            Verdict::Ack => (Settlement::Ack, 0),
+            Verdict::Nack(delay) => (Settlement::Nack, millis(delay)),
+            Verdict::Backoff => (Settlement::Backoff, 0),
+            Verdict::GiveBack => (Settlement::GiveBack, 0),
+            Verdict::Extend(visibility) => (Settlement::Extend, millis(visibility)),
+            Verdict::Reject => (Settlement::Reject, 0),
+        };
+        if time_ms > LEASE_MS_MAX {
+            return Pending::failed(
+                topic.invalid(SETTLE, "the delay or visibility timeout must be at most 12 hours"),
+            );
+        }
+        let (call, name, mut receipts) = (Call::NONE, &topic.partition(partition), Vec::new());
+        for (message, delivery) in part {
+            Receipt { id: message.id, number: *delivery }.write(&mut receipts);
+        }
+        let op = Op::new(QueueSettle { call, time_ms, how, name, receipts: &receipts });
+        self.handle.call(op, Duration::ZERO, None, move |_, outcome| {
+            let result = |Receipt { number, .. }| {
+                if number == 0 {
+                    return Ok(());
+                }
+                let code = number.try_into().ok().and_then(Code::from_number);
+                Err(topic.refused(SETTLE, partition, code.unwrap_or(Code::UnknownKind)))
+            };
+            finish(Page::of(outcome?).exactly(count)?.into_iter().map(result).collect())
+        })
+    }
+}

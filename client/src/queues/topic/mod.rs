@@ -1,0 +1,177 @@
+//! Topics: partitioned work queues with a policy for retries, dead letters and retention. Each
+//! message goes to one consumer. `docs/guide/queues.md` describes their use and guarantees.
+//!
+//! # How it works
+//! The client chooses each message's partition, and a consumer receives from all partitions. Below
+//! feature level 14, the client also copies the policy from partition 0 to the others. No
+//! background thread does this work: a [`Several`] advances only while it is waited for or awaited.
+//!
+//! # Invariants
+//! - A partition adopts only a policy that was just read from partition 0, never a cached one.
+//! - A message is sent to another partition only after the previous one has reported that it did
+//!   not accept it.
+//!
+//! # Limitations
+//! - Purging or changing messages is not atomic across partitions. A failed operation may be partly
+//!   applied, so repeat it.
+
+mod policy;
+mod outgoing;
+mod send;
+mod message;
+mod consumer;
+mod lanes;
+mod change;
+mod reader;
+mod schedule;
+mod request;
+mod inspect;
+
+pub use change::Selection;
+pub use consumer::{Consume, Consumer};
+pub use inspect::{Share, Stats, Tail, Topics};
+pub use message::{Letter, MessageId, Received, Verdict};
+pub use outgoing::Outgoing;
+pub use reader::Reader;
+pub use request::{CORRELATION, DEADLINE, REPLY_TO};
+pub use schedule::{Schedule, Scheduled};
+pub(crate) use send::Routed;
+pub use send::Sent;
+pub use wire::queues::{
+    Event, Failure, Fate, Fill, Halt, Missed, OnFailure, Policy, Quota, Side, Stage, Standing,
+    Totals, Transition, Unique, WhenFull,
+};
+
+use crate::runtime::call::{Answer, Given, Op};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+use bytes::Bytes;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use wire::message::QueueShow;
+use wire::queues::{Row, Shown, partition};
+use wire::text::Readable;
+use wire::{Code, Request};
+
+/// A handle to a topic. Created by [`Client::topic`](crate::Client::topic). Reuse it, because the
+/// handle and its clones cache the topic's policy.
+#[derive(Clone)]
+pub struct Topic {
+    handle: Arc<Handle>,
+    name: Arc<[u8]>,
+    /// Whether its first use makes it.
+    creates: bool,
+    memory: Arc<Mutex<policy::Memory>>,
+}
+
+/// An answer with rows.
+struct Page {
+    cursor: u64,
+    bytes: Bytes,
+}
+
+impl Topic {
+    pub(crate) fn new(handle: Arc<Handle>, name: &[u8]) -> Topic {
+        let memory = Arc::new(Mutex::new(policy::Memory::new(handle.draw())));
+        Topic { handle, name: name.into(), creates: true, memory }
+    }
+
+    /// Returns a handle that never creates the topic. It treats a plain queue as a topic with one
+    /// partition.
+    #[must_use]
+    pub fn as_it_is(self) -> Topic {
+        Topic { creates: false, ..self }
+    }
+
+    /// Returns the topic's name.
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    fn partition(&self, number: u32) -> Vec<u8> {
+        partition::name(&self.name, number)
+    }
+
+    fn steps<T, F>(&self, steps: impl FnOnce(Topic) -> F) -> Several<T>
+    where
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        Several::new(steps(self.clone()))
+    }
+
+    /// Asks what is answered with rows.
+    fn ask<'a>(&self, request: impl Into<Request<'a>>) -> Pending<Page> {
+        self.handle.call(Op::new(request), Duration::ZERO, None, |_, it| it.map(Page::of))
+    }
+
+    /// Asks what is done, or not.
+    fn tell<'a>(&self, request: impl Into<Request<'a>>) -> Pending<()> {
+        self.handle.call(Op::new(request), Duration::ZERO, None, |_, it| it.map(drop))
+    }
+
+    fn show(&self, partition: u32, shown: Shown, cursor: u64) -> Pending<Page> {
+        self.ask(QueueShow { cursor, shown, name: &self.partition(partition) })
+    }
+
+    fn subject(&self, verb: &str) -> String {
+        format!("{verb} \"{}\"", self.name.readable())
+    }
+
+    fn invalid(&self, verb: &str, what: impl Into<String>) -> Error {
+        Error::Invalid { subject: self.subject(verb), what: what.into() }
+    }
+
+    /// A refusal that came as a row of an answer.
+    fn refused(&self, verb: &str, partition: u32, code: Code) -> Error {
+        let (node, text) = (format!("partition {partition}"), code.advice().into());
+        Error::Refused { code, subject: self.subject(verb), node, text, detail: None }
+    }
+}
+
+impl Page {
+    fn of(answer: Answer) -> Page {
+        let Given::Rows { cursor, rows } = answer.given else {
+            unreachable!("the core has checked the answer's kind")
+        };
+        Page { cursor, bytes: rows }
+    }
+
+    fn rows<'a, R: Row<'a>>(&'a self) -> Result<Vec<R>, Error> {
+        R::each(&self.bytes).collect::<Result<_, _>>().map_err(|_| unreadable())
+    }
+
+    fn exactly<'a, R: Row<'a>>(&'a self, count: usize) -> Result<Vec<R>, Error> {
+        Some(self.rows()?).filter(|rows| rows.len() == count).ok_or_else(unreadable)
+    }
+
+    fn only<'a, R: Row<'a>>(&'a self) -> Result<R, Error> {
+        R::only(&self.bytes).map_err(|_| unreadable())
+    }
+}
+
+fn unreadable() -> Error {
+    let why = "the node's reply is malformed".into();
+    Error::OutcomeUnknown { subject: "a call to a queue".into(), why }
+}
+
+/// A failure after something was done must not say that nothing was.
+fn partly(subject: String, done: &str, error: &Error) -> Error {
+    Error::OutcomeUnknown { subject, why: format!("{done}; then {error}") }
+}
+
+/// Makes all calls at once, and gives what each gave.
+fn all<T, I: IntoIterator<Item = Pending<T>>>(calls: I) -> Several<Vec<T>>
+where
+    T: Send + 'static,
+{
+    let calls: Vec<_> = calls.into_iter().collect();
+    Several::new(async move {
+        let mut given = Vec::with_capacity(calls.len());
+        for call in calls {
+            given.push(call.await?);
+        }
+        Ok(given)
+    })
+}

@@ -1,0 +1,136 @@
+//! Reading messages without taking them: a peek, or a replay of what is kept.
+
+use super::{Letter, MessageId, Selection, Side, Topic, all};
+use crate::runtime::clock::millis;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+use wire::Call;
+use wire::limits::RECEIVE_MESSAGES_MAX;
+use wire::message::{QueueMark, QueuePeek};
+
+/// A reader that returns messages without consuming them, in id order within each partition.
+/// Created by [`Topic::peek`] and [`Topic::replay`].
+#[must_use = "it reads when it is asked for the next ones"]
+pub struct Reader {
+    source: Source,
+}
+
+#[derive(Clone)]
+struct Source {
+    topic: Topic,
+    which: Selection,
+    name: Vec<u8>,
+    since: Option<SystemTime>,
+    place: Arc<Mutex<Place>>,
+}
+
+#[derive(Default)]
+struct Place {
+    /// For each partition, the last id that was passed.
+    passed: BTreeMap<u32, u64>,
+    /// The partition that is read next.
+    turn: u32,
+}
+
+impl Topic {
+    /// Creates a reader of the selected messages.
+    pub fn peek(&self, which: Selection) -> Reader {
+        let topic = self.clone().as_it_is();
+        Reader {
+            source: Source { topic, which, name: Vec::new(), since: None, place: Arc::default() },
+        }
+    }
+
+    /// Creates a reader of the acknowledged messages that are retained for the policy's
+    /// `retain_ms`.
+    pub fn replay(&self) -> Reader {
+        self.peek(Selection::of(Side::Kept))
+    }
+}
+
+impl Reader {
+    /// Names a replay, which then starts after the position last committed under this name.
+    pub fn named(mut self, name: impl Into<Vec<u8>>) -> Self {
+        self.source.name = name.into();
+        self
+    }
+
+    /// Reads only messages that entered their sub-queue since `time`, by this host's wall clock.
+    pub fn since(mut self, time: SystemTime) -> Self {
+        self.source.since = Some(time);
+        self
+    }
+
+    /// Starts reading the partition of `first` at that id.
+    pub fn from(self, first: MessageId) -> Self {
+        self.source.place().passed.insert(first.partition, first.id.saturating_sub(1));
+        self
+    }
+
+    /// Reads up to `most` further messages from one partition. An empty result means that the
+    /// reader has caught up.
+    pub fn next(&mut self, most: u32) -> Several<Vec<Letter>> {
+        let (source, most) = (self.source.clone(), most.clamp(1, RECEIVE_MESSAGES_MAX));
+        Several::new(async move {
+            let count = source.topic.read().await?.policy.partitions;
+            let first = source.place().turn;
+            for partition in (first..first + count).map(|it| it % count) {
+                let letters = source.read(partition, most).await?;
+                if !letters.is_empty() {
+                    source.place().turn = partition + 1;
+                    return Ok(letters);
+                }
+            }
+            Ok(Vec::new())
+        })
+    }
+
+    /// Durably stores a named replay's position, after all messages returned so far.
+    pub fn commit(&self) -> Several<()> {
+        let Source { topic, name: reader, which, .. } = self.source.clone();
+        let passed = self.source.place().passed.clone();
+        Several::new(async move {
+            if reader.is_empty() || which.side != Side::Kept {
+                return Err(topic.invalid(
+                    "mark position in queue",
+                    "only a named replay can commit a position",
+                ));
+            }
+            let (call, reader) = (Call::NONE, &reader);
+            let mark = |(partition, id)| {
+                topic.tell(QueueMark { call, id, name: &topic.partition(partition), reader })
+            };
+            all(passed.into_iter().map(mark)).await.map(drop)
+        })
+    }
+}
+
+impl Source {
+    fn place(&self) -> MutexGuard<'_, Place> {
+        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The next page of a partition that is not empty, if there is one.
+    async fn read(&self, partition: u32, most: u32) -> Result<Vec<Letter>, Error> {
+        let Selection { side, states, ref group, ref tag, id } = self.which;
+        let (name, reader) = (&self.topic.partition(partition), &self.name);
+        let (first, last, most) = id.map_or((1, u64::MAX, most), |it| (it.id, it.id, 1));
+        let mut from = first.max(self.place().passed.get(&partition).map_or(1, |id| id + 1));
+        while self.which.reaches(partition) && (1..=last).contains(&from) {
+            let within_ms =
+                self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
+            let peek = QueuePeek { from, within_ms, most, side, states, group, tag, reader, name };
+            let page = self.topic.ask(peek).await?;
+            let letters = Letter::all_of(&page, partition)?;
+            if let Some(end) = letters.last().filter(|letter| letter.id.id <= last) {
+                self.place().passed.insert(partition, end.id.id);
+                return Ok(letters);
+            }
+            from = page.cursor;
+        }
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,209 @@
+//! Schedules: the cluster sends a message at each tick. They live in partition 0.
+
+use super::{Missed, Topic};
+use crate::queues::PRIORITY;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+use std::path::PathBuf;
+use std::time::{Duration, Instant, SystemTime};
+use wire::message::QueueSchedule;
+use wire::queues::{self, Shown};
+use wire::{Call, Code};
+
+/// Where the system keeps its time zones, unless `TZDIR` says otherwise.
+const ZONES: &str = "/usr/share/zoneinfo";
+/// How long [`Topic::wait_for_next_tick`] waits at most.
+const NEXT_TICK_WITHIN: Duration = Duration::from_secs(2);
+/// How long it pauses between two reads.
+const NEXT_TICK_PAUSE: Duration = Duration::from_millis(10);
+
+/// A schedule, by which the cluster sends a message at each tick.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Schedule {
+    /// Five cron fields, a nickname such as `@daily`, or `@every` with an interval such as `5m`. A
+    /// bare number is in milliseconds.
+    pub when: String,
+    /// A time zone name such as `Europe/Berlin`, a POSIX `TZ` rule, or empty for UTC. The nodes
+    /// know all transitions of a named zone. Below feature level 14, a name is replaced by the
+    /// latest rule that this host has for it.
+    pub zone: String,
+    /// The handling of missed ticks.
+    pub missed: Missed,
+    /// The priority of the messages.
+    pub priority: u8,
+    /// The payload of the messages, at most 4 KiB.
+    pub payload: Vec<u8>,
+}
+
+/// A topic's stored schedule, with its status.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Scheduled {
+    /// The schedule's name.
+    pub label: Vec<u8>,
+    /// The schedule's definition.
+    pub schedule: Schedule,
+    /// The time of the next tick, once the leader has computed it.
+    pub next: Option<SystemTime>,
+    /// The number of messages sent.
+    pub pushed: u64,
+    /// The number of times that it was due and sent nothing.
+    pub skipped: u64,
+}
+
+impl Schedule {
+    /// Creates a schedule from five cron fields, in UTC. It sends one message for all missed ticks.
+    pub fn cron(line: impl Into<String>, payload: impl Into<Vec<u8>>) -> Schedule {
+        let (when, payload) = (line.into(), payload.into());
+        Schedule { when, zone: String::new(), missed: Missed::Once, priority: PRIORITY, payload }
+    }
+
+    /// Like `cron`, but ticks at each multiple of `interval`.
+    pub fn every(interval: Duration, payload: impl Into<Vec<u8>>) -> Schedule {
+        Schedule::cron(format!("@every {}", interval.as_millis()), payload)
+    }
+
+    /// Returns warnings about syntax that is valid but often unintended, for programs that accept
+    /// schedules from users.
+    pub fn warnings(&self) -> Vec<String> {
+        [bare_interval(&self.when), inverted_offset(&self.zone)].into_iter().flatten().collect()
+    }
+}
+
+/// Warns of `@every 60`.
+fn bare_interval(when: &str) -> Option<String> {
+    let ms: u64 = when.trim().strip_prefix("@every")?.trim().parse().ok()?;
+    Some(format!(
+        "@every {ms} means every {ms} milliseconds. Write a unit: @every {ms}ms or @every {ms}s"
+    ))
+}
+
+/// Warns of `UTC+2`, `GMT-5` and `Etc/GMT+2`, whose sign is that of POSIX.
+fn inverted_offset(zone: &str) -> Option<String> {
+    let upper = zone.to_ascii_uppercase();
+    let offset = ["UTC", "GMT", "ETC/GMT"].iter().find_map(|name| upper.strip_prefix(name))?;
+    let is_offset = offset.chars().all(|c| c.is_ascii_digit() || "+-:".contains(c));
+    if !is_offset || !offset.contains(|c| ('1'..='9').contains(&c)) {
+        return None;
+    }
+    let (side, sign) = if offset.starts_with('-') { ("east", '+') } else { ("west", '-') };
+    let (hours, name) = (offset.trim_start_matches(['+', '-']), &zone[..zone.len() - offset.len()]);
+    Some(format!(
+        "the zone {zone} is {hours} h {side} of Greenwich, since POSIX inverts the sign. For the other side write {name}{sign}{hours}, or a name such as Europe/Berlin"
+    ))
+}
+
+impl Topic {
+    /// Stores a schedule, replacing any with the same label. The code is `BadSchedule` if it cannot
+    /// be parsed.
+    pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Several<()> {
+        let label = label.into();
+        let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
+        let (rule, schedule) = (rule_of(&zone), Schedule { zone, ..schedule });
+        self.steps(|topic| async move {
+            if schedule.when.is_empty() {
+                return Err(topic.invalid(
+                    "schedule in queue",
+                    "the schedule is empty. Give a cron expression or an interval",
+                ));
+            }
+            topic.known().await?;
+            match (topic.set_schedule(&label, &schedule).await, rule) {
+                // The cluster is below the feature level of zone names, or only this machine knows the name.
+                (Err(Error::Refused { code: Code::BadSchedule, .. }), Some(zone)) => {
+                    topic.set_schedule(&label, &Schedule { zone, ..schedule }).await
+                }
+                (outcome, _) => outcome,
+            }
+        })
+    }
+
+    /// Blocks until the leader has computed a schedule's next tick, which it does right after the
+    /// schedule is stored, and returns that time. Returns `None` if there is no such schedule, or
+    /// after 2 s.
+    ///
+    /// # Errors
+    /// See [`Topic::schedules`].
+    pub fn wait_for_next_tick(&self, label: impl AsRef<[u8]>) -> Result<Option<SystemTime>, Error> {
+        let begun = Instant::now();
+        loop {
+            match self.schedules().wait()?.into_iter().find(|it| it.label == label.as_ref()) {
+                Some(Scheduled { next: None, .. }) if begun.elapsed() < NEXT_TICK_WITHIN => {
+                    std::thread::sleep(NEXT_TICK_PAUSE);
+                }
+                found => return Ok(found.and_then(|it| it.next)),
+            }
+        }
+    }
+
+    /// Removes a schedule. The code is `ScheduleUnknown` if it does not exist.
+    pub fn unschedule(&self, label: impl AsRef<[u8]>) -> Pending<()> {
+        self.set_schedule(label.as_ref(), &Schedule::cron("", ""))
+    }
+
+    /// Lists the topic's schedules.
+    pub fn schedules(&self) -> Several<Vec<Scheduled>> {
+        self.steps(|topic| async move {
+            let (mut all, mut cursor) = (Vec::new(), 0);
+            loop {
+                let page = topic.show(0, Shown::Schedules, cursor).await?;
+                all.extend(page.rows()?.into_iter().map(scheduled));
+                cursor = page.cursor;
+                if cursor == 0 {
+                    return Ok(all);
+                }
+            }
+        })
+    }
+
+    fn set_schedule(&self, label: &[u8], schedule: &Schedule) -> Pending<()> {
+        let Schedule { missed, priority, ref payload, ref when, ref zone } = *schedule;
+        let (call, name, when, zone) = (Call::NONE, self.name(), when.as_bytes(), zone.as_bytes());
+        self.tell(QueueSchedule { call, priority, missed, name, label, when, zone, payload })
+    }
+}
+
+fn scheduled(row: queues::Schedule<'_>) -> Scheduled {
+    let queues::Schedule { next_ms, pushed, skipped, priority, missed, .. } = row;
+    let [when, zone] = [row.when, row.zone].map(|it| String::from_utf8_lossy(it).into_owned());
+    let schedule = Schedule { when, zone, missed, priority, payload: row.payload.to_vec() };
+    let next = (next_ms > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(next_ms));
+    Scheduled { label: row.label.to_vec(), schedule, next, pushed, skipped }
+}
+
+/// The rule of a zone that the system knows by this name: the last line of its file (RFC 8536, section 3.3).
+fn rule_of(zone: &str) -> Option<String> {
+    if zone.is_empty() || zone.starts_with('/') || zone.contains('.') {
+        return None;
+    }
+    let zones = std::env::var_os("TZDIR").map_or(PathBuf::from(ZONES), PathBuf::from);
+    let file = std::fs::read(zones.join(zone)).ok()?;
+    let rule =
+        file.strip_prefix(b"TZif")?.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n').next()?;
+    String::from_utf8(rule.to_vec()).ok().filter(|rule| !rule.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn warnings(when: &str, zone: &str) -> String {
+        Schedule { zone: zone.into(), ..Schedule::cron(when, "") }.warnings().join("\n")
+    }
+
+    #[test]
+    fn a_bare_interval_and_an_offset_from_utc_are_warned_of_and_nothing_else() {
+        assert!(warnings("@every 60", "").contains("60 milliseconds"));
+        for (zone, side, other) in [
+            ("UTC+2", "2 h west", "UTC-2"),
+            ("gmt-5:30", "5:30 h east", "gmt+5:30"),
+            ("Etc/GMT+2", "west", "Etc/GMT-2"),
+        ] {
+            let warning = warnings("@daily", zone);
+            assert!(warning.contains(side) && warning.contains(other), "{warning}");
+        }
+        for zone in ["", "UTC", "GMT+0", "Europe/Berlin", "JST-9", "GMT0BST,M3.5.0/1,M10.5.0"] {
+            assert_eq!(warnings("@every 60s", zone), "", "{zone}");
+        }
+    }
+}

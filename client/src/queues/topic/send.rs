@@ -1,0 +1,210 @@
+//! Sending: each message follows the way of its key until a partition takes it.
+
+use super::policy::Known;
+use super::{Fate, MessageId, Outgoing, Page, Topic, unreadable};
+use crate::limits::{BACKOFF_MAX, POLICY_CHANGES_MAX};
+use crate::runtime::call::Op;
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Several;
+use crate::runtime::pending::Pending;
+use std::collections::BTreeMap;
+use wire::limits::{SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
+use wire::message::QueueSend;
+use wire::queues::{Receipt, Row, partition};
+use wire::{Call, Code};
+
+const SEND: &str = "send to queue";
+
+/// The result of a successful send. The message is on disk at a majority of replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sent {
+    /// The message's id or, for a duplicate or coalesced message, the existing message's id.
+    pub id: MessageId,
+    /// The send status: `Queued`, `Duplicate` or `Coalesced`.
+    pub fate: Fate,
+}
+
+/// Messages on their way.
+struct Sending {
+    topic: Topic,
+    messages: Vec<Outgoing>,
+    /// By each message's place. None: no partition took it yet.
+    results: Vec<Option<Result<Sent, Error>>>,
+}
+
+/// For some partitions, the places of the messages that go there.
+type Round = BTreeMap<u32, Vec<usize>>;
+
+/// A message of a [`Batch`](crate::Batch), and the partition that it is tried at.
+pub(crate) struct Routed {
+    topic: Topic,
+    message: Outgoing,
+    known: Known,
+    partition: u32,
+}
+
+impl Topic {
+    /// Sends a message. The code is `NotUnique` if it violates its uniqueness option.
+    ///
+    /// Concurrent sends may be reordered. To preserve order, wait for each send or use
+    /// [`Topic::send_all`].
+    pub fn send(&self, message: impl Into<Outgoing>) -> Several<Sent> {
+        let sent = self.send_all([message]);
+        Several::new(async move { sent.await?.pop().expect("each message has a result") })
+    }
+
+    /// Sends up to 1,000 messages or 1 MiB, and returns one result per message, because one
+    /// partition may accept its share while another fails. If the call itself fails, nothing was
+    /// sent.
+    ///
+    /// Each group keeps its order. Messages without a key all go to the same partition.
+    pub fn send_all<M: Into<Outgoing>>(
+        &self,
+        messages: impl IntoIterator<Item = M>,
+    ) -> Several<Vec<Result<Sent, Error>>> {
+        let messages: Vec<Outgoing> = messages.into_iter().map(Into::into).collect();
+        let steps = self.steps(|topic| async move {
+            topic.vet(&messages)?;
+            let known = topic.known().await?;
+            let mut sending = Sending { topic, results: vec![None; messages.len()], messages };
+            let stopped = sending.run(known).await.err();
+            let results =
+                sending.results.into_iter().map(|it| it.or_else(|| stopped.clone().map(Err)));
+            Ok(results.map(|it| it.expect("only an error leaves one unsent")).collect())
+        });
+        steps.begun()
+    }
+
+    fn vet(&self, messages: &[Outgoing]) -> Result<(), Error> {
+        if let Some(flaw) = messages.iter().find_map(Outgoing::flaw) {
+            return Err(self.invalid(SEND, flaw));
+        }
+        let (count, mut drafts) = (messages.len(), Vec::new());
+        let is_over = |message: &Outgoing| {
+            message.draft().write(&mut drafts);
+            drafts.len() > VALUE_BYTES_MAX
+        };
+        if count > SEND_MESSAGES_MAX || (count > 1 && messages.iter().any(is_over)) {
+            let what = format!(
+                "a send has at most {SEND_MESSAGES_MAX} messages and {VALUE_BYTES_MAX} bytes. Split it into several"
+            );
+            return Err(self.invalid(SEND, what));
+        }
+        Ok(())
+    }
+
+    fn next_turn(&self) -> u64 {
+        let mut memory = self.memory();
+        memory.turn = memory.turn.wrapping_add(1);
+        memory.turn
+    }
+}
+
+impl Sending {
+    async fn run(&mut self, mut known: Known) -> Result<(), Error> {
+        let turn = self.topic.next_turn();
+        for tried in 0..POLICY_CHANGES_MAX {
+            let (mut round, mut behind) = (Round::new(), Vec::new());
+            for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
+                round.entry(self.messages[at].first(&known.policy, turn)).or_default().push(at);
+            }
+            while !round.is_empty() {
+                round = self.round(round, &known, &mut behind).await;
+            }
+            if self.results.iter().all(Option::is_some) {
+                return Ok(());
+            }
+            if tried > 1 {
+                // After a restore the servers may still be creating a partition.
+                self.topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
+            }
+            known = self.topic.repair(&behind).await?;
+        }
+        Err(self.topic.refused(SEND, 0, Code::TopicChanged))
+    }
+
+    /// Sends to some partitions at once. Gives where the messages go that have moved, and notes who lacks the policy.
+    async fn round(&mut self, round: Round, known: &Known, behind: &mut Vec<u32>) -> Round {
+        let calls: Vec<_> =
+            round.iter().map(|(to, places)| self.call(*to, places, known)).collect();
+        let mut moved = Round::new();
+        for ((partition, places), call) in round.into_iter().zip(calls) {
+            let receipts = call.await.and_then(|page| page.exactly::<Receipt>(places.len()));
+            if let Err(Error::Refused { code: Code::TopicBehind, .. }) = receipts {
+                behind.push(partition);
+                continue;
+            }
+            for (row, at) in places.into_iter().enumerate() {
+                self.results[at] = match receipts.as_ref().map(|all| (all[row].id, all[row].fate()))
+                {
+                    Ok((_, Some(Fate::Moved))) => {
+                        let key = self.messages[at].draft().key();
+                        if let Some(next) = partition::next(key, &known.policy, partition) {
+                            moved.entry(next).or_default().push(at);
+                        }
+                        None
+                    }
+                    Ok((_, Some(Fate::Refused))) => {
+                        Some(Err(self.topic.refused(SEND, partition, Code::NotUnique)))
+                    }
+                    Ok((id, Some(fate))) => {
+                        Some(Ok(Sent { id: MessageId { partition, id }, fate }))
+                    }
+                    Ok((_, None)) => Some(Err(unreadable())),
+                    Err(error) => Some(Err(error.clone())),
+                };
+            }
+        }
+        moved
+    }
+
+    fn call(&self, partition: u32, places: &[usize], known: &Known) -> Pending<Page> {
+        let (name, mut drafts) = (&self.topic.partition(partition), Vec::new());
+        places.iter().for_each(|at| self.messages[*at].draft().write(&mut drafts));
+        self.topic.ask(QueueSend {
+            call: Call::NONE,
+            version: known.version,
+            name,
+            drafts: &drafts,
+        })
+    }
+}
+
+impl Routed {
+    pub fn new(topic: &Topic, message: Outgoing) -> Routed {
+        Routed { topic: topic.clone(), message, known: Known::PLAIN, partition: 0 }
+    }
+
+    /// Finds its first partition.
+    pub async fn begin(&mut self) -> Result<(), Error> {
+        self.topic.vet(std::slice::from_ref(&self.message))?;
+        self.known = self.topic.known().await?;
+        self.partition = self.message.first(&self.known.policy, self.topic.next_turn());
+        Ok(())
+    }
+
+    /// Its key has moved.
+    pub async fn follow(&mut self) -> Result<(), Error> {
+        match partition::next(self.message.draft().key(), &self.known.policy, self.partition) {
+            Some(next) => self.partition = next,
+            None => self.repair().await?,
+        }
+        Ok(())
+    }
+
+    /// Its partition has another policy.
+    pub async fn repair(&mut self) -> Result<(), Error> {
+        if self.topic.repair(&[self.partition]).await? != self.known {
+            self.begin().await?;
+        }
+        Ok(())
+    }
+
+    /// What it asks.
+    pub fn op(&self) -> Op {
+        let (name, drafts) =
+            (&self.topic.partition(self.partition), &self.message.draft().to_bytes());
+        Op::new(QueueSend { call: Call::NONE, version: self.known.version, name, drafts })
+    }
+}

@@ -1,0 +1,379 @@
+//! A call: what is asked, and what was answered.
+
+use super::clock::Moment;
+use super::pending::Slot;
+use super::session::Tenure;
+use crate::core::{Ask, Reply, SessionId, Standing};
+use crate::locks::{Awaited, WatchKey};
+use crate::locks::{Listed, Seen};
+use bytes::Bytes;
+use std::fmt;
+use std::sync::Arc;
+use wire::message::{
+    self, CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRead, CacheRows,
+    CacheState, CallCancel, LockAcquireFor, LockConvert, LockGuarded, LockPast, LockRelease,
+    LockRequest, LockResume, QueueNack, QueuePop, QueueReceive, QueueRequest, QueueRows,
+    QueueSettle, SessionClose, Told,
+};
+use wire::queues::{Envelope, Receipt, Row, Settlement};
+use wire::request::Facts;
+use wire::{Call, Kind, Request, batch};
+
+/// A request to a shard, encoded once. What makes a call exactly-once is written into it whenever it is sent.
+#[derive(Clone)]
+pub(crate) struct Op {
+    facts: &'static Facts,
+    body: Vec<u8>,
+    awaits_level: bool,
+}
+
+/// The lock that a write is done under, and the fence under which it is held.
+#[derive(Clone, Debug)]
+pub(crate) struct Guard {
+    pub lock: Vec<u8>,
+    pub fence: u64,
+}
+
+/// What a line must be for a write to be done.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Expect {
+    Anything,
+    Absent,
+    Version(u64),
+}
+
+impl Expect {
+    /// As a request says it: the choice, and the version that goes with it.
+    pub fn wire(self) -> (message::Expect, u64) {
+        match self {
+            Expect::Anything => (message::Expect::Any, 0),
+            Expect::Absent => (message::Expect::Absent, 0),
+            Expect::Version(version) => (message::Expect::Version, version),
+        }
+    }
+}
+
+impl Op {
+    /// What a request asks; a call's number is not looked at.
+    pub fn new<'a>(request: impl Into<Request<'a>>) -> Op {
+        let request = request.into();
+        let mut body = Vec::new();
+        request.encode(&mut body);
+        Op { facts: request.facts(), body, awaits_level: true }
+    }
+
+    /// The same, refused at once by a cluster below its feature level.
+    pub fn at_present_level(self) -> Op {
+        Op { awaits_level: false, ..self }
+    }
+
+    /// The same, done only while a lock is held under a fence.
+    pub fn guarded(self, guard: Option<&Guard>) -> Op {
+        let Some(Guard { lock, fence }) = guard else { return self };
+        let (call, fence, kind) = (Call::NONE, *fence, self.facts.kind().0);
+        Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
+    }
+
+    /// Appends it to writes that are done together.
+    pub fn put_into(&self, writes: &mut Vec<u8>) {
+        batch::put(self.facts.kind(), &self.body, writes);
+    }
+
+    /// What is known of its kind.
+    pub fn facts(&self) -> &'static Facts {
+        self.facts
+    }
+
+    /// The write that it is, under a lock or not: what is known of its kind, and its body.
+    fn write(&self) -> (&'static Facts, &[u8]) {
+        match self.request() {
+            Request::Lock(LockRequest::LockGuarded(LockGuarded { kind, request, .. })) => {
+                (Request::facts_of(Kind(kind)).expect("it was encoded here"), request)
+            }
+            _ => (self.facts, &self.body),
+        }
+    }
+
+    /// Whether it gives something back, under a lock or not.
+    pub fn gives_back(&self) -> bool {
+        self.write().0.gives_back
+    }
+
+    /// Bytes of the value that it brings along.
+    pub fn value_bytes(&self) -> usize {
+        let (facts, body) = self.write();
+        let request = Request::read(facts.kind(), body).expect("it was encoded here");
+        body.len() - facts.message.fixed - request.name().map_or(0, <[u8]>::len)
+    }
+
+    /// What it asks.
+    pub fn request(&self) -> Request<'_> {
+        Request::read(self.facts.kind(), &self.body).expect("it was encoded here")
+    }
+
+    /// The name that decides the shard.
+    pub fn name(&self) -> &[u8] {
+        self.request().name().unwrap_or_default()
+    }
+
+    /// Bytes that it brings along.
+    pub fn bytes(&self) -> usize {
+        self.body.len() - self.facts.message.fixed
+    }
+
+    /// Appends the body of its message.
+    pub fn encode(&self, call: Call, out: &mut Vec<u8>) {
+        let begin = out.len();
+        out.extend_from_slice(&self.body);
+        if self.facts.is_call {
+            call.stamp(self.facts, &mut out[begin..]);
+        }
+    }
+}
+
+impl fmt::Display for Op {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.request().fmt(f)
+    }
+}
+
+impl fmt::Debug for Op {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.request().fmt(f)
+    }
+}
+
+/// What is asked, and where its answer is left. The core keeps it.
+#[derive(Clone)]
+pub(crate) struct Errand {
+    pub op: Op,
+    pub to: To,
+    trace: [u8; 16],
+}
+
+impl Errand {
+    /// One that this thread asks for: it belongs to the thread's [trace](crate::traced).
+    pub fn new(op: Op, to: To) -> Errand {
+        Errand { op, to, trace: super::trace::current() }
+    }
+
+    /// One that the client makes by itself, on whatever thread: it belongs to no trace.
+    pub fn own(op: Op, to: To) -> Errand {
+        Errand { op, to, trace: [0; 16] }
+    }
+}
+
+/// Who is told what a call came to.
+#[derive(Clone)]
+pub(crate) enum To {
+    /// It is the client's own.
+    Nobody,
+    Caller(Arc<Slot>),
+    /// Whoever waits for news of a lock.
+    Watch(WatchKey),
+}
+
+impl From<Op> for Errand {
+    /// One that nobody waits for.
+    fn from(op: Op) -> Errand {
+        Errand::own(op, To::Nobody)
+    }
+}
+
+impl Ask for Errand {
+    fn facts(&self) -> &'static Facts {
+        self.op.facts()
+    }
+
+    fn is_for_any_replica(&self) -> bool {
+        self.kind() == CacheRead::KIND
+            && CacheRead::decode(&self.op.body).is_ok_and(|read| read.at_least > 0)
+    }
+
+    fn trace(&self) -> [u8; 16] {
+        self.trace
+    }
+
+    fn awaits_level(&self) -> bool {
+        self.op.awaits_level
+    }
+
+    fn is_owed(&self) -> bool {
+        self.op.gives_back() && self.op.facts().is_call
+    }
+
+    fn name(&self) -> &[u8] {
+        self.op.name()
+    }
+
+    fn wait_ms(&self) -> u32 {
+        self.op.request().wait_ms()
+    }
+
+    fn set_wait_ms(&mut self, to_ms: u32) {
+        let mut request = self.op.request();
+        request.set_wait_ms(to_ms);
+        self.op = Op::new(request);
+    }
+
+    fn bytes(&self) -> usize {
+        self.op.bytes()
+    }
+
+    fn encode(&self, call: Call, out: &mut Vec<u8>) {
+        self.op.encode(call, out);
+    }
+
+    fn undo(&self, reply: &Reply<'_>) -> Option<Errand> {
+        let call = Call::NONE;
+        // A conversion that leaves the fence as it was gave nothing: the guard releases it.
+        if let (
+            Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })),
+            Reply::Done { token, .. },
+        ) = (self.op.request(), reply)
+            && fence == *token
+        {
+            return None;
+        }
+        let back = match (self.op.request(), *reply) {
+            (
+                Request::Lock(
+                    LockRequest::LockAcquireFor(LockAcquireFor { name, .. })
+                    | LockRequest::LockAcquire(message::LockAcquire { name, .. })
+                    | LockRequest::LockResume(LockResume { name, .. })
+                    | LockRequest::LockConvert(LockConvert { name, .. }),
+                ),
+                Reply::Done { token: fence, .. },
+            ) => Op::new(LockRelease { call, fence, name }),
+            (
+                Request::Queue(QueueRequest::QueuePop(QueuePop { name, .. })),
+                Reply::Delivery { id, delivery, .. },
+            ) => Op::new(QueueNack { call, id, delivery, delay_ms: 0, name }),
+            (
+                Request::Queue(QueueRequest::QueueReceive(QueueReceive { name, .. })),
+                Reply::Queue(QueueRows { rows, .. }),
+            ) if !rows.is_empty() => {
+                let (how, mut receipts) = (Settlement::GiveBack, Vec::new());
+                for Envelope { label, .. } in Envelope::each(rows).flatten() {
+                    Receipt { id: label.id, number: label.delivery }.write(&mut receipts);
+                }
+                Op::new(QueueSettle { call, time_ms: 0, how, name, receipts: &receipts })
+            }
+            _ => return None,
+        };
+        Some(back.into())
+    }
+
+    fn cancel_call(sequence: u64) -> Errand {
+        Op::new(CallCancel { call: Call::NONE, waits: sequence }).into()
+    }
+
+    fn close_session(session: SessionId) -> Errand {
+        Op::new(SessionClose { session }).into()
+    }
+}
+
+/// What a call gave.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Given {
+    Token(u64),
+    Delivery {
+        id: u64,
+        delivery: u32,
+        priority: u8,
+        payload: Bytes,
+    },
+    Value {
+        version: u64,
+        value: Bytes,
+    },
+    Lock(Box<Seen>),
+    Notice(Awaited),
+    Locks {
+        cursor: u64,
+        locks: Vec<Listed>,
+    },
+    /// What happened to locks: how far back it goes, and rows that can be read.
+    Past {
+        told: Told,
+        reaches_ms: u64,
+        rows: Bytes,
+    },
+    /// Of lines or of queues: where the next ones begin or of which moment they are, and rows that can be read.
+    Rows {
+        cursor: u64,
+        rows: Bytes,
+    },
+    /// A line, perhaps to be kept.
+    Copy {
+        version: u64,
+        keep_ms: u64,
+        value: Bytes,
+    },
+    /// Which copies of lines are to be dropped, as [`CacheNews`] says it.
+    News {
+        tenure: u64,
+        lease_ms: u32,
+        last: u64,
+        keys: Bytes,
+    },
+    Line(Box<CacheState>),
+    /// The client knows where everything is, or a time is over.
+    Ready,
+}
+
+impl Given {
+    /// What an answer gave. `keep` makes bytes of the answer last.
+    pub fn of(reply: Reply<'_>, keep: impl Fn(&[u8]) -> Bytes) -> Given {
+        match reply {
+            Reply::Done { token, .. } => Given::Token(token),
+            Reply::Delivery { id, delivery, priority, payload } => {
+                Given::Delivery { id, delivery, priority, payload: keep(payload) }
+            }
+            Reply::Value { version, value } => Given::Value { version, value: keep(value) },
+            Reply::Lock(state) => Given::Lock(Box::new(Seen::of(&state))),
+            Reply::Past(LockPast { told, reaches_ms, rows }) => {
+                Given::Past { told, reaches_ms, rows: keep(rows) }
+            }
+            Reply::Lines(CacheRows { cursor, rows, .. })
+            | Reply::Values(CacheLines { mark: cursor, rows })
+            | Reply::Queue(QueueRows { cursor, rows })
+            | Reply::Changes(CacheChanges { cursor, rows }) => {
+                Given::Rows { cursor, rows: keep(rows) }
+            }
+            Reply::Copy(CacheCopy { version, keep_ms, value }) => {
+                Given::Copy { version, keep_ms, value: keep(value) }
+            }
+            Reply::News(CacheNews { tenure, lease_ms, last, keys }) => {
+                Given::News { tenure, lease_ms, last, keys: keep(keys) }
+            }
+            Reply::Policies(CachePolicies { rows }) => Given::Rows { cursor: 0, rows: keep(rows) },
+            Reply::Line(state) => Given::Line(Box::new(state)),
+            Reply::Notice(notice) => Given::Notice(Awaited::of(&notice)),
+            Reply::Locks(page) => {
+                Given::Locks { cursor: page.cursor, locks: Listed::all_of(&page) }
+            }
+        }
+    }
+}
+
+/// A call's answer, and what the caller must know to hold what it was given.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    pub given: Given,
+    /// The session's standing in the shard, for a call that was stamped.
+    pub tenure: Option<Arc<Tenure>>,
+    /// The earliest that what was granted can have been granted.
+    pub granted_at: Moment,
+    /// When the answer came.
+    pub came_at: Moment,
+    /// How to give it back, and by which standing, if nobody takes it.
+    pub undo: Option<(Op, Standing)>,
+}
+
+impl Answer {
+    /// What the client tells by itself.
+    pub fn of_news(now: Moment, given: Given) -> Answer {
+        Answer { given, tenure: None, granted_at: now, came_at: now, undo: None }
+    }
+}

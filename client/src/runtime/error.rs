@@ -1,0 +1,215 @@
+//! What can go wrong, and what to do about it.
+
+use super::call::Op;
+use crate::core::{Failure, Said, Trouble};
+use crate::limits::CALL_BYTES_MAX;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::message::Error as Refusal;
+use wire::{Code, Detail};
+
+/// The reason why a call failed.
+///
+/// After [`Error::OutcomeUnknown`] the call may have been applied. After any other error it was
+/// not.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A node refused the call.
+    #[error("{subject}: {text}{} [{}, from {node}]", Beside(detail), code.slug())]
+    Refused {
+        /// The stable error code, which also provides advice.
+        code: Code,
+        /// The operation and the name that it was called with.
+        subject: String,
+        /// The address of the node that refused.
+        node: String,
+        /// The node's explanation.
+        text: String,
+        /// The state that caused the refusal, if the node reported it.
+        detail: Option<Detail<'static>>,
+    },
+    /// The deadline passed, and the call was not applied.
+    #[error(
+        "{subject}: timed out after {waited:?} and was not applied; last error: {last}. Retry, or raise the deadline"
+    )]
+    Deadline {
+        /// The operation and the name that it was called with.
+        subject: String,
+        /// The time spent on attempts.
+        waited: Duration,
+        /// The reason why the last attempt failed.
+        last: String,
+    },
+    /// The call may or may not have been applied.
+    #[error(
+        "{subject}: it is not known whether it was applied ({why}). Check the current state before retrying"
+    )]
+    OutcomeUnknown {
+        /// The operation and the name that it was called with.
+        subject: String,
+        /// The reason why the outcome is unknown.
+        why: String,
+    },
+    /// The call's session has ended, and the call was not applied. All locks and messages that the
+    /// session held are lost. The next call opens a new session automatically.
+    #[error(
+        "{subject}: the session has ended ({why}); its locks and deliveries are lost. Acquire them again"
+    )]
+    SessionLost {
+        /// The operation and the name that it was called with.
+        subject: String,
+        /// The reason why the session ended.
+        why: String,
+    },
+    /// None of the addresses answered.
+    #[error(
+        "no node of the cluster could be reached: {tried}. Check the addresses, and that the nodes are running"
+    )]
+    Connect {
+        /// Each address that was tried, with its error.
+        tried: String,
+    },
+    /// An argument is invalid. Nothing was sent.
+    #[error("{subject}: {what}")]
+    Invalid {
+        /// The operation.
+        subject: String,
+        /// A description of the problem and of valid arguments.
+        what: String,
+    },
+    /// The client has too many open calls. Nothing was sent.
+    #[error(
+        "{subject}: {what} are open in this client, which is the limit. Wait for some to finish"
+    )]
+    TooManyCalls {
+        /// The operation.
+        subject: String,
+        /// The limit that was reached.
+        what: String,
+    },
+    /// The client is closed. Nothing was sent.
+    #[error("{subject}: the client is closed")]
+    Closed {
+        /// The operation.
+        subject: String,
+    },
+    /// An operating system error: no thread or no randomness was available, or a near cache was
+    /// used in a forked child process.
+    #[error("operating system error: {what}")]
+    Machine {
+        /// A description of the failure.
+        what: String,
+    },
+}
+
+impl Error {
+    /// Returns the error code, as numbered in the binary protocol and the HTTP API. `Closed` and
+    /// `Machine` have none.
+    pub fn code(&self) -> Option<Code> {
+        match self {
+            Error::Refused { code, .. } => Some(*code),
+            Error::Deadline { .. } => Some(Code::DeadlineExceeded),
+            Error::OutcomeUnknown { .. } => Some(Code::OutcomeUnknown),
+            Error::SessionLost { .. } => Some(Code::SessionUnknown),
+            Error::Connect { .. } => Some(Code::Unavailable),
+            Error::Invalid { .. } => Some(Code::BadMessage),
+            Error::TooManyCalls { .. } => Some(Code::Busy),
+            Error::Closed { .. } | Error::Machine { .. } => None,
+        }
+    }
+
+    /// Returns the state that caused a refusal, if the node reported it, such as a key's current
+    /// version or a lock's holder.
+    ///
+    /// ```
+    /// # use client::{Code, Detail, Error};
+    /// fn version(error: &Error) -> Option<u64> {
+    ///     match error.detail() {
+    ///         Some(Detail::Version(version)) => Some(*version),
+    ///         _ => None,
+    ///     }
+    /// }
+    /// ```
+    pub fn detail(&self) -> Option<&Detail<'static>> {
+        match self {
+            Error::Refused { detail, .. } => detail.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Returns the suggested remedy.
+    pub fn advice(&self) -> &'static str {
+        match self.code() {
+            Some(code) => code.advice(),
+            None => "make a new client",
+        }
+    }
+
+    /// Returns whether the call may have been applied despite the error.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Error::OutcomeUnknown { .. })
+    }
+}
+
+/// A detail behind a text.
+struct Beside<'a>(&'a Option<Detail<'static>>);
+
+impl fmt::Display for Beside<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map_or(Ok(()), |detail| write!(f, "; {detail}"))
+    }
+}
+
+/// Words for what a call came to, made for those who wait for it.
+impl Error {
+    /// This happened at each address.
+    pub(crate) fn unreached(tried: &[(Arc<str>, Trouble)]) -> Error {
+        let code = Code::WrongCluster;
+        let names_cluster =
+            |why: &Trouble| matches!(why, Trouble::Said(it) if it.code == code.number());
+        let is_split = tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
+        let node = tried.first().map(|(address, _)| address.to_string()).unwrap_or_default();
+        let tried = tried.iter().map(|(address, why)| format!("{address}: {why}"));
+        let tried = tried.collect::<Vec<_>>().join("; ");
+        if !is_split {
+            return Error::Connect { tried };
+        }
+        let text = format!(
+            "the addresses answer for different clusters ({tried}), and each could grant the same lock. Give the addresses of one cluster only, or stop the node that should not be there"
+        );
+        Error::Refused { code, subject: String::from("connect"), node, text, detail: None }
+    }
+
+    /// A call was refused; `by`: the address of the node.
+    pub(crate) fn refused(op: &Op, code: Code, by: &str, said: &Said<'_>) -> Error {
+        let node = String::from(by);
+        let detail = said.detail.clone().map(Detail::into_owned);
+        Error::Refused { code, subject: op.to_string(), node, text: said.to_string(), detail }
+    }
+
+    /// A call has no answer.
+    pub(crate) fn failed(op: &Op, failure: Failure) -> Error {
+        let subject = op.to_string();
+        match failure {
+            Failure::Deadline { waited, last } => {
+                Error::Deadline { subject, waited, last: last.to_string() }
+            }
+            Failure::Unknown(doubt) => Error::OutcomeUnknown { subject, why: doubt.to_string() },
+            Failure::SessionLost(loss) => Error::SessionLost { subject, why: loss.to_string() },
+            Failure::TooManyCalls { calls_max } => {
+                Error::TooManyCalls { subject, what: format!("{calls_max} calls") }
+            }
+            Failure::TooManyBytes => {
+                Error::TooManyCalls { subject, what: format!("calls of {CALL_BYTES_MAX} bytes") }
+            }
+            Failure::Closed => Error::Closed { subject },
+        }
+    }
+}
+
+/// What a node said, or at least what its code means.
+pub(crate) fn text_of(refusal: &Refusal<'_>) -> String {
+    Said::of(&(*refusal).into()).to_string()
+}

@@ -1,0 +1,21 @@
+//! The runtime: the threads, sockets and clock that drive the [core](crate::core), and the futures
+//! through which callers receive results. Locks, queues and the cache are built on it.
+//!
+//! A service encodes a request as an `Op` (`call`) and submits it through a `Handle` (`handle`). The
+//! handle locks the client's `state`, which contains the core, and returns a `Pending` (`pending`).
+//! Connection threads (`connection`, `inbox`) pass replies to the core and complete the `Pending`.
+
+pub(crate) mod call;
+pub(crate) mod clock;
+pub(crate) mod config;
+pub(crate) mod connection;
+pub(crate) mod error;
+pub(crate) mod handle;
+mod inbox;
+pub(crate) mod operation;
+pub(crate) mod paging;
+pub(crate) mod pending;
+pub(crate) mod session;
+pub(crate) mod state;
+pub(crate) mod text;
+pub(crate) mod trace;

@@ -1,0 +1,252 @@
+//! A call that is under way: wait for it, or await it.
+
+use super::call::Answer;
+use super::error::Error;
+use super::handle::{Handle, Shared};
+use super::operation::Several;
+use crate::core::CallId;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+/// What a call came to.
+pub(crate) type Outcome = Result<Answer, Error>;
+
+/// Where an answer is left for whoever waits for it.
+#[derive(Default)]
+pub(crate) struct Slot {
+    stage: Mutex<Stage>,
+    done: Condvar,
+}
+
+enum Stage {
+    Open(Option<Waker>),
+    Done(Box<Outcome>),
+    /// Nobody waits any more.
+    Gone,
+}
+
+impl Default for Stage {
+    fn default() -> Stage {
+        Stage::Open(None)
+    }
+}
+
+impl Slot {
+    /// Leaves the outcome; gives it back when nobody waits for it.
+    pub fn complete(&self, outcome: Outcome) -> Option<Outcome> {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        let waker = match &mut *stage {
+            Stage::Open(waker) => waker.take(),
+            Stage::Done(_) | Stage::Gone => return Some(outcome),
+        };
+        *stage = Stage::Done(Box::new(outcome));
+        drop(stage);
+        self.done.notify_all();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        None
+    }
+
+    /// Waits for the outcome.
+    pub fn wait(&self) -> Outcome {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            if let Stage::Done(_) = *stage {
+                return take(&mut stage);
+            }
+            stage = self.done.wait(stage).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    /// Whether somebody still waits for the outcome.
+    pub fn is_awaited(&self) -> bool {
+        let stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        matches!(*stage, Stage::Open(_))
+    }
+
+    /// Waits until there is nothing to wait for any more, or `limit` has passed.
+    pub fn wait_until_done(&self, limit: std::time::Duration) {
+        let stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = |s: &mut Stage| matches!(s, Stage::Open(_));
+        let waited = self.done.wait_timeout_while(stage, limit, open);
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Nobody is told anything any more; whoever waits until it is done goes on.
+    pub fn leave(&self) {
+        *self.stage.lock().unwrap_or_else(PoisonError::into_inner) = Stage::Gone;
+        self.done.notify_all();
+    }
+
+    fn poll(&self, context: &Context<'_>) -> Poll<Outcome> {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *stage {
+            Stage::Open(waker) => {
+                *waker = Some(context.waker().clone());
+                Poll::Pending
+            }
+            Stage::Done(_) | Stage::Gone => Poll::Ready(take(&mut stage)),
+        }
+    }
+
+    /// Gives the slot up; gives back an outcome that nobody has seen.
+    fn abandon(&self) -> Option<Outcome> {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        match std::mem::replace(&mut *stage, Stage::Gone) {
+            Stage::Done(outcome) => Some(*outcome),
+            Stage::Open(_) | Stage::Gone => None,
+        }
+    }
+}
+
+fn take(stage: &mut Stage) -> Outcome {
+    match std::mem::replace(stage, Stage::Gone) {
+        Stage::Done(outcome) => *outcome,
+        Stage::Open(_) | Stage::Gone => panic!("a future is not polled after it was ready"),
+    }
+}
+
+type FinishNews<T> = Box<dyn FnOnce(Outcome) -> Result<T, Error> + Send>;
+type Finish<T> = Box<dyn FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send>;
+
+/// What follows from a call's outcome: the result, or further calls.
+pub(crate) enum Next<T> {
+    Done(T),
+    Steps(Several<T>),
+}
+
+/// A call in progress. It is sent whether or not this value is polled.
+///
+/// Block on it with [`Pending::wait`], or use it as a [`Future`] on any executor. Dropping it
+/// abandons the call: a request that has not been sent is discarded, and the client returns any
+/// lock or message that the call later obtains.
+#[must_use = "wait for it or await it; dropping it gives the call up"]
+pub struct Pending<T> {
+    stage: Option<Under<T>>,
+}
+
+enum Under<T> {
+    Failed(Error),
+    /// One call, and others that it may need before.
+    Steps(Several<T>),
+    Way {
+        handle: Arc<Handle>,
+        slot: Arc<Slot>,
+        call: Option<CallId>,
+        finish: Finish<T>,
+    },
+    /// News, which keep no client alive: with its end they end.
+    News {
+        shared: Arc<Shared>,
+        slot: Arc<Slot>,
+        finish: FinishNews<T>,
+    },
+}
+
+impl<T> Pending<T> {
+    pub(crate) fn failed(error: Error) -> Pending<T> {
+        Pending { stage: Some(Under::Failed(error)) }
+    }
+
+    pub(crate) fn new(
+        handle: Arc<Handle>,
+        slot: Arc<Slot>,
+        call: Option<CallId>,
+        finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
+    ) -> Pending<T> {
+        Pending { stage: Some(Under::Way { handle, slot, call, finish: Box::new(finish) }) }
+    }
+
+    pub(crate) fn of_steps(steps: Several<T>) -> Pending<T> {
+        Pending { stage: Some(Under::Steps(steps)) }
+    }
+
+    /// The call, if it is a single one that was taken.
+    pub(crate) fn call(&self) -> Option<CallId> {
+        if let Some(Under::Way { call, .. }) = &self.stage { *call } else { None }
+    }
+
+    /// Ends the call's wait in its shard. It is still answered, perhaps with what it waited for.
+    pub(crate) fn cut_short(&self) {
+        if let Some(Under::Way { handle, call: Some(call), .. }) = &self.stage {
+            handle.shared().with(|inner, now| inner.core.cancel(now, *call));
+        }
+    }
+
+    /// Of what a client tells by itself.
+    pub(crate) fn of_news(
+        shared: Arc<Shared>,
+        slot: Arc<Slot>,
+        finish: impl FnOnce(Outcome) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
+        Pending { stage: Some(Under::News { shared, slot, finish: Box::new(finish) }) }
+    }
+
+    /// Blocks until the call completes, for at most the deadline plus the call's own wait time.
+    ///
+    /// # Errors
+    /// The call's error.
+    pub fn wait(mut self) -> Result<T, Error> {
+        match self.stage.take().expect("a pending call is waited for once") {
+            Under::Failed(error) => Err(error),
+            Under::Steps(steps) => steps.wait(),
+            Under::Way { handle, slot, finish, .. } => {
+                let outcome = slot.wait();
+                match finish(handle, outcome)? {
+                    Next::Done(result) => Ok(result),
+                    Next::Steps(steps) => steps.wait(),
+                }
+            }
+            Under::News { slot, finish, .. } => finish(slot.wait()),
+        }
+    }
+}
+
+// Nothing in it is pinned: the closure and the slot are behind pointers.
+impl<T> Unpin for Pending<T> {}
+
+impl<T> Future for Pending<T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let outcome = match self.stage.as_mut().expect("a future is not polled after it was ready")
+        {
+            Under::Failed(_) => None,
+            Under::Steps(steps) => return Pin::new(steps).poll(context),
+            Under::Way { slot, .. } | Under::News { slot, .. } => match slot.poll(context) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(outcome) => Some(outcome),
+            },
+        };
+        match (self.stage.take().expect("it was there a moment ago"), outcome) {
+            (Under::Failed(error), _) => Poll::Ready(Err(error)),
+            (Under::Way { handle, finish, .. }, Some(outcome)) => match finish(handle, outcome)? {
+                Next::Done(result) => Poll::Ready(Ok(result)),
+                Next::Steps(steps) => {
+                    self.stage = Some(Under::Steps(steps));
+                    self.poll(context)
+                }
+            },
+            (Under::News { finish, .. }, Some(outcome)) => Poll::Ready(finish(outcome)),
+            (Under::Way { .. } | Under::News { .. }, None) | (Under::Steps(_), _) => {
+                unreachable!("a call under way is ready with an outcome")
+            }
+        }
+    }
+}
+
+impl<T> Drop for Pending<T> {
+    fn drop(&mut self) {
+        match self.stage.take() {
+            Some(Under::Way { handle, slot, call, .. }) => {
+                let unseen = slot.abandon();
+                handle.shared().abandon(call, unseen);
+            }
+            Some(Under::News { shared, slot, .. }) => shared.abandon(None, slot.abandon()),
+            Some(Under::Failed(_) | Under::Steps(_)) | None => {}
+        }
+    }
+}

@@ -1,0 +1,381 @@
+//! The core and what this client keeps beside it: where outcomes are left, what guards know, connections' outboxes.
+//!
+//! Here the core's data becomes what users see: answers with bytes of their own, and errors in words.
+
+use super::call::{Answer, Errand, Given, Op, To};
+use super::clock::Moment;
+use super::connection::{Outbox, Target};
+use super::error::Error;
+use super::inbox::Body;
+use super::pending::{Outcome, Slot};
+use super::session::{Life, Tenure};
+use crate::core::{
+    CallId, Caller, Core, Event, Feed, Finished, LinkId, Numbering, Order, Outcome as Came, Phase,
+    SessionId, SessionKey, Settings, Standing, SubscriptionId, Trouble,
+};
+use crate::locks::{Held, News, Notices, Ways};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use wire::Header;
+
+/// The session by which a client asks, and holds what it holds.
+pub(crate) const SESSION: SessionKey = SessionKey(0);
+/// The session by which near caches write. It holds nothing. In the other one's windows a write-back could stand behind a call that
+/// waits for it.
+const OF_NEAR_CACHES: SessionKey = SessionKey(1);
+/// How many those are. Each is opened only where it is used.
+pub(crate) const SESSIONS: u32 = 2;
+
+/// Whether the client has closed its session.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum Left {
+    #[default]
+    No,
+    Yes,
+}
+
+/// What whoever subscribed is told.
+pub(crate) enum Told {
+    /// This node tells from now on.
+    By {
+        node: u32,
+        address: Arc<str>,
+    },
+    Push {
+        cursor: u64,
+        body: Box<[u8]>,
+    },
+    /// No node tells, until one does.
+    Nothing(Error),
+}
+
+/// What is to be done once the core is let go.
+#[derive(Default)]
+pub(crate) struct Todo {
+    /// Outcomes to hand over.
+    pub done: Vec<(Arc<Slot>, Outcome)>,
+    /// Connections to make.
+    pub connect: Vec<(LinkId, Target, Arc<Outbox>)>,
+    pub left: Left,
+}
+
+impl Todo {
+    pub fn is_empty(&self) -> bool {
+        self.done.is_empty() && self.connect.is_empty() && self.left == Left::No
+    }
+}
+
+/// All that the client knows.
+pub(crate) struct Inner {
+    pub core: Core<Errand>,
+    /// What the driver waits for; it is woken for anything earlier.
+    pub driver_sleeps_until: Moment,
+    /// By the place of each connection.
+    outboxes: Vec<Option<(LinkId, Arc<Outbox>)>>,
+    life: Arc<Life>,
+    /// The session's standing in each shard.
+    tenures: BTreeMap<u32, Arc<Tenure>>,
+    /// Who waits for the first topology.
+    ready: Option<Arc<Slot>>,
+    /// Who reads what is pushed. As much as its credit waits for it.
+    readers: Vec<(SubscriptionId, Sender<Told>)>,
+    /// What guards are to be told.
+    notices: Notices,
+    /// Who is to be woken, and when.
+    sleepers: BTreeMap<Moment, Vec<Arc<Slot>>>,
+    /// Releases that are sent once another call is over.
+    deferred: Vec<(CallId, (SessionKey, Op, SessionId))>,
+    todo: Todo,
+}
+
+impl Inner {
+    /// A client that knows nothing yet. `ready` is told when it knows where everything is.
+    pub fn new(now: Moment, settings: Settings, ready: Arc<Slot>) -> Inner {
+        let core = Core::new(now, settings);
+        Inner {
+            driver_sleeps_until: Moment(0),
+            outboxes: Vec::new(),
+            life: Life::new(core.session_id(SESSION)),
+            tenures: BTreeMap::new(),
+            ready: Some(ready),
+            readers: Vec::new(),
+            notices: Notices::default(),
+            sleepers: BTreeMap::new(),
+            deferred: Vec::new(),
+            todo: Todo::default(),
+            core,
+        }
+    }
+
+    /// The session's id.
+    pub fn session(&self) -> SessionId {
+        self.core.session_id(SESSION)
+    }
+
+    /// Makes a call, which is finished through its slot.
+    pub fn submit(
+        &mut self,
+        now: Moment,
+        (session, errand): (SessionKey, Errand),
+        shard: Option<u32>,
+        limit: Duration,
+        bound: Option<SessionId>,
+    ) -> CallId {
+        let caller = match errand.to {
+            To::Caller(_) | To::Watch(_) => Caller::Waits,
+            To::Nobody => Caller::Nobody,
+        };
+        let order = Order { ask: errand, session, shard, limit, bound, caller };
+        self.core.submit(now, order)
+    }
+
+    /// Ends a call's wait, and gives something back once that call is over.
+    pub fn give_back_after(
+        &mut self,
+        now: Moment,
+        call: CallId,
+        back: (SessionKey, Op, SessionId),
+    ) {
+        self.core.end_wait(now, call);
+        self.deferred.push((call, back));
+    }
+
+    /// Makes a call that writes a line for a near cache.
+    pub fn submit_near(&mut self, now: Moment, ask: Errand, limit: Duration) {
+        let (session, caller) = (OF_NEAR_CACHES, Caller::Waits);
+        self.core.submit(now, Order { ask, session, shard: None, limit, bound: None, caller });
+    }
+
+    /// Has somebody told the news of what a guard holds.
+    pub fn watch(&mut self, now: Moment, of: (&Arc<Held>, News), slot: Arc<Slot>) {
+        self.notify(|notices, ways| notices.begin(now, of, slot, ways));
+    }
+
+    fn notify(&mut self, act: impl FnOnce(&mut Notices, &mut Ways<'_>)) {
+        let Inner { core, notices, todo, .. } = self;
+        act(notices, &mut Ways { core, session: SESSION, done: &mut todo.done });
+    }
+
+    /// Time passed.
+    pub fn tick(&mut self, now: Moment) {
+        self.core.tick(now);
+        self.notify(|notices, ways| notices.tick(now, ways));
+        self.wake_until(now);
+    }
+
+    /// Has somebody woken at a moment, or when the client is gone.
+    pub fn sleep(&mut self, until: Moment, slot: Arc<Slot>) {
+        self.sleepers.entry(until).or_default().push(slot);
+        if self.core.phase() == Phase::Gone {
+            self.wake_until(Moment::MAX);
+        }
+    }
+
+    fn wake_until(&mut self, until: Moment) {
+        while let Some(due) = self.sleepers.first_entry().filter(|it| *it.key() <= until) {
+            let woken = |slot| (slot, Ok(Answer::of_news(until, Given::Ready)));
+            self.todo.done.extend(due.remove().into_iter().map(woken));
+        }
+    }
+
+    /// When [`Inner::tick`] wants to be called next.
+    pub fn wake_at(&self) -> Moment {
+        let sleeper = self.sleepers.keys().next().copied().unwrap_or(Moment::MAX);
+        self.core.wake_at().min(self.notices.wake_at()).min(sleeper)
+    }
+
+    /// Subscribes to a feed, of which so many pushes may be unread.
+    pub fn subscribe(
+        &mut self,
+        now: Moment,
+        feed: Feed,
+        credit: u32,
+    ) -> (SubscriptionId, Receiver<Told>) {
+        let (sender, receiver) = mpsc::channel();
+        let id = self.core.subscribe(now, feed, 0, credit);
+        self.readers.push((id, sender));
+        (id, receiver)
+    }
+
+    fn tell(&self, subscription: SubscriptionId, told: Told) {
+        let reader = self.readers.iter().find(|(id, _)| *id == subscription);
+        let (_, sender) = reader.expect("a subscription has a reader");
+        // Whoever read may have gone.
+        let _gone = sender.send(told);
+    }
+
+    /// Gives back what an answer brought and nobody took.
+    pub fn undo(&mut self, now: Moment, answer: Answer) {
+        let Some((op, standing)) = answer.undo else { return };
+        let session = match self.core.is_gateway() {
+            true => self.core.host(now, standing.session, Numbering::Runs),
+            false => SESSION,
+        };
+        self.core.give_back(now, session, op.into(), standing);
+        self.core.dismiss(now, session);
+    }
+
+    /// Tells the core of a node's gateway what the calendar says.
+    pub fn read_calendar(&mut self, now: Moment, node: u32) {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.core.on_calendar(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
+    }
+
+    /// A frame came.
+    pub fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: &Body<'_>) {
+        let finished = self.core.on_frame(now, link, header, body.bytes());
+        // Whatever else came of it comes first: an answer is by the session that is there after it.
+        self.drain(now);
+        if let Some(finished) = finished {
+            self.settle(now, finished, |part| body.keep(part));
+        }
+    }
+
+    /// A connection is gone, or was never made.
+    pub fn on_closed(&mut self, now: Moment, link: LinkId, why: Trouble) {
+        self.close(link);
+        self.core.on_closed(now, link, why);
+    }
+
+    /// Ends every call and connection.
+    pub fn vanish(&mut self, now: Moment) {
+        self.core.vanish(now);
+        self.notify(Notices::vanish);
+        self.wake_until(Moment::MAX);
+        if let Some(ready) = self.ready.take() {
+            let closed = Error::Closed { subject: String::from("connect") };
+            self.todo.done.push((ready, Err(closed)));
+        }
+        self.todo.left = Left::Yes;
+    }
+
+    /// Takes what is to be done, and hands bytes to the connections' writers.
+    pub fn take_todo(&mut self, now: Moment) -> Todo {
+        while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
+            let (_, (session, op, bound)) = self.deferred.swap_remove(at);
+            self.submit(now, (session, op.into()), None, Duration::MAX, Some(bound));
+        }
+        self.drain(now);
+        while let Some(link) = self.core.next_to_send() {
+            let bytes = self.core.bytes_of(link).expect("it has bytes to be sent");
+            let outbox = self.outboxes[link.0.index()].as_ref().filter(|(id, _)| *id == link);
+            let (_, outbox) = outbox.expect("an outbox is made with each connection");
+            outbox.push(bytes);
+        }
+        std::mem::take(&mut self.todo)
+    }
+
+    fn drain(&mut self, now: Moment) {
+        loop {
+            while let Some(event) = self.core.next_event() {
+                self.on_event(now, event);
+            }
+            // What it came to may make another call, and that an event.
+            let Some(finished) = self.core.next_finished() else { return };
+            self.settle(now, finished, Bytes::copy_from_slice);
+        }
+    }
+
+    fn on_event(&mut self, now: Moment, event: Event) {
+        match event {
+            Event::Connect { link, address, engine } => {
+                let (place, outbox) = (link.0.index(), Arc::<Outbox>::default());
+                if self.outboxes.len() <= place {
+                    self.outboxes.resize_with(place + 1, || None);
+                }
+                self.outboxes[place] = Some((link, Arc::clone(&outbox)));
+                self.todo.connect.push((link, Target { address, engine }, outbox));
+            }
+            Event::Close { link } => self.close(link),
+            Event::Ready => {
+                let answer = Answer::of_news(now, Given::Ready);
+                self.todo.done.extend(self.ready.take().map(|slot| (slot, Ok(answer))));
+            }
+            Event::Unreached { tried } => {
+                let error = Error::unreached(&tried);
+                self.todo.done.extend(self.ready.take().map(|slot| (slot, Err(error))));
+            }
+            Event::Subscribed { subscription, node, address } => {
+                self.tell(subscription, Told::By { node, address });
+            }
+            Event::Pushed { subscription, cursor, body } => {
+                self.tell(subscription, Told::Push { cursor, body });
+            }
+            Event::Untold { subscription, tried } => {
+                self.tell(subscription, Told::Nothing(Error::unreached(&tried)));
+            }
+            Event::Renewed { session: OF_NEAR_CACHES, .. }
+            | Event::Ended { session: OF_NEAR_CACHES, .. } => {}
+            Event::Renewed { standing, .. } => {
+                if let Some(tenure) = self.tenures.get(&standing.shard) {
+                    tenure.set_until(standing.until);
+                }
+            }
+            Event::Ended { why, .. } => {
+                // It can be set once; the first reason is the one to tell.
+                let _already = self.life.ended.set(why.to_string());
+                self.tenures.clear();
+                if self.session() != self.life.id {
+                    self.life = Life::new(self.session());
+                }
+                self.notify(|notices, ways| notices.on_session_ended(now, ways));
+            }
+            Event::Left => self.todo.left = Left::Yes,
+        }
+    }
+
+    /// Shuts a connection, unless that is done.
+    fn close(&mut self, link: LinkId) {
+        if let Some(place) = self.outboxes.get_mut(link.0.index())
+            && let Some((_, outbox)) = place.take_if(|(id, _)| *id == link)
+        {
+            outbox.kill();
+        }
+    }
+
+    /// Leaves what a call came to for whoever waits for it.
+    fn settle(
+        &mut self,
+        now: Moment,
+        finished: Finished<'_, Errand>,
+        keep: impl Fn(&[u8]) -> Bytes,
+    ) {
+        let Errand { op, to, .. } = &finished.ask;
+        let slot = match to {
+            To::Caller(slot) => slot,
+            To::Nobody => return,
+            To::Watch(key) => {
+                let (about, came) = ((*key, op), finished.outcome);
+                return self.notify(|notices, ways| notices.on_answer(now, about, came, ways));
+            }
+        };
+        let outcome = match finished.outcome {
+            Came::Done { reply, standing, granted_at } => {
+                let near = self.core.session_id(OF_NEAR_CACHES);
+                let standing = standing.filter(|standing| standing.session != near);
+                let undo = crate::core::Ask::undo(&finished.ask, &reply);
+                let undo = undo.zip(standing).map(|(errand, standing)| (errand.op, standing));
+                let tenure = standing.map(|standing| self.tenure(&standing));
+                Ok(Answer { given: Given::of(reply, keep), tenure, granted_at, came_at: now, undo })
+            }
+            Came::Refused { code, by, said } => Err(Error::refused(op, code, &by, &said)),
+            Came::Failed(failure) => Err(Error::failed(op, failure)),
+        };
+        self.todo.done.push((Arc::clone(slot), outcome));
+    }
+
+    /// What guards of a shard know of the session.
+    fn tenure(&mut self, standing: &Standing) -> Arc<Tenure> {
+        if standing.session != self.life.id {
+            assert!(self.core.is_gateway(), "an answer is by the session that there is");
+            // Whoever keeps a guest alive knows how long it lives.
+            return Tenure::new(Life::new(standing.session), Moment::MAX);
+        }
+        let tenure = self.tenures.entry(standing.shard);
+        let life = &self.life;
+        Arc::clone(tenure.or_insert_with(|| Tenure::new(Arc::clone(life), standing.until)))
+    }
+}
