@@ -17,5 +17,6 @@ pub mod shelf {
 
 #[doc(hidden)]
 pub mod words {
-    pub use crate::runtime::text::{duration, ended, how, ranges, span, state, who, word};
+    pub use crate::locks::text::{ended, how, state, who};
+    pub use crate::runtime::text::{duration, ranges, span, word};
 }

@@ -14,7 +14,6 @@ pub use position::Position;
 pub use watch::{Change, Watch};
 pub use wire::lines::Became;
 
-pub(crate) use near::Near;
 #[doc(hidden)]
 pub use near::Shelf;
 

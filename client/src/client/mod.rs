@@ -10,16 +10,16 @@ use crate::cache::NearCache;
 use crate::locks::Locks;
 use crate::locks::Semaphore;
 use crate::locks::Transaction;
+use crate::locks::multi;
 use crate::locks::{Lock, LockGuard};
 use crate::queues::Queue;
 use crate::queues::topic::{Topic, Topics};
 use crate::runtime::call::Op;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
-use crate::runtime::handle::Handle;
-use crate::runtime::operation as several;
+use crate::runtime::handle::{Handle, launch};
 use crate::runtime::operation::Several;
-use crate::runtime::pending::Pending;
+use crate::runtime::pending::{Next, Pending};
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Call;
@@ -34,6 +34,27 @@ use wire::topology::{Node, Placement};
 #[derive(Clone)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
+}
+
+impl Config {
+    /// Creates a client and blocks until it has received the cluster's topology.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] if no node answers within the deadline, and [`Error::Invalid`] if an
+    /// address is malformed or a setting is out of range.
+    pub fn connect(self) -> Result<Client, Error> {
+        self.start().wait()
+    }
+
+    /// Like [`Config::connect`], but returns a future instead of blocking.
+    pub fn start(self) -> Pending<Client> {
+        match self.check().and_then(|()| launch(self)) {
+            Ok((handle, ready)) => Pending::new(handle, ready, None, |handle, outcome| {
+                outcome.map(|_| Next::Done(Client { handle }))
+            }),
+            Err(error) => Pending::failed(error),
+        }
+    }
 }
 
 impl Client {
@@ -85,7 +106,7 @@ impl Client {
         locks: impl IntoIterator<Item = Lock>,
         wait: Duration,
     ) -> Several<Vec<LockGuard>> {
-        several::all(self.transaction(), locks.into_iter().collect(), wait)
+        multi::all(self.transaction(), locks.into_iter().collect(), wait)
     }
 
     /// Acquires one of `locks`: one that is free, or else the first to become free within `wait`.
@@ -95,7 +116,7 @@ impl Client {
         wait: Duration,
     ) -> Several<LockGuard> {
         let first = self.handle.draw();
-        several::any(locks.into_iter().collect(), wait, first)
+        multi::any(locks.into_iter().collect(), wait, first)
     }
 
     /// Releases a lock that this client's session holds, by its fencing token instead of a guard.

@@ -61,7 +61,7 @@ pub use cache::owned::{Access, Backed, Lost, Owned, WriteBack, Wrote};
 pub use cache::watermarks::{Freshness, Marks};
 pub use multi_lock::Together;
 pub use protocol::proxied::Numbering;
-pub use protocol::subscriptions::{Feed, SubscriptionId};
+pub use protocol::subscriptions::Feed;
 pub use protocol::window::Window;
 pub use types::map::Map;
 pub use types::outcome::{
@@ -107,6 +107,10 @@ pub struct LinkId(pub Key);
 /// Numbers a session of a core, from 0. What takes the place of one that ended has its key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SessionKey(pub u32);
+
+/// Numbers a subscription of a core.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SubscriptionId(usize);
 
 /// How a core is set up.
 #[derive(Clone, Debug)]

@@ -22,6 +22,7 @@
 
 mod inspect;
 mod acquire;
+pub(crate) mod text;
 mod watch;
 
 pub use acquire::{Lock, LockGuard, Semaphore, Transaction};
@@ -32,6 +33,4 @@ pub use inspect::{List, Listed, Locks, Page, Party, Seen, owner};
 pub use watch::Awaited;
 pub use wire::past::Ended;
 
-pub(crate) use acquire::Owner;
-pub(crate) use acquire::WaitQueues;
-pub(crate) use watch::{Held, News, Notices, WatchKey, Ways};
+pub(crate) use acquire::{Owner, multi};

@@ -5,13 +5,15 @@
 //! However many wait for it here, and however often they begin anew, they share that one. What ends by the client's own
 //! clock (the session, the lease) is told by that, also when no node answers.
 
-use crate::core::{Caller, Core, Failure, Order, Outcome as Came, Reply, SessionKey};
+use crate::core::{Failure, Outcome as Came, Reply};
 use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
-use crate::runtime::call::{Answer, Errand, Given, Op, To};
+use crate::runtime::call::{Answer, Given, Op};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
-use crate::runtime::pending::{Outcome, Slot};
+use crate::runtime::handle::Handle;
+use crate::runtime::pending::{Outcome, Pending, Slot};
 use crate::runtime::session::Tenure;
+use crate::runtime::task::{Context, Task};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -32,7 +34,7 @@ pub struct Awaited {
 }
 
 impl Awaited {
-    pub(crate) fn of(notice: &LockNotice) -> Awaited {
+    pub(super) fn of(notice: &LockNotice) -> Awaited {
         let &LockNotice { waiters, since_ms, mode } = notice;
         let since = (since_ms > 0).then(|| Duration::from_millis(since_ms));
         Awaited { waiters, since, mode }
@@ -41,7 +43,7 @@ impl Awaited {
 
 /// What a guard holds, and what is known of that.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(super) struct Held {
     pub name: Vec<u8>,
     pub fence: u64,
     pub tenure: Arc<Tenure>,
@@ -83,6 +85,22 @@ impl Held {
         Some(Error::SessionLost { subject, why })
     }
 
+    /// Waits for `news` of this grant. The wait does not keep the client alive.
+    pub fn watch<T>(
+        self: &Arc<Held>,
+        handle: &Handle,
+        news: News,
+        finish: impl FnOnce(Outcome) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
+        let slot = Arc::<Slot>::default();
+        handle.shared().with(|inner, now| {
+            inner.with_task(now, |it: &mut Notices, cx| {
+                it.begin((self, news), Arc::clone(&slot), cx)
+            });
+        });
+        Pending::of_news(Arc::clone(handle.shared()), slot, finish)
+    }
+
     /// The guard is gone: what nobody waits for is not asked again.
     pub fn leave(&self) {
         self.guarded.store(false, Ordering::Relaxed);
@@ -91,7 +109,7 @@ impl Held {
 
 /// What is to be told.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum News {
+pub(super) enum News {
     /// That the lock is lost.
     Loss,
     /// That others wait for it.
@@ -108,8 +126,17 @@ impl News {
     }
 }
 
-/// A guard's number, and what it is to be told.
-pub(crate) type WatchKey = (u64, News);
+/// A guard's number, and the event that it watches for.
+type WatchKey = (u64, News);
+
+/// Packs a key into the token of a call.
+fn token_of((guard, news): WatchKey) -> u64 {
+    guard * 2 + u64::from(news == News::Waiters)
+}
+
+fn key_of(token: u64) -> WatchKey {
+    (token / 2, if token % 2 == 1 { News::Waiters } else { News::Loss })
+}
 
 struct Watch {
     held: Arc<Held>,
@@ -128,7 +155,7 @@ impl Watch {
 
 /// All that guards of a client are to be told.
 #[derive(Default)]
-pub(crate) struct Notices {
+struct Notices {
     watches: BTreeMap<WatchKey, Watch>,
     /// Those that no node takes for now, and when they are asked again.
     rests: BTreeSet<(Moment, WatchKey)>,
@@ -136,22 +163,9 @@ pub(crate) struct Notices {
     guards: u64,
 }
 
-/// What notices are made with: calls, and outcomes to hand over.
-pub(crate) struct Ways<'a> {
-    pub core: &'a mut Core<Errand>,
-    pub session: SessionKey,
-    pub done: &'a mut Vec<(Arc<Slot>, Outcome)>,
-}
-
 impl Notices {
     /// Somebody waits for news of what a guard holds.
-    pub fn begin(
-        &mut self,
-        now: Moment,
-        (held, news): (&Arc<Held>, News),
-        slot: Arc<Slot>,
-        ways: &mut Ways<'_>,
-    ) {
+    fn begin(&mut self, (held, news): (&Arc<Held>, News), slot: Arc<Slot>, cx: &mut Context<'_>) {
         let number = held.number.get_or_init(|| {
             self.guards += 1;
             self.guards
@@ -164,18 +178,18 @@ impl Notices {
         if self.watches.len() >= NOTICES_MAX {
             let subject = format!("watch lock \"{}\"", held.name.readable());
             let what = format!("{NOTICES_MAX} lock watches");
-            return ways.done.push((slot, Err(Error::TooManyCalls { subject, what })));
+            return cx.complete(slot, Err(Error::TooManyCalls { subject, what }));
         }
         self.watches.insert(key, Watch { held: Arc::clone(held), slots: vec![slot] });
-        self.ask(now, key, ways);
+        self.ask(key, cx);
     }
 
     /// Asks the shard's leader, unless it is lost already. One from which nothing comes for long is not waited for: the
     /// connection to it may be dead.
-    fn ask(&mut self, now: Moment, key: WatchKey, ways: &mut Ways<'_>) {
+    fn ask(&mut self, key: WatchKey, cx: &mut Context<'_>) {
         let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
-        if let Some(error) = held.lost(now) {
-            return self.end(key, &Err(error), ways);
+        if let Some(error) = held.lost(cx.now) {
+            return self.end(key, &Err(error), cx);
         }
         let op = Op::new(LockWatch {
             session: held.tenure.life.id,
@@ -184,32 +198,40 @@ impl Notices {
             wait_ms: millis(NOTICE_WAIT),
             name: &held.name,
         });
-        let limit = held.until().since(now).min(2 * NOTICE_WAIT);
-        let (ask, session) = (Errand::own(op, To::Watch(key)), ways.session);
-        let (shard, bound, caller) = (None, None, Caller::Waits);
-        ways.core.submit(now, Order { ask, session, shard, limit, bound, caller });
+        let limit = held.until().since(cx.now).min(2 * NOTICE_WAIT);
+        cx.submit(token_of(key), op, limit);
     }
 
-    /// A request came to its end.
-    pub fn on_answer(
-        &mut self,
-        now: Moment,
-        (key, op): (WatchKey, &Op),
-        came: Came<'_>,
-        ways: &mut Ways<'_>,
-    ) {
+    /// No node is asked for a while, at most until the lease ends.
+    fn rest(&mut self, now: Moment, key: WatchKey, rest: Duration) {
+        let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
+        self.rests.insert(((now + rest).min(held.until()), key));
+    }
+
+    /// Tells all who wait for it.
+    fn end(&mut self, key: WatchKey, outcome: &Outcome, cx: &mut Context<'_>) {
+        let watch = self.watches.remove(&key);
+        for slot in watch.into_iter().flat_map(|watch| watch.slots) {
+            cx.complete(slot, outcome.clone());
+        }
+    }
+}
+
+impl Task for Notices {
+    fn on_outcome(&mut self, token: u64, op: &Op, came: Came<'_>, cx: &mut Context<'_>) {
+        let key = key_of(token);
         // None: it was lost meanwhile, by the client's own clock.
         let Some(watch) = self.watches.get_mut(&key) else { return };
         match came {
             Came::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
-                let given = Given::Notice(Awaited::of(&notice));
-                let answer = Answer::of_news(now, given);
-                self.end(key, &Ok(answer), ways);
+                let given = Given::Notice(notice);
+                let answer = Answer::of_news(cx.now, given);
+                self.end(key, &Ok(answer), cx);
             }
             // Nothing came up, or the lease ran out.
             Came::Done { .. } | Came::Failed(Failure::Deadline { .. }) => {
                 if watch.is_wanted(key.1) {
-                    self.ask(now, key, ways);
+                    self.ask(key, cx);
                 } else {
                     self.watches.remove(&key);
                 }
@@ -223,63 +245,46 @@ impl Notices {
                     // An older cluster can't tell. What the client's clock says holds all the same.
                     let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
                     let rest = if older { NOTICE_WAIT } else { NOTICE_REST };
-                    return self.rest(now, key, rest);
+                    return self.rest(cx.now, key, rest);
                 }
-                self.end(key, &Err(error), ways);
+                self.end(key, &Err(error), cx);
             }
             // Too many calls are under way just now.
             Came::Failed(Failure::TooManyCalls { .. }) if key.1 == News::Loss => {
-                self.rest(now, key, NOTICE_REST);
+                self.rest(cx.now, key, NOTICE_REST);
             }
-            Came::Failed(failure) => self.end(key, &Err(Error::failed(op, failure)), ways),
+            Came::Failed(failure) => self.end(key, &Err(Error::failed(op, failure)), cx),
         }
     }
 
-    /// No node is asked for a while, at most until the lease ends.
-    fn rest(&mut self, now: Moment, key: WatchKey, rest: Duration) {
-        let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
-        self.rests.insert(((now + rest).min(held.until()), key));
-    }
-
-    /// Tells all who wait for it.
-    fn end(&mut self, key: WatchKey, outcome: &Outcome, ways: &mut Ways<'_>) {
-        let watch = self.watches.remove(&key);
-        let slots = watch.into_iter().flat_map(|watch| watch.slots);
-        ways.done.extend(slots.map(|slot| (slot, outcome.clone())));
-    }
-
-    /// The session ended: what was held by it is lost.
-    pub fn on_session_ended(&mut self, now: Moment, ways: &mut Ways<'_>) {
-        let lost = |watch: &Watch| watch.held.lost(now);
+    fn on_session_ended(&mut self, cx: &mut Context<'_>) {
+        let lost = |watch: &Watch| watch.held.lost(cx.now);
         let lost = self.watches.iter().filter_map(|(key, watch)| Some((*key, lost(watch)?)));
         for (key, error) in lost.collect::<Vec<_>>() {
-            self.end(key, &Err(error), ways);
+            self.end(key, &Err(error), cx);
         }
     }
 
-    /// The client ends. Those that ask a node just now end with their call.
-    pub fn vanish(&mut self, ways: &mut Ways<'_>) {
+    fn on_shutdown(&mut self, cx: &mut Context<'_>) {
         for (_, key) in std::mem::take(&mut self.rests) {
             let subject = String::from("watch a lock");
-            self.end(key, &Err(Error::Closed { subject }), ways);
+            self.end(key, &Err(Error::Closed { subject }), cx);
         }
     }
 
-    /// Time passed.
-    pub fn tick(&mut self, now: Moment, ways: &mut Ways<'_>) {
-        while self.wake_at() <= now
+    fn tick(&mut self, cx: &mut Context<'_>) {
+        while self.wake_at() <= cx.now
             && let Some((_, key)) = self.rests.pop_first()
         {
             if self.watches.get_mut(&key).is_some_and(|watch| watch.is_wanted(key.1)) {
-                self.ask(now, key, ways);
+                self.ask(key, cx);
             } else {
                 self.watches.remove(&key);
             }
         }
     }
 
-    /// When it wants to be told of the time.
-    pub fn wake_at(&self) -> Moment {
+    fn wake_at(&self) -> Moment {
         self.rests.first().map_or(Moment::MAX, |(at, _)| *at)
     }
 }

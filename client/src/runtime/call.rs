@@ -4,16 +4,14 @@ use super::clock::Moment;
 use super::pending::Slot;
 use super::session::Tenure;
 use crate::core::{Ask, Reply, SessionId, Standing};
-use crate::locks::{Awaited, WatchKey};
-use crate::locks::{Listed, Seen};
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 use wire::message::{
     self, CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRead, CacheRows,
-    CacheState, CallCancel, LockAcquireFor, LockConvert, LockGuarded, LockPast, LockRelease,
-    LockRequest, LockResume, QueueNack, QueuePop, QueueReceive, QueueRequest, QueueRows,
-    QueueSettle, SessionClose, Told,
+    CacheState, CallCancel, LockAcquireFor, LockConvert, LockGuarded, LockNotice, LockPast,
+    LockRelease, LockRequest, LockResume, LockRows, LockState, QueueNack, QueuePop, QueueReceive,
+    QueueRequest, QueueRows, QueueSettle, SessionClose, Told,
 };
 use wire::queues::{Envelope, Receipt, Row, Settlement};
 use wire::request::Facts;
@@ -169,8 +167,11 @@ pub(crate) enum To {
     /// It is the client's own.
     Nobody,
     Caller(Arc<Slot>),
-    /// Whoever waits for news of a lock.
-    Watch(WatchKey),
+    /// A background task, by its index, with the token that it chose for the call.
+    Task {
+        task: u32,
+        token: u64,
+    },
 }
 
 impl From<Op> for Errand {
@@ -287,19 +288,16 @@ pub(crate) enum Given {
         version: u64,
         value: Bytes,
     },
-    Lock(Box<Seen>),
-    Notice(Awaited),
-    Locks {
-        cursor: u64,
-        locks: Vec<Listed>,
-    },
+    /// An encoded [`LockState`].
+    Lock(Vec<u8>),
+    Notice(LockNotice),
     /// What happened to locks: how far back it goes, and rows that can be read.
     Past {
         told: Told,
         reaches_ms: u64,
         rows: Bytes,
     },
-    /// Of lines or of queues: where the next ones begin or of which moment they are, and rows that can be read.
+    /// Validated rows of a listing or a read, with the cursor of the next page or the read's watermark.
     Rows {
         cursor: u64,
         rows: Bytes,
@@ -331,12 +329,18 @@ impl Given {
                 Given::Delivery { id, delivery, priority, payload: keep(payload) }
             }
             Reply::Value { version, value } => Given::Value { version, value: keep(value) },
-            Reply::Lock(state) => Given::Lock(Box::new(Seen::of(&state))),
+            Reply::Lock(state) => {
+                let slices = state.value.len() + state.held.len() + state.line.len();
+                let mut encoded = Vec::with_capacity(LockState::FIXED + slices);
+                state.encode(&mut encoded);
+                Given::Lock(encoded)
+            }
             Reply::Past(LockPast { told, reaches_ms, rows }) => {
                 Given::Past { told, reaches_ms, rows: keep(rows) }
             }
             Reply::Lines(CacheRows { cursor, rows, .. })
             | Reply::Values(CacheLines { mark: cursor, rows })
+            | Reply::Locks(LockRows { cursor, rows, .. })
             | Reply::Queue(QueueRows { cursor, rows })
             | Reply::Changes(CacheChanges { cursor, rows }) => {
                 Given::Rows { cursor, rows: keep(rows) }
@@ -349,10 +353,7 @@ impl Given {
             }
             Reply::Policies(CachePolicies { rows }) => Given::Rows { cursor: 0, rows: keep(rows) },
             Reply::Line(state) => Given::Line(Box::new(state)),
-            Reply::Notice(notice) => Given::Notice(Awaited::of(&notice)),
-            Reply::Locks(page) => {
-                Given::Locks { cursor: page.cursor, locks: Listed::all_of(&page) }
-            }
+            Reply::Notice(notice) => Given::Notice(notice),
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use super::error::Error;
 use crate::limits::CONNECTIONS_MAX;
-use crate::{Client, Pending};
 use std::time::Duration;
 use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 use wire::text::{PORT, address, items};
@@ -88,23 +87,6 @@ impl Config {
     pub fn resume(mut self, session: [u8; 16]) -> Config {
         self.resume = Some(session);
         self
-    }
-
-    /// Creates a client and blocks until it has received the cluster's topology.
-    ///
-    /// # Errors
-    /// [`Error::Connect`] if no node answers within the deadline, and [`Error::Invalid`] if an
-    /// address is malformed or a setting is out of range.
-    pub fn connect(self) -> Result<Client, Error> {
-        self.start().wait()
-    }
-
-    /// Like [`Config::connect`], but returns a future instead of blocking.
-    pub fn start(self) -> Pending<Client> {
-        match self.check() {
-            Ok(()) => super::handle::start(self),
-            Err(error) => Pending::failed(error),
-        }
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {

@@ -7,14 +7,11 @@ use super::connection;
 use super::error::Error;
 use super::pending::{Next, Outcome, Pending, Slot};
 use super::state::{Inner, Left, SESSION, SESSIONS, Todo};
-use crate::Client;
-use crate::cache::Near;
 use crate::core::{CallId, Marks, Phase, Resume, SessionId, SessionKey, Settings, Trouble};
 use crate::limits::{DIALS_END_MAX, DROP_LINGER, THREADS_END_MAX};
-use crate::locks::WaitQueues;
-use crate::locks::{Held, News};
+use std::any::Any;
 use std::cell::Cell;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
@@ -176,9 +173,19 @@ pub(crate) struct Handle {
     /// Of a guest: the client's own handle.
     host: Option<Arc<Handle>>,
     marks: Mutex<Marks>,
-    /// What they own is written back before the client closes.
-    near_caches: Mutex<Vec<Weak<Near>>>,
-    pub wait_queues: WaitQueues,
+    buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
+    /// State that services keep per handle, one value per type.
+    extensions: Mutex<Vec<Box<dyn Any + Send>>>,
+    /// Whether a call has had to fall back to a request of an older feature level.
+    pub has_fallen_back: AtomicBool,
+}
+
+/// A holder of writes that have not reached the cluster yet.
+pub(crate) trait WriteBuffer: Send + Sync {
+    /// Starts flushing all writes, and buffers no new ones.
+    fn begin_close(&self);
+    /// Blocks until the flush is complete, for at most `limit`.
+    fn await_flush(&self, limit: Duration);
 }
 
 impl Drop for Handle {
@@ -207,8 +214,8 @@ impl Shared {
         Pending::of_news(Arc::clone(self), slot, finish)
     }
 
-    /// Writes a line for a near cache, in a session apart from the client's other calls. Otherwise as [`Shared::ask_shard`].
-    pub fn write_near<T>(
+    /// Makes a call in the session reserved for write buffers. Otherwise like [`Shared::ask_shard`].
+    pub fn call_for_buffer<T>(
         self: &Arc<Shared>,
         op: Op,
         wait: Duration,
@@ -219,15 +226,15 @@ impl Shared {
         }
         let slot = Arc::<Slot>::default();
         let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
-        self.with(|inner, now| inner.submit_near(now, errand, self.config.deadline + wait));
+        self.with(|inner, now| inner.submit_for_buffer(now, errand, self.config.deadline + wait));
         Pending::of_news(Arc::clone(self), slot, finish)
     }
 }
 
 impl Handle {
     fn new(shared: Arc<Shared>, session: SessionKey, host: Option<Arc<Handle>>) -> Arc<Handle> {
-        let (marks, near_caches, wait_queues) = Default::default();
-        Arc::new(Handle { shared, session, host, marks, near_caches, wait_queues })
+        let (marks, buffers, extensions, has_fallen_back) = Default::default();
+        Arc::new(Handle { shared, session, host, marks, buffers, extensions, has_fallen_back })
     }
 
     /// One whose calls are made in a session that the core hosts.
@@ -295,18 +302,6 @@ impl Handle {
         Pending::new(Arc::clone(self), slot, Some(call), finish)
     }
 
-    /// Waits for news of what a guard holds.
-    pub fn watch<T>(
-        self: &Arc<Handle>,
-        held: &Arc<Held>,
-        news: News,
-        finish: impl FnOnce(Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
-    ) -> Pending<T> {
-        let slot = Arc::<Slot>::default();
-        self.shared.with(|inner, now| inner.watch(now, (held, news), Arc::clone(&slot)));
-        Pending::of_news(Arc::clone(&self.shared), slot, finish)
-    }
-
     /// Is done at a moment, or when the client is gone.
     pub fn sleep(&self, until: Moment) -> Pending<()> {
         let slot = Arc::<Slot>::default();
@@ -324,11 +319,21 @@ impl Handle {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The client's near caches.
-    pub fn near_caches(&self) -> MutexGuard<'_, Vec<Weak<Near>>> {
-        let mut all = self.near_caches.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|near| near.strong_count() > 0);
-        all
+    /// Registers a buffer to be flushed before the client closes.
+    pub fn flush_on_close(&self, buffer: Weak<dyn WriteBuffer>) {
+        let mut buffers = self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
+        buffers.retain(|it| it.strong_count() > 0);
+        buffers.push(buffer);
+    }
+
+    /// Runs `f` on this handle's value of type `S` under a mutex. The first use creates the value.
+    pub fn with_extension<S: Any + Send + Default, R>(&self, f: impl FnOnce(&mut S) -> R) -> R {
+        let mut all = self.extensions.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = all.iter().position(|it| it.is::<S>()).unwrap_or_else(|| {
+            all.push(Box::new(S::default()));
+            all.len() - 1
+        });
+        f(all[at].downcast_mut().expect("it was found by its type"))
     }
 
     /// How many shards the cluster has.
@@ -361,11 +366,13 @@ impl Handle {
     pub fn close_within(&self, limit: Duration) {
         // Half of the time is kept for the session: one shard that does not answer is to keep no lock of another one held.
         let (flushed_by, until) = (Moment::now() + limit / 2, Moment::now() + limit);
-        let all: Vec<_> = self.near_caches().iter().filter_map(Weak::upgrade).collect();
-        all.iter().for_each(|near| near.begin_close());
+        let buffers = self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
+        let all: Vec<_> = buffers.iter().filter_map(Weak::upgrade).collect();
+        drop(buffers);
+        all.iter().for_each(|buffer| buffer.begin_close());
         // A thread of the client's own would wait for itself.
         if OURS.get() == Ours::No {
-            all.iter().for_each(|near| near.await_flush(flushed_by.since(Moment::now())));
+            all.iter().for_each(|buffer| buffer.await_flush(flushed_by.since(Moment::now())));
         }
         self.shared.end(until.since(Moment::now()));
     }
@@ -402,16 +409,6 @@ fn check(op: &Op) -> Result<(), Error> {
         ));
     }
     Ok(())
-}
-
-/// Makes a client.
-pub(crate) fn start(config: Config) -> Pending<Client> {
-    match launch(config) {
-        Ok((handle, ready)) => Pending::new(handle, ready, None, |handle, outcome| {
-            outcome.map(|_| Next::Done(Client { handle }))
-        }),
-        Err(error) => Pending::failed(error),
-    }
 }
 
 /// Starts a client's threads. The slot is told when it knows where everything is.

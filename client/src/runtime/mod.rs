@@ -4,6 +4,9 @@
 //! A service encodes a request as an `Op` (`call`) and submits it through a `Handle` (`handle`). The
 //! handle locks the client's `state`, which contains the core, and returns a `Pending` (`pending`).
 //! Connection threads (`connection`, `inbox`) pass replies to the core and complete the `Pending`.
+//!
+//! The runtime imports no service. A service that needs more than calls registers a background
+//! `Task` (`task`), a `WriteBuffer` to be flushed on close, or state of its own on the handle.
 
 pub(crate) mod call;
 pub(crate) mod clock;
@@ -17,5 +20,6 @@ pub(crate) mod paging;
 pub(crate) mod pending;
 pub(crate) mod session;
 pub(crate) mod state;
+pub(crate) mod task;
 pub(crate) mod text;
 pub(crate) mod trace;

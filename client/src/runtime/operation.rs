@@ -1,27 +1,11 @@
-//! Several locks in one go: all of a set, or any one of it.
-//!
-//! - **All.** One transaction acquires them as [`Together`] says: nobody is given anything before all are held. What was acquired
-//!   until then goes back when one fails, when the time is over, and when the caller gives up.
-//! - **Any.** Each is tried once, from a random one on. If none is free, all are waited for at a time. The first to come is
-//!   kept, and the others go back. A shard that does not answer holds the tries up for [`TRIES_TIMEOUT`] at most.
+//! The future for an operation of several calls, and the waker that lets a thread block on one.
 
-use super::clock::Moment;
 use super::error::Error;
-use super::pending::Pending;
-use crate::core::Together;
-use crate::limits::LOCKS_AT_ONCE_MAX;
-use crate::locks::Transaction;
-use crate::locks::{Lock, LockGuard};
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
-use std::time::Duration;
-use wire::text::Readable;
-
-/// How long locks are tried one after the other. Then the rest are asked for at once.
-const TRIES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A future for an operation that consists of several calls. Block on it with `wait`, or await it.
 /// It advances from one call to the next only while you do so.
@@ -85,120 +69,5 @@ struct Unpark(Thread);
 impl Wake for Unpark {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
-    }
-}
-
-/// Acquires all of some locks for one transaction, within a time. The guards come in the order of the locks.
-pub(crate) fn all(
-    transaction: Transaction,
-    locks: Vec<Lock>,
-    wait: Duration,
-) -> Several<Vec<LockGuard>> {
-    let wrong = check(&locks).err();
-    Several::new(async move {
-        wrong.map_or(Ok(()), Err)?;
-        let names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
-        let mut together = Together::new(&names, Moment::now() + wait);
-        while let Some((at, wait)) = together.next(Moment::now()) {
-            match locks[at].clone().within(&transaction).wait(wait).acquire().await {
-                Ok(guard) => together.on_granted(guard),
-                Err(error) => {
-                    drop(together.give_back());
-                    return Err(error);
-                }
-            }
-        }
-        // While the last ones were waited for, the session may have ended, and the first ones with it.
-        match together.held().iter().find_map(LockGuard::lost) {
-            Some(lost) => Err(lost),
-            None => Ok(together.finish()),
-        }
-    })
-}
-
-/// Acquires one of some locks, within a time. `first`: which one is tried first.
-pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Several<LockGuard> {
-    let wrong = check(&locks).err();
-    Several::new(async move {
-        wrong.map_or(Ok(()), Err)?;
-        let (mut locks, until) = (locks, Moment::now() + wait);
-        let first = usize::try_from(first % locks.len() as u64).expect("there are few");
-        locks.rotate_left(first);
-        let mut timeout = locks[0].handle().sleep(Moment::now() + TRIES_TIMEOUT);
-        let mut tries = locks.iter().map(|lock| lock.clone().try_once().acquire());
-        let (mut refused, mut open) = (None, Vec::new());
-        for mut tried in tries.by_ref() {
-            match before(&mut timeout, &mut tried).await {
-                Some(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
-                // Another one may be free all the same.
-                Some(Err(error)) => refused = Some(error),
-                None => {
-                    open.push(tried);
-                    break;
-                }
-            }
-        }
-        if wait.is_zero() {
-            open.extend(tries);
-        } else {
-            // Who asked to wait is told that its time is over, however long the tries took.
-            let wait = until.since(Moment::now()).max(Duration::from_millis(1));
-            open.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
-        }
-        match open.is_empty() {
-            true => Err(refused.expect("there is a lock")),
-            false => first_of(open).await,
-        }
-    })
-}
-
-/// The result of an acquire, unless a timer ends first.
-async fn before(
-    timer: &mut Pending<()>,
-    acquire: &mut Pending<LockGuard>,
-) -> Option<Result<LockGuard, Error>> {
-    poll_fn(|context| match Pin::new(&mut *acquire).poll(context) {
-        Poll::Ready(result) => Poll::Ready(Some(result)),
-        Poll::Pending => Pin::new(&mut *timer).poll(context).map(|_| None),
-    })
-    .await
-}
-
-/// The first of some acquires that is granted. If none is: why the last one was not.
-async fn first_of(mut waits: Vec<Pending<LockGuard>>) -> Result<LockGuard, Error> {
-    poll_fn(move |context| {
-        let mut at = 0;
-        while at < waits.len() {
-            match Pin::new(&mut waits[at]).poll(context) {
-                Poll::Pending => at += 1,
-                Poll::Ready(Err(_)) if waits.len() > 1 => drop(waits.swap_remove(at)),
-                // The others are dropped with this future: what they still bring goes back.
-                Poll::Ready(done) => return Poll::Ready(done),
-            }
-        }
-        Poll::Pending
-    })
-    .await
-}
-
-/// Whether some locks can be acquired together.
-fn check(locks: &[Lock]) -> Result<(), Error> {
-    let invalid = |what: String| {
-        let subject = format!("acquire {} locks", locks.len());
-        Err(Error::Invalid { subject, what })
-    };
-    if !(1..=LOCKS_AT_ONCE_MAX).contains(&locks.len()) {
-        return invalid(format!("the number of locks must be 1 to {LOCKS_AT_ONCE_MAX}"));
-    }
-    if let Some(what) = locks.iter().find_map(Lock::stands_alone) {
-        return invalid(String::from(what));
-    }
-    let mut names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
-    names.sort_unstable();
-    match names.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => {
-            invalid(format!("\"{}\" is named twice. Name each lock once", pair[0].readable()))
-        }
-        None => Ok(()),
     }
 }

@@ -9,12 +9,13 @@ use super::error::Error;
 use super::inbox::Body;
 use super::pending::{Outcome, Slot};
 use super::session::{Life, Tenure};
+use super::task::{Context, Task, Tasks};
 use crate::core::{
     CallId, Caller, Core, Event, Feed, Finished, LinkId, Numbering, Order, Outcome as Came, Phase,
     SessionId, SessionKey, Settings, Standing, SubscriptionId, Trouble,
 };
-use crate::locks::{Held, News, Notices, Ways};
 use bytes::Bytes;
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -23,9 +24,9 @@ use wire::Header;
 
 /// The session by which a client asks, and holds what it holds.
 pub(crate) const SESSION: SessionKey = SessionKey(0);
-/// The session by which near caches write. It holds nothing. In the other one's windows a write-back could stand behind a call that
-/// waits for it.
-const OF_NEAR_CACHES: SessionKey = SessionKey(1);
+/// The session of write buffers. It holds nothing. In the main session's window, a write-back could
+/// queue behind a call that is waiting for that write-back.
+const BUFFER_SESSION: SessionKey = SessionKey(1);
 /// How many those are. Each is opened only where it is used.
 pub(crate) const SESSIONS: u32 = 2;
 
@@ -82,8 +83,7 @@ pub(crate) struct Inner {
     ready: Option<Arc<Slot>>,
     /// Who reads what is pushed. As much as its credit waits for it.
     readers: Vec<(SubscriptionId, Sender<Told>)>,
-    /// What guards are to be told.
-    notices: Notices,
+    tasks: Tasks,
     /// Who is to be woken, and when.
     sleepers: BTreeMap<Moment, Vec<Arc<Slot>>>,
     /// Releases that are sent once another call is over.
@@ -102,7 +102,7 @@ impl Inner {
             tenures: BTreeMap::new(),
             ready: Some(ready),
             readers: Vec::new(),
-            notices: Notices::default(),
+            tasks: Tasks::new(),
             sleepers: BTreeMap::new(),
             deferred: Vec::new(),
             todo: Todo::default(),
@@ -125,7 +125,7 @@ impl Inner {
         bound: Option<SessionId>,
     ) -> CallId {
         let caller = match errand.to {
-            To::Caller(_) | To::Watch(_) => Caller::Waits,
+            To::Caller(_) | To::Task { .. } => Caller::Waits,
             To::Nobody => Caller::Nobody,
         };
         let order = Order { ask: errand, session, shard, limit, bound, caller };
@@ -143,26 +143,38 @@ impl Inner {
         self.deferred.push((call, back));
     }
 
-    /// Makes a call that writes a line for a near cache.
-    pub fn submit_near(&mut self, now: Moment, ask: Errand, limit: Duration) {
-        let (session, caller) = (OF_NEAR_CACHES, Caller::Waits);
+    /// Makes a call in the session of write buffers.
+    pub fn submit_for_buffer(&mut self, now: Moment, ask: Errand, limit: Duration) {
+        let (session, caller) = (BUFFER_SESSION, Caller::Waits);
         self.core.submit(now, Order { ask, session, shard: None, limit, bound: None, caller });
     }
 
-    /// Has somebody told the news of what a guard holds.
-    pub fn watch(&mut self, now: Moment, of: (&Arc<Held>, News), slot: Arc<Slot>) {
-        self.notify(|notices, ways| notices.begin(now, of, slot, ways));
+    /// Runs `f` on the background task of type `T`. The first use creates the task.
+    pub fn with_task<T: Task + Default>(
+        &mut self,
+        now: Moment,
+        f: impl FnOnce(&mut T, &mut Context<'_>),
+    ) {
+        let (tasks, mut cx) = self.tasks(now);
+        let index = tasks.index_of::<T>();
+        tasks.run(index, &mut cx, |task, cx| {
+            f((task as &mut dyn Any).downcast_mut().expect("it was found by its type"), cx);
+        });
     }
 
-    fn notify(&mut self, act: impl FnOnce(&mut Notices, &mut Ways<'_>)) {
-        let Inner { core, notices, todo, .. } = self;
-        act(notices, &mut Ways { core, session: SESSION, done: &mut todo.done });
+    fn each_task(&mut self, now: Moment, f: impl Fn(&mut dyn Task, &mut Context<'_>)) {
+        let (tasks, mut cx) = self.tasks(now);
+        tasks.run_all(&mut cx, f);
+    }
+
+    fn tasks(&mut self, now: Moment) -> (&mut Tasks, Context<'_>) {
+        (&mut self.tasks, Context::new(now, &mut self.core, SESSION, &mut self.todo.done))
     }
 
     /// Time passed.
     pub fn tick(&mut self, now: Moment) {
         self.core.tick(now);
-        self.notify(|notices, ways| notices.tick(now, ways));
+        self.each_task(now, |task, cx| task.tick(cx));
         self.wake_until(now);
     }
 
@@ -184,7 +196,7 @@ impl Inner {
     /// When [`Inner::tick`] wants to be called next.
     pub fn wake_at(&self) -> Moment {
         let sleeper = self.sleepers.keys().next().copied().unwrap_or(Moment::MAX);
-        self.core.wake_at().min(self.notices.wake_at()).min(sleeper)
+        self.core.wake_at().min(self.tasks.wake_at()).min(sleeper)
     }
 
     /// Subscribes to a feed, of which so many pushes may be unread.
@@ -243,7 +255,7 @@ impl Inner {
     /// Ends every call and connection.
     pub fn vanish(&mut self, now: Moment) {
         self.core.vanish(now);
-        self.notify(Notices::vanish);
+        self.each_task(now, |task, cx| task.on_shutdown(cx));
         self.wake_until(Moment::MAX);
         if let Some(ready) = self.ready.take() {
             let closed = Error::Closed { subject: String::from("connect") };
@@ -307,8 +319,8 @@ impl Inner {
             Event::Untold { subscription, tried } => {
                 self.tell(subscription, Told::Nothing(Error::unreached(&tried)));
             }
-            Event::Renewed { session: OF_NEAR_CACHES, .. }
-            | Event::Ended { session: OF_NEAR_CACHES, .. } => {}
+            Event::Renewed { session: BUFFER_SESSION, .. }
+            | Event::Ended { session: BUFFER_SESSION, .. } => {}
             Event::Renewed { standing, .. } => {
                 if let Some(tenure) = self.tenures.get(&standing.shard) {
                     tenure.set_until(standing.until);
@@ -321,7 +333,7 @@ impl Inner {
                 if self.session() != self.life.id {
                     self.life = Life::new(self.session());
                 }
-                self.notify(|notices, ways| notices.on_session_ended(now, ways));
+                self.each_task(now, |task, cx| task.on_session_ended(cx));
             }
             Event::Left => self.todo.left = Left::Yes,
         }
@@ -347,15 +359,17 @@ impl Inner {
         let slot = match to {
             To::Caller(slot) => slot,
             To::Nobody => return,
-            To::Watch(key) => {
-                let (about, came) = ((*key, op), finished.outcome);
-                return self.notify(|notices, ways| notices.on_answer(now, about, came, ways));
+            To::Task { task, token } => {
+                let (tasks, mut cx) = self.tasks(now);
+                return tasks.run(*task, &mut cx, |task, cx| {
+                    task.on_outcome(*token, op, finished.outcome, cx)
+                });
             }
         };
         let outcome = match finished.outcome {
             Came::Done { reply, standing, granted_at } => {
-                let near = self.core.session_id(OF_NEAR_CACHES);
-                let standing = standing.filter(|standing| standing.session != near);
+                let buffers = self.core.session_id(BUFFER_SESSION);
+                let standing = standing.filter(|standing| standing.session != buffers);
                 let undo = crate::core::Ask::undo(&finished.ask, &reply);
                 let undo = undo.zip(standing).map(|(errand, standing)| (errand.op, standing));
                 let tenure = standing.map(|standing| self.tenure(&standing));

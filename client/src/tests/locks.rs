@@ -77,9 +77,8 @@ fn any_lock_is_acquired_while_the_shard_of_another_one_does_not_answer() {
     fake.rule(|seen| if seen.header.shard == 1 { Act::Swallow } else { Act::Serve });
     for wait in [Duration::ZERO, long] {
         let locks = [1, 0].map(|shard| client.lock(in_shard(shard)));
-        let any = std::thread::spawn(move || {
-            crate::runtime::operation::any(locks.into(), wait, 0).wait()
-        });
+        let any =
+            std::thread::spawn(move || crate::locks::multi::any(locks.into(), wait, 0).wait());
         eventually("one is acquired", || any.is_finished());
         assert_eq!(any.join().unwrap().unwrap().name(), in_shard(0).as_bytes());
     }

@@ -76,7 +76,7 @@ impl Drop for LastUser {
 }
 
 /// What the clones of a near cache share with its thread.
-pub(crate) struct Near {
+struct Near {
     /// It keeps no client alive.
     shared: Arc<Shared>,
     shelf: Shelf,
@@ -104,7 +104,7 @@ impl NearCache {
         let (writes, shards) = (Writes::new(bytes_max), handle.shards());
         let near = Arc::new(Near { shared, shelf, writes, shards, keeper });
         tell.send(Arc::downgrade(&near)).expect("the thread waits for that");
-        handle.near_caches().push(Arc::downgrade(&near));
+        handle.flush_on_close(Arc::<Near>::downgrade(&near));
         let _last = Arc::new(LastUser { near: Arc::clone(&near), _handle: Arc::clone(&handle) });
         Ok(NearCache { _last, handle, near })
     }

@@ -8,6 +8,7 @@ use crate::core::{Access, Backed, Lost, Owned, Wrote};
 use crate::runtime::call::{Answer, Expect, Given, Op};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
+use crate::runtime::handle::WriteBuffer;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -262,7 +263,7 @@ impl Near {
     ) -> Result<u64, Error> {
         let (call, (expect, version)) = (Call::NONE, expect.wire());
         let agent = self.shelf.with(|copies| copies.agent());
-        let ask = |op| self.shared.write_near(op, PATIENCE, token).wait();
+        let ask = |op| self.shared.call_for_buffer(op, PATIENCE, token).wait();
         if access == Access::Update {
             let (claims, is_older) = (claims.into(), &self.writes.is_cluster_older);
             let op = Op::new(CacheUpdate { call, agent, version, expect, claims, key, value });
@@ -292,8 +293,18 @@ impl Near {
         self.writes.desk().owned.take_lost().map_or(Ok(()), Err)
     }
 
-    /// The client closes: all lines are given up, and nothing is written in memory any more.
-    pub(crate) fn begin_close(&self) {
+    /// A claim or a write-back came to its end.
+    fn on_answer(&self, key: &[u8], answer: Backed) {
+        self.writes.change(|desk| desk.owned.on_answer(Moment::now(), key, answer));
+        if let Backed::Done(1..) = answer {
+            self.shelf.with(|copies| copies.listen(Moment::now(), name::shard(key, self.shards)));
+            self.keeper.unpark();
+        }
+    }
+}
+
+impl WriteBuffer for Near {
+    fn begin_close(&self) {
         if !self.shelf.is_forked() {
             let mut desk = self.writes.desk();
             desk.is_closing = true;
@@ -302,19 +313,9 @@ impl Near {
         }
     }
 
-    /// Waits for the lines that are being given up, so long at most.
-    pub(crate) fn await_flush(&self, limit: Duration) {
+    fn await_flush(&self, limit: Duration) {
         if !self.shelf.is_forked() {
             drop(self.writes.wait_while(limit, |desk| !desk.owned.is_flushed()));
-        }
-    }
-
-    /// A claim or a write-back came to its end.
-    fn on_answer(&self, key: &[u8], answer: Backed) {
-        self.writes.change(|desk| desk.owned.on_answer(Moment::now(), key, answer));
-        if let Backed::Done(1..) = answer {
-            self.shelf.with(|copies| copies.listen(Moment::now(), name::shard(key, self.shards)));
-            self.keeper.unpark();
         }
     }
 }
@@ -410,7 +411,7 @@ impl Backing {
         for send in sends {
             near.shelf.tally.count(Counted::WriteBack);
             let op = Op::new(send.request());
-            self.0.push((send.key, near.shared.write_near(op, PATIENCE, token)));
+            self.0.push((send.key, near.shared.call_for_buffer(op, PATIENCE, token)));
         }
         self.0.retain_mut(|(key, pending)| match Pin::new(pending).poll(context) {
             Poll::Ready(answer) => {

@@ -16,7 +16,7 @@ use super::links::What;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{Event, Said, Trouble};
 use crate::core::types::request::Ask;
-use crate::core::{Core, LinkId, Phase};
+use crate::core::{Core, LinkId, Phase, SubscriptionId};
 use crate::limits::BACKOFF_MAX;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -25,10 +25,6 @@ use alloc::vec::Vec;
 use wire::message::{DetailedError as Refusal, PushesRead, TopologyPush, Watch};
 use wire::topology::{read_nodes, read_placement};
 use wire::{Header, Kind, WireError};
-
-/// Numbers a subscription of a core.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct SubscriptionId(usize);
 
 /// What can be subscribed to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

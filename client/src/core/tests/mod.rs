@@ -1,3 +1,5 @@
+//! Tests of the core, with scripted frames and time.
+
 mod guests;
 mod near;
 mod pushes;

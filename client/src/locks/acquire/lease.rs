@@ -6,8 +6,9 @@
 
 use super::{Lock, LockGuard};
 use crate::core::surely;
+use crate::locks::inspect::Seen;
 use crate::locks::watch::Held;
-use crate::runtime::call::{Given, Op};
+use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use wire::message::LockShow;
 
 /// The guards of one transaction, by fence. Those of one grant share the longest of their leases, as in the cluster.
 #[derive(Default)]
-pub(crate) struct Grants(Mutex<BTreeMap<u64, Vec<Arc<Held>>>>);
+pub(super) struct Grants(Mutex<BTreeMap<u64, Vec<Arc<Held>>>>);
 
 impl Grants {
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<Arc<Held>>>> {
@@ -58,10 +59,8 @@ pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> L
 /// Until when the guard's lease surely lasts. None: the grant is over.
 async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Error> {
     let (sent, show) = (Moment::now(), Op::new(LockShow { name: guard.name() }).at_present_level());
-    let seen = guard.handle.call(show, Duration::ZERO, None, |_, outcome| match outcome?.given {
-        Given::Lock(seen) => Ok(seen),
-        _ => unreachable!("a look at a lock is answered with what is seen"),
-    });
+    let seen =
+        guard.handle.call(show, Duration::ZERO, None, |_, outcome| Ok(Seen::of(outcome?.given)));
     let seen = seen.await?;
     if let Some(grant) = seen.held.iter().find(|party| party.number == guard.fence()) {
         // The cluster rounds up to milliseconds.

@@ -16,7 +16,7 @@ use crate::runtime::pending::{Next, Pending};
 use crate::runtime::session::Life;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use wire::message::LockAcquire;
 use wire::text::Readable;
@@ -35,11 +35,9 @@ pub(crate) struct Plain {
 
 /// A client's own wait queues.
 #[derive(Default)]
-pub(crate) struct WaitQueues {
+struct WaitQueues {
     /// The guards and waiting acquires of each name, oldest first.
-    by_name: Mutex<BTreeMap<Vec<u8>, Vec<Weak<Place>>>>,
-    /// Whether the cluster was ever found below the level.
-    was_needed: AtomicBool,
+    by_name: BTreeMap<Vec<u8>, Vec<Weak<Place>>>,
 }
 
 /// A place in a wait queue. Dropping it lets the next acquire go on.
@@ -65,15 +63,14 @@ impl Place {
 }
 
 impl WaitQueues {
-    fn join(&self, name: &[u8], mode: Mode) -> (Arc<Place>, Vec<Weak<Place>>) {
-        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
-        by_name.retain(|_, places| {
+    fn join(&mut self, name: &[u8], mode: Mode) -> (Arc<Place>, Vec<Weak<Place>>) {
+        self.by_name.retain(|_, places| {
             places.retain(|place| place.strong_count() > 0);
             !places.is_empty()
         });
         let is_exclusive = AtomicBool::new(mode == Mode::Exclusive);
         let place = Arc::new(Place { is_exclusive, granted: OnceLock::new() });
-        let places = by_name.entry(name.to_vec()).or_default();
+        let places = self.by_name.entry(name.to_vec()).or_default();
         let ahead = places.clone();
         places.push(Arc::downgrade(&place));
         (place, ahead)
@@ -85,11 +82,11 @@ impl Plain {
     pub fn acquire(self, handle: &Arc<Handle>, op: Op) -> Pending<LockGuard> {
         // A new cluster reaches its level in a moment. That is waited for once, and only if the call has the time.
         let is_short = handle.shared().config.deadline + self.wait < LEVEL_RISES_WITHIN * 4 / 3;
-        let at_once = is_short || handle.wait_queues.was_needed.load(Ordering::Relaxed);
+        let at_once = is_short || handle.has_fallen_back.load(Ordering::Relaxed);
         let op = if at_once { op.at_present_level() } else { op };
         handle.call_then(op, self.wait, move |handle, outcome| match outcome {
             Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) => {
-                handle.wait_queues.was_needed.store(true, Ordering::Relaxed);
+                handle.has_fallen_back.store(true, Ordering::Relaxed);
                 Ok(Next::Steps(Several::new(self.acquire_for_session(handle))))
             }
             outcome => {
@@ -102,7 +99,7 @@ impl Plain {
     async fn acquire_for_session(self, handle: Arc<Handle>) -> Result<LockGuard, Error> {
         let Plain { name, mode, wait, lease } = self;
         let until = Moment::now() + wait;
-        let (place, ahead) = handle.wait_queues.join(&name, mode);
+        let (place, ahead) = handle.with_extension(|it: &mut WaitQueues| it.join(&name, mode));
         while ahead.iter().filter_map(Weak::upgrade).any(|it| it.blocks(mode)) {
             if Moment::now() >= until {
                 let code = if wait.is_zero() { Code::LockHeld } else { Code::LockTimeout };

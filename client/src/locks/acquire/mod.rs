@@ -2,6 +2,7 @@
 
 mod lease;
 mod legacy;
+pub(crate) mod multi;
 mod semaphore;
 mod token;
 mod transaction;
@@ -9,7 +10,6 @@ mod transaction;
 pub use semaphore::Semaphore;
 pub use transaction::Transaction;
 
-pub(crate) use legacy::WaitQueues;
 pub(crate) use transaction::Owner;
 
 use super::watch::{Awaited, Held, News};
@@ -422,7 +422,7 @@ impl LockGuard {
     /// # }
     /// ```
     pub fn until_lost(&self) -> Pending<Error> {
-        self.handle.watch(&self.held, News::Loss, |outcome| match outcome {
+        self.held.watch(&self.handle, News::Loss, |outcome| match outcome {
             Err(why @ (Error::SessionLost { .. } | Error::Refused { .. })) => Ok(why),
             Err(error) => Err(error),
             Ok(_) => unreachable!("a loss is an error"),
@@ -447,8 +447,8 @@ impl LockGuard {
     /// # }
     /// ```
     pub fn awaited(&self) -> Pending<Awaited> {
-        self.handle.watch(&self.held, News::Waiters, |outcome| match outcome?.given {
-            Given::Notice(awaited) => Ok(awaited),
+        self.held.watch(&self.handle, News::Waiters, |outcome| match outcome?.given {
+            Given::Notice(notice) => Ok(Awaited::of(&notice)),
             _ => unreachable!("who watches a lock is answered with a notice"),
         })
     }

@@ -57,7 +57,7 @@ impl Transaction {
     }
 
     /// Its guards.
-    pub(crate) fn grants(&self) -> Arc<Grants> {
+    pub(super) fn grants(&self) -> Arc<Grants> {
         Arc::clone(&self.grants)
     }
 

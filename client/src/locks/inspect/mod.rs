@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::{LOCK_ROWS_MAX, NOTE_BYTES_MAX};
 use wire::locks::{read_parties, read_rows};
-use wire::message::{self, LockList, LockMode, LockRows, LockShow, LockState, LockTake};
+use wire::message::{self, LockList, LockMode, LockShow, LockState, LockTake};
 use wire::text::Readable;
 use wire::{Call, Code};
 
@@ -129,10 +129,7 @@ impl Locks {
     /// Reads a lock's holders and waiters. The read is linearizable.
     pub fn show(&self, name: impl AsRef<[u8]>) -> Pending<Seen> {
         let op = Op::new(LockShow { name: name.as_ref() });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
-            Given::Lock(seen) => Ok(*seen),
-            _ => unreachable!("a look at a lock is answered with what is seen"),
-        })
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| Ok(Seen::of(outcome?.given)))
     }
 
     /// Revokes a grant, which admits the next waiter, and returns the revoked fencing token.
@@ -257,7 +254,7 @@ impl List {
         };
         let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
         handle.call_shard(op, shard, Duration::ZERO, move |_, outcome| {
-            let Given::Locks { cursor, locks } = outcome?.given else {
+            let Given::Rows { cursor, rows } = outcome?.given else {
                 unreachable!("a list is answered with locks")
             };
             let waits = self.listed == message::Listed::Waits;
@@ -265,7 +262,8 @@ impl List {
                 let wait = if waits { lock.party.number } else { 0 };
                 self.pages.is_new((&lock.name, wait))
             };
-            let locks = locks.into_iter().filter(|lock| is_new(lock)).collect();
+            let rows = read_rows(&rows).expect(LOOKED_AT);
+            let locks = rows.iter().map(Listed::of).filter(|lock| is_new(lock)).collect();
             let goes_on = self.pages.turn(shard, cursor);
             Ok(Page { locks, rest: goes_on.then_some(self) })
         })
@@ -301,7 +299,12 @@ impl Seen {
         self.holders == 0 && self.closed.is_zero()
     }
 
-    pub(crate) fn of(state: &LockState<'_>) -> Seen {
+    /// Decodes the answer to a [`LockShow`].
+    pub(super) fn of(given: Given) -> Seen {
+        let Given::Lock(state) = given else {
+            unreachable!("LockShow is answered with a LockState")
+        };
+        let state = LockState::decode(&state).expect("the runtime encoded it");
         let parties = |rows| read_parties(rows).expect(LOOKED_AT).iter().map(Party::of).collect();
         Seen {
             holders: state.holders,
@@ -339,14 +342,12 @@ impl Party {
 }
 
 impl Listed {
-    pub(crate) fn all_of(page: &LockRows<'_>) -> Vec<Listed> {
-        let rows = read_rows(page.rows).expect(LOOKED_AT);
-        let row = |row: &wire::locks::Row<'_>| Listed {
+    fn of(row: &wire::locks::Row<'_>) -> Listed {
+        Listed {
             name: row.name.to_vec(),
             holders: row.holders,
             waiters: row.waiters,
             party: Party::of(&row.party),
-        };
-        rows.iter().map(row).collect()
+        }
     }
 }

@@ -1,0 +1,110 @@
+//! Background tasks: state machines of a service that run inside the client's state.
+//!
+//! A task makes calls of its own, and reacts to their outcomes, to time and to the end of the
+//! session, whether or not any future is polled. It runs under the client's mutex, so it must not
+//! block. There is one task per type, created on first use.
+//!
+//! # Invariants
+//! - A task changes only through [`Tasks`], which caches the earliest wake-up time afterwards.
+//!   Ordinary calls read that time and never enter a task.
+
+use super::call::{Errand, Op, To};
+use super::clock::Moment;
+use super::pending::{Outcome, Slot};
+use crate::core::{self, Caller, Core, Order, SessionKey};
+use std::any::Any;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A background state machine of a service.
+pub(crate) trait Task: Any + Send {
+    /// Handles the outcome of the call that was submitted with this token.
+    fn on_outcome(&mut self, token: u64, op: &Op, outcome: core::Outcome<'_>, cx: &mut Context<'_>);
+    /// Handles the end of the client's session.
+    fn on_session_ended(&mut self, cx: &mut Context<'_>);
+    /// Handles the client's shutdown. The task's open calls fail separately.
+    fn on_shutdown(&mut self, cx: &mut Context<'_>);
+    /// Does the work that is due.
+    fn tick(&mut self, cx: &mut Context<'_>);
+    /// Returns the time at which `tick` must be called next.
+    fn wake_at(&self) -> Moment;
+}
+
+/// A task's access to the client.
+pub(crate) struct Context<'a> {
+    pub now: Moment,
+    core: &'a mut Core<Errand>,
+    session: SessionKey,
+    done: &'a mut Vec<(Arc<Slot>, Outcome)>,
+    /// The index of the running task.
+    task: u32,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(
+        now: Moment,
+        core: &'a mut Core<Errand>,
+        session: SessionKey,
+        done: &'a mut Vec<(Arc<Slot>, Outcome)>,
+    ) -> Context<'a> {
+        Context { now, core, session, done, task: 0 }
+    }
+
+    /// Makes a call whose outcome goes to [`Task::on_outcome`] with `token`.
+    pub fn submit(&mut self, token: u64, op: Op, limit: Duration) {
+        let ask = Errand::own(op, To::Task { task: self.task, token });
+        let (session, caller) = (self.session, Caller::Waits);
+        self.core.submit(self.now, Order { ask, session, shard: None, limit, bound: None, caller });
+    }
+
+    /// Completes a caller's slot once the client's mutex is released.
+    pub fn complete(&mut self, slot: Arc<Slot>, outcome: Outcome) {
+        self.done.push((slot, outcome));
+    }
+}
+
+/// The tasks of a client.
+pub(super) struct Tasks {
+    all: Vec<Box<dyn Task>>,
+    wake_at: Moment,
+}
+
+impl Tasks {
+    pub fn new() -> Tasks {
+        Tasks { all: Vec::new(), wake_at: Moment::MAX }
+    }
+
+    /// Returns the index of the task of type `T`, and creates the task if there is none.
+    pub fn index_of<T: Task + Default>(&mut self) -> u32 {
+        let found = self.all.iter().position(|task| (&**task as &dyn Any).is::<T>());
+        let index = found.unwrap_or_else(|| {
+            self.all.push(Box::new(T::default()));
+            self.all.len() - 1
+        });
+        u32::try_from(index).expect("there is one task per type")
+    }
+
+    /// Runs `f` on one task.
+    pub fn run(
+        &mut self,
+        task: u32,
+        cx: &mut Context<'_>,
+        f: impl FnOnce(&mut dyn Task, &mut Context<'_>),
+    ) {
+        cx.task = task;
+        f(&mut *self.all[task as usize], cx);
+        self.wake_at = self.all.iter().map(|task| task.wake_at()).fold(Moment::MAX, Moment::min);
+    }
+
+    /// Runs `f` on every task.
+    pub fn run_all(&mut self, cx: &mut Context<'_>, f: impl Fn(&mut dyn Task, &mut Context<'_>)) {
+        for task in (0..).take(self.all.len()) {
+            self.run(task, cx, &f);
+        }
+    }
+
+    /// Returns the time at which the first task is due.
+    pub fn wake_at(&self) -> Moment {
+        self.wake_at
+    }
+}
