@@ -3,8 +3,8 @@
 //!
 //! Each figure is the best of several rounds, since others may run on the machine.
 
+use client::cache::EntryTable;
 use client::core::Moment;
-use client::shelf::Shelf;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 use wire::message::CacheNews;
@@ -41,11 +41,11 @@ fn print(what: &str, rate: f64) {
 }
 
 /// Copies of all lines.
-fn filled(keys: &[Vec<u8>]) -> Shelf {
-    let (shelf, now) = (Shelf::new([1; 16], 64 << 20), Moment::now());
+fn filled(keys: &[Vec<u8>]) -> EntryTable {
+    let (shelf, now) = (EntryTable::new([1; 16], 64 << 20), Moment::now());
     shelf.with(|copies| {
         let news = CacheNews { tenure: 1, lease_ms: LEASE_MS, last: 0, keys: b"" };
-        copies.on_news(now, (0, 1, now), &news).expect("it names no keys");
+        copies.on_invalidations(now, (0, 1, now), &news).expect("it names no keys");
         for key in keys {
             let (fill, _) = copies.begin_fill(now, 0, key);
             copies.on_filled(fill, 1, u64::MAX, vec![7; VALUE_BYTES].into());
@@ -55,13 +55,13 @@ fn filled(keys: &[Vec<u8>]) -> Shelf {
 }
 
 #[inline]
-fn look(shelf: &Shelf, key: &[u8]) {
+fn look(shelf: &EntryTable, key: &[u8]) {
     let line = shelf.get(key);
     assert!(black_box(&line).is_some(), "there is a copy of each line");
 }
 
 /// Hits a second, of threads that read these lines.
-fn rate(shelf: &Shelf, threads: &[&[Vec<u8>]]) -> f64 {
+fn rate(shelf: &EntryTable, threads: &[&[Vec<u8>]]) -> f64 {
     let round = || {
         std::thread::scope(|scope| {
             let reads = |keys: &[Vec<u8>]| {

@@ -4,8 +4,8 @@
 //! that of [`Core::submit`], of encoding the frame with its checksum, and of [`Core::on_frame`].
 
 use client::core::{
-    Ask, Caller, Core, Event, LinkId, Moment, Order, Outcome, Reply, SessionId, SessionKey,
-    Settings,
+    Caller, Core, Event, LinkId, Moment, Outcome, Reply, SessionId, SessionKey, Settings,
+    ShardRequest, Submission,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ enum Put {
     Close(SessionId),
 }
 
-impl Ask for Put {
+impl ShardRequest for Put {
     fn facts(&self) -> &'static Facts {
         match self {
             Put::Line(_) => CachePut::FACTS,
@@ -150,7 +150,7 @@ fn main() {
             for _ in 0..depth {
                 core.submit(
                     now,
-                    Order {
+                    Submission {
                         ask: Put::Line(b"bench/line-0000001"),
                         session: SessionKey(0),
                         shard: Some(0),

@@ -3,8 +3,8 @@
 //!
 //! It changes a price a thousand times, and counts how often each of them shows the old one after that.
 
-use client::lines::Change;
-use client::{Cache, Client, Error, Line};
+use client::cache::Change;
+use client::{Cache, Client, Entry, Error};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -15,7 +15,7 @@ pub const TEA: &str = "price/tea";
 /// A map in front of the cache. Somebody has to tell it what changed.
 pub struct ByHand {
     cache: Cache,
-    copies: Mutex<HashMap<Vec<u8>, Line>>,
+    copies: Mutex<HashMap<Vec<u8>, Entry>>,
 }
 
 impl ByHand {
@@ -25,7 +25,7 @@ impl ByHand {
     }
 
     /// Reads a line: from the map, if it is there.
-    pub fn get(&self, key: &str) -> Result<Option<Line>, Error> {
+    pub fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         if let Some(line) = self.copies().get(key.as_bytes()) {
             return Ok(Some(line.clone()));
         }
@@ -47,7 +47,7 @@ impl ByHand {
         }
     }
 
-    fn copies(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Line>> {
+    fn copies(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Entry>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,7 +3,7 @@
 //! An order and its announcement are one entry of one shard. A relay carries announcements to a topic that spans all shards. A worker
 //! mails them. What it can't mail becomes a dead letter, and is redriven once the cause is gone.
 
-use client::topic::{Consume, Letter, Outgoing, Policy, Selection, Side};
+use client::topic::{ConsumerOptions, Message, Outgoing, Policy, Selection, Side};
 use client::{Client, Error};
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub fn set_up(client: &Client) -> Result<(), Error> {
 /// The outbox: an order is stored and announced, or neither.
 pub fn place(client: &Client, customer: &str, order: &str) -> Result<(), Error> {
     let store = client.cache().put(format!("order/{{shop}}/{order}"), customer).if_absent();
-    let outbox = client.topic(OUTBOX).as_it_is();
+    let outbox = client.topic(OUTBOX).without_creating();
     client.batch().put(store).publish(&outbox, Outgoing::new(order).group(customer)).wait()
 }
 
@@ -31,7 +31,7 @@ pub fn place(client: &Client, customer: &str, order: &str) -> Result<(), Error> 
 /// if it comes within the policy's `dedup_ms`.
 pub fn relay(client: &Client) -> Result<(), Error> {
     let mail = client.topic(MAIL);
-    let mut outbox = client.topic(OUTBOX).as_it_is().consumer(Consume::DEFAULT);
+    let mut outbox = client.topic(OUTBOX).without_creating().consumer(ConsumerOptions::DEFAULT);
     while let Some(order) = outbox.next(IDLE).wait()? {
         let message = Outgoing::new(order.payload.clone()).group(order.group.clone());
         mail.send(message.sequence(OUTBOX, order.id.id)).wait()?;
@@ -41,8 +41,9 @@ pub fn relay(client: &Client) -> Result<(), Error> {
 }
 
 /// The worker. `mail` says whether it succeeded.
-pub fn work(client: &Client, mut mail: impl FnMut(&Letter) -> bool) -> Result<(), Error> {
-    let mut consumer = client.topic(MAIL).consumer(Consume { prefetch: 16, ..Consume::DEFAULT });
+pub fn work(client: &Client, mut mail: impl FnMut(&Message) -> bool) -> Result<(), Error> {
+    let mut consumer =
+        client.topic(MAIL).consumer(ConsumerOptions { prefetch: 16, ..ConsumerOptions::DEFAULT });
     while let Some(message) = consumer.next(IDLE).wait()? {
         let settled = if mail(&message) { message.ack() } else { message.backoff() };
         settled.wait()?;

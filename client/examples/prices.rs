@@ -1,12 +1,12 @@
 //! A shop keeps a price in memory twice, in a plain map and in a near cache, and the office changes it:
 //! `cargo run -p client --example prices`, with a node at 127.0.0.1:7400 or where `TERCET_SERVERS` says.
 
-use client::{Client, Error, Line};
+use client::{Client, Entry, Error};
 use std::collections::HashMap;
 
 const TEA: &str = "price/tea";
 
-fn shown(line: Option<&Line>) -> String {
+fn shown(line: Option<&Entry>) -> String {
     line.map_or("nothing".into(), |line| line.value.escape_ascii().to_string())
 }
 

@@ -20,7 +20,7 @@
 //! }
 //! ```
 //!
-//! Most calls return a [`Pending`] or a [`Several`]. Block on either with `.wait()`, or `.await` it
+//! Most calls return a [`Pending`] or an [`Operation`]. Block on either with `.wait()`, or `.await` it
 //! on any executor: the client's own threads do the I/O.
 //!
 //! # How it works
@@ -78,26 +78,32 @@ pub mod locks;
 pub mod queues;
 #[cfg(feature = "edge")]
 mod runtime;
+#[cfg(feature = "edge")]
+pub mod text;
 
 #[cfg(test)]
 #[cfg(feature = "edge")]
 mod tests;
 
-pub use self::core::{Freshness, Lost};
+pub use self::core::{Freshness, LostWrites};
 pub use wire::message::LockMode;
 pub use wire::topology::{Node, Placement};
 pub use wire::{Code, Detail};
+
+// The name of released versions. Unlike those in `aliases`, it also exists without `std`.
+#[doc(hidden)]
+pub use self::core::Lost;
 
 #[cfg(feature = "edge")]
 #[doc(inline)]
 pub use self::{
     admin::{Probe, probe},
-    cache::{Cache, Delete, Filled, Filler, Line, NearCache, NearStats, Put},
+    cache::{Cache, Delete, Entry, Filled, Filler, NearCache, NearStats, Put},
     client::{Batch, Client, proxy},
-    locks::{Awaited, Lock, LockGuard, Semaphore, Transaction},
+    locks::{Contention, Lock, LockGuard, Semaphore, Transaction},
     queues::{Message, PRIORITY, Queue},
     runtime::{
-        config::Config, error::Error, operation::Several, paging::Cursor, pending::Pending,
+        config::Config, error::Error, operation::Operation, paging::Cursor, pending::Pending,
         trace::traced,
     },
 };

@@ -31,7 +31,7 @@ pub const THREADS_END_MAX: Duration = Duration::from_secs(3);
 pub const DIALS_END_MAX: Duration = Duration::from_millis(100);
 /// The slots in a shard's call window that are reserved for releases and acknowledgements. It
 /// equals the number of such frames that a server accepts beyond a connection's credit.
-pub const SEATS_RESERVED: u64 = 64;
+pub const SLOTS_RESERVED: u64 = 64;
 /// The maximum time that a long-waiting call waits in the ordinary call window, where it can block
 /// later calls, in milliseconds. It is then sent again as a new call.
 pub const WAIT_AMONG_OTHERS_MS_MAX: u32 = 1_000;
@@ -81,7 +81,7 @@ pub const POLICY_CHANGES_MAX: u32 = 16;
 /// The duration of one long poll by a consumer.
 pub const RECEIVE_WAIT: Duration = Duration::from_secs(20);
 /// The time that a consumer waits for one partition's reply before it tries the others.
-pub const TAKE_PATIENCE: Duration = Duration::from_millis(250);
+pub const TAKE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The time for which an overflow consumer leaves a new message to other consumers.
 pub const OVERFLOW_GRACE: Duration = Duration::from_millis(250);
 /// The maximum number of pages of a partition's message transitions that are read at once. It
@@ -90,10 +90,14 @@ pub const TRANSITION_PAGES_MAX: u32 = 6;
 /// The maximum number of connections to one engine.
 pub const CONNECTIONS_MAX: u32 = 64;
 
+// Names of released versions.
+#[doc(hidden)]
+pub use self::{SLOTS_RESERVED as SEATS_RESERVED, TAKE_TIMEOUT as TAKE_PATIENCE};
+
 const _: () = assert!(HEARTBEATS_PER_TTL > 4);
 const _: () = assert!(wire::HEADER_BYTES + wire::message::CachePut::FIXED <= CALL_FRAME_BYTES_MAX);
 const _: () = assert!(wire::HEADER_BYTES + wire::message::QueuePush::FIXED <= CALL_FRAME_BYTES_MAX);
-const _: () = assert!(SEATS_RESERVED < wire::limits::WINDOW_REPLIES_MAX);
+const _: () = assert!(SLOTS_RESERVED < wire::limits::WINDOW_REPLIES_MAX);
 // The largest of them, a release, an acknowledgement or a negative one with the longest name, fits 64 KiB.
 const _: () =
     assert!(CREDIT_GIVE_BACK * (CALL_FRAME_BYTES_MAX + wire::limits::NAME_BYTES_MAX) <= 64 << 10);

@@ -13,8 +13,15 @@ mod watch;
 pub use probe::{Probe, probe};
 pub use watch::{Change, Watch};
 
+// Names of released versions.
+#[doc(hidden)]
+pub use self::{
+    JoinMode as Joins, NewNode as Joiner, NodeIdentity as Present, Reachability as Met,
+    identify as present,
+};
+
 use crate::core::conflict;
-use crate::core::{Map, Trouble};
+use crate::core::{ClusterMap, ConnectionError};
 use crate::limits::{ADMIN_ANSWER_MAX, ADMIN_CALL_MAX, CONNECT_MAX, REACH_MAX, REDIRECTS_AT_ONCE};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN};
 use crate::runtime::connection::{dial, visit};
@@ -30,7 +37,7 @@ use wire::{Code, Kind};
 
 /// A node's identity, as reported by the node itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Present {
+pub struct NodeIdentity {
     /// The node's id.
     pub node: u32,
     /// The incarnation of its data directory. It is `None` from a node that already belongs to a
@@ -59,7 +66,7 @@ pub struct Topology {
 
 /// A node to add to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Joiner<'a> {
+pub struct NewNode<'a> {
     /// The node's id.
     pub node: u32,
     /// The incarnation of its data directory.
@@ -72,7 +79,7 @@ pub struct Joiner<'a> {
 
 /// The mode of adding a node: as a new member, or as a replacement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Joins {
+pub enum JoinMode {
     /// The node's id must be new.
     New,
     /// The node may replace the member with the same id, whose data directory is lost.
@@ -81,17 +88,17 @@ pub enum Joins {
 
 /// The result of one node's attempt to reach an address.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Met {
+pub enum Reachability {
     /// This node answered at the address.
-    Node(Present),
+    Node(NodeIdentity),
     /// No node answered, for this reason.
     Nobody(String),
 }
 
-impl From<PeerHello> for Present {
-    fn from(PeerHello { cluster, incarnation, node, engines, .. }: PeerHello) -> Present {
+impl From<PeerHello> for NodeIdentity {
+    fn from(PeerHello { cluster, incarnation, node, engines, .. }: PeerHello) -> NodeIdentity {
         let told = |id: [u8; 16]| (id != [0; 16]).then_some(id);
-        Present { node, incarnation: told(incarnation), engines, cluster: told(cluster) }
+        NodeIdentity { node, incarnation: told(incarnation), engines, cluster: told(cluster) }
     }
 }
 
@@ -99,11 +106,11 @@ impl From<PeerHello> for Present {
 ///
 /// # Errors
 /// [`Error::Connect`] if the node does not answer.
-pub fn present(address: &str) -> Result<Present, Error> {
+pub fn identify(address: &str) -> Result<NodeIdentity, Error> {
     meet(address).map_err(|why| Error::Connect { tried: format!("{address}: {why}") })
 }
 
-fn meet(address: &str) -> Result<Present, String> {
+fn meet(address: &str) -> Result<NodeIdentity, String> {
     let stream = dial(address)?;
     stream.set_read_timeout(Some(CONNECT_MAX)).map_err(|e| e.to_string())?;
     let hello = PeerHello {
@@ -126,7 +133,7 @@ fn meet(address: &str) -> Result<Present, String> {
     // A node of a cluster speaks with that cluster's nodes alone; to a client it says who it is.
     match open(address, 0) {
         Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
-            Ok(Present { node, incarnation: None, engines, cluster: Some(cluster) })
+            Ok(NodeIdentity { node, incarnation: None, engines, cluster: Some(cluster) })
         }
         Err(why) => Err(format!("{why}; the peer handshake also failed: {refused}")),
     }
@@ -135,7 +142,7 @@ fn meet(address: &str) -> Result<Present, String> {
 /// Asks each of `nodes`, concurrently, which node it reaches at `address`. The results are in the
 /// order of `nodes`, with [`Error::Connect`] for a node that does not answer or whose release does
 /// not support the request.
-pub fn reach(nodes: &[Node], address: &str) -> Vec<Result<Met, Error>> {
+pub fn reach(nodes: &[Node], address: &str) -> Vec<Result<Reachability, Error>> {
     let ask = |node: &Node| {
         let failed = |why| Error::Connect { tried: format!("{}: {why}", node.address) };
         reach_from(&node.address, address).map_err(failed)
@@ -146,18 +153,18 @@ pub fn reach(nodes: &[Node], address: &str) -> Vec<Result<Met, Error>> {
     })
 }
 
-fn reach_from(node: &str, address: &str) -> Result<Met, String> {
+fn reach_from(node: &str, address: &str) -> Result<Reachability, String> {
     let stream = dial(node)?;
     stream.set_read_timeout(Some(REACH_MAX)).map_err(|e| e.to_string())?;
     let reach = Reach { address: address.as_bytes() };
     match ask(&stream, &mut Vec::new(), Reach::KIND, 1, |out| reach.encode(out))? {
         (PeerHello::KIND, body) => {
-            Ok(Met::Node(PeerHello::decode(&body).map_err(|e| e.to_string())?.into()))
+            Ok(Reachability::Node(PeerHello::decode(&body).map_err(|e| e.to_string())?.into()))
         }
         (Refusal::KIND, body) => {
             let refusal = Refusal::decode(&body).map_err(|e| e.to_string())?;
             match Code::from_number(refusal.code) {
-                Some(Code::Unavailable) => Ok(Met::Nobody(text_of(&refusal))),
+                Some(Code::Unavailable) => Ok(Reachability::Nobody(text_of(&refusal))),
                 _ => Err(text_of(&refusal)),
             }
         }
@@ -204,18 +211,18 @@ pub fn topology_of(cluster: [u8; 16], addresses: &mut Vec<String>) -> Result<Top
     let asked = addresses.clone();
     for (address, map) in asked.iter().zip(&mut maps) {
         if map.as_ref().is_ok_and(|map| map.cluster != cluster) {
-            *map = Err(Trouble::OtherCluster.to_string());
+            *map = Err(ConnectionError::OtherCluster.to_string());
             addresses.retain(|it| it != address);
         }
     }
     newest(&asked, maps)
 }
 
-fn ask_maps(addresses: &[String]) -> Vec<Result<Map, String>> {
+fn ask_maps(addresses: &[String]) -> Vec<Result<ClusterMap, String>> {
     at_once(addresses, |address| open(address, 0).and_then(|mut node| node.map()))
 }
 
-fn newest(addresses: &[String], maps: Vec<Result<Map, String>>) -> Result<Topology, Error> {
+fn newest(addresses: &[String], maps: Vec<Result<ClusterMap, String>>) -> Result<Topology, Error> {
     let newest = maps.iter().flatten().max_by_key(|map| map.epoch);
     let Some(map) = newest.cloned() else {
         let tried = addresses.iter().zip(maps);
@@ -237,9 +244,9 @@ fn newest(addresses: &[String], maps: Vec<Result<Map, String>>) -> Result<Topolo
 ///
 /// # Errors
 /// [`Error::Refused`], or [`Error::Deadline`] or [`Error::OutcomeUnknown`] after 20 s.
-pub fn node_add(addresses: &[String], joiner: &Joiner<'_>, joins: Joins) -> Result<(), Error> {
-    let Joiner { node, incarnation, engines, address } = *joiner;
-    let replaces = u8::from(joins == Joins::InPlace);
+pub fn node_add(addresses: &[String], joiner: &NewNode<'_>, joins: JoinMode) -> Result<(), Error> {
+    let NewNode { node, incarnation, engines, address } = *joiner;
+    let replaces = u8::from(joins == JoinMode::InPlace);
     let address = address.as_bytes();
     let add = NodeAdd { incarnation, node, engines, replaces, address };
     call(addresses, &format!("add node {node}"), 0, NodeAdd::KIND, |out| add.encode(out))
@@ -304,12 +311,12 @@ impl Open {
         ask(&self.stream, &mut self.rest, kind, self.request, body)
     }
 
-    fn map(&mut self) -> Result<Map, String> {
+    fn map(&mut self) -> Result<ClusterMap, String> {
         let said = self.ask(Ask::KIND, CONNECT_MAX, |out| Ask { known: 0 }.encode(out))?;
         match said {
             (TopologyReply::KIND, body) => {
                 let reply = TopologyReply::decode(&body).map_err(|e| e.to_string())?;
-                let map = Map::read(&reply).map_err(|e| e.to_string())?;
+                let map = ClusterMap::read(&reply).map_err(|e| e.to_string())?;
                 match map.nodes.is_empty() {
                     true => Err(String::from("the node has not joined a cluster yet")),
                     false => Ok(map),

@@ -1,13 +1,18 @@
 //! A cluster-wide view assembled from every node's status: replica placement, health and changes in
 //! progress.
 //!
-//! [`look`] queries the nodes and blocks. A [`View`] is computed from their responses, which may
+//! [`probe_all`] queries the nodes and blocks. A [`View`] is computed from their responses, which may
 //! also be obtained in any other way. In this module a *group* is a shard's Raft group: group 0 is
 //! the meta shard, and shard `s` is group `s + 1`.
 
 use super::{Probe, Topology};
-use crate::runtime::text::ranges;
+use crate::runtime::text::format_ranges;
 use serde_json::Value;
+
+// Names of released versions.
+#[doc(hidden)]
+pub use self::{MemberKind as Vote, describe_error as why, probe_all as look};
+
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of the cluster, as reported by its nodes.
@@ -139,7 +144,7 @@ impl View {
     }
 
     /// Returns the groups that are in `state`.
-    pub fn those(&self, state: State) -> Vec<u32> {
+    pub fn groups_in_state(&self, state: State) -> Vec<u32> {
         self.groups(|group| group.state() == state)
     }
 
@@ -150,17 +155,17 @@ impl View {
 
     /// Returns the reason why the meta shard cannot accept a membership change, or `None` if it
     /// can.
-    pub fn frozen(&self) -> Option<String> {
+    pub fn membership_blocker(&self) -> Option<String> {
         let own = self.groups.first().filter(|group| group.state() >= State::NoLeader)?;
-        let (voters, missing) = (own.those(Vote::Voters), &own.missing);
+        let (voters, missing) = (own.member_ids(MemberKind::Voters), &own.missing);
         Some(match own.state() {
             State::NoMajority if voters.is_empty() => String::from(
                 "no reachable node has a replica of the meta shard (group 0), which must commit the change. Start its nodes; if they are permanently lost, see `tercetd recover --help`",
             ),
             State::NoMajority => format!(
                 "the meta shard (group 0), which must commit the change, is without a majority: its voters are nodes {}, and nodes {} do not answer. Start them; if they are permanently lost, see `tercetd recover --help`",
-                ranges(&sorted(voters)),
-                ranges(&sorted(missing.clone()))
+                format_ranges(&sorted(voters)),
+                format_ranges(&sorted(missing.clone()))
             ),
             _ => String::from(
                 "the meta shard (group 0), which must commit the change, has no leader. Run the command again",
@@ -174,7 +179,7 @@ impl View {
     }
 
     /// Returns the nodes that lead a group but have not yet seen the latest membership change.
-    pub fn behind(&self) -> Vec<u32> {
+    pub fn lagging_leaders(&self) -> Vec<u32> {
         let leads = |node: &&Node| self.groups.iter().any(|group| group.leader == Some(node.id));
         let behind = |node: &&Node| node.epoch.is_some_and(|epoch| epoch < self.epoch);
         self.nodes.iter().filter(leads).filter(behind).map(|node| node.id).collect()
@@ -252,14 +257,14 @@ impl Group {
     }
 
     /// Returns the node ids of the voters or of the learners.
-    pub fn those(&self, vote: Vote) -> Vec<u32> {
-        let wanted = |member: &&Member| member.voter == (vote == Vote::Voters);
+    pub fn member_ids(&self, vote: MemberKind) -> Vec<u32> {
+        let wanted = |member: &&Member| member.voter == (vote == MemberKind::Voters);
         self.members.iter().filter(wanted).map(|member| member.node).collect()
     }
 
     /// Returns the group's health.
     pub fn state(&self) -> State {
-        let voters = self.those(Vote::Voters);
+        let voters = self.member_ids(MemberKind::Voters);
         let there = voters.len() - self.missing.len();
         let wanted = self.wanted.as_ref().map_or(0, BTreeSet::len);
         match self.leader {
@@ -314,7 +319,7 @@ impl State {
 
 /// A class of group members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Vote {
+pub enum MemberKind {
     /// Members that count towards a majority.
     Voters,
     /// Members that only receive the log.
@@ -322,7 +327,7 @@ pub enum Vote {
 }
 
 /// Describes why a node did not answer.
-pub fn why(error: &crate::Error) -> String {
+pub fn describe_error(error: &crate::Error) -> String {
     match error {
         crate::Error::Connect { tried } => tried.clone(),
         other => other.to_string(),
@@ -336,7 +341,7 @@ pub fn sorted(mut numbers: Vec<u32>) -> Vec<u32> {
 }
 
 /// Probes all nodes concurrently, and blocks until each has answered or failed.
-pub fn look(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
+pub fn probe_all(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
     super::at_once(nodes, |node| super::probe(&node.address))
 }
 
@@ -463,7 +468,7 @@ mod tests {
         ];
         let view = View::new(&topology, &probes);
         assert_eq!(
-            (view.leaderless(), view.groups_of(2), view.behind()),
+            (view.leaderless(), view.groups_of(2), view.lagging_leaders()),
             (vec![0], vec![1], vec![1])
         );
         assert_eq!(view.nodes[1].standing.as_deref(), Some("drained"), "the newest is believed");
@@ -477,9 +482,9 @@ mod tests {
         let new = row("leader", 4, &[member(1, "voter")]);
         let later = row("follower", 9, &[member(7, "voter")]);
         let seen = group(&[(1, old), (2, new), (3, later)]);
-        assert_eq!((seen.leader, seen.those(Vote::Voters)), (Some(2), vec![1]));
+        assert_eq!((seen.leader, seen.member_ids(MemberKind::Voters)), (Some(2), vec![1]));
         let unled = group(&[(1, row("follower", 3, &[member(1, "voter")]))]);
-        assert_eq!((unled.leader, unled.those(Vote::Voters)), (None, vec![1]));
+        assert_eq!((unled.leader, unled.member_ids(MemberKind::Voters)), (None, vec![1]));
         assert!(!unled.is_placed() && group(&[]).leader.is_none());
     }
 

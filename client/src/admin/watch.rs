@@ -104,7 +104,9 @@ impl Watch {
                 }
                 Ok(Told::Push { cursor, body }) => {
                     let id = feed.id;
-                    feed.handle.shared().with(|inner, now| inner.core.read_pushes(now, id, cursor));
+                    feed.handle
+                        .shared()
+                        .with(|inner, now| inner.core.ack_notifications(now, id, cursor));
                     self.on_push(&body, &mut changes).expect("the core has vetted it");
                 }
                 Ok(Told::Nothing(error)) => return Err(error),

@@ -11,12 +11,12 @@
 //! A filler may leave a *note*: a line of the namespace `fill`, with the same tag, written under the same lock. It is read only when the
 //! line is not there. An empty note says that there is nothing to make. Any other has the version, a u64, and the value that was made.
 
-use super::{Cache, Line, invalid, lives};
+use super::{Cache, Entry, invalid, lives};
 use crate::locks::{Lock, LockGuard};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +30,10 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 /// The result of [`Cache::get_or_fill`]: an entry, or the duty to compute it.
 pub enum Filled {
     /// The key exists, and this is its entry.
-    Line(Line),
+    Line(Entry),
     /// The key is missing and another caller is filling it. This is the previous entry, which only
     /// [`Cache::get_stale_or_fill`] returns.
-    Stale(Line),
+    Stale(Entry),
     /// The key is missing, and a negative result is cached; see [`Filler::put_absent`].
     Absent,
     /// The key is missing, and this caller must fill it while the others wait.
@@ -71,8 +71,8 @@ impl Filler {
 
     /// Caches a negative result: for `ttl`, callers that find the key missing get
     /// [`Filled::Absent`]. Fails like [`Filler::put`].
-    pub fn put_absent(self, ttl: Duration) -> Several<()> {
-        Several::new(async move {
+    pub fn put_absent(self, ttl: Duration) -> Operation<()> {
+        Operation::new(async move {
             let Filler { cache, note, guard, .. } = self;
             cache.put(note, []).ttl(ttl).under(&guard).await.map(drop)
         })
@@ -83,9 +83,13 @@ impl Filler {
     ///
     /// Fails with the code `GuardStale` if this client's session has ended in the meantime. Another
     /// caller then fills the key.
-    pub fn put(self, value: impl Into<Vec<u8>>, ttl: impl Into<Option<Duration>>) -> Several<Line> {
+    pub fn put(
+        self,
+        value: impl Into<Vec<u8>>,
+        ttl: impl Into<Option<Duration>>,
+    ) -> Operation<Entry> {
         let (value, ttl) = (value.into(), ttl.into());
-        Several::new(async move {
+        Operation::new(async move {
             let Filler { cache, key, note, stale_ttl, has_stale, guard } = self;
             lives(stale_ttl).map_err(|what| invalid("fill", &key, what))?;
             if has_stale && stale_ttl.is_none() {
@@ -103,7 +107,7 @@ impl Filler {
             }
             // The others go on. Whether they do makes no difference to the line.
             drop(guard);
-            Ok(Line { version, value: Bytes::from(value) })
+            Ok(Entry { version, value: Bytes::from(value) })
         })
     }
 }
@@ -115,8 +119,8 @@ pub(crate) fn get_or_fill(
     key: Vec<u8>,
     wait: Duration,
     meanwhile: Meanwhile,
-) -> Several<Filled> {
-    Several::new(async move {
+) -> Operation<Filled> {
+    Operation::new(async move {
         let until = Moment::now() + wait;
         let left = || until.since(Moment::now()).min(LOCK_WAIT_MAX);
         let Some((name, note)) = lock_of(&key).zip(note_of(&key)) else {
@@ -130,7 +134,7 @@ pub(crate) fn get_or_fill(
                 stale => stale.filter(|_| meanwhile == Meanwhile::TakesStale),
             };
             let wait = if stale.is_some() { Duration::ZERO } else { left() };
-            let error = match lock.clone().behind_at_most(0).wait(wait).acquire().await {
+            let error = match lock.clone().max_waiters_ahead(0).wait(wait).acquire().await {
                 // Somebody may have made it just before the lock was granted.
                 Ok(guard) => {
                     return Ok(match look(&cache, &key, &note).await? {
@@ -167,7 +171,9 @@ async fn look(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, 
         return Ok(Some(Filled::Line(line)));
     }
     Ok(cache.get(note).await?.map(|note| match Reader::new(&note.value).u64() {
-        Ok(version) => Filled::Stale(Line { version, value: note.value.slice(size_of::<u64>()..) }),
+        Ok(version) => {
+            Filled::Stale(Entry { version, value: note.value.slice(size_of::<u64>()..) })
+        }
         Err(_) => Filled::Absent,
     }))
 }

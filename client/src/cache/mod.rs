@@ -15,7 +15,7 @@ pub use watch::{Change, Watch};
 pub use wire::lines::Became;
 
 #[doc(hidden)]
-pub use near::Shelf;
+pub use near::EntryTable;
 
 use crate::core::Freshness;
 use crate::locks::LockGuard;
@@ -23,7 +23,7 @@ use crate::runtime::call::{Answer, Expect, Given, Guard, Op};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use fill::Meanwhile;
@@ -50,7 +50,7 @@ pub struct Cache {
 
 /// A cache entry: a key's value and version.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Line {
+pub struct Entry {
     /// The version, which is higher than that of any earlier write to the key.
     pub version: u64,
     /// The value.
@@ -64,11 +64,11 @@ impl Cache {
 
     /// Reads a key, or returns `None` if it does not exist. The read is linearizable: it sees every
     /// write that was acknowledged before this call.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Pending<Option<Line>> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
         let op = Op::new(CacheGet { key: key.as_ref() });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match found(outcome)? {
             Some(Answer { given: Given::Value { version, value }, .. }) => {
-                Ok(Some(Line { version, value }))
+                Ok(Some(Entry { version, value }))
             }
             Some(_) => unreachable!("a get is answered with a value"),
             None => Ok(None),
@@ -94,7 +94,7 @@ impl Cache {
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
         freshness: Freshness,
-    ) -> Pending<Vec<Option<Line>>> {
+    ) -> Pending<Vec<Option<Entry>>> {
         let keys: Vec<_> = keys.into_iter().collect();
         let key = keys.first().map_or(&[][..], AsRef::as_ref);
         let are_valid = keys.iter().all(|key| name::is_valid(key.as_ref()));
@@ -114,10 +114,10 @@ impl Cache {
                 unreachable!("a read is answered with lines")
             };
             if at_least == 0 {
-                handle.marks().on_marked(asked, shard, mark);
+                handle.marks().on_watermark(asked, shard, mark);
             }
             let line = |(version, value)| {
-                (version > 0).then(|| Line { version, value: rows.slice_ref(value) })
+                (version > 0).then(|| Entry { version, value: rows.slice_ref(value) })
             };
             Ok(read_values(&rows).expect("the core has read them").into_iter().map(line).collect())
         })
@@ -160,14 +160,14 @@ impl Cache {
     /// If that caller fails or drops its filler, the next one takes over. A waiting caller fails
     /// with the code `LockTimeout` if the key is not filled in time, or with `LockHeld` if `wait`
     /// is zero.
-    pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Several<Filled> {
+    pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
         let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
         fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::Waits)
     }
 
     /// Like [`Cache::get_or_fill`], but while another caller fills the key, it immediately returns
     /// the stale value that an earlier filler [kept](crate::Filler::keep_stale), if there is one.
-    pub fn get_stale_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Several<Filled> {
+    pub fn get_stale_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
         let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
         fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::TakesStale)
     }
@@ -247,14 +247,14 @@ impl Cache {
     /// Starts watching the keys that begin with `prefix`. Every change after the watch is returned
     /// is reported, in order within each shard. To miss nothing, start the watch before you read
     /// the keys.
-    pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Several<Watch> {
+    pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Operation<Watch> {
         Watch::begin(&self.handle, prefix.as_ref())
     }
 
     /// Resumes a watch of the same prefix at a [`Watch::position`], without skipping or repeating a
     /// change. Fails with the code `ChangesForgotten` if the position is older than the retained
     /// history.
-    pub fn watch_from(&self, prefix: impl AsRef<[u8]>, position: &Position) -> Several<Watch> {
+    pub fn watch_from(&self, prefix: impl AsRef<[u8]>, position: &Position) -> Operation<Watch> {
         Watch::resume(&self.handle, prefix.as_ref(), position)
     }
 

@@ -4,7 +4,7 @@ use super::invalid;
 use crate::runtime::call::{Given, Op};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl Namespaces {
     /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
     /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
     /// namespaces have a policy.
-    pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Several<()> {
+    pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Operation<()> {
         self.configure(namespace.as_ref(), policy, None)
     }
 
@@ -85,13 +85,13 @@ impl Namespaces {
         namespace: impl AsRef<[u8]>,
         policy: Policy,
         on_full: OnFull,
-    ) -> Several<()> {
+    ) -> Operation<()> {
         self.configure(namespace.as_ref(), policy, Some(on_full))
     }
 
-    fn configure(&self, name: &[u8], policy: Policy, on_full: Option<OnFull>) -> Several<()> {
+    fn configure(&self, name: &[u8], policy: Policy, on_full: Option<OnFull>) -> Operation<()> {
         let (handle, name) = (Arc::clone(&self.handle), name.to_vec());
-        Several::new(async move {
+        Operation::new(async move {
             if name.contains(&b'/') {
                 let what =
                     "a namespace cannot contain /. Use only the part of the key before its first /";
@@ -115,16 +115,16 @@ impl Namespaces {
     }
 
     /// Lists the namespaces that have a policy, sorted by name.
-    pub fn list(&self) -> Several<Vec<Namespace>> {
+    pub fn list(&self) -> Operation<Vec<Namespace>> {
         let op = Op::new(CacheNamespaces { reserved: 0 });
-        Several::new(list(Arc::clone(&self.handle), op))
+        Operation::new(list(Arc::clone(&self.handle), op))
     }
 
     /// Like `list`, but includes each namespace's behaviour when full. [`OnFull::Refuse`] is
     /// reported if any shard has it, and the other shards count towards `shards_apart`.
-    pub fn list_with_on_full(&self) -> Several<Vec<(Namespace, OnFull)>> {
+    pub fn list_with_on_full(&self) -> Operation<Vec<(Namespace, OnFull)>> {
         let handle = Arc::clone(&self.handle);
-        Several::new(async move {
+        Operation::new(async move {
             let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
             let never = match list(handle, Op::new(CacheNeverEvicting { reserved: 0 })).await {
                 // A node that does not know the request keeps the cluster below the level.

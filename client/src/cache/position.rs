@@ -4,7 +4,7 @@ use crate::runtime::error::Error;
 use std::fmt;
 use std::str::FromStr;
 
-/// The position of a [`Watch`](super::list::Watch), from which any process can resume with
+/// The position of a [`Watch`](super::Watch), from which any process can resume with
 /// [`Cache::watch_from`](crate::Cache::watch_from). Store it with `to_string`, and restore it with
 /// `parse`.
 #[derive(Clone, PartialEq, Eq, Debug)]

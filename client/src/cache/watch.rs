@@ -5,7 +5,7 @@ use super::{Became, Position};
 use crate::runtime::call::{Given, Op};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::{Several, waker_of_this_thread};
+use crate::runtime::operation::{Operation, waker_of_this_thread};
 use crate::runtime::paging::shards_of;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
@@ -73,12 +73,12 @@ struct Watched {
 }
 
 impl Watch {
-    pub(super) fn begin(handle: &Arc<Handle>, prefix: &[u8]) -> Several<Watch> {
+    pub(super) fn begin(handle: &Arc<Handle>, prefix: &[u8]) -> Operation<Watch> {
         let (first, last) = shards_of(handle, prefix);
         Watch::at(handle, prefix, (first..=last).map(|shard| (shard, 0)))
     }
 
-    pub(super) fn resume(handle: &Arc<Handle>, prefix: &[u8], from: &Position) -> Several<Watch> {
+    pub(super) fn resume(handle: &Arc<Handle>, prefix: &[u8], from: &Position) -> Operation<Watch> {
         let (first, last) = shards_of(handle, prefix);
         let subject = format!("resume the watch of \"{}\"", prefix.readable());
         let error = if from.cluster != cluster_of(handle) {
@@ -91,7 +91,7 @@ impl Watch {
         } else {
             return Watch::at(handle, prefix, (first..=last).zip(from.cursors.iter().copied()));
         };
-        Several::new(Pending::failed(error))
+        Operation::new(Pending::failed(error))
     }
 
     /// Asks each shard once, from its cursor on: so the watch has begun, or is refused, before it is handed out.
@@ -99,11 +99,11 @@ impl Watch {
         handle: &Arc<Handle>,
         prefix: &[u8],
         cursors: impl Iterator<Item = (u32, u64)>,
-    ) -> Several<Watch> {
+    ) -> Operation<Watch> {
         let (handle, prefix, cluster) = (Arc::clone(handle), prefix.to_vec(), cluster_of(handle));
         let asked = cursors.map(|at| (at.0, ask(&handle, at, &prefix, Duration::ZERO)));
         let asked: Vec<_> = asked.collect();
-        Several::new(async move {
+        Operation::new(async move {
             let mut shards = Vec::new();
             for (shard, asked) in asked {
                 let (cursor, told) = asked.await?;

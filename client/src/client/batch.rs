@@ -8,7 +8,7 @@ use crate::queues::{Message, Queue};
 use crate::runtime::call::{Expect, Guard, Op};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::future::{Future, IntoFuture};
 use std::sync::Arc;
@@ -150,7 +150,7 @@ impl Batch {
         match self.invalid {
             Some(invalid) => Pending::failed(invalid),
             None if self.writes.iter().all(|write| matches!(write, Write::Ready(_))) => self.call(),
-            None => Pending::of_steps(Several::new(self.route()).begun()),
+            None => Pending::of_steps(Operation::new(self.route()).begun()),
         }
     }
 

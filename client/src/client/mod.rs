@@ -18,7 +18,7 @@ use crate::runtime::call::Op;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
 use crate::runtime::handle::{Handle, launch};
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::{Next, Pending};
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +105,7 @@ impl Client {
         &self,
         locks: impl IntoIterator<Item = Lock>,
         wait: Duration,
-    ) -> Several<Vec<LockGuard>> {
+    ) -> Operation<Vec<LockGuard>> {
         multi::all(self.transaction(), locks.into_iter().collect(), wait)
     }
 
@@ -114,7 +114,7 @@ impl Client {
         &self,
         locks: impl IntoIterator<Item = Lock>,
         wait: Duration,
-    ) -> Several<LockGuard> {
+    ) -> Operation<LockGuard> {
         let first = self.handle.draw();
         multi::any(locks.into_iter().collect(), wait, first)
     }

@@ -2,7 +2,7 @@
 //! different gateway for each call.
 //!
 //! The owner has the session opened and renewed within its TTL, so the session survives the failure
-//! of a gateway. `core/guests.rs` describes how gateways avoid reusing each other's sequence
+//! of a gateway. `core/protocol/proxied.rs` describes how gateways avoid reusing each other's sequence
 //! numbers.
 
 use crate::core::{Numbering, SessionId};
@@ -12,7 +12,7 @@ use crate::runtime::call::Op;
 use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use crate::{Cache, Client, Lock};
 use std::ops::Range;
@@ -30,9 +30,9 @@ pub struct Gateway {
 }
 
 /// A proxied session, which its owner keeps alive instead of this client. Created by
-/// [`Gateway::guest`].
+/// [`Gateway::session`].
 #[derive(Clone)]
-pub struct Guest {
+pub struct ProxiedSession {
     handle: Arc<Handle>,
     id: SessionId,
     /// Where it is open.
@@ -50,32 +50,32 @@ impl Client {
 
 impl Gateway {
     /// Returns a handle to the proxied session with this id, in all shards.
-    pub fn guest(&self, id: SessionId, numbering: Numbering) -> Guest {
+    pub fn session(&self, id: SessionId, numbering: Numbering) -> ProxiedSession {
         let key = self.handle.shared().with(|inner, now| {
             inner.read_calendar(now, self.node);
-            inner.core.host(now, id, numbering)
+            inner.core.attach_session(now, id, numbering)
         });
-        Guest { handle: self.handle.for_guest(key), id, shards: 0..self.handle.shards() }
+        ProxiedSession { handle: self.handle.for_guest(key), id, shards: 0..self.handle.shards() }
     }
 }
 
-impl Guest {
+impl ProxiedSession {
     /// Restricts opening, renewing and closing the session to the shard of `name`.
     #[must_use]
-    pub fn only_for(self, name: &[u8]) -> Guest {
+    pub fn only_for(self, name: &[u8]) -> ProxiedSession {
         let shard = wire::name::shard(name, self.handle.shards());
-        Guest { shards: shard..shard + 1, ..self }
+        ProxiedSession { shards: shard..shard + 1, ..self }
     }
 
     /// Opens the session, or renews it if it is already open. It lasts for at least `ttl` from now,
     /// which must be 1 s to 10 min.
     ///
     /// The id of a recently ended session is refused with the code `SessionUnknown`.
-    pub fn open(&self, ttl: Duration) -> Several<()> {
+    pub fn open(&self, ttl: Duration) -> Operation<()> {
         let (session, ttl_ms) = (self.id, millis(ttl));
         if !(SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX).contains(&ttl_ms) {
             let what = format!("the session TTL must be 1 s to 10 min; got {ttl_ms} ms");
-            return Several::new(Pending::failed(Error::Invalid {
+            return Operation::new(Pending::failed(Error::Invalid {
                 subject: "open session".into(),
                 what,
             }));
@@ -85,10 +85,10 @@ impl Guest {
 
     /// Renews the session for at least its TTL from now. If it has ended in any shard, it is closed
     /// in all, and the error is [`Error::SessionLost`].
-    pub fn renew(&self) -> Several<()> {
+    pub fn renew(&self) -> Operation<()> {
         // An opening alone would make a session anew whose end is forgotten. This call does nothing, and only in one that lives.
         let (lives, guest) = (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
-        Several::new(async move {
+        Operation::new(async move {
             let lives = guest.everywhere(&lives).await;
             if let Err(Error::SessionLost { .. }) = lives {
                 // Where that fails, it ends by its time.
@@ -102,7 +102,7 @@ impl Guest {
 
     /// Closes the session, which releases everything that it holds. Closing an unknown session
     /// succeeds.
-    pub fn close(&self) -> Several<()> {
+    pub fn close(&self) -> Operation<()> {
         self.everywhere(&Op::new(SessionClose { session: self.id }))
     }
 
@@ -145,11 +145,11 @@ impl Guest {
     }
 
     /// Asks all its shards at once. An end of the session is told before any other failure.
-    fn everywhere(&self, op: &Op) -> Several<()> {
+    fn everywhere(&self, op: &Op) -> Operation<()> {
         let ask =
             |shard| self.handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
         let calls: Vec<_> = self.shards.clone().map(ask).collect();
-        Several::new(async move {
+        Operation::new(async move {
             let mut all = Ok(());
             for call in calls {
                 match call.await {

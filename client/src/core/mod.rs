@@ -19,7 +19,7 @@
 //!
 //! What nodes tell by themselves comes by subscriptions (`pushes`), which go on at another node when one falls silent.
 //!
-//! What is asked is an [`Ask`]: the core keeps it, encodes it anew for each try, and does not know where its bytes lie.
+//! What is asked is an [`ShardRequest`]: the core keeps it, encodes it anew for each try, and does not know where its bytes lie.
 //! Several sessions may share a core: they share its connections, and each has windows of its own. Several gateways may share a session (`guests`).
 //!
 //! What is more than one call has a plan of its own: several locks at once (`together`), and copies of lines that are used without asking (`copies`).
@@ -44,6 +44,7 @@
 //! Exactly-once by session and sequence: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. The shape:
 //! quinn-proto, a state machine that is told the time.
 
+mod aliases;
 mod base;
 mod cache;
 mod multi_lock;
@@ -53,21 +54,25 @@ mod protocol;
 mod tests;
 mod types;
 
+pub use aliases::*;
 pub use base::slab::Key;
 pub use base::time::Moment;
-pub use cache::entries::{Copies, FillId, LineCopy};
+pub use cache::entries::{CachedEntries, CachedEntry, FillId};
 pub use cache::mesi;
-pub use cache::owned::{Access, Backed, Lost, Owned, WriteBack, Wrote};
-pub use cache::watermarks::{Freshness, Marks};
-pub use multi_lock::Together;
+pub use cache::owned::{
+    Access, LostWrites, OwnedEntries, WriteBack, WriteBackOutcome, WriteOutcome,
+};
+pub use cache::watermarks::{Freshness, Watermarks};
+pub use multi_lock::MultiLock;
 pub use protocol::proxied::Numbering;
 pub use protocol::subscriptions::Feed;
 pub use protocol::window::Window;
-pub use types::map::Map;
+pub use types::map::ClusterMap;
 pub use types::outcome::{
-    After, Doubt, End, Event, Failure, Finished, Loss, Obstacle, Outcome, Said, Standing, Trouble,
+    AfterDeadline, ConnectionError, Event, Failure, Finished, NodeError, Obstacle, Outcome,
+    SessionEnd, SessionLease, SessionLoss, UnknownReason,
 };
-pub use types::request::{Ask, Mode, Reply};
+pub use types::request::{Mode, Reply, ShardRequest};
 
 pub(crate) use base::time::{millis, surely};
 #[cfg(feature = "edge")]
@@ -118,7 +123,7 @@ pub struct Settings {
     /// Some of the cluster's nodes: "host:port".
     pub addresses: Vec<Arc<str>>,
     /// Where everything is, if that was told already: to another core, say. Calls can be made at once then.
-    pub map: Option<Map>,
+    pub map: Option<ClusterMap>,
     /// How long sessions outlive the client's last sign of life.
     pub session_ttl: Duration,
     /// How long it may take until somebody tells where everything is.
@@ -164,7 +169,7 @@ pub enum Caller {
 
 /// A call to be made.
 #[derive(Clone, Debug)]
-pub struct Order<A> {
+pub struct Submission<A> {
     /// What is asked.
     pub ask: A,
     /// By which session.
@@ -188,7 +193,7 @@ pub struct Core<A> {
     silence: Duration,
     half_silence: Duration,
     phase: Phase,
-    map: Option<Map>,
+    map: Option<ClusterMap>,
     /// By shard: the connection to its leader, as far as it was looked up.
     ways: Vec<Option<LinkId>>,
     fetch: Fetch,
@@ -218,7 +223,7 @@ pub struct Core<A> {
     chance: Chance,
 }
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// A core that knows nothing yet: it asks where everything is.
     pub fn new(now: Moment, mut settings: Settings) -> Core<A> {
         assert!(settings.sessions > 0 && settings.lanes > 0 && !settings.addresses.is_empty());
@@ -275,7 +280,7 @@ impl<A: Ask> Core<A> {
     }
 
     /// Where everything is, as last told.
-    pub fn map(&self) -> Option<&Map> {
+    pub fn map(&self) -> Option<&ClusterMap> {
         self.map.as_ref()
     }
 
@@ -290,12 +295,12 @@ impl<A: Ask> Core<A> {
     }
 
     /// What is asked by a call that is open.
-    pub fn ask(&self, call: CallId) -> Option<&A> {
+    pub fn request(&self, call: CallId) -> Option<&A> {
         Some(&self.calls.get(call.0)?.ask)
     }
 
     /// What all open calls ask, in no order that means something.
-    pub fn asks(&self) -> impl Iterator<Item = &A> {
+    pub fn open_requests(&self) -> impl Iterator<Item = &A> {
         self.calls.iter().map(|(_, call)| &call.ask)
     }
 
@@ -408,4 +413,4 @@ pub(crate) fn hello(engine: u32, name: &str) -> Hello<'_> {
 }
 
 /// Each address, and what happened there.
-type Tried = Box<[(Arc<str>, Trouble)]>;
+type Tried = Box<[(Arc<str>, ConnectionError)]>;

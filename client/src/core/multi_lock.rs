@@ -12,7 +12,7 @@ use wire::mutant::{self, Mutant};
 
 /// The locks that are acquired together, and what is held of them so far. `G` is a grant.
 #[derive(Debug)]
-pub struct Together<G> {
+pub struct MultiLock<G> {
     /// Places in the caller's list, as they are acquired.
     order: Vec<usize>,
     /// In that order.
@@ -20,14 +20,14 @@ pub struct Together<G> {
     until: Moment,
 }
 
-impl<G> Together<G> {
+impl<G> MultiLock<G> {
     /// Locks that are to be had until a moment.
-    pub fn new<N: AsRef<[u8]>>(names: &[N], until: Moment) -> Together<G> {
+    pub fn new<N: AsRef<[u8]>>(names: &[N], until: Moment) -> MultiLock<G> {
         let mut order: Vec<usize> = (0..names.len()).collect();
         if is_ordered() {
             order.sort_by_key(|at| names[*at].as_ref());
         }
-        Together { order, held: Vec::new(), until }
+        MultiLock { order, held: Vec::new(), until }
     }
 
     /// The lock to acquire next, by its place in the caller's list, and for how long to wait for it; none: all are held.
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn locks_are_acquired_in_the_order_of_their_names_and_given_in_the_callers() {
-        let mut together = Together::new(&["c", "a", "b"], Moment(5_000_000));
+        let mut together = MultiLock::new(&["c", "a", "b"], Moment(5_000_000));
         let mut asked = Vec::new();
         while let Some((at, wait)) = together.next(Moment(2_000_000)) {
             assert_eq!(wait, Duration::from_millis(3), "of the time of all");
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn what_was_acquired_goes_back_when_one_cant_be_had() {
-        let mut together = Together::new(&["b", "a"], Moment(1));
+        let mut together = MultiLock::new(&["b", "a"], Moment(1));
         together.on_granted("a");
         assert_eq!(together.next(Moment(9)), Some((0, Duration::ZERO)), "the time is over: a try");
         assert_eq!(together.give_back(), ["a"]);

@@ -27,10 +27,18 @@ mod watch;
 
 pub use acquire::{Lock, LockGuard, Semaphore, Transaction};
 pub use inspect::{
-    Busy, Circle, Deadlock, Forced, Found, Graph, Hop, Journal, Stay, Step, Who, Why,
+    Activity, Cycle, Deadlock, Explanation, Finding, Graph, History, HistoryRecord, Hop, PartyId,
+    Revocation, Step,
 };
-pub use inspect::{List, Listed, Locks, Page, Party, Seen, owner};
-pub use watch::Awaited;
+pub use inspect::{List, Listed, LockInfo, Locks, Page, Party, owner};
+pub use watch::Contention;
 pub use wire::past::Ended;
+
+// Names of released versions.
+#[doc(hidden)]
+pub use self::{
+    Activity as Busy, Cycle as Circle, Explanation as Why, Finding as Found, History as Journal,
+    HistoryRecord as Stay, LockInfo as Seen, PartyId as Who, Revocation as Forced,
+};
 
 pub(crate) use acquire::{Owner, multi};

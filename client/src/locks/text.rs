@@ -1,14 +1,14 @@
 //! Human-readable descriptions of locks, holders and waiters.
 
-use super::{Ended, Party, Seen};
-use crate::runtime::text::span;
+use super::{Ended, LockInfo, Party};
+use crate::runtime::text::format_duration;
 use wire::message::LockMode;
 
 /// Describes a lock's state: free, held, or closed by a minimum hold time.
-pub fn state(seen: &Seen) -> String {
+pub fn lock_state(seen: &LockInfo) -> String {
     match seen.holders {
         0 if seen.is_free() => String::from("free"),
-        0 => format!("closed by a minimum hold time for another {}", span(seen.closed)),
+        0 => format!("closed by a minimum hold time for another {}", format_duration(seen.closed)),
         _ if seen.permits > 0 => {
             format!("a semaphore, and {} of its {} permits are taken", seen.taken, seen.permits)
         }
@@ -19,7 +19,7 @@ pub fn state(seen: &Seen) -> String {
 
 /// Formats the owner number of a holder or waiter, followed by its transaction number if it has
 /// one.
-pub fn who(party: &Party) -> String {
+pub fn party_id(party: &Party) -> String {
     match party.transaction {
         0 => format!("{:016x}", party.owner),
         transaction => format!("{:016x}/{transaction}", party.owner),
@@ -27,7 +27,7 @@ pub fn who(party: &Party) -> String {
 }
 
 /// Describes the lock mode or the number of permits of a holder or waiter.
-pub fn how(party: &Party) -> String {
+pub fn party_mode(party: &Party) -> String {
     match party.weight {
         0 if party.mode == LockMode::Shared => String::from("shared"),
         0 => String::from("exclusive"),
@@ -37,7 +37,7 @@ pub fn how(party: &Party) -> String {
 }
 
 /// Describes how a grant or a wait ended.
-pub fn ended(end: Ended) -> &'static str {
+pub fn end_reason(end: Ended) -> &'static str {
     match end {
         Ended::Released => "released",
         Ended::Lapsed => "lease expired",

@@ -24,7 +24,7 @@ use wire::text::Readable;
 
 /// A notification that other requests are waiting for a guard's lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Awaited {
+pub struct Contention {
     /// The number of waiters.
     pub waiters: u32,
     /// The time that the first waiter has waited, or `None` if the cluster does not know it.
@@ -33,11 +33,11 @@ pub struct Awaited {
     pub mode: LockMode,
 }
 
-impl Awaited {
-    pub(super) fn of(notice: &LockNotice) -> Awaited {
+impl Contention {
+    pub(super) fn of(notice: &LockNotice) -> Contention {
         let &LockNotice { waiters, since_ms, mode } = notice;
         let since = (since_ms > 0).then(|| Duration::from_millis(since_ms));
-        Awaited { waiters, since, mode }
+        Contention { waiters, since, mode }
     }
 }
 
@@ -95,7 +95,7 @@ impl Held {
         let slot = Arc::<Slot>::default();
         handle.shared().with(|inner, now| {
             inner.with_task(now, |it: &mut Notices, cx| {
-                it.begin((self, news), Arc::clone(&slot), cx)
+                it.begin((self, news), Arc::clone(&slot), cx);
             });
         });
         Pending::of_news(Arc::clone(handle.shared()), slot, finish)

@@ -3,7 +3,7 @@
 use super::clock::Moment;
 use super::pending::Slot;
 use super::session::Tenure;
-use crate::core::{Ask, Reply, SessionId, Standing};
+use crate::core::{Reply, SessionId, SessionLease, ShardRequest};
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
@@ -181,7 +181,7 @@ impl From<Op> for Errand {
     }
 }
 
-impl Ask for Errand {
+impl ShardRequest for Errand {
     fn facts(&self) -> &'static Facts {
         self.op.facts()
     }
@@ -369,7 +369,7 @@ pub(crate) struct Answer {
     /// When the answer came.
     pub came_at: Moment,
     /// How to give it back, and by which standing, if nobody takes it.
-    pub undo: Option<(Op, Standing)>,
+    pub undo: Option<(Op, SessionLease)>,
 }
 
 impl Answer {

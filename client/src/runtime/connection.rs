@@ -5,7 +5,7 @@
 use super::error::text_of;
 use super::handle::Shared;
 use super::inbox::Inbox;
-use crate::core::{LinkId, Trouble, hello};
+use crate::core::{ConnectionError, LinkId, hello};
 use crate::limits::{CONNECT_MAX, SILENCE_MAX};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
@@ -88,7 +88,7 @@ pub(crate) fn run(shared: &Arc<Shared>, id: LinkId, to: &Target, outbox: &Arc<Ou
         Err(why) => why,
     };
     outbox.kill();
-    shared.with(|inner, now| inner.on_closed(now, id, Trouble::world(&why)));
+    shared.with(|inner, now| inner.on_closed(now, id, ConnectionError::io(&why)));
 }
 
 /// Tells the core that the connection stands, and starts its reader.
@@ -208,16 +208,16 @@ fn write_all(mut stream: TcpStream, outbox: &Outbox) -> String {
     }
 }
 
-fn read_all(shared: &Arc<Shared>, id: LinkId, stream: TcpStream, rest: &[u8]) -> Trouble {
+fn read_all(shared: &Arc<Shared>, id: LinkId, stream: TcpStream, rest: &[u8]) -> ConnectionError {
     let mut inbox = Inbox::new(rest);
     loop {
         let read = shared
             .with(|inner, now| inbox.frames(|header, body| inner.on_frame(now, id, header, &body)));
         if let Err(error) = read {
-            return Trouble::Malformed(error);
+            return ConnectionError::Malformed(error);
         }
         if let Err(why) = inbox.read(&stream) {
-            return Trouble::world(&why);
+            return ConnectionError::io(&why);
         }
     }
 }

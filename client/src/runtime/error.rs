@@ -1,7 +1,7 @@
 //! What can go wrong, and what to do about it.
 
 use super::call::Op;
-use crate::core::{Failure, Said, Trouble};
+use crate::core::{ConnectionError, Failure, NodeError};
 use crate::limits::CALL_BYTES_MAX;
 use std::fmt;
 use std::sync::Arc;
@@ -165,10 +165,9 @@ impl fmt::Display for Beside<'_> {
 /// Words for what a call came to, made for those who wait for it.
 impl Error {
     /// This happened at each address.
-    pub(crate) fn unreached(tried: &[(Arc<str>, Trouble)]) -> Error {
+    pub(crate) fn unreached(tried: &[(Arc<str>, ConnectionError)]) -> Error {
         let code = Code::WrongCluster;
-        let names_cluster =
-            |why: &Trouble| matches!(why, Trouble::Said(it) if it.code == code.number());
+        let names_cluster = |why: &ConnectionError| matches!(why, ConnectionError::Said(it) if it.code == code.number());
         let is_split = tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
         let node = tried.first().map(|(address, _)| address.to_string()).unwrap_or_default();
         let tried = tried.iter().map(|(address, why)| format!("{address}: {why}"));
@@ -183,7 +182,7 @@ impl Error {
     }
 
     /// A call was refused; `by`: the address of the node.
-    pub(crate) fn refused(op: &Op, code: Code, by: &str, said: &Said<'_>) -> Error {
+    pub(crate) fn refused(op: &Op, code: Code, by: &str, said: &NodeError<'_>) -> Error {
         let node = String::from(by);
         let detail = said.detail.clone().map(Detail::into_owned);
         Error::Refused { code, subject: op.to_string(), node, text: said.to_string(), detail }
@@ -211,5 +210,5 @@ impl Error {
 
 /// What a node said, or at least what its code means.
 pub(crate) fn text_of(refusal: &Refusal<'_>) -> String {
-    Said::of(&(*refusal).into()).to_string()
+    NodeError::of(&(*refusal).into()).to_string()
 }

@@ -7,7 +7,9 @@ use super::connection;
 use super::error::Error;
 use super::pending::{Next, Outcome, Pending, Slot};
 use super::state::{Inner, Left, SESSION, SESSIONS, Todo};
-use crate::core::{CallId, Marks, Phase, Resume, SessionId, SessionKey, Settings, Trouble};
+use crate::core::{
+    CallId, ConnectionError, Phase, Resume, SessionId, SessionKey, Settings, Watermarks,
+};
 use crate::limits::{DIALS_END_MAX, DROP_LINGER, THREADS_END_MAX};
 use std::any::Any;
 use std::cell::Cell;
@@ -76,7 +78,7 @@ impl Shared {
                 connection::run(&shared, id, &to, &outbox);
             });
             if let Err(why) = spawned {
-                self.with(|inner, now| inner.on_closed(now, id, Trouble::world(&why)));
+                self.with(|inner, now| inner.on_closed(now, id, ConnectionError::io(&why)));
             }
         }
     }
@@ -134,7 +136,7 @@ impl Shared {
     /// Closes the session within `limit`, then ends every call, connection and thread.
     fn end(self: &Arc<Shared>, limit: Duration) {
         let limit = if OURS.get() == Ours::Yes { Duration::ZERO } else { limit };
-        self.with(|inner, now| inner.core.leave(now, limit));
+        self.with(|inner, now| inner.core.begin_shutdown(now, limit));
         self.left.wait_until_done(limit);
         self.vanish();
     }
@@ -172,7 +174,7 @@ pub(crate) struct Handle {
     session: SessionKey,
     /// Of a guest: the client's own handle.
     host: Option<Arc<Handle>>,
-    marks: Mutex<Marks>,
+    marks: Mutex<Watermarks>,
     buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
     /// State that services keep per handle, one value per type.
     extensions: Mutex<Vec<Box<dyn Any + Send>>>,
@@ -192,7 +194,7 @@ impl Drop for Handle {
     fn drop(&mut self) {
         match self.host {
             None => self.shared.end(DROP_LINGER),
-            Some(_) => self.shared.with(|inner, now| inner.core.dismiss(now, self.session)),
+            Some(_) => self.shared.with(|inner, now| inner.core.detach_session(now, self.session)),
         }
     }
 }
@@ -315,7 +317,7 @@ impl Handle {
     }
 
     /// What reads go by that may be a little old.
-    pub fn marks(&self) -> MutexGuard<'_, Marks> {
+    pub fn marks(&self) -> MutexGuard<'_, Watermarks> {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -381,11 +383,11 @@ impl Handle {
     pub fn detach(&self) {
         let begun = Moment::now();
         self.shared.with(|inner, now| {
-            inner.core.beat_soon(now);
-            inner.core.beat(now);
+            inner.core.schedule_heartbeats(now);
+            inner.core.send_heartbeats(now);
         });
         let limit = self.shared.config.deadline.min(Duration::from_secs(1));
-        let confirmed = |inner: &mut Inner, _| inner.core.is_beaten_since(begun);
+        let confirmed = |inner: &mut Inner, _| inner.core.is_confirmed_since(begun);
         while Moment::now().since(begun) < limit && !self.shared.with(confirmed) {
             std::thread::sleep(Duration::from_millis(1));
         }

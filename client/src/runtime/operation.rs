@@ -12,24 +12,24 @@ use std::thread::Thread;
 ///
 /// Dropping it abandons the whole operation and releases what it has acquired.
 #[must_use = "wait for it or await it; dropping it gives it up"]
-pub struct Several<T> {
+pub struct Operation<T> {
     steps: Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>,
 }
 
-impl<T> Several<T> {
+impl<T> Operation<T> {
     pub(crate) fn new(
         steps: impl Future<Output = Result<T, Error>> + Send + 'static,
-    ) -> Several<T> {
-        Several { steps: Box::pin(steps) }
+    ) -> Operation<T> {
+        Operation { steps: Box::pin(steps) }
     }
 
     /// The same, with the first calls under way.
-    pub(crate) fn begun(mut self) -> Several<T>
+    pub(crate) fn begun(mut self) -> Operation<T>
     where
         T: Send + 'static,
     {
         match self.steps.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(result) => Several::new(std::future::ready(result)),
+            Poll::Ready(result) => Operation::new(std::future::ready(result)),
             Poll::Pending => self,
         }
     }
@@ -50,7 +50,7 @@ impl<T> Several<T> {
     }
 }
 
-impl<T> Future for Several<T> {
+impl<T> Future for Operation<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {

@@ -3,7 +3,7 @@
 use super::call::Answer;
 use super::error::Error;
 use super::handle::{Handle, Shared};
-use super::operation::Several;
+use super::operation::Operation;
 use crate::core::CallId;
 use std::future::Future;
 use std::pin::Pin;
@@ -115,7 +115,7 @@ type Finish<T> = Box<dyn FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> 
 /// What follows from a call's outcome: the result, or further calls.
 pub(crate) enum Next<T> {
     Done(T),
-    Steps(Several<T>),
+    Steps(Operation<T>),
 }
 
 /// A call in progress. It is sent whether or not this value is polled.
@@ -131,7 +131,7 @@ pub struct Pending<T> {
 enum Under<T> {
     Failed(Error),
     /// One call, and others that it may need before.
-    Steps(Several<T>),
+    Steps(Operation<T>),
     Way {
         handle: Arc<Handle>,
         slot: Arc<Slot>,
@@ -160,7 +160,7 @@ impl<T> Pending<T> {
         Pending { stage: Some(Under::Way { handle, slot, call, finish: Box::new(finish) }) }
     }
 
-    pub(crate) fn of_steps(steps: Several<T>) -> Pending<T> {
+    pub(crate) fn of_steps(steps: Operation<T>) -> Pending<T> {
         Pending { stage: Some(Under::Steps(steps)) }
     }
 

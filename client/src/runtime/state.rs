@@ -11,8 +11,9 @@ use super::pending::{Outcome, Slot};
 use super::session::{Life, Tenure};
 use super::task::{Context, Task, Tasks};
 use crate::core::{
-    CallId, Caller, Core, Event, Feed, Finished, LinkId, Numbering, Order, Outcome as Came, Phase,
-    SessionId, SessionKey, Settings, Standing, SubscriptionId, Trouble,
+    CallId, Caller, ConnectionError, Core, Event, Feed, Finished, LinkId, Numbering,
+    Outcome as Came, Phase, SessionId, SessionKey, SessionLease, Settings, Submission,
+    SubscriptionId,
 };
 use bytes::Bytes;
 use std::any::Any;
@@ -128,7 +129,7 @@ impl Inner {
             To::Caller(_) | To::Task { .. } => Caller::Waits,
             To::Nobody => Caller::Nobody,
         };
-        let order = Order { ask: errand, session, shard, limit, bound, caller };
+        let order = Submission { ask: errand, session, shard, limit, bound, caller };
         self.core.submit(now, order)
     }
 
@@ -146,7 +147,7 @@ impl Inner {
     /// Makes a call in the session of write buffers.
     pub fn submit_for_buffer(&mut self, now: Moment, ask: Errand, limit: Duration) {
         let (session, caller) = (BUFFER_SESSION, Caller::Waits);
-        self.core.submit(now, Order { ask, session, shard: None, limit, bound: None, caller });
+        self.core.submit(now, Submission { ask, session, shard: None, limit, bound: None, caller });
     }
 
     /// Runs `f` on the background task of type `T`. The first use creates the task.
@@ -223,17 +224,17 @@ impl Inner {
     pub fn undo(&mut self, now: Moment, answer: Answer) {
         let Some((op, standing)) = answer.undo else { return };
         let session = match self.core.is_gateway() {
-            true => self.core.host(now, standing.session, Numbering::Runs),
+            true => self.core.attach_session(now, standing.session, Numbering::Runs),
             false => SESSION,
         };
         self.core.give_back(now, session, op.into(), standing);
-        self.core.dismiss(now, session);
+        self.core.detach_session(now, session);
     }
 
     /// Tells the core of a node's gateway what the calendar says.
     pub fn read_calendar(&mut self, now: Moment, node: u32) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.core.on_calendar(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
+        self.core.on_wall_clock(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
     }
 
     /// A frame came.
@@ -247,14 +248,14 @@ impl Inner {
     }
 
     /// A connection is gone, or was never made.
-    pub fn on_closed(&mut self, now: Moment, link: LinkId, why: Trouble) {
+    pub fn on_closed(&mut self, now: Moment, link: LinkId, why: ConnectionError) {
         self.close(link);
         self.core.on_closed(now, link, why);
     }
 
     /// Ends every call and connection.
     pub fn vanish(&mut self, now: Moment) {
-        self.core.vanish(now);
+        self.core.abort(now);
         self.each_task(now, |task, cx| task.on_shutdown(cx));
         self.wake_until(Moment::MAX);
         if let Some(ready) = self.ready.take() {
@@ -370,7 +371,7 @@ impl Inner {
             Came::Done { reply, standing, granted_at } => {
                 let buffers = self.core.session_id(BUFFER_SESSION);
                 let standing = standing.filter(|standing| standing.session != buffers);
-                let undo = crate::core::Ask::undo(&finished.ask, &reply);
+                let undo = crate::core::ShardRequest::undo(&finished.ask, &reply);
                 let undo = undo.zip(standing).map(|(errand, standing)| (errand.op, standing));
                 let tenure = standing.map(|standing| self.tenure(&standing));
                 Ok(Answer { given: Given::of(reply, keep), tenure, granted_at, came_at: now, undo })
@@ -382,7 +383,7 @@ impl Inner {
     }
 
     /// What guards of a shard know of the session.
-    fn tenure(&mut self, standing: &Standing) -> Arc<Tenure> {
+    fn tenure(&mut self, standing: &SessionLease) -> Arc<Tenure> {
         if standing.session != self.life.id {
             assert!(self.core.is_gateway(), "an answer is by the session that there is");
             // Whoever keeps a guest alive knows how long it lives.

@@ -11,7 +11,7 @@
 use super::call::{Errand, Op, To};
 use super::clock::Moment;
 use super::pending::{Outcome, Slot};
-use crate::core::{self, Caller, Core, Order, SessionKey};
+use crate::core::{self, Caller, Core, SessionKey, Submission};
 use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +54,8 @@ impl<'a> Context<'a> {
     pub fn submit(&mut self, token: u64, op: Op, limit: Duration) {
         let ask = Errand::own(op, To::Task { task: self.task, token });
         let (session, caller) = (self.session, Caller::Waits);
-        self.core.submit(self.now, Order { ask, session, shard: None, limit, bound: None, caller });
+        self.core
+            .submit(self.now, Submission { ask, session, shard: None, limit, bound: None, caller });
     }
 
     /// Completes a caller's slot once the client's mutex is released.

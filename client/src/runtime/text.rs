@@ -7,12 +7,12 @@ use std::time::Duration;
 ///
 /// # Errors
 /// A human-readable description of the problem.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     wire::text::duration(text)
 }
 
 /// Formats a duration with at most two components, such as `1.2s` or `2m03s`.
-pub fn span(span: Duration) -> String {
+pub fn format_duration(span: Duration) -> String {
     let (seconds, millis) = (span.as_secs(), span.subsec_millis());
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
     match seconds {
@@ -25,7 +25,7 @@ pub fn span(span: Duration) -> String {
 }
 
 /// Formats sorted numbers as ranges, such as `0-3, 7`.
-pub fn ranges(numbers: &[u32]) -> String {
+pub fn format_ranges(numbers: &[u32]) -> String {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for n in numbers {
         match runs.last_mut() {
@@ -44,7 +44,7 @@ pub fn ranges(numbers: &[u32]) -> String {
 }
 
 /// Formats an enum variant in kebab case: `TimedOut` becomes `timed-out`.
-pub fn word(choice: impl std::fmt::Debug) -> String {
+pub fn kebab_case(choice: impl std::fmt::Debug) -> String {
     let mut word = String::new();
     for letter in format!("{choice:?}").chars() {
         word.extend((letter.is_ascii_uppercase() && !word.is_empty()).then_some('-'));
@@ -60,21 +60,24 @@ mod tests {
     #[test]
     fn times_are_short() {
         let spans = [5, 1_250, 59_999, 123_000, 3_600_000, 90_000_000];
-        let told = spans.map(|ms| span(Duration::from_millis(ms)));
+        let told = spans.map(|ms| format_duration(Duration::from_millis(ms)));
         assert_eq!(told, ["5ms", "1.2s", "59.9s", "2m03s", "1h00m", "1d01h"]);
     }
 
     #[test]
     fn a_printed_time_is_read_back() {
         for ms in [5, 1_200, 123_000, 5_400_000, 90_000_000] {
-            assert_eq!(duration(&span(Duration::from_millis(ms))), Ok(Duration::from_millis(ms)));
+            assert_eq!(
+                parse_duration(&format_duration(Duration::from_millis(ms))),
+                Ok(Duration::from_millis(ms))
+            );
         }
     }
 
     #[test]
     fn numbers_in_a_row_are_a_range() {
-        assert_eq!(ranges(&[]), "-");
-        assert_eq!(ranges(&[0, 1, 2, 3, 7]), "0-3, 7");
-        assert_eq!(ranges(&[5]), "5");
+        assert_eq!(format_ranges(&[]), "-");
+        assert_eq!(format_ranges(&[0, 1, 2, 3, 7]), "0-3, 7");
+        assert_eq!(format_ranges(&[5]), "5");
     }
 }

@@ -1,7 +1,8 @@
 use super::eventually;
 use super::fake::{Act, Fake, refuse};
 use crate::admin::{
-    Joiner, Joins, Present, leader_move, node_add, node_drain, node_forget, present, topology,
+    JoinMode, NewNode, NodeIdentity, identify, leader_move, node_add, node_drain, node_forget,
+    topology,
 };
 use crate::{Code, Error};
 use std::sync::Arc;
@@ -17,8 +18,8 @@ fn three_of_four() -> Arc<Fake> {
     fake
 }
 
-fn fourth(address: &str, life: u8) -> Joiner<'_> {
-    Joiner { node: 4, incarnation: [life; 16], engines: 1, address }
+fn fourth(address: &str, life: u8) -> NewNode<'_> {
+    NewNode { node: 4, incarnation: [life; 16], engines: 1, address }
 }
 
 fn code(result: Result<(), Error>) -> Option<Code> {
@@ -29,11 +30,11 @@ fn code(result: Result<(), Error>) -> Option<Code> {
 fn a_node_says_who_it_is_before_and_after_its_birth() {
     let fake = three_of_four();
     let addresses = fake.addresses();
-    let fresh = Present { node: 4, incarnation: Some([4; 16]), engines: 1, cluster: None };
-    assert_eq!(present(&addresses[3]), Ok(fresh));
-    let born = Present { node: 2, incarnation: None, engines: 1, cluster: Some([7; 16]) };
-    assert_eq!(present(&addresses[1]), Ok(born));
-    assert!(matches!(present("127.0.0.1:1"), Err(Error::Connect { .. })));
+    let fresh = NodeIdentity { node: 4, incarnation: Some([4; 16]), engines: 1, cluster: None };
+    assert_eq!(identify(&addresses[3]), Ok(fresh));
+    let born = NodeIdentity { node: 2, incarnation: None, engines: 1, cluster: Some([7; 16]) };
+    assert_eq!(identify(&addresses[1]), Ok(born));
+    assert!(matches!(identify("127.0.0.1:1"), Err(Error::Connect { .. })));
 }
 
 #[test]
@@ -42,14 +43,14 @@ fn a_node_comes_and_goes() {
     let addresses = fake.addresses();
     let known = |count| topology(&addresses).unwrap().nodes.len() == count;
     assert!(known(3));
-    node_add(&addresses, &fourth(&addresses[3], 4), Joins::New).unwrap();
-    node_add(&addresses, &fourth(&addresses[3], 4), Joins::New).unwrap();
+    node_add(&addresses, &fourth(&addresses[3], 4), JoinMode::New).unwrap();
+    node_add(&addresses, &fourth(&addresses[3], 4), JoinMode::New).unwrap();
     assert!(known(4));
     assert_eq!(
-        code(node_add(&addresses, &fourth(&addresses[3], 9), Joins::New)),
+        code(node_add(&addresses, &fourth(&addresses[3], 9), JoinMode::New)),
         Some(Code::NodeKnown)
     );
-    node_add(&addresses, &fourth(&addresses[3], 9), Joins::InPlace).unwrap();
+    node_add(&addresses, &fourth(&addresses[3], 9), JoinMode::InPlace).unwrap();
     assert_eq!(code(node_forget(&addresses, 4)), Some(Code::NodeInUse));
     node_drain(&addresses, 4).unwrap();
     eventually("its replicas have moved", || {
@@ -75,7 +76,7 @@ fn what_passes_is_waited_out_and_what_does_not_is_told() {
         let fake = three_of_four();
         fake.once(NodeAdd::KIND, act);
         let addresses = fake.addresses();
-        node_add(&addresses[..1], &fourth(&addresses[3], 4), Joins::New).unwrap();
+        node_add(&addresses[..1], &fourth(&addresses[3], 4), JoinMode::New).unwrap();
         assert_eq!(fake.seen(NodeAdd::KIND).len(), 2, "{act:?}");
     }
     let fake = three_of_four();

@@ -1,6 +1,6 @@
 use super::fake::{Act, Fake, refuse};
 use super::{config, connect, eventually, ms};
-use crate::limits::SEATS_RESERVED;
+use crate::limits::SLOTS_RESERVED;
 use crate::{Code, Config, Error};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -137,7 +137,7 @@ fn nobody_there_is_said_with_every_address() {
 #[test]
 fn the_window_is_bounded_and_moves_on() {
     // What gives something back may take the rest.
-    let room = WINDOW_REPLIES_MAX - SEATS_RESERVED;
+    let room = WINDOW_REPLIES_MAX - SLOTS_RESERVED;
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     let open = Arc::new(Mutex::new(true));

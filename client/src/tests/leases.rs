@@ -68,7 +68,7 @@ fn a_resumed_session_is_believed_in_once_it_was_confirmed() {
     let fake = Fake::new(1, 1);
     let first = config(&fake).connect().unwrap();
     let session = first.session();
-    first.lock("l").acquire().wait().unwrap().leave();
+    first.lock("l").acquire().wait().unwrap().detach();
     first.detach();
     // Nothing but the lock is answered: the session may end any moment.
     fake.rule(|seen| if seen.kind == Heartbeat::KIND { Act::Swallow } else { Act::Serve });

@@ -55,7 +55,7 @@ fn a_list_is_of_what_was_asked_for() {
     let client = connect(&fake);
     let names =
         |list: crate::locks::List| list.each().collect::<Result<Vec<_>, _>>().unwrap().len();
-    assert_eq!(names(client.locks().list().awaited()), 10);
+    assert_eq!(names(client.locks().list().contended()), 10);
     assert_eq!(names(client.locks().list().waits().owner(104)), 1);
     assert_eq!(names(client.locks().list().prefix("b")), 0);
     let asked = fake.seen(LockList::KIND).len();

@@ -14,7 +14,7 @@ fn a_guard_hears_at_once_that_its_lock_was_taken_away() {
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     let guard = client.lock("l").acquire().wait().unwrap();
-    let (lost, awaited) = (guard.until_lost(), guard.awaited());
+    let (lost, awaited) = (guard.until_lost(), guard.until_contended());
     eventually("both are asked for", || fake.seen(LockWatch::KIND).len() == 2);
     assert!(guard.is_valid() && guard.lost().is_none());
     fake.take_locks();
@@ -35,16 +35,16 @@ fn however_often_a_guard_waits_for_news_its_node_is_asked_once() {
     for _ in 0..1_000 {
         // As in a loop of `select!`: something else happens first, each time.
         assert!(matches!(pin!(guard.until_lost()).poll(&mut context), Poll::Pending));
-        assert!(matches!(pin!(guard.awaited()).poll(&mut context), Poll::Pending));
+        assert!(matches!(pin!(guard.until_contended()).poll(&mut context), Poll::Pending));
     }
-    let (one, other) = (guard.awaited(), guard.awaited());
+    let (one, other) = (guard.until_contended(), guard.until_contended());
     eventually("both are asked for", || fake.seen(LockWatch::KIND).len() == 2);
     fake.tell_waiters(3);
     assert_eq!(one.wait().unwrap().waiters, 3);
     assert_eq!(other.wait().unwrap().since, Some(ms(1_500)));
     assert_eq!(fake.seen(LockWatch::KIND).len(), 2);
     // Who wants to know it again asks again.
-    let again = guard.awaited();
+    let again = guard.until_contended();
     eventually("it is asked for", || fake.seen(LockWatch::KIND).len() == 3);
     fake.tell_waiters(1);
     assert_eq!(again.wait().unwrap().waiters, 1);
@@ -82,7 +82,7 @@ fn a_guard_hears_that_its_lease_ran_out_also_from_an_older_cluster() {
         assert!(!guard.is_valid());
     }
     let guard = client.lock("l").acquire().wait().unwrap();
-    assert_eq!(guard.awaited().wait().unwrap_err().code(), Some(Code::UnknownKind));
+    assert_eq!(guard.until_contended().wait().unwrap_err().code(), Some(Code::UnknownKind));
     assert!(guard.is_valid());
 }
 
@@ -91,7 +91,7 @@ fn whoever_waits_for_news_is_told_when_the_client_is_closed() {
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     let guard = client.lock("l").acquire().wait().unwrap();
-    let (lost, awaited) = (guard.until_lost(), guard.awaited());
+    let (lost, awaited) = (guard.until_lost(), guard.until_contended());
     client.close();
     assert!(matches!(lost.wait(), Ok(Error::SessionLost { .. })));
     assert!(awaited.wait().is_err());

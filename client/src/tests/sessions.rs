@@ -108,7 +108,7 @@ fn a_detached_session_stays_and_can_be_resumed() {
     let client = connect(&fake);
     let guard = client.lock("l").lease(ms(60_000)).acquire().wait().unwrap();
     let (session, fence) = (guard.session(), guard.fence());
-    guard.leave();
+    guard.detach();
     client.detach();
     std::thread::sleep(ms(50));
     assert!(fake.seen(SessionClose::KIND).is_empty() && fake.seen(LockRelease::KIND).is_empty());

@@ -5,10 +5,10 @@ mod table;
 mod writes;
 
 pub use stats::NearStats;
-pub use table::Shelf;
+pub use table::EntryTable;
 
 use self::writes::{Backing, Writes};
-use super::{Line, found};
+use super::{Entry, found};
 use crate::core::FillId;
 use crate::runtime::call::{Answer, Given, Op};
 use crate::runtime::clock::Moment;
@@ -79,7 +79,7 @@ impl Drop for LastUser {
 struct Near {
     /// It keeps no client alive.
     shared: Arc<Shared>,
-    shelf: Shelf,
+    shelf: EntryTable,
     writes: Writes,
     /// How many the cluster has.
     shards: u32,
@@ -91,7 +91,7 @@ impl NearCache {
     pub(crate) fn new(handle: Arc<Handle>, bytes_max: usize) -> Result<NearCache, Error> {
         let mut agent = [0; 16];
         getrandom::fill(&mut agent).map_err(|error| Error::Machine { what: error.to_string() })?;
-        let shelf = Shelf::new(agent, bytes_max);
+        let shelf = EntryTable::new(agent, bytes_max);
         let (tell, told) = std::sync::mpsc::sync_channel::<Weak<Near>>(1);
         let keeper = std::thread::Builder::new().name(String::from("tercet-near"));
         let keeper = keeper.spawn(move || {
@@ -110,8 +110,8 @@ impl NearCache {
     }
 
     /// Returns the number that identifies this near cache in `tercet cache why`.
-    pub fn agent(&self) -> u64 {
-        wire::lines::agent_number(self.near.shelf.with(|copies| copies.agent()))
+    pub fn id(&self) -> u64 {
+        wire::lines::agent_number(self.near.shelf.with(|copies| copies.id()))
     }
 
     /// Returns the local counts of hits by entry state, misses and writes. `tercet cache stats`
@@ -126,8 +126,8 @@ impl NearCache {
     /// # Errors
     /// Those of [`Cache::get`](crate::Cache::get), the code `NotOwner` as described for
     /// [`NearCache::put`], and [`Error::Machine`] in a child process created by `fork`.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Line>, Error> {
-        match self.copy(&key) {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>, Error> {
+        match self.get_cached(&key) {
             Some(line) => Ok(Some(line)),
             None => self.get_uncopied(key.as_ref()),
         }
@@ -136,12 +136,12 @@ impl NearCache {
     /// Returns a key's read-only cached entry, if there is a valid one. It never blocks or contacts
     /// the cluster.
     #[inline]
-    pub fn copy(&self, key: impl AsRef<[u8]>) -> Option<Line> {
+    pub fn get_cached(&self, key: impl AsRef<[u8]>) -> Option<Entry> {
         self.near.shelf.get(key.as_ref())
     }
 
     /// Reads a key from the cluster, and caches it if the cluster permits that.
-    pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Line>> {
+    pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
         let (near, key) = (&self.near, key.as_ref());
         near.shelf.tally.count(Counted::Miss);
         let shard = wire::name::shard(key, near.shards);
@@ -157,7 +157,7 @@ impl NearCache {
         self.handle.call(op, Duration::ZERO, None, move |_, outcome| match found(outcome)? {
             Some(Answer { given: Given::Copy { version, keep_ms, value }, .. }) => {
                 filling.keep(version, keep_ms, value.clone());
-                Ok(Some(Line { version, value }))
+                Ok(Some(Entry { version, value }))
             }
             Some(_) => unreachable!("a fill is answered with a line"),
             None => Ok(None),
@@ -264,7 +264,9 @@ impl Near {
             let news = CacheNews { tenure, lease_ms, last, keys: &keys };
             let said = near.upgrade().map(|near| {
                 near.writes.on_news(&news);
-                near.shelf.with(|copies| copies.on_news(Moment::now(), (shard, epoch, sent), &news))
+                near.shelf.with(|copies| {
+                    copies.on_invalidations(Moment::now(), (shard, epoch, sent), &news)
+                })
             });
             // News that can't be read drop nothing: no lease follows from them either.
             let is_told = lease_ms > 0 && said.is_some_and(|said| said.is_ok());

@@ -3,15 +3,15 @@
 //! This module is public only so that `client/benches/near.rs` can measure it without a cluster.
 //!
 //! # How it works
-//! [`Copies`] makes all decisions, under a mutex. Its insertions and removals are then published to
+//! [`CachedEntries`] makes all decisions, under a mutex. Its insertions and removals are then published to
 //! a hash table. Each slot points to a short immutable list, and a change replaces the list. A
 //! reader that sees an outdated list is safe, because an invalidated entry is itself marked as
-//! invalid ([`LineCopy::read`]).
+//! invalid ([`CachedEntry::read`]).
 //!
 //! A hit writes to no memory that other threads read, except the returned value's reference count.
 //!
 //! # Invariants
-//! - After [`Shelf::with`], the table has the same entries as [`Copies`]. An invalidated entry is
+//! - After [`EntryTable::with`], the table has the same entries as [`CachedEntries`]. An invalidated entry is
 //!   freed when its last reader finishes.
 //! - A forked process uses no cached entry, because it would not see the invalidations that its
 //!   parent acknowledges.
@@ -23,8 +23,8 @@
 //! - A process created by a raw `clone` or `vfork` instead of `fork` is not detected.
 
 use super::stats::{Counted, Tally};
-use crate::cache::Line;
-use crate::core::{Copies, LineCopy, SessionId};
+use crate::cache::Entry;
+use crate::core::{CachedEntries, CachedEntry, SessionId};
 use crate::runtime::clock::Moment;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -38,8 +38,8 @@ const SLOT_BYTES: usize = 512;
 const SLOTS_MAX: usize = 1 << 20;
 
 /// A table of cached entries that all threads can read concurrently.
-pub struct Shelf {
-    copies: Mutex<Copies<Bytes>>,
+pub struct EntryTable {
+    copies: Mutex<CachedEntries<Bytes>>,
     /// A power of two.
     slots: Box<[ArcSwapOption<Listed>]>,
     hasher: RandomState,
@@ -52,17 +52,17 @@ pub struct Shelf {
 struct Listed {
     /// The copy's: it is compared while the processor still fetches the copy.
     key: Arc<[u8]>,
-    copy: Arc<LineCopy<Bytes>>,
+    copy: Arc<CachedEntry<Bytes>>,
     next: Option<Arc<Listed>>,
 }
 
-impl Shelf {
-    /// Creates an empty table. See [`Copies::new`] for the arguments.
-    pub fn new(agent: SessionId, bytes_max: usize) -> Shelf {
+impl EntryTable {
+    /// Creates an empty table. See [`CachedEntries::new`] for the arguments.
+    pub fn new(agent: SessionId, bytes_max: usize) -> EntryTable {
         let slots = (bytes_max / SLOT_BYTES).clamp(1, SLOTS_MAX).next_power_of_two();
         let slots = (0..slots).map(|_| ArcSwapOption::empty()).collect();
-        let copies = Mutex::new(Copies::new(agent, bytes_max));
-        Shelf {
+        let copies = Mutex::new(CachedEntries::new(agent, bytes_max));
+        EntryTable {
             copies,
             slots,
             tally: Tally::default(),
@@ -72,7 +72,7 @@ impl Shelf {
     }
 
     /// Returns a key's cached entry, if it is currently valid. It never blocks.
-    pub fn get(&self, key: &[u8]) -> Option<Line> {
+    pub fn get(&self, key: &[u8]) -> Option<Entry> {
         if self.is_forked() {
             return None;
         }
@@ -89,7 +89,7 @@ impl Shelf {
 
     /// Runs `change` with exclusive access to the entries. When it returns, the changes are visible
     /// to all threads.
-    pub fn with<R>(&self, change: impl FnOnce(&mut Copies<Bytes>) -> R) -> R {
+    pub fn with<R>(&self, change: impl FnOnce(&mut CachedEntries<Bytes>) -> R) -> R {
         let mut copies = self.copies.lock().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut copies);
         copies.drain_changes().for_each(|copy| self.on_change(copy));
@@ -111,7 +111,7 @@ impl Shelf {
     }
 
     /// A copy came or went: its slot gets a new list, of what is there.
-    fn on_change(&self, changed: Arc<LineCopy<Bytes>>) {
+    fn on_change(&self, changed: Arc<CachedEntry<Bytes>>) {
         let slot = self.slot(changed.key());
         let before = slot.load_full();
         let (mut list, mut next) = (None, before.as_deref());
@@ -129,7 +129,7 @@ impl Shelf {
 }
 
 impl Listed {
-    fn before(next: Option<Arc<Listed>>, copy: Arc<LineCopy<Bytes>>) -> Arc<Listed> {
+    fn before(next: Option<Arc<Listed>>, copy: Arc<CachedEntry<Bytes>>) -> Arc<Listed> {
         Arc::new(Listed { key: Arc::clone(copy.key()), copy, next })
     }
 }
@@ -137,10 +137,10 @@ impl Listed {
 /// The line, if its copy may be used now.
 // Where this is inlined, the line is moved right after it was written. The processor waits for that, for a tenth of a hit.
 #[inline(never)]
-fn read(copy: &LineCopy<Bytes>, tally: &Tally) -> Option<Line> {
+fn read(copy: &CachedEntry<Bytes>, tally: &Tally) -> Option<Entry> {
     let (version, value) = copy.read(Moment::now)?;
     tally.count(Counted::Shared);
-    Some(Line { version, value: value.clone() })
+    Some(Entry { version, value: value.clone() })
 }
 
 #[cfg(test)]
@@ -153,19 +153,19 @@ mod tests {
     const LEASE_MS: u32 = 60_000;
 
     /// A shard's news, told at once.
-    fn on_news(shelf: &Shelf, (tenure, epoch): (u64, u64), lease_ms: u32, keys: &[u8]) {
+    fn on_news(shelf: &EntryTable, (tenure, epoch): (u64, u64), lease_ms: u32, keys: &[u8]) {
         let (now, news) = (Moment::now(), CacheNews { tenure, lease_ms, last: 0, keys });
-        shelf.with(|copies| copies.on_news(now, (0, epoch, now), &news)).unwrap();
+        shelf.with(|copies| copies.on_invalidations(now, (0, epoch, now), &news)).unwrap();
     }
 
-    fn fill(shelf: &Shelf, key: &[u8], version: u64) {
+    fn fill(shelf: &EntryTable, key: &[u8], version: u64) {
         let id = shelf.with(|copies| copies.begin_fill(Moment::now(), 0, key).0);
         let value = Bytes::from(version.to_le_bytes().to_vec());
         shelf.with(|copies| copies.on_filled(id, version, u64::MAX, value));
     }
 
     /// The copies in the table, those that were dropped too.
-    fn listed(shelf: &Shelf) -> usize {
+    fn listed(shelf: &EntryTable) -> usize {
         let lists = shelf.slots.iter().map(|slot| {
             let list = slot.load_full();
             std::iter::successors(list.as_deref(), |listed| listed.next.as_deref()).count()
@@ -175,8 +175,10 @@ mod tests {
 
     #[test]
     fn lines_that_share_a_slot_are_all_found_until_they_are_dropped() {
-        let shelf =
-            Shelf { slots: Box::new([ArcSwapOption::empty()]), ..Shelf::new([1; 16], 9999) };
+        let shelf = EntryTable {
+            slots: Box::new([ArcSwapOption::empty()]),
+            ..EntryTable::new([1; 16], 9999)
+        };
         on_news(&shelf, (1, 1), LEASE_MS, b"");
         (1..=9_u8).for_each(|key| fill(&shelf, &[key], key.into()));
         fill(&shelf, &[5], 55);
@@ -188,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_process_that_stood_still_past_its_lease_uses_nothing() {
-        let shelf = Shelf::new([1; 16], 1 << 20);
+        let shelf = EntryTable::new([1; 16], 1 << 20);
         on_news(&shelf, (1, 1), 1_000, b"");
         fill(&shelf, b"a", 1);
         assert!(shelf.get(b"a").is_some());
@@ -202,7 +204,7 @@ mod tests {
     #[test]
     fn no_thread_reads_a_copy_once_it_was_said_to_be_dropped() {
         const LINES: usize = 4;
-        let shelf = Shelf::new([1; 16], 1 << 20);
+        let shelf = EntryTable::new([1; 16], 1 << 20);
         let written: [AtomicU64; LINES] = Default::default();
         let (stops, hits) = (AtomicBool::new(false), AtomicU64::new(0));
         let read = || {

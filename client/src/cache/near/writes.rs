@@ -2,9 +2,9 @@
 
 use super::stats::{Counted, Tally};
 use super::{Near, NearCache};
-use crate::cache::{Cache, Line};
+use crate::cache::{Cache, Entry};
 use crate::core::mesi::State;
-use crate::core::{Access, Backed, Lost, Owned, Wrote};
+use crate::core::{Access, LostWrites, OwnedEntries, WriteBackOutcome, WriteOutcome};
 use crate::runtime::call::{Answer, Expect, Given, Op};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
@@ -40,7 +40,7 @@ pub(super) struct Writes {
 }
 
 struct Desk {
-    owned: Owned<Bytes>,
+    owned: OwnedEntries<Bytes>,
     /// The threads that write each line, by ticket. The first has its turn: another one that asked the cluster meanwhile would take the
     /// line from its own agent.
     turns: BTreeMap<Box<[u8]>, VecDeque<u64>>,
@@ -65,11 +65,11 @@ struct Admitted<'a> {
 
 impl Admitted<'_> {
     /// Reads the line, if it is owned.
-    fn line(self, key: &[u8], tally: &Tally) -> Option<Line> {
+    fn line(self, key: &[u8], tally: &Tally) -> Option<Entry> {
         let (version, value) = self.desk.owned.get(self.now, key)?;
         let is_clean = self.desk.owned.state(key) == State::Exclusive;
         tally.count(if is_clean { Counted::Exclusive } else { Counted::Modified });
-        Some(Line { version, value: value.clone() })
+        Some(Entry { version, value: value.clone() })
     }
 }
 
@@ -121,7 +121,7 @@ impl NearCache {
             (self.take_turn(key)?, Moment::now() + self.near.shared.config.deadline);
         loop {
             let here = self.admit(key, Access::Update)?.line(key, &self.near.shelf.tally);
-            let before = match here.or_else(|| self.copy(key)) {
+            let before = match here.or_else(|| self.get_cached(key)) {
                 Some(line) => Some(line),
                 // A copy would only have to be dropped again.
                 None => {
@@ -145,12 +145,12 @@ impl NearCache {
     ///
     /// # Errors
     /// The keys that may have been lost since the last flush.
-    pub fn flush(&self) -> Result<(), Lost> {
+    pub fn flush(&self) -> Result<(), LostWrites> {
         self.near.flush()
     }
 
     /// Reads a line of which there is no copy.
-    pub(super) fn get_uncopied(&self, key: &[u8]) -> Result<Option<Line>, Error> {
+    pub(super) fn get_uncopied(&self, key: &[u8]) -> Result<Option<Entry>, Error> {
         let writes = self.writes()?;
         // The claim that is on its way is waited for, and no later one.
         let writer = writes.desk().writer(key);
@@ -164,7 +164,8 @@ impl NearCache {
     /// Waits until it is known whether a line that was owned here is lost, and fails if it is.
     fn admit(&self, key: &[u8], access: Access) -> Result<Admitted<'_>, Error> {
         let (writes, waited) = (self.writes()?, self.near.shared.config.deadline);
-        let subject = || format!("{} \"{}\"", crate::runtime::text::word(access), key.readable());
+        let subject =
+            || format!("{} \"{}\"", crate::runtime::text::kebab_case(access), key.readable());
         let (mut desk, mut now) = (writes.desk(), Moment::now());
         let until = now + waited;
         while desk.owned.must_wait(now, key, access) {
@@ -226,24 +227,24 @@ impl NearCache {
         let send = |claims| near.send_write((key, value), expect, access, claims);
         let wrote = near.writes.desk().write(key, value, access);
         near.shelf.tally.count(match wrote {
-            Wrote::Here => Counted::InMemory,
-            Wrote::Through => Counted::Through,
-            Wrote::Claims => Counted::Claim,
+            WriteOutcome::Here => Counted::InMemory,
+            WriteOutcome::Through => Counted::Through,
+            WriteOutcome::Claims => Counted::Claim,
         });
         match wrote {
-            Wrote::Here => Ok(()),
-            Wrote::Through => {
+            WriteOutcome::Here => Ok(()),
+            WriteOutcome::Through => {
                 near.keeper.unpark();
                 send(false).map(drop)
             }
-            Wrote::Claims => {
+            WriteOutcome::Claims => {
                 let answer = send(true);
                 near.on_answer(
                     key,
                     match answer {
-                        Ok(token) => Backed::Done(token),
-                        Err(Error::OutcomeUnknown { .. }) => Backed::Unanswered,
-                        Err(_) => Backed::Refused,
+                        Ok(token) => WriteBackOutcome::Done(token),
+                        Err(Error::OutcomeUnknown { .. }) => WriteBackOutcome::Unanswered,
+                        Err(_) => WriteBackOutcome::Refused,
                     },
                 );
                 answer.map(drop)
@@ -262,7 +263,7 @@ impl Near {
         claims: bool,
     ) -> Result<u64, Error> {
         let (call, (expect, version)) = (Call::NONE, expect.wire());
-        let agent = self.shelf.with(|copies| copies.agent());
+        let agent = self.shelf.with(|copies| copies.id());
         let ask = |op| self.shared.call_for_buffer(op, PATIENCE, token).wait();
         if access == Access::Update {
             let (claims, is_older) = (claims.into(), &self.writes.is_cluster_older);
@@ -282,7 +283,7 @@ impl Near {
         })
     }
 
-    pub(super) fn flush(&self) -> Result<(), Lost> {
+    pub(super) fn flush(&self) -> Result<(), LostWrites> {
         // What is owned is the parent's.
         if self.shelf.is_forked() {
             return Ok(());
@@ -294,9 +295,9 @@ impl Near {
     }
 
     /// A claim or a write-back came to its end.
-    fn on_answer(&self, key: &[u8], answer: Backed) {
+    fn on_answer(&self, key: &[u8], answer: WriteBackOutcome) {
         self.writes.change(|desk| desk.owned.on_answer(Moment::now(), key, answer));
-        if let Backed::Done(1..) = answer {
+        if let WriteBackOutcome::Done(1..) = answer {
             self.shelf.with(|copies| copies.listen(Moment::now(), name::shard(key, self.shards)));
             self.keeper.unpark();
         }
@@ -323,7 +324,7 @@ impl WriteBuffer for Near {
 impl Writes {
     pub fn new(bytes_max: usize) -> Writes {
         let desk = Desk {
-            owned: Owned::new(bytes_max),
+            owned: OwnedEntries::new(bytes_max),
             turns: BTreeMap::new(),
             ticket: 0,
             waiting: 0,
@@ -386,9 +387,9 @@ impl Desk {
     }
 
     /// Writes a line here, if it can be written back.
-    fn write(&mut self, key: &[u8], value: &Bytes, access: Access) -> Wrote {
+    fn write(&mut self, key: &[u8], value: &Bytes, access: Access) -> WriteOutcome {
         match self.is_closing || value.len() > VALUE_BYTES_MAX {
-            true => Wrote::Through,
+            true => WriteOutcome::Through,
             false if access == Access::Update => self.owned.update(Moment::now(), key, value),
             false => self.owned.write(Moment::now(), key, value),
         }
@@ -418,9 +419,11 @@ impl Backing {
                 near.on_answer(
                     key,
                     match answer {
-                        Ok(token) => Backed::Done(token),
-                        Err(Error::Refused { .. } | Error::Closed { .. }) => Backed::Refused,
-                        Err(_) => Backed::Unanswered,
+                        Ok(token) => WriteBackOutcome::Done(token),
+                        Err(Error::Refused { .. } | Error::Closed { .. }) => {
+                            WriteBackOutcome::Refused
+                        }
+                        Err(_) => WriteBackOutcome::Unanswered,
                     },
                 );
                 false

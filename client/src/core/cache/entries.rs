@@ -1,13 +1,13 @@
 //! The copies of cache lines that a client keeps, and uses without asking: the other side of the shards' directories.
 //!
 //! # How it works
-//! A copy comes with a *fill* ([`Copies::begin_fill`]). It is good as long as the client follows its copies of that shard: a request
-//! ([`Copies::follow`]) that the shard's leader answers with news after a moment at most. Each answer is a lease on all copies of the
+//! A copy comes with a *fill* ([`CachedEntries::begin_fill`]). It is good as long as the client follows its copies of that shard: a request
+//! ([`CachedEntries::follow`]) that the shard's leader answers with news after a moment at most. Each answer is a lease on all copies of the
 //! shard, counted from when the request was sent. The next request says which news was carried out.
 //!
 //! All changes are made by one at a time. Any number of threads read meanwhile, without a lock: each copy says itself whether it may
-//! be used ([`LineCopy::read`]). How they find it is their driver's affair, who is told what came and went
-//! ([`Copies::drain_changes`]).
+//! be used ([`CachedEntry::read`]). How they find it is their driver's affair, who is told what came and went
+//! ([`CachedEntries::drain_changes`]).
 //!
 //! Room is made by SIEVE (Zhang, Yang, Yue, Vigfusson, Rashmi, 2024): a hand goes from the oldest copy to the newest, and drops the first
 //! one that nobody read since it last came by.
@@ -45,10 +45,10 @@ const UNTOLD_MAX: usize = 1024;
 const SPARED_MAX: usize = 1024;
 
 /// All copies of one agent. `V` is a value.
-pub struct Copies<V> {
+pub struct CachedEntries<V> {
     agent: SessionId,
     shards: BTreeMap<u32, Followed>,
-    lines: BTreeMap<Arc<[u8]>, Arc<LineCopy<V>>>,
+    lines: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
     /// The keys of all copies by their numbers.
     order: BTreeMap<u64, Arc<[u8]>>,
     /// From which number on a copy is looked for that makes room.
@@ -57,7 +57,7 @@ pub struct Copies<V> {
     /// The lines that are on their way.
     coming: BTreeMap<Arc<[u8]>, Coming>,
     /// What came and went since somebody looked.
-    changes: Vec<Arc<LineCopy<V>>>,
+    changes: Vec<Arc<CachedEntry<V>>>,
     /// The last number.
     number: u64,
     bytes: usize,
@@ -92,7 +92,7 @@ struct Followed {
 struct Lease(AtomicU64);
 
 /// A copy of a line, as any thread may read it at any time. It can't be used any more once it was dropped, whoever still has it.
-pub struct LineCopy<V> {
+pub struct CachedEntry<V> {
     key: Arc<[u8]>,
     shard: u32,
     number: u64,
@@ -143,7 +143,7 @@ impl Lease {
     }
 }
 
-impl<V> LineCopy<V> {
+impl<V> CachedEntry<V> {
     /// The line's key.
     pub fn key(&self) -> &Arc<[u8]> {
         &self.key
@@ -176,9 +176,9 @@ impl<V> LineCopy<V> {
     }
 }
 
-impl<V: Clone> Clone for Copies<V> {
+impl<V: Clone> Clone for CachedEntries<V> {
     /// Copies that go on by themselves from here, for models that try each next step. What came and went is not among them.
-    fn clone(&self) -> Copies<V> {
+    fn clone(&self) -> CachedEntries<V> {
         let lease = |followed: &Followed| {
             Arc::new(Lease(AtomicU64::new(followed.lease.0.load(Ordering::Acquire))))
         };
@@ -188,21 +188,21 @@ impl<V: Clone> Clone for Copies<V> {
             (*shard, Followed { epoch, tenure, announced, lease, dropped, copies, untold, used_at })
         };
         let shards: BTreeMap<u32, Followed> = self.shards.iter().map(shard).collect();
-        let line = |(key, it): (&Arc<[u8]>, &Arc<LineCopy<V>>)| {
+        let line = |(key, it): (&Arc<[u8]>, &Arc<CachedEntry<V>>)| {
             let (version, value) = (it.version, it.value.clone());
             let until = AtomicU64::new(it.until.load(Ordering::Acquire));
             let (shard, number) = (it.shard, it.number);
             let (lease, copied) = (Arc::clone(&shards[&shard].lease), Arc::clone(key));
             let is_read = AtomicBool::new(it.is_read.load(Ordering::Relaxed));
             let copy =
-                LineCopy { key: copied, shard, number, version, value, lease, until, is_read };
+                CachedEntry { key: copied, shard, number, version, value, lease, until, is_read };
             (Arc::clone(key), Arc::new(copy))
         };
         let lines = self.lines.iter().map(line).collect();
         let (order, fills, coming) = (self.order.clone(), self.fills.clone(), self.coming.clone());
-        let Copies { agent, hand, number, bytes, bytes_max, .. } = *self;
+        let CachedEntries { agent, hand, number, bytes, bytes_max, .. } = *self;
         let changes = Vec::new();
-        Copies {
+        CachedEntries {
             agent,
             shards,
             lines,
@@ -218,13 +218,13 @@ impl<V: Clone> Clone for Copies<V> {
     }
 }
 
-impl<V: AsRef<[u8]>> Copies<V> {
+impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// No copies, which may take so many bytes. `agent` is random, and nobody else's.
-    pub fn new(agent: SessionId, bytes_max: usize) -> Copies<V> {
+    pub fn new(agent: SessionId, bytes_max: usize) -> CachedEntries<V> {
         let (shards, lines, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (fills, coming, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         let (hand, number, bytes) = (0, 0, 0);
-        Copies {
+        CachedEntries {
             agent,
             shards,
             lines,
@@ -245,7 +245,7 @@ impl<V: AsRef<[u8]>> Copies<V> {
     }
 
     /// The copies that came and went since this was last asked. It must be asked after each change, since they take room until then.
-    pub fn drain_changes(&mut self) -> Drain<'_, Arc<LineCopy<V>>> {
+    pub fn drain_changes(&mut self) -> Drain<'_, Arc<CachedEntry<V>>> {
         self.changes.drain(..)
     }
 
@@ -258,7 +258,7 @@ impl<V: AsRef<[u8]>> Copies<V> {
     }
 
     /// The agent.
-    pub fn agent(&self) -> SessionId {
+    pub fn id(&self) -> SessionId {
         self.agent
     }
 
@@ -327,7 +327,8 @@ impl<V: AsRef<[u8]>> Copies<V> {
         followed.copies.insert(number);
         let (lease, until) = (Arc::clone(&followed.lease), AtomicU64::new(until.0));
         let (line, is_read) = (Arc::clone(&key), AtomicBool::new(false));
-        let copy = Arc::new(LineCopy { key, shard, number, version, value, lease, until, is_read });
+        let copy =
+            Arc::new(CachedEntry { key, shard, number, version, value, lease, until, is_read });
         self.changes.push(Arc::clone(&copy));
         self.lines.insert(line, copy);
     }
@@ -374,7 +375,7 @@ impl<V: AsRef<[u8]>> Copies<V> {
     ///
     /// # Errors
     /// What it says makes no sense: nothing was done.
-    pub fn on_news(
+    pub fn on_invalidations(
         &mut self,
         now: Moment,
         (shard, epoch, sent): (u32, u64, Moment),
@@ -499,12 +500,12 @@ mod tests {
     }
 
     /// Copies of "a" and "b", followed at 0 ms.
-    fn two() -> Copies<&'static [u8]> {
-        let mut copies = Copies::new([1; 16], 4 * COPY_OVERHEAD_BYTES);
+    fn two() -> CachedEntries<&'static [u8]> {
+        let mut copies = CachedEntries::new([1; 16], 4 * COPY_OVERHEAD_BYTES);
         let asked = copies.follow(at(0), 0);
         assert_eq!((asked.epoch, asked.dropped, asked.wait_ms), (1, 0, 0));
         let (early, _) = copies.begin_fill(at(0), 0, b"a");
-        copies.on_news(at(1), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
+        copies.on_invalidations(at(1), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
         copies.on_filled(early, 9, u64::MAX, &b"1"[..]);
         assert_eq!(copies.get(at(1), b"a"), None, "it was asked for before there was a lease");
         for (key, value) in [(b"a", &b"1"[..]), (b"b", &b"2"[..])] {
@@ -521,7 +522,7 @@ mod tests {
         assert_eq!(copies.get(at(475), b"a"), None);
         // Once it is over, all that was there is void.
         assert_eq!(copies.follow(at(475), 0).epoch, 2);
-        copies.on_news(at(480), (0, 2, at(475)), &news(7, 0, b"")).unwrap();
+        copies.on_invalidations(at(480), (0, 2, at(475)), &news(7, 0, b"")).unwrap();
         assert_eq!(copies.get(at(481), b"a"), None);
     }
 
@@ -529,7 +530,7 @@ mod tests {
     fn what_is_to_be_dropped_is_dropped_and_said_so_also_while_it_comes() {
         let mut copies = two();
         let (late, _) = copies.begin_fill(at(2), 0, b"b");
-        copies.on_news(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
+        copies.on_invalidations(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
         copies.on_filled(late, 9, u64::MAX, &b"2"[..]);
         assert_eq!(copies.get(at(4), b"b"), None);
         assert_eq!(copies.follow(at(4), 0).dropped, 4);
@@ -539,7 +540,7 @@ mod tests {
     #[test]
     fn another_leader_voids_all() {
         let mut copies = two();
-        copies.on_news(at(3), (0, 1, at(2)), &news(8, 0, b"")).unwrap();
+        copies.on_invalidations(at(3), (0, 1, at(2)), &news(8, 0, b"")).unwrap();
         assert_eq!(copies.get(at(4), b"a"), None);
         assert_eq!(copies.follow(at(4), 0).epoch, 2);
     }
@@ -572,10 +573,10 @@ mod tests {
         let seen: Vec<_> = copies.drain_changes().collect();
         let reads = |now| seen.iter().filter(|copy| copy.read(|| now).is_some()).count();
         assert_eq!((seen.len(), reads(at(2))), (2, 2));
-        copies.on_news(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
+        copies.on_invalidations(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
         assert_eq!(reads(at(3)), 1, "news said so of one");
         assert!(copies.drain_changes().all(|copy| copy.is_dropped() && **copy.key() == *b"b"));
-        copies.on_news(at(4), (0, 1, at(3)), &news(8, 0, b"")).unwrap();
+        copies.on_invalidations(at(4), (0, 1, at(3)), &news(8, 0, b"")).unwrap();
         assert_eq!(reads(at(4)), 0, "another node leads");
         assert!(copies.drain_changes().all(|copy| copy.is_dropped() && **copy.key() == *b"a"));
         assert!(copies.lines.is_empty() && copies.order.is_empty() && copies.bytes == 0);
@@ -583,15 +584,15 @@ mod tests {
 
     #[test]
     fn news_of_many_lines_with_many_on_their_way_void_those_and_no_others() {
-        let mut copies = Copies::new([1; 16], 1 << 30);
-        copies.on_news(at(0), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
+        let mut copies = CachedEntries::new([1; 16], 1 << 30);
+        copies.on_invalidations(at(0), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
         let keys: Vec<[u8; 4]> = (0..20_000_u32).map(u32::to_be_bytes).collect();
-        let ask = |copies: &mut Copies<&'static [u8]>| -> Vec<FillId> {
+        let ask = |copies: &mut CachedEntries<&'static [u8]>| -> Vec<FillId> {
             keys.iter().map(|key| copies.begin_fill(at(1), 0, key).0).collect()
         };
         let early = ask(&mut copies);
         let rows: Vec<u8> = keys[1..].iter().flat_map(|key| [&[4, 0], &key[..]].concat()).collect();
-        copies.on_news(at(2), (0, 1, at(1)), &news(7, 1, &rows)).unwrap();
+        copies.on_invalidations(at(2), (0, 1, at(1)), &news(7, 1, &rows)).unwrap();
         early.into_iter().for_each(|id| copies.on_filled(id, 9, u64::MAX, b"old"));
         assert_eq!(copies.lines.len(), 1, "all but one were to be dropped");
         let late = ask(&mut copies);

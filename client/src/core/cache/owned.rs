@@ -8,7 +8,7 @@
 //! - A line is used only while its lease lasts by the agent's own clock, counted from before it was asked for.
 //! - It is not used once it is being given up.
 //! - One write-back of a line is on its way at a time.
-//! - Each line that may be lost is told ([`Owned::take_lost`]), and until then fails the next call for its key ([`Owned::take_loss`]).
+//! - Each line that may be lost is told ([`OwnedEntries::take_lost`]), and until then fails the next call for its key ([`OwnedEntries::take_loss`]).
 
 use super::mesi::{Action, Event, State};
 use crate::core::base::time::{Moment, surely};
@@ -35,12 +35,12 @@ const UNREPORTED_MAX: usize = 64 * LINES_MAX;
 
 /// All lines that one agent owns. `V` is a value.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Owned<V> {
+pub struct OwnedEntries<V> {
     lines: BTreeMap<Arc<[u8]>, OwnedLine<V>>,
     bytes: usize,
     bytes_max: usize,
     sends: Vec<WriteBack<V>>,
-    lost: Lost,
+    lost: LostWrites,
     /// The keys of lost lines, and whether a read has failed for that.
     unreported: BTreeMap<Arc<[u8]>, bool>,
 }
@@ -76,10 +76,10 @@ struct OwnedLine<V> {
 
 /// What became of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wrote {
+pub enum WriteOutcome {
     /// It is done, in memory.
     Here,
-    /// It is to be sent as [`CacheOwn`](wire::message::CacheOwn), and [`Owned::on_answer`] told what came of it.
+    /// It is to be sent as [`CacheOwn`](wire::message::CacheOwn), and [`OwnedEntries::on_answer`] told what came of it.
     Claims,
     /// It is to be sent as anybody's write.
     Through,
@@ -87,7 +87,7 @@ pub enum Wrote {
 
 /// What came of a claim or a write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Backed {
+pub enum WriteBackOutcome {
     /// It was done: the answer's token.
     Done(u64),
     /// It was refused, or can't be asked any more.
@@ -96,7 +96,7 @@ pub enum Backed {
     Unanswered,
 }
 
-/// What is to be sent. [`Owned::on_answer`] is to be told what came of it, once.
+/// What is to be sent. [`OwnedEntries::on_answer`] is to be told what came of it, once.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct WriteBack<V> {
     /// The line's key.
@@ -111,14 +111,14 @@ pub struct WriteBack<V> {
 
 /// Lines that were not written back or given up in time, as far as their owner knows. The cluster removes such a line.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
-pub struct Lost {
+pub struct LostWrites {
     /// How many.
     pub lines: u64,
     /// The keys of the first 1,024.
     pub keys: Vec<Arc<[u8]>>,
 }
 
-impl core::fmt::Display for Lost {
+impl core::fmt::Display for LostWrites {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let first = self.keys.first().map_or(&[][..], |key| key).readable();
         write!(f, "{} write-back key(s) may be lost, first \"{first}\": ", self.lines)?;
@@ -128,7 +128,7 @@ impl core::fmt::Display for Lost {
     }
 }
 
-impl core::error::Error for Lost {}
+impl core::error::Error for LostWrites {}
 
 impl<V: AsRef<[u8]>> WriteBack<V> {
     /// Its request.
@@ -139,12 +139,12 @@ impl<V: AsRef<[u8]>> WriteBack<V> {
     }
 }
 
-impl<V: AsRef<[u8]> + Clone> Owned<V> {
+impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// No lines, whose values may take so many bytes.
-    pub fn new(bytes_max: usize) -> Owned<V> {
-        let (lines, sends, lost) = (BTreeMap::new(), Vec::new(), Lost::default());
+    pub fn new(bytes_max: usize) -> OwnedEntries<V> {
+        let (lines, sends, lost) = (BTreeMap::new(), Vec::new(), LostWrites::default());
         let (bytes_max, unreported) = (bytes_max.min(BYTES_MAX), BTreeMap::new());
-        Owned { lines, bytes: 0, bytes_max, sends, lost, unreported }
+        OwnedEntries { lines, bytes: 0, bytes_max, sends, lost, unreported }
     }
 
     /// What a line is to this agent.
@@ -159,7 +159,7 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
     }
 
     /// Whether a call has to wait until the line is given up or renewed. Before that it is not known whether the line is lost.
-    /// A put also waits for a line that would keep its TTL. [`Owned::want`] hastens both.
+    /// A put also waits for a line that would keep its TTL. [`OwnedEntries::want`] hastens both.
     pub fn must_wait(&self, now: Moment, key: &[u8], access: Access) -> bool {
         self.lines.get(key).is_some_and(|line| match line.state {
             State::Unowned | State::Claimed => false,
@@ -181,17 +181,17 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
         fails
     }
 
-    /// As [`Owned::write`], for a write that keeps the TTL: a claim is to be sent as [`CacheUpdate`](wire::message::CacheUpdate).
-    pub fn update(&mut self, now: Moment, key: &[u8], value: &V) -> Wrote {
+    /// As [`OwnedEntries::write`], for a write that keeps the TTL: a claim is to be sent as [`CacheUpdate`](wire::message::CacheUpdate).
+    pub fn update(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let wrote = self.write(now, key, value);
-        if wrote == Wrote::Claims {
+        if wrote == WriteOutcome::Claims {
             self.lines.get_mut(key).expect("it was just claimed").keeps_ttl = true;
         }
         wrote
     }
 
     /// The agent's user writes a line.
-    pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> Wrote {
+    pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let before = self.lines.get(key).map_or(0, |line| line.value.as_ref().len());
         let bytes = self.bytes - before + value.as_ref().len();
         let has_room = bytes <= self.bytes_max;
@@ -201,15 +201,15 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
         } else if !has_room || self.get(now, key).is_none() {
             // The write waits in its shard until the line is given up.
             self.want(key);
-            return Wrote::Through;
+            return WriteOutcome::Through;
         }
         let line = self.lines.get_mut(key).expect("it is owned, or was just made");
         if keeps_write(line.state) {
             (line.value, self.bytes) = (value.clone(), bytes);
         }
         match self.step(now, key, Event::Write) {
-            Action::Claim => Wrote::Claims,
-            Action::Keep => Wrote::Here,
+            Action::Claim => WriteOutcome::Claims,
+            Action::Keep => WriteOutcome::Here,
             other => unreachable!("no write is followed by {other:?}"),
         }
     }
@@ -240,18 +240,20 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
     }
 
     /// The request for a line came to its end.
-    pub fn on_answer(&mut self, now: Moment, key: &[u8], answer: Backed) {
+    pub fn on_answer(&mut self, now: Moment, key: &[u8], answer: WriteBackOutcome) {
         let line = self.lines.get_mut(key).expect("a line stays while it is asked for");
         let event = match answer {
-            Backed::Done(0) => Event::Released,
-            Backed::Done(version) => {
+            WriteBackOutcome::Done(0) => Event::Released,
+            WriteBackOutcome::Done(version) => {
                 (line.version, line.until) = (version, line.asked + lease());
                 Event::Owned
             }
-            Backed::Unanswered if line.state == State::Claimed || now < line.until + LEASE => {
+            WriteBackOutcome::Unanswered
+                if line.state == State::Claimed || now < line.until + LEASE =>
+            {
                 Event::Unanswered
             }
-            Backed::Unanswered | Backed::Refused => Event::Refused,
+            WriteBackOutcome::Unanswered | WriteBackOutcome::Refused => Event::Refused,
         };
         // An answer that does not fit its request says nothing good.
         let event = if line.state.on(event).is_some() { event } else { Event::Refused };
@@ -268,14 +270,14 @@ impl<V: AsRef<[u8]> + Clone> Owned<V> {
         core::mem::take(&mut self.sends)
     }
 
-    /// When [`Owned::take_sends`] has something to do.
+    /// When [`OwnedEntries::take_sends`] has something to do.
     pub fn wake_at(&self) -> Moment {
         let due = self.lines.values().map(OwnedLine::due_at).min().unwrap_or(Moment::MAX);
         if self.sends.is_empty() { due } else { Moment(0) }
     }
 
     /// What may have been lost since this was last asked.
-    pub fn take_lost(&mut self) -> Option<Lost> {
+    pub fn take_lost(&mut self) -> Option<LostWrites> {
         self.unreported.clear();
         (self.lost.lines > 0).then(|| core::mem::take(&mut self.lost))
     }
@@ -343,15 +345,15 @@ mod tests {
     }
 
     /// The line "k" is Modified, claimed at 0 ms.
-    fn modified() -> Owned<&'static str> {
-        let mut owned = Owned::new(10);
-        assert_eq!(owned.write(at(0), b"k", &"one"), Wrote::Claims);
-        owned.on_answer(at(300), b"k", Backed::Done(7));
-        assert_eq!(owned.write(at(300), b"k", &"two"), Wrote::Here);
+    fn modified() -> OwnedEntries<&'static str> {
+        let mut owned = OwnedEntries::new(10);
+        assert_eq!(owned.write(at(0), b"k", &"one"), WriteOutcome::Claims);
+        owned.on_answer(at(300), b"k", WriteBackOutcome::Done(7));
+        assert_eq!(owned.write(at(300), b"k", &"two"), WriteOutcome::Here);
         owned
     }
 
-    fn sent(owned: &mut Owned<&'static str>, ms: u64) -> Option<(Back, &'static str)> {
+    fn sent(owned: &mut OwnedEntries<&'static str>, ms: u64) -> Option<(Back, &'static str)> {
         owned.take_sends(at(ms)).pop().map(|send| (send.back, send.value))
     }
 
@@ -366,19 +368,19 @@ mod tests {
             (owned.get(at(1_899), b"k"), owned.get(at(1_900), b"k")),
             (Some((7, &"two")), None)
         );
-        assert_eq!(owned.write(at(1_900), b"k", &"late"), Wrote::Through);
-        owned.on_answer(at(5_000), b"k", Backed::Unanswered);
+        assert_eq!(owned.write(at(1_900), b"k", &"late"), WriteOutcome::Through);
+        owned.on_answer(at(5_000), b"k", WriteBackOutcome::Unanswered);
         assert_eq!(owned.take_lost().map(|lost| lost.lines), Some(1));
         assert_eq!((owned.lines.len(), owned.bytes), (0, 0));
     }
 
     /// The process stood still for longer than the lease of "k".
-    fn paused() -> Owned<&'static str> {
+    fn paused() -> OwnedEntries<&'static str> {
         let mut owned = modified();
         assert!(owned.must_wait(at(2_800), b"k", Access::Update), "it may be lost");
         assert_eq!(sent(&mut owned, 2_800), Some((Back::Kept, "two")));
         assert!(owned.must_wait(at(2_800), b"k", Access::Get));
-        owned.on_answer(at(2_801), b"k", Backed::Refused);
+        owned.on_answer(at(2_801), b"k", WriteBackOutcome::Refused);
         assert!(!owned.must_wait(at(2_801), b"k", Access::Update));
         owned
     }
@@ -403,9 +405,9 @@ mod tests {
 
     #[test]
     fn a_put_does_not_stay_in_a_line_whose_write_backs_keep_the_ttl() {
-        let mut owned = Owned::new(10);
-        assert_eq!(owned.update(at(0), b"k", &"one"), Wrote::Claims);
-        owned.on_answer(at(1), b"k", Backed::Done(7));
+        let mut owned = OwnedEntries::new(10);
+        assert_eq!(owned.update(at(0), b"k", &"one"), WriteOutcome::Claims);
+        owned.on_answer(at(1), b"k", WriteBackOutcome::Done(7));
         assert!(owned.must_wait(at(2), b"k", Access::Put));
         assert!(!owned.must_wait(at(2), b"k", Access::Update));
         assert!(!modified().must_wait(at(301), b"k", Access::Put));
@@ -413,9 +415,9 @@ mod tests {
 
     #[test]
     fn a_claim_that_may_have_been_done_is_told_as_a_loss() {
-        let mut owned = Owned::new(10);
+        let mut owned = OwnedEntries::new(10);
         owned.write(at(0), b"k", &"one");
-        owned.on_answer(at(9_000), b"k", Backed::Unanswered);
+        owned.on_answer(at(9_000), b"k", WriteBackOutcome::Unanswered);
         assert_eq!(owned.take_lost().map(|lost| lost.lines), Some(1));
     }
 
@@ -424,16 +426,16 @@ mod tests {
         let mut owned = modified();
         owned.on_recalled(at(310), b"k");
         assert_eq!(sent(&mut owned, 310), Some((Back::Written, "two")));
-        owned.on_answer(at(311), b"k", Backed::Done(0));
-        assert_eq!(owned.write(at(312), b"k", &"3"), Wrote::Through);
+        owned.on_answer(at(311), b"k", WriteBackOutcome::Done(0));
+        assert_eq!(owned.write(at(312), b"k", &"3"), WriteOutcome::Through);
         assert_eq!((owned.wake_at(), sent(&mut owned, 1_310)), (at(1_310), None));
-        assert_eq!(owned.write(at(1_310), b"k", &"4"), Wrote::Claims);
+        assert_eq!(owned.write(at(1_310), b"k", &"4"), WriteOutcome::Claims);
     }
 
     #[test]
     fn what_has_no_room_is_written_through_behind_what_was_written_before() {
         let mut owned = modified();
-        assert_eq!(owned.write(at(301), b"k", &"far too long"), Wrote::Through);
+        assert_eq!(owned.write(at(301), b"k", &"far too long"), WriteOutcome::Through);
         assert_eq!(sent(&mut owned, 301), Some((Back::Written, "two")));
     }
 }

@@ -23,9 +23,9 @@ pub enum Freshness {
 
 /// The newest mark of each shard, and when it was asked for.
 #[derive(Default)]
-pub struct Marks(BTreeMap<u32, (Moment, u64)>);
+pub struct Watermarks(BTreeMap<u32, (Moment, u64)>);
 
-impl Marks {
+impl Watermarks {
     /// How far a replica must have come to answer; 0 = the leader has to.
     pub fn at_least(&self, now: Moment, shard: u32, freshness: Freshness) -> u64 {
         match (freshness, self.0.get(&shard)) {
@@ -38,7 +38,7 @@ impl Marks {
     }
 
     /// A linearizable read that was asked for at that moment gave a mark.
-    pub fn on_marked(&mut self, asked: Moment, shard: u32, mark: u64) {
+    pub fn on_watermark(&mut self, asked: Moment, shard: u32, mark: u64) {
         let newest = self.0.entry(shard).or_insert((asked, mark));
         *newest = (asked, mark).max(*newest);
     }
@@ -55,11 +55,11 @@ mod tests {
 
     #[test]
     fn the_leader_is_asked_once_the_newest_mark_is_too_old() {
-        let (mut marks, at) = (Marks::default(), |ms: u64| Moment(ms * 1_000_000));
+        let (mut marks, at) = (Watermarks::default(), |ms: u64| Moment(ms * 1_000_000));
         let second = Freshness::AtMost(Duration::from_secs(1));
         assert_eq!(marks.at_least(at(0), 0, second), 0);
-        marks.on_marked(at(10), 0, 7);
-        marks.on_marked(at(5), 0, 6);
+        marks.on_watermark(at(10), 0, 7);
+        marks.on_watermark(at(5), 0, 6);
         assert_eq!(marks.at_least(at(959), 0, second), 7);
         assert_eq!(marks.at_least(at(960), 0, second), 0);
         assert_eq!(marks.at_least(at(11), 1, second), 0);

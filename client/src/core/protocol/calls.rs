@@ -4,9 +4,11 @@ use super::links::Sent;
 use super::session::{Asks, Opening};
 use crate::core::base::slab::Key;
 use crate::core::base::time::Moment;
-use crate::core::types::outcome::{After, Doubt, Failure, Finished, Loss, Obstacle, Outcome};
-use crate::core::types::request::Ask;
-use crate::core::{CallId, Caller, Core, LinkId, Order, Phase, SessionId, SessionKey};
+use crate::core::types::outcome::{
+    AfterDeadline, Failure, Finished, Obstacle, Outcome, SessionLoss, UnknownReason,
+};
+use crate::core::types::request::ShardRequest;
+use crate::core::{CallId, Caller, Core, LinkId, Phase, SessionId, SessionKey, Submission};
 use crate::limits::{
     BACKOFF_MAX, BACKOFF_MIN, CALL_BYTES_MAX, CALLS_MAX, GIVE_BACKS_MAX, WAIT_AMONG_OTHERS_MS_MAX,
 };
@@ -85,7 +87,7 @@ pub(in crate::core) struct Call<A> {
     pub last: Option<Obstacle>,
 }
 
-impl<A: Ask> Call<A> {
+impl<A: ShardRequest> Call<A> {
     /// Makes a pop that gave its place away a new one, for what is left of its wait. If the old one took
     /// a message, that comes back when its visibility runs out.
     pub fn renew_wait(&mut self, now: Moment) {
@@ -153,11 +155,11 @@ fn is_awaited(kind: Kind) -> bool {
     matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
 }
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// Takes a call. It is finished once, whatever happens, if somebody waits for it. Where everything is must be
     /// known: see [`crate::core::Event::Ready`].
     #[inline]
-    pub fn submit(&mut self, now: Moment, order: Order<A>) -> CallId {
+    pub fn submit(&mut self, now: Moment, order: Submission<A>) -> CallId {
         let refused = match self.phase {
             Phase::Running => self.excess(&order).filter(|_| !is_awaited(order.ask.kind())),
             Phase::Leaving | Phase::Gone => Some(Failure::Closed),
@@ -175,7 +177,7 @@ impl<A: Ask> Core<A> {
 
     /// What there is too much of for a call.
     #[inline]
-    fn excess(&self, order: &Order<A>) -> Option<Failure> {
+    fn excess(&self, order: &Submission<A>) -> Option<Failure> {
         // The client's own calls give things back, and are few: one for each that was granted. Those that a caller
         // waits for find room when nothing else does.
         if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
@@ -192,8 +194,13 @@ impl<A: Ask> Core<A> {
 
     /// Takes a call to a shard.
     #[inline]
-    pub(in crate::core) fn take(&mut self, now: Moment, shard: u32, order: Order<A>) -> CallId {
-        let Order { ask, session, limit, bound, caller, shard: _ } = order;
+    pub(in crate::core) fn take(
+        &mut self,
+        now: Moment,
+        shard: u32,
+        order: Submission<A>,
+    ) -> CallId {
+        let Submission { ask, session, limit, bound, caller, shard: _ } = order;
         assert!((session.0 as usize) < self.sessions.len(), "the session is the core's");
         assert!(
             self.phase == Phase::Running || ask.kind() == SessionClose::KIND,
@@ -239,7 +246,7 @@ impl<A: Ask> Core<A> {
             let session = &mut self.sessions[call.session.0 as usize];
             let (of, life) = (session.id, session.life);
             if call.seated.is_none() && call.bound.is_some_and(|bound| bound != of) {
-                return self.fail(now, id, Failure::SessionLost(Loss::Before));
+                return self.fail(now, id, Failure::SessionLost(SessionLoss::Before));
             }
             let seat = session.take_seat(shard, now);
             let sequence = match call.seated {
@@ -315,7 +322,7 @@ impl<A: Ask> Core<A> {
         match call.aside {
             Aside::No => call.last = Some(why),
             Aside::Cancelled => {
-                return self.fail(now, id, Failure::Unknown(Doubt::Told(why)));
+                return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
             Aside::Moved if call.caller == Caller::Nobody => {
                 // Nobody wants a message any more; one that it took comes back by itself.
@@ -470,7 +477,7 @@ impl<A: Ask> Core<A> {
         }
         call.ask.set_wait_ms(0);
         let (session, shard) = (call.session, call.shard);
-        let order = Order {
+        let order = Submission {
             ask: A::cancel_call(sequence),
             session,
             shard: Some(shard),
@@ -482,7 +489,7 @@ impl<A: Ask> Core<A> {
     }
 
     /// Sends a call once more, as another request, while an earlier one may still be answered: a shard must bear it.
-    pub fn ask_again(&mut self, now: Moment, id: CallId) {
+    pub fn resend(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         if call.aside == Aside::No && matches!(call.place, Place::Flying(..)) {
             call.ambiguous = true;
@@ -523,8 +530,8 @@ impl<A: Ask> Core<A> {
         if !owed && !call.may_be_applied() {
             return self.fail(now, id, Failure::Deadline { waited, last });
         }
-        let after = if owed { After::GoesOn } else { After::Nothing };
-        let unknown = Failure::Unknown(Doubt::NoAnswer { waited, last, after });
+        let after = if owed { AfterDeadline::GoesOn } else { AfterDeadline::Nothing };
+        let unknown = Failure::Unknown(UnknownReason::NoAnswer { waited, last, after });
         if owed || call.ask.facts().grants {
             let (ask, caller) = (call.ask.clone(), call.caller);
             self.tell(id, ask, caller, Outcome::Failed(unknown));

@@ -4,9 +4,11 @@ use super::calls::{Aside, Place, Seated};
 use super::links::{Beat, What};
 use super::session::{Asks, Opening, Renewal, Session};
 use crate::core::base::time::{Moment, millis};
-use crate::core::types::outcome::{Doubt, End, Event, Failure, Obstacle, Standing};
-use crate::core::types::request::Ask;
-use crate::core::{CallId, Caller, Core, LinkId, Order, Phase, SessionKey};
+use crate::core::types::outcome::{
+    Event, Failure, Obstacle, SessionEnd, SessionLease, UnknownReason,
+};
+use crate::core::types::request::ShardRequest;
+use crate::core::{CallId, Caller, Core, LinkId, Phase, SessionKey, Submission};
 use crate::limits::HEARTBEATS_PER_TTL;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -30,7 +32,7 @@ enum Fate {
     Stays,
 }
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// A call found no room in its window: it waits in line.
     pub(in crate::core) fn stand(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
@@ -159,7 +161,7 @@ impl<A: Ask> Core<A> {
             seat.confirm(since, tenure);
             let (at, until) = (seat.beat_at, seat.until);
             self.session_due(at);
-            let standing = Standing { session: id, shard, until };
+            let standing = SessionLease { session: id, shard, until };
             self.event(Event::Renewed { session: of.0, standing });
         }
     }
@@ -192,10 +194,10 @@ impl<A: Ask> Core<A> {
         let tenure = self.tenure;
         for key in self.session_keys() {
             if let Some(shard) = self.sessions[key.0 as usize].run_out(now, tenure) {
-                self.end_session(now, key, End::Silent { shard, tenure });
+                self.end_session(now, key, SessionEnd::Silent { shard, tenure });
             }
         }
-        self.beat(now);
+        self.send_heartbeats(now);
         self.sessions_due = Moment::MAX;
         let next = self.own_sessions().iter().map(|session| session.wake_at(tenure)).min();
         self.session_due(next.unwrap_or(Moment::MAX));
@@ -211,7 +213,7 @@ impl<A: Ask> Core<A> {
     }
 
     /// Sends the heartbeats that are due, one for each session to each engine that leads a shard of it.
-    pub fn beat(&mut self, now: Moment) {
+    pub fn send_heartbeats(&mut self, now: Moment) {
         for key in self.session_keys() {
             self.beat_for(now, key);
         }
@@ -281,7 +283,7 @@ impl<A: Ask> Core<A> {
             match seat.renew(now, sent, tenure) {
                 Renewal::Renewed => {
                     seat.beat_at = seat.beat_at.max(sent + tenure / HEARTBEATS_PER_TTL);
-                    renewed.push(Standing { session: id, shard, until: seat.until });
+                    renewed.push(SessionLease { session: id, shard, until: seat.until });
                 }
                 Renewal::TooLate => late = Some(shard),
             }
@@ -302,19 +304,19 @@ impl<A: Ask> Core<A> {
         }
         self.session_due(wake_at);
         if let Some(shard) = late {
-            self.end_session(now, of.0, End::Silent { shard, tenure });
+            self.end_session(now, of.0, SessionEnd::Silent { shard, tenure });
         }
     }
 
     /// Whether every shard of every session confirmed a sign of life that was sent after `since`.
-    pub fn is_beaten_since(&self, since: Moment) -> bool {
+    pub fn is_confirmed_since(&self, since: Moment) -> bool {
         let until = since + self.tenure;
         let mut seats = self.own_sessions().iter().flat_map(|session| session.seats());
         seats.all(|(_, seat)| seat.until >= until)
     }
 
     /// All heartbeats go out again at `at`.
-    pub fn beat_soon(&mut self, at: Moment) {
+    pub fn schedule_heartbeats(&mut self, at: Moment) {
         for session in &mut self.sessions[..self.settings.sessions as usize] {
             for (_, seat) in session.seats_mut() {
                 if seat.opening.is_known() {
@@ -327,11 +329,11 @@ impl<A: Ask> Core<A> {
 
     /// A session is ended by choice, with all that it holds, and a new one begins.
     pub fn renew_session(&mut self, now: Moment, key: SessionKey) {
-        self.end_session(now, key, End::Closed);
+        self.end_session(now, key, SessionEnd::Closed);
     }
 
     /// A session ended in some shard: it ends everywhere, and a new one begins.
-    pub(in crate::core) fn end_session(&mut self, now: Moment, key: SessionKey, why: End) {
+    pub(in crate::core) fn end_session(&mut self, now: Moment, key: SessionKey, why: SessionEnd) {
         let Session { id, life, .. } = self.sessions[key.0 as usize];
         let shards = self.sessions[key.0 as usize].shards_taken();
         self.event(Event::Ended { session: key, id, why: why.clone() });
@@ -340,7 +342,7 @@ impl<A: Ask> Core<A> {
         for of_it in self.calls_that(|call| call.session == key) {
             match self.fate(of_it) {
                 Fate::Unknown => {
-                    let doubt = Doubt::SessionEnded(why.clone());
+                    let doubt = UnknownReason::SessionEnded(why.clone());
                     self.fail(now, of_it, Failure::Unknown(doubt));
                 }
                 Fate::Anew => {
@@ -372,6 +374,6 @@ impl<A: Ask> Core<A> {
 }
 
 /// The order to end a session.
-pub(in crate::core) fn close<A>(ask: A, session: SessionKey, limit: Duration) -> Order<A> {
-    Order { ask, session, shard: None, limit, bound: None, caller: Caller::Nobody }
+pub(in crate::core) fn close<A>(ask: A, session: SessionKey, limit: Duration) -> Submission<A> {
+    Submission { ask, session, shard: None, limit, bound: None, caller: Caller::Nobody }
 }

@@ -4,8 +4,8 @@ use super::calls::{Call, Place, Seated};
 use super::session::Asks;
 use crate::core::base::slab::Slab;
 use crate::core::base::time::Moment;
-use crate::core::types::outcome::{Event, Obstacle, Trouble};
-use crate::core::types::request::Ask;
+use crate::core::types::outcome::{ConnectionError, Event, Obstacle};
+use crate::core::types::request::ShardRequest;
 use crate::core::{CallId, Core, LinkId, Phase, SessionKey, SubscriptionId};
 use crate::limits::{
     CALL_FRAME_BYTES_MAX, CREDIT_GIVE_BACK, CREDIT_RESERVED, CREDIT_RESERVED_BYTES, REST_MAX,
@@ -102,7 +102,7 @@ pub(in crate::core) struct Link {
     /// When anything was heard on it last.
     pub heard: Moment,
     /// What a node said about the connection before it closed it.
-    pub complaint: Option<Trouble>,
+    pub complaint: Option<ConnectionError>,
     /// Bytes that its driver is to send.
     pub out: Vec<u8>,
     /// Whether its driver knows that there are some.
@@ -143,7 +143,7 @@ impl Link {
     }
 
     #[inline]
-    fn has_credit(&self, ask: &impl Ask) -> bool {
+    fn has_credit(&self, ask: &impl ShardRequest) -> bool {
         // The room past the credit is for small frames: many receipts at once are none.
         let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
         if ask.facts().gives_back && !is_large() {
@@ -162,7 +162,7 @@ impl Link {
 
     /// Whether a call may be sent now, and nothing waits that goes before it.
     #[inline]
-    pub fn takes_at_once(&self, ask: &impl Ask) -> bool {
+    pub fn takes_at_once(&self, ask: &impl ShardRequest) -> bool {
         self.up && !self.has_line() && self.has_credit(ask)
     }
 
@@ -176,7 +176,7 @@ impl Link {
     }
 
     /// The line of calls in which one waits for credit.
-    pub fn line(&mut self, ask: &impl Ask) -> &mut VecDeque<CallId> {
+    pub fn line(&mut self, ask: &impl ShardRequest) -> &mut VecDeque<CallId> {
         match Asks::of(ask) {
             Asks::Call => &mut self.queue,
             Asks::GiveBack => &mut self.owed,
@@ -230,7 +230,7 @@ impl Link {
 
     /// The open call whose last try is answered by `request`.
     #[inline]
-    pub fn answers<A: Ask>(
+    pub fn answers<A: ShardRequest>(
         &mut self,
         id: LinkId,
         calls: &mut Slab<Call<A>>,
@@ -273,10 +273,10 @@ pub(in crate::core) struct Rest {
     failures: u32,
     until: Moment,
     /// What happened there.
-    pub why: Trouble,
+    pub why: ConnectionError,
 }
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// The connection to `key`, made if there is none; or the moment up to which the address rests.
     pub(in crate::core) fn link_to(
         &mut self,
@@ -303,11 +303,11 @@ impl<A: Ask> Core<A> {
         let cluster = self.map.as_ref().map(|map| map.cluster);
         let Some(link) = self.links.get_mut(id.0) else { return };
         if cluster.is_some_and(|cluster| cluster != welcome.cluster) {
-            return self.break_off(now, id, Trouble::OtherCluster);
+            return self.break_off(now, id, ConnectionError::OtherCluster);
         }
         if link.key.engine != welcome.engine {
             let (wanted, got) = (link.key.engine, welcome.engine);
-            return self.break_off(now, id, Trouble::OtherEngine { wanted, got });
+            return self.break_off(now, id, ConnectionError::OtherEngine { wanted, got });
         }
         (link.up, link.node) = (true, welcome.node);
         link.heard = now;
@@ -324,12 +324,12 @@ impl<A: Ask> Core<A> {
             self.send_fetch(now, id);
         }
         self.subscribe_on(now, id);
-        self.beat_soon(now);
+        self.schedule_heartbeats(now);
         self.tick_seeds(now);
     }
 
     /// A connection is gone, or was never made.
-    pub fn on_closed(&mut self, now: Moment, id: LinkId, why: Trouble) {
+    pub fn on_closed(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         let Some(link) = self.links.remove(id.0) else { return };
         self.by_key.remove(&link.key);
         for way in self.ways.iter_mut().filter(|way| **way == Some(id)) {
@@ -364,14 +364,14 @@ impl<A: Ask> Core<A> {
                 self.retry(now, call, pause, lost.clone());
             }
         }
-        self.beat_soon(now);
+        self.schedule_heartbeats(now);
         self.on_fetch_lost(now, id);
         self.on_teller_lost(now, id);
         self.want_map(now);
     }
 
     /// The core gives a connection up.
-    pub(in crate::core) fn break_off(&mut self, now: Moment, id: LinkId, why: Trouble) {
+    pub(in crate::core) fn break_off(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         self.event(Event::Close { link: id });
         self.on_closed(now, id, why);
     }
@@ -514,7 +514,7 @@ impl<A: Ask> Core<A> {
             };
             let quiet = now.since(since);
             if quiet >= silence {
-                self.break_off(now, id, Trouble::Silent(quiet));
+                self.break_off(now, id, ConnectionError::Silent(quiet));
             } else if quiet >= self.half_silence {
                 if self.links[id.0].beats == 0 {
                     self.send_heartbeat(now, id, SessionKey(0), Vec::new());
@@ -527,7 +527,7 @@ impl<A: Ask> Core<A> {
     }
 }
 
-impl<A: Ask> Call<A> {
+impl<A: ShardRequest> Call<A> {
     /// Writes it to a connection. `number`: how many frames there were, and which call it is.
     #[inline]
     pub(in crate::core) fn fly(

@@ -23,7 +23,7 @@
 use super::session::Session;
 use crate::core::base::time::{Moment, millis};
 use crate::core::types::outcome::Obstacle;
-use crate::core::types::request::Ask;
+use crate::core::types::request::ShardRequest;
 use crate::core::{CallId, Core, SessionId, SessionKey};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -107,9 +107,9 @@ impl Guests {
     }
 }
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// The core is that of a node's gateway, whose calendar says so many milliseconds since 1970. It may be told again.
-    pub fn on_calendar(&mut self, now: Moment, node: u32, ms: u64) {
+    pub fn on_wall_clock(&mut self, now: Moment, node: u32, ms: u64) {
         self.guests.calendar = Some(Calendar { node, at: now, ms });
     }
 
@@ -118,8 +118,13 @@ impl<A: Ask> Core<A> {
         self.guests.calendar.is_some()
     }
 
-    /// The key by which calls are made in a session, until it is [dismissed](Core::dismiss).
-    pub fn host(&mut self, now: Moment, id: SessionId, numbering: Numbering) -> SessionKey {
+    /// The key by which calls are made in a session, until it is [detached](Core::detach_session).
+    pub fn attach_session(
+        &mut self,
+        now: Moment,
+        id: SessionId,
+        numbering: Numbering,
+    ) -> SessionKey {
         assert!(self.is_gateway(), "only a gateway has guests");
         if let Some(own) = self.session_keys().find(|key| self.session_id(*key) == id) {
             return own;
@@ -131,7 +136,7 @@ impl<A: Ask> Core<A> {
     }
 
     /// Whoever had a guest hosted makes no more calls in it. Those that are open go on.
-    pub fn dismiss(&mut self, now: Moment, key: SessionKey) {
+    pub fn detach_session(&mut self, now: Moment, key: SessionKey) {
         if let Some(stay) = self.guests.stays.get_mut(&key) {
             (stay.users, stay.used_at) = (stay.users - 1, now);
         }

@@ -5,17 +5,18 @@ use super::links::{Beat, What};
 use super::session::Opening;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{
-    Doubt, End, Failure, Finished, Loss, Obstacle, Outcome, Said, Standing, Trouble,
+    ConnectionError, Failure, Finished, NodeError, Obstacle, Outcome, SessionEnd, SessionLease,
+    SessionLoss, UnknownReason,
 };
-use crate::core::types::request::Ask;
-use crate::core::{CallId, Caller, Core, LinkId, Order, Phase, SessionKey};
+use crate::core::types::request::ShardRequest;
+use crate::core::{CallId, Caller, Core, LinkId, Phase, SessionKey, Submission};
 use crate::limits::{LEVEL_RISES_WITHIN, REDIRECTS_AT_ONCE};
 use alloc::sync::Arc;
 use core::time::Duration;
 use wire::message::{Alive, DetailedError as Refusal, Done, Error, TopologyReply, Watching};
 use wire::{Code, Header, WireError};
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// A frame came. Gives the call that it ended, if it ended one that somebody waits for.
     #[inline]
     pub fn on_frame<'f>(
@@ -34,7 +35,7 @@ impl<A: Ask> Core<A> {
         link.heard = now;
         let refusal = match refusal {
             Some(Err(error)) => {
-                self.break_off(now, link_id, Trouble::Malformed(error));
+                self.break_off(now, link_id, ConnectionError::Malformed(error));
                 return None;
             }
             Some(Ok(refusal)) => Some(refusal),
@@ -70,12 +71,16 @@ impl<A: Ask> Core<A> {
         match (link.other_answered(header.request), refusal) {
             (Some(asked), refusal) => {
                 if let Err(error) = self.on_other_answer(now, link_id, asked, refusal, body) {
-                    self.break_off(now, link_id, Trouble::Malformed(error));
+                    self.break_off(now, link_id, ConnectionError::Malformed(error));
                 }
             }
             (None, Some(refusal)) if header.request == 0 => {
                 // About the connection itself.
-                self.break_off(now, link_id, Trouble::Said(Said::of(&refusal).into_owned()));
+                self.break_off(
+                    now,
+                    link_id,
+                    ConnectionError::Said(NodeError::of(&refusal).into_owned()),
+                );
             }
             (None, refusal) => self.on_unasked(now, link_id, header, refusal, body),
         }
@@ -112,8 +117,8 @@ impl<A: Ask> Core<A> {
                 self.on_alive(now, at, (session, life), &shards, alive);
             }
             (What::Map, Some(refusal)) => {
-                let said = Said::of(&refusal).into_owned();
-                self.on_fetch_refused(now, link_id, Trouble::Said(said));
+                let said = NodeError::of(&refusal).into_owned();
+                self.on_fetch_refused(now, link_id, ConnectionError::Said(said));
             }
             (What::Map, None) => {
                 let reply = TopologyReply::decode(body)?;
@@ -136,7 +141,7 @@ impl<A: Ask> Core<A> {
         let call = &self.calls[id.0];
         let Some(reply) = call.ask.answer(header.kind, body) else {
             // It may have been done all the same: the call is sent again, like any whose connection broke.
-            let why = Trouble::NoSuchAnswer(header.kind);
+            let why = ConnectionError::NoSuchAnswer(header.kind);
             let address = Arc::clone(&self.links[link.0].key.address);
             self.break_off(now, link, why.clone());
             self.on_call_lost(now, link, id, &Obstacle::Lost(Arc::new((address, why))));
@@ -153,7 +158,7 @@ impl<A: Ask> Core<A> {
         if let Some(seated) = seated.filter(|seated| seated.life == of.life) {
             let id = of.id;
             let seat = of.seat_mut(shard).expect("a sequence is of a seat");
-            standing = Some(Standing { session: id, shard, until: seat.holds_until(tenure) });
+            standing = Some(SessionLease { session: id, shard, until: seat.holds_until(tenure) });
             is_awaited = aside == Aside::No && seat.leave(seated.sequence);
         }
         if is_awaited {
@@ -174,9 +179,9 @@ impl<A: Ask> Core<A> {
     }
 
     /// Gives back what an answer brought and nobody took, unless its session has ended.
-    pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: Standing) {
+    pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: SessionLease) {
         if self.phase == Phase::Running && self.session_id(session) == standing.session {
-            let order = Order {
+            let order = Submission {
                 ask,
                 session,
                 shard: Some(standing.shard),
@@ -208,7 +213,7 @@ impl<A: Ask> Core<A> {
         let (shard, attempts, waited) = (call.shard, call.attempts, now.since(call.begun));
         match code {
             Code::NotLeader => {
-                self.believe(now, shard, refusal.node);
+                self.set_leader(now, shard, refusal.node);
                 let at_once = refusal.node != 0 && attempts <= REDIRECTS_AT_ONCE;
                 let pause = if at_once { Duration::ZERO } else { self.pause(id) };
                 self.retry(now, id, pause, why());
@@ -253,7 +258,7 @@ impl<A: Ask> Core<A> {
             }
             Code::SequenceStale if was_passed => self.number_anew(now, id, why()),
             Code::OutcomeUnknown | Code::SequenceStale => {
-                self.fail(now, id, Failure::Unknown(Doubt::Told(why())));
+                self.fail(now, id, Failure::Unknown(UnknownReason::Told(why())));
             }
             _ => return self.on_final_refusal(now, id, code, address, refusal),
         }
@@ -273,7 +278,7 @@ impl<A: Ask> Core<A> {
         if let Some(seated) = call.seated.filter(|_| call.aside == Aside::No) {
             self.leave_seat(now, call.session, call.shard, seated);
         }
-        let outcome = Outcome::Refused { code, by, said: Said::of(&refusal) };
+        let outcome = Outcome::Refused { code, by, said: NodeError::of(&refusal) };
         let waits = call.caller == Caller::Waits;
         waits.then_some(Finished { call: id, ask: call.ask, outcome })
     }
@@ -282,7 +287,7 @@ impl<A: Ask> Core<A> {
     fn pop_anew(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         if call.aside == Aside::Cancelled {
-            return self.fail(now, id, Failure::Unknown(Doubt::Told(why)));
+            return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
         }
         let (session, shard) = (call.session, call.shard);
         let seated = call.seated.filter(|_| call.aside == Aside::No);
@@ -320,12 +325,12 @@ impl<A: Ask> Core<A> {
             return self.retry(now, id, pause, complaint.unwrap_or(why));
         }
         let failure = match call.ambiguous && !self.guests.only_holds(session) {
-            true => Failure::Unknown(Doubt::Told(why.clone())),
-            false => Failure::SessionLost(Loss::Told(why.clone())),
+            true => Failure::Unknown(UnknownReason::Told(why.clone())),
+            false => Failure::SessionLost(SessionLoss::Told(why.clone())),
         };
         self.fail(now, id, failure);
         if !self.guests.has(session) {
-            self.end_session(now, session, End::Told(why));
+            self.end_session(now, session, SessionEnd::Told(why));
         }
     }
 
@@ -342,14 +347,14 @@ impl<A: Ask> Core<A> {
         let of = &mut self.sessions[session.0 as usize];
         let current = of.life == life;
         if let Some(seat) = of.seat_mut(shard).filter(|_| current) {
-            seat.complaint = Some(Arc::new(Said::of(refusal).into_owned()));
+            seat.complaint = Some(Arc::new(NodeError::of(refusal).into_owned()));
         }
         match Code::from_number(refusal.code) {
-            Some(Code::NotLeader) => self.believe(now, shard, refusal.node),
+            Some(Code::NotLeader) => self.set_leader(now, shard, refusal.node),
             Some(Code::SessionUnknown) if current => {
                 let address = &self.links[link.0].key.address;
                 let why = Obstacle::refused(address, refusal);
-                self.end_session(now, session, End::Told(why));
+                self.end_session(now, session, SessionEnd::Told(why));
             }
             _ => {}
         }

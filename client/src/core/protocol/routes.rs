@@ -2,9 +2,9 @@
 
 use super::links::{Link, LinkKey};
 use crate::core::base::time::Moment;
-use crate::core::types::map::Map;
-use crate::core::types::outcome::{Event, Obstacle, Trouble};
-use crate::core::types::request::Ask;
+use crate::core::types::map::ClusterMap;
+use crate::core::types::outcome::{ConnectionError, Event, Obstacle};
+use crate::core::types::request::ShardRequest;
 use crate::core::{Core, LinkId, Tried};
 use crate::limits::{FETCH_PAUSE_MAX, FETCH_PAUSE_MIN, TOPOLOGY_MAX};
 use alloc::sync::Arc;
@@ -41,7 +41,7 @@ impl Fetch {
 /// Why there is no way to a shard, and the moment up to which that stays so, if it is known.
 pub(in crate::core) type NoWay = (Obstacle, Option<Moment>);
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// The connection that leads to a shard's leader, made if there is none.
     #[inline]
     pub(in crate::core) fn way(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoWay> {
@@ -83,7 +83,7 @@ impl<A: Ask> Core<A> {
     }
 
     /// Somebody says who leads a shard; `node` 0: it is not known. From now on its calls go there.
-    pub fn believe(&mut self, now: Moment, shard: u32, node: u32) {
+    pub fn set_leader(&mut self, now: Moment, shard: u32, node: u32) {
         let Some(map) = &mut self.map else { return };
         let known = map.nodes.contains_key(&node);
         if let Some(placement) = map.placement.get_mut(&shard) {
@@ -198,7 +198,12 @@ impl<A: Ask> Core<A> {
     }
 
     /// A node can't say where everything is: the next one is asked.
-    pub(in crate::core) fn on_fetch_refused(&mut self, now: Moment, link: LinkId, why: Trouble) {
+    pub(in crate::core) fn on_fetch_refused(
+        &mut self,
+        now: Moment,
+        link: LinkId,
+        why: ConnectionError,
+    ) {
         if let Some(link) = self.links.get_mut(link.0) {
             link.complaint = Some(why);
         }
@@ -210,15 +215,17 @@ impl<A: Ask> Core<A> {
 
     /// A node said where everything is.
     pub(in crate::core) fn on_map(&mut self, now: Moment, link: LinkId, reply: &TopologyReply<'_>) {
-        let map = match Map::read(reply) {
+        let map = match ClusterMap::read(reply) {
             Ok(map) if map.shards > 0 && !map.nodes.is_empty() => map,
-            Ok(_) => return self.on_fetch_refused(now, link, Trouble::NoCluster),
-            Err(error) => return self.on_fetch_refused(now, link, Trouble::Malformed(error)),
+            Ok(_) => return self.on_fetch_refused(now, link, ConnectionError::NoCluster),
+            Err(error) => {
+                return self.on_fetch_refused(now, link, ConnectionError::Malformed(error));
+            }
         };
         if let Some(old) = &self.map
             && (old.cluster != map.cluster || old.shards != map.shards)
         {
-            return self.break_off(now, link, Trouble::OtherCluster);
+            return self.break_off(now, link, ConnectionError::OtherCluster);
         }
         self.fetch.asked = None;
         self.fetch.wanted = false;
@@ -254,7 +261,7 @@ impl<A: Ask> Core<A> {
             };
             let rest = self.rests.get(address).map(|rest| rest.why.clone());
             let why = rest.or_else(|| self.links.iter().find_map(complaint));
-            (Arc::clone(address), why.unwrap_or(Trouble::NoAnswer(now.since(since))))
+            (Arc::clone(address), why.unwrap_or(ConnectionError::NoAnswer(now.since(since))))
         });
         tried.collect()
     }

@@ -6,8 +6,8 @@
 
 use super::links::LinkKey;
 use crate::core::base::time::Moment;
-use crate::core::types::outcome::{Event, Said, Trouble};
-use crate::core::types::request::Ask;
+use crate::core::types::outcome::{ConnectionError, Event, NodeError};
+use crate::core::types::request::ShardRequest;
 use crate::core::{Core, LinkId};
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -54,17 +54,17 @@ impl SeedCheck {
 /// The report for each address, if the addresses answer for more than one cluster.
 pub(crate) fn conflict<'a>(
     answers: impl Iterator<Item = (&'a str, [u8; 16])> + Clone,
-) -> Option<Vec<(Arc<str>, Trouble)>> {
+) -> Option<Vec<(Arc<str>, ConnectionError)>> {
     let clusters: BTreeSet<[u8; 16]> = answers.clone().map(|(_, cluster)| cluster).collect();
     let report = |(address, cluster): (&str, [u8; 16])| {
         let text = format!("cluster {:032x}", u128::from_be_bytes(cluster));
         let (code, text) = (Code::WrongCluster.number(), Cow::Owned(text.into_bytes()));
-        (Arc::from(address), Trouble::Said(Said { code, text, detail: None }))
+        (Arc::from(address), ConnectionError::Said(NodeError { code, text, detail: None }))
     };
     (clusters.len() > 1).then(|| answers.map(report).collect())
 }
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// Advances the check, if one is under way.
     pub(in crate::core) fn tick_seeds(&mut self, now: Moment) {
         let Some(check) = self.seeds.as_ref().filter(|check| !check.is_over) else { return };
@@ -95,7 +95,7 @@ impl<A: Ask> Core<A> {
         let kept = links.iter().find(|link| self.links[link.0].up && conflict.is_none());
         for link in links.iter().filter(|link| Some(*link) != kept) {
             let address = Arc::clone(&self.links[link.0].key.address);
-            self.break_off(now, *link, Trouble::Unwanted);
+            self.break_off(now, *link, ConnectionError::Unwanted);
             self.rests.remove(&address);
         }
         if let Some(tried) = conflict {

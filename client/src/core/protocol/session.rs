@@ -9,10 +9,10 @@
 
 use super::window::Window;
 use crate::core::base::time::Moment;
-use crate::core::types::outcome::Said;
-use crate::core::types::request::Ask;
+use crate::core::types::outcome::NodeError;
+use crate::core::types::request::ShardRequest;
 use crate::core::{CallId, LinkId, SessionId};
-use crate::limits::{HEARTBEATS_PER_TTL, SEATS_RESERVED};
+use crate::limits::{HEARTBEATS_PER_TTL, SLOTS_RESERVED};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -58,7 +58,7 @@ pub(in crate::core) enum Asks {
 }
 
 impl Asks {
-    pub fn of(ask: &impl Ask) -> Asks {
+    pub fn of(ask: &impl ShardRequest) -> Asks {
         match ask.facts() {
             facts if facts.gives_back => Asks::GiveBack,
             facts if facts.apart => Asks::Apart,
@@ -68,7 +68,7 @@ impl Asks {
 
     fn room(self) -> u64 {
         match self {
-            Asks::Call => WINDOW_REPLIES_MAX - SEATS_RESERVED,
+            Asks::Call => WINDOW_REPLIES_MAX - SLOTS_RESERVED,
             Asks::GiveBack => WINDOW_REPLIES_MAX,
             Asks::Apart => WINDOW_WAITS_MAX,
         }
@@ -89,7 +89,7 @@ pub(in crate::core) struct Seat {
     /// The moment up to which the session surely lives in the shard.
     pub until: Moment,
     /// What the shard said when it did not open the session.
-    pub complaint: Option<Arc<Said<'static>>>,
+    pub complaint: Option<Arc<NodeError<'static>>>,
     /// When the next heartbeat is due.
     pub beat_at: Moment,
     pub window: Window,

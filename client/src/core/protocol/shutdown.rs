@@ -2,16 +2,16 @@
 
 use super::lifecycle::close;
 use crate::core::base::time::Moment;
-use crate::core::types::outcome::{Doubt, End, Event, Failure};
-use crate::core::types::request::Ask;
+use crate::core::types::outcome::{Event, Failure, SessionEnd, UnknownReason};
+use crate::core::types::request::ShardRequest;
 use crate::core::{Core, LinkId, Phase};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// Takes nothing new, gives every open call up, and closes the sessions wherever they are open. When that is
     /// done, or `limit` has passed, it says [`Event::Left`].
-    pub fn leave(&mut self, now: Moment, limit: Duration) {
+    pub fn begin_shutdown(&mut self, now: Moment, limit: Duration) {
         if self.phase != Phase::Running {
             return;
         }
@@ -31,7 +31,7 @@ impl<A: Ask> Core<A> {
     }
 
     /// Ends it all: every call, every connection.
-    pub fn vanish(&mut self, now: Moment) {
+    pub fn abort(&mut self, now: Moment) {
         if self.phase == Phase::Gone {
             return;
         }
@@ -52,7 +52,7 @@ impl<A: Ask> Core<A> {
     fn end_sessions(&mut self) {
         for key in self.session_keys() {
             let id = self.session_id(key);
-            self.event(Event::Ended { session: key, id, why: End::Closed });
+            self.event(Event::Ended { session: key, id, why: SessionEnd::Closed });
         }
     }
 
@@ -67,7 +67,7 @@ impl<A: Ask> Core<A> {
         }
         for id in self.calls_that(|_| true) {
             let failure = match self.calls[id.0].may_be_applied() {
-                true => Failure::Unknown(Doubt::Closed),
+                true => Failure::Unknown(UnknownReason::Closed),
                 false => Failure::Closed,
             };
             self.fail(now, id, failure);

@@ -2,7 +2,7 @@
 //!
 //! # How it works
 //! [`Core::subscribe`] names a [`Feed`]. The core asks a node for it, and each push is an [`Event::Pushed`] with its
-//! cursor. Whoever has read one says so with [`Core::read_pushes`], which gives its credit back: who reads slowly is told
+//! cursor. Whoever has read one says so with [`Core::ack_notifications`], which gives its credit back: who reads slowly is told
 //! less often, and nothing is kept for it.
 //!
 //! When the connection breaks, falls silent or is refused, or the node cuts the subscription off, the next node is
@@ -14,8 +14,8 @@
 
 use super::links::What;
 use crate::core::base::time::Moment;
-use crate::core::types::outcome::{Event, Said, Trouble};
-use crate::core::types::request::Ask;
+use crate::core::types::outcome::{ConnectionError, Event, NodeError};
+use crate::core::types::request::ShardRequest;
 use crate::core::{Core, LinkId, Phase, SubscriptionId};
 use crate::limits::BACKOFF_MAX;
 use alloc::boxed::Box;
@@ -125,7 +125,7 @@ impl Pushes {
     }
 }
 
-impl<A: Ask> Core<A> {
+impl<A: ShardRequest> Core<A> {
     /// Subscribes to a feed, from the last push on that was read, by this core or another; 0: from what there is now.
     /// So many pushes may be unread.
     pub fn subscribe(
@@ -151,7 +151,7 @@ impl<A: Ask> Core<A> {
     }
 
     /// Whoever subscribed has read the pushes up to a cursor: there is room for as many more.
-    pub fn read_pushes(&mut self, now: Moment, id: SubscriptionId, cursor: u64) {
+    pub fn ack_notifications(&mut self, now: Moment, id: SubscriptionId, cursor: u64) {
         let flow = &mut self.pushes.flows[id.0];
         // What was read already gives nothing back.
         let read = flow.unread.iter().position(|unread| *unread == cursor);
@@ -257,10 +257,10 @@ impl<A: Ask> Core<A> {
             Ok(Some(cursor)) => cursor,
             // Of a kind that a later version pushes.
             Ok(None) => return,
-            Err(error) => return self.break_off(now, link, Trouble::Malformed(error)),
+            Err(error) => return self.break_off(now, link, ConnectionError::Malformed(error)),
         };
         if flow.unread.len() >= flow.credit as usize {
-            return self.break_off(now, link, Trouble::PushedTooMuch);
+            return self.break_off(now, link, ConnectionError::PushedTooMuch);
         }
         flow.unread.push_back(cursor);
         flow.cursor = cursor;
@@ -275,7 +275,7 @@ impl<A: Ask> Core<A> {
         id: SubscriptionId,
         why: &Refusal<'_>,
     ) {
-        let complaint = Trouble::Said(Said::of(why).into_owned());
+        let complaint = ConnectionError::Said(NodeError::of(why).into_owned());
         self.links.get_mut(link.0).expect("it was heard on it").complaint = Some(complaint);
         self.go_on_elsewhere(now, id);
         let tells = !self.pushes.on(link).is_empty();

@@ -10,13 +10,13 @@ const CALENDAR_MS: u64 = 1_800_000_000_000;
 
 fn gateway(node: u32, ahead_ms: u64) -> World {
     let mut world = World::new(1);
-    world.core.on_calendar(world.now, node, CALENDAR_MS + ahead_ms);
+    world.core.on_wall_clock(world.now, node, CALENDAR_MS + ahead_ms);
     world
 }
 
 /// A put whose version says which one it is.
 fn put_as_guest(world: &mut World, number: u64, numbering: Numbering) -> CallId {
-    let key = world.core.host(world.now, GUEST, numbering);
+    let key = world.core.attach_session(world.now, GUEST, numbering);
     let put = CachePut {
         call: Call::NONE,
         version: number,
@@ -26,7 +26,7 @@ fn put_as_guest(world: &mut World, number: u64, numbering: Numbering) -> CallId 
         value: b"",
     };
     let call = world.ask(key, 0, Op::new(put));
-    world.core.dismiss(world.now, key);
+    world.core.detach_session(world.now, key);
     call
 }
 
@@ -37,7 +37,7 @@ fn a_guest_is_neither_opened_nor_kept_alive_nor_closed() {
     let put = world.only(CachePut::KIND);
     world.refuse(&put, Code::SessionUnknown, 0);
     world.pass(Duration::from_secs(60));
-    world.core.leave(world.now, ms(100));
+    world.core.begin_shutdown(world.now, ms(100));
     assert!(world.kinds().iter().all(|kind| *kind == Topology::KIND));
 }
 
@@ -83,8 +83,8 @@ fn a_run_that_never_rests_stays_in_its_node_s_sequences() {
 fn guests_that_are_gone_are_forgotten() {
     let mut world = gateway(1, 0);
     for number in 1..=10_000u128 {
-        let key = world.core.host(world.now, number.to_be_bytes(), Numbering::Runs);
-        world.core.dismiss(world.now, key);
+        let key = world.core.attach_session(world.now, number.to_be_bytes(), Numbering::Runs);
+        world.core.detach_session(world.now, key);
         world.pass(ms(1));
     }
     assert!(world.core.sessions.len() < 100);

@@ -6,7 +6,7 @@ mod pushes;
 mod seeds;
 
 use super::*;
-use crate::limits::SEATS_RESERVED;
+use crate::limits::SLOTS_RESERVED;
 use crate::runtime::call::{Errand, Op, To};
 use crate::runtime::pending::Slot;
 use wire::limits::{FRAME_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
@@ -167,7 +167,7 @@ impl World {
     fn ask(&mut self, session: SessionKey, shard: u32, op: Op) -> CallId {
         let (limit, caller) = (Duration::from_secs(5), Caller::Waits);
         let ask = Errand::new(op, To::Caller(Arc::<Slot>::default()));
-        let order = Order { ask, session, shard: Some(shard), limit, bound: None, caller };
+        let order = Submission { ask, session, shard: Some(shard), limit, bound: None, caller };
         self.core.submit(self.now, order)
     }
 
@@ -217,10 +217,10 @@ fn the_opening_goes_ahead_and_an_answer_ends_its_call() {
         matches!(event, Some(Event::Renewed { standing, .. }) if standing.until == until),
         "{event:?}"
     );
-    assert!(world.core.ask(call).is_some());
+    assert!(world.core.request(call).is_some());
     let outcome = world.done(&sent[1], 5).unwrap();
     assert!(outcome.contains("token: 5"), "{outcome}");
-    assert!(world.core.ask(call).is_none() && world.core.calls() == 0);
+    assert!(world.core.request(call).is_none() && world.core.calls() == 0);
     assert_eq!(world.done(&sent[1], 5), None, "it is answered once");
 }
 
@@ -243,7 +243,7 @@ fn a_call_keeps_its_sequence_over_a_lost_connection_and_a_late_answer_is_none() 
     world.open(ONE, 0);
     world.put(ONE, 0);
     let first = world.sent().remove(0);
-    world.core.on_closed(world.now, first.link, Trouble::world("cut"));
+    world.core.on_closed(world.now, first.link, ConnectionError::io("cut"));
     world.pass(ms(300));
     world.connect();
     let again = world.sent().into_iter().find(|f| f.header.kind == CachePut::KIND).unwrap();
@@ -296,7 +296,7 @@ fn a_redirect_is_followed_and_remembered() {
     world.done(&again, 1);
     world.put(ONE, 0);
     assert!(world.sent().iter().all(|frame| frame.link == two));
-    world.core.believe(world.now, 0, 1);
+    world.core.set_leader(world.now, 0, 1);
     world.put(ONE, 0);
     assert!(world.sent().iter().all(|frame| frame.link == first.link), "as it is told");
 }
@@ -308,7 +308,7 @@ fn sessions_of_a_core_have_windows_and_ends_of_their_own() {
     for session in [ONE, other] {
         world.open(session, 0);
     }
-    let room = WINDOW_REPLIES_MAX - SEATS_RESERVED;
+    let room = WINDOW_REPLIES_MAX - SLOTS_RESERVED;
     for _ in 0..room + 5 {
         world.put(ONE, 0);
     }
@@ -439,7 +439,7 @@ fn a_call_may_be_asked_twice_at_once() {
     let mut world = World::new(1);
     world.open(ONE, 0);
     let call = world.put(ONE, 0);
-    world.core.ask_again(world.now, call);
+    world.core.resend(world.now, call);
     let sent = world.sent();
     assert_eq!(sent.len(), 2);
     assert_eq!(sent[0].put(), sent[1].put());
@@ -455,8 +455,8 @@ fn a_call_that_waits_and_was_sent_twice_leaves_nothing_unanswered() {
     let call = world.ask(ONE, 0, acquire(60_000));
     let other = world.put(ONE, 0);
     for _ in 0..2 {
-        world.core.ask_again(world.now, call);
-        world.core.ask_again(world.now, other);
+        world.core.resend(world.now, call);
+        world.core.resend(world.now, other);
     }
     let sent = world.sent();
     let unanswered = |world: &World| world.core.links[sent[0].link.0].unanswered;
@@ -489,7 +489,7 @@ fn timers_of_calls_that_were_answered_leave_nothing() {
     let call = world.put(ONE, 0);
     world.sent();
     world.pass(ms(4_999));
-    assert!(world.core.ask(call).is_some());
+    assert!(world.core.request(call).is_some());
     world.pass(ms(2));
     let finished = world.finished();
     assert!(finished[0].0 == call && finished[0].1.contains("NoAnswer"), "{finished:?}");
@@ -506,7 +506,7 @@ fn the_same_inputs_give_the_same_outputs() {
                 let known = frame.header.kind != Heartbeat::KIND;
                 match at % 4 {
                     0 if n % 50 == 49 => {
-                        world.core.on_closed(world.now, frame.link, Trouble::world("cut"));
+                        world.core.on_closed(world.now, frame.link, ConnectionError::io("cut"));
                     }
                     1 => drop(world.refuse(&frame, Code::Busy, 0)),
                     _ if frame.header.kind == Topology::KIND => {
@@ -551,7 +551,7 @@ fn what_is_left_is_closed_and_then_nothing_is() {
     world.open(SessionKey(1), 1);
     let open = world.put(ONE, 0);
     world.sent();
-    world.core.leave(world.now, ms(500));
+    world.core.begin_shutdown(world.now, ms(500));
     assert_eq!(world.finished().len(), 1, "{open:?} has an end");
     let closes = world.sent();
     assert!(closes.len() == 2 && closes.iter().all(|f| f.header.kind == SessionClose::KIND));
@@ -565,7 +565,7 @@ fn what_is_left_is_closed_and_then_nothing_is() {
     assert_eq!(left(&mut world), 0);
     world.done(&closes[1], 0);
     assert_eq!(left(&mut world), 1);
-    world.core.vanish(world.now);
+    world.core.abort(world.now);
     assert!(matches!(world.core.next_event(), Some(Event::Ended { .. })));
     assert_eq!((world.core.phase(), world.core.wake_at()), (Phase::Gone, Moment::MAX));
 }

@@ -51,10 +51,10 @@ fn pushes_are_given_out_in_order_and_reading_them_gives_credit_back() {
     world.push(&asked, 5);
     world.push(&asked, 9);
     assert_eq!(world.pushed(), [5, 9]);
-    world.core.read_pushes(world.now, id, 9);
+    world.core.ack_notifications(world.now, id, 9);
     let read = PushesRead::decode(&world.only(PushesRead::KIND).body).unwrap();
     assert_eq!(read, PushesRead { subscription: asked.header.request, cursor: 9 });
-    world.core.read_pushes(world.now, id, 5);
+    world.core.ack_notifications(world.now, id, 5);
     assert_eq!(world.kinds(), [], "it was read already");
     world.push(&asked, 10);
     world.push(&asked, 11);
@@ -72,9 +72,9 @@ fn when_a_connection_breaks_the_next_node_goes_on_from_the_last_push() {
     world.told(&asked);
     world.push(&asked, 5);
     assert_eq!(world.pushed(), [5]);
-    world.core.on_closed(world.now, asked.link, Trouble::world("cut"));
+    world.core.on_closed(world.now, asked.link, ConnectionError::io("cut"));
     world.push(&asked, 6);
-    world.core.read_pushes(world.now, id, 5);
+    world.core.ack_notifications(world.now, id, 5);
     assert_ne!(world.connect(), asked.link);
     assert_eq!(world.asked(), (5, 8));
 }
@@ -87,7 +87,7 @@ fn who_is_cut_off_asks_the_next_node_and_whoever_is_silent_is_left() {
     world.push(&asked, 5);
     assert_eq!(world.pushed(), [5]);
     world.refuse(&asked, Code::PushesUnread, 0);
-    world.core.read_pushes(world.now, id, 5);
+    world.core.ack_notifications(world.now, id, 5);
     let next = world.connect();
     assert_eq!(world.asked(), (5, 1));
     world.push(&asked, 6);
@@ -111,10 +111,10 @@ fn nobody_is_asked_while_pushes_of_before_are_unread() {
     assert_eq!(world.pushed(), [5, 9]);
     world.refuse(&asked, Code::PushesUnread, 0);
     world.pass(Duration::from_secs(60));
-    world.core.read_pushes(world.now, id, 5);
+    world.core.ack_notifications(world.now, id, 5);
     assert!(world.core.next_event().is_none(), "one is unread");
     assert_eq!(world.kinds(), []);
-    world.core.read_pushes(world.now, id, 9);
+    world.core.ack_notifications(world.now, id, 9);
     assert_ne!(world.connect(), asked.link);
     assert_eq!(world.asked(), (9, 2));
 }
@@ -129,7 +129,7 @@ fn that_nobody_tells_is_said_once_and_they_are_asked_on() {
             match event {
                 Event::Connect { link, .. } => {
                     tries += 1;
-                    core.on_closed(now, link, Trouble::world("nobody is there"));
+                    core.on_closed(now, link, ConnectionError::io("nobody is there"));
                 }
                 Event::Untold { tried, .. } => {
                     assert_eq!(tried.len(), 1);

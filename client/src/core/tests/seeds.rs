@@ -87,8 +87,8 @@ fn silent_seeds_are_awaited_briefly_after_a_majority_and_longer_without() {
 #[test]
 fn seeds_that_refuse_connections_are_not_awaited() {
     let (mut core, links) = start();
-    core.on_closed(START, links[0], Trouble::world("refused"));
-    core.on_closed(START, links[1], Trouble::world("refused"));
+    core.on_closed(START, links[0], ConnectionError::io("refused"));
+    core.on_closed(START, links[1], ConnectionError::io("refused"));
     welcome(&mut core, START, links[2], 7);
     assert_eq!(core.next_to_send(), Some(links[2]));
 }
@@ -96,7 +96,7 @@ fn seeds_that_refuse_connections_are_not_awaited() {
 #[test]
 fn seeds_that_all_start_late_are_still_compared() {
     let (mut core, links) = start();
-    links.iter().for_each(|link| core.on_closed(START, *link, Trouble::world("refused")));
+    links.iter().for_each(|link| core.on_closed(START, *link, ConnectionError::io("refused")));
     let later = START + Duration::from_secs(1);
     core.tick(later);
     for (link, cluster) in connects(&mut core).into_iter().zip([8, 7, 7]) {

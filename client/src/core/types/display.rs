@@ -1,12 +1,14 @@
 //! What the core's outcomes are in words. They are made when somebody reads them, and not per try.
 
-use super::outcome::{After, Doubt, End, Loss, Obstacle, Said, Trouble};
+use super::outcome::{
+    AfterDeadline, ConnectionError, NodeError, Obstacle, SessionEnd, SessionLoss, UnknownReason,
+};
 use alloc::string::String;
 use core::fmt;
 use wire::Code;
 use wire::limits::WINDOW_REPLIES_MAX;
 
-impl fmt::Display for Said<'_> {
+impl fmt::Display for NodeError<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match Code::from_number(self.code) {
             _ if !self.text.is_empty() => f.write_str(&String::from_utf8_lossy(&self.text)),
@@ -16,24 +18,26 @@ impl fmt::Display for Said<'_> {
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for ConnectionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trouble::World(what) => f.write_str(what),
-            Trouble::Said(said) => said.fmt(f),
-            Trouble::Silent(quiet) => write!(f, "nothing was heard for {quiet:?}"),
-            Trouble::NoAnswer(waited) => write!(f, "no answer within {waited:?}"),
-            Trouble::OtherCluster => f.write_str("the node belongs to another cluster"),
-            Trouble::NoCluster => f.write_str("the node knows no cluster yet"),
-            Trouble::OtherEngine { wanted, got } => {
+            ConnectionError::World(what) => f.write_str(what),
+            ConnectionError::Said(said) => said.fmt(f),
+            ConnectionError::Silent(quiet) => write!(f, "nothing was heard for {quiet:?}"),
+            ConnectionError::NoAnswer(waited) => write!(f, "no answer within {waited:?}"),
+            ConnectionError::OtherCluster => f.write_str("the node belongs to another cluster"),
+            ConnectionError::NoCluster => f.write_str("the node knows no cluster yet"),
+            ConnectionError::OtherEngine { wanted, got } => {
                 write!(f, "engine {wanted} was asked for and engine {got} answered")
             }
-            Trouble::Malformed(error) => error.fmt(f),
-            Trouble::PushedTooMuch => f.write_str("it pushed more than there was credit for"),
-            Trouble::NoSuchAnswer(kind) => {
+            ConnectionError::Malformed(error) => error.fmt(f),
+            ConnectionError::PushedTooMuch => {
+                f.write_str("it pushed more than there was credit for")
+            }
+            ConnectionError::NoSuchAnswer(kind) => {
                 write!(f, "kind {:#x} is no answer to what was asked", kind.0)
             }
-            Trouble::Unwanted => f.write_str("the connection is not wanted any more"),
+            ConnectionError::Unwanted => f.write_str("the connection is not wanted any more"),
         }
     }
 }
@@ -56,42 +60,42 @@ impl fmt::Display for Obstacle {
     }
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Doubt::NoAnswer { waited, last, after } => {
+            UnknownReason::NoAnswer { waited, last, after } => {
                 write!(f, "no answer within {waited:?}; last: {last}")?;
                 match after {
-                    After::Nothing => Ok(()),
-                    After::GoesOn => {
+                    AfterDeadline::Nothing => Ok(()),
+                    AfterDeadline::GoesOn => {
                         f.write_str("; the client goes on trying until its session ends")
                     }
                 }
             }
-            Doubt::SessionEnded(end) => write!(f, "the session ended: {end}"),
-            Doubt::Told(obstacle) => obstacle.fmt(f),
-            Doubt::Closed => f.write_str("the client was closed"),
+            UnknownReason::SessionEnded(end) => write!(f, "the session ended: {end}"),
+            UnknownReason::Told(obstacle) => obstacle.fmt(f),
+            UnknownReason::Closed => f.write_str("the client was closed"),
         }
     }
 }
 
-impl fmt::Display for Loss {
+impl fmt::Display for SessionLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Loss::Before => f.write_str("it ended before the call was sent"),
-            Loss::Told(obstacle) => obstacle.fmt(f),
+            SessionLoss::Before => f.write_str("it ended before the call was sent"),
+            SessionLoss::Told(obstacle) => obstacle.fmt(f),
         }
     }
 }
 
-impl fmt::Display for End {
+impl fmt::Display for SessionEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            End::Silent { shard, tenure } => {
+            SessionEnd::Silent { shard, tenure } => {
                 write!(f, "shard {shard} confirmed no heartbeat for {tenure:?}")
             }
-            End::Told(obstacle) => obstacle.fmt(f),
-            End::Closed => f.write_str("the client was closed"),
+            SessionEnd::Told(obstacle) => obstacle.fmt(f),
+            SessionEnd::Closed => f.write_str("the client was closed"),
         }
     }
 }

@@ -7,7 +7,7 @@ use wire::topology::{Node, Placement, read_nodes, read_placement};
 
 /// Where everything is, as some node told.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Map {
+pub struct ClusterMap {
     /// Rises whenever the cluster's nodes change.
     pub epoch: u64,
     /// The cluster's id.
@@ -20,18 +20,18 @@ pub struct Map {
     pub placement: BTreeMap<u32, Placement>,
 }
 
-impl Map {
+impl ClusterMap {
     /// Reads what a node told.
     ///
     /// # Errors
     /// [`WireError::Malformed`] when the rows are no such rows, or a node has no engine.
-    pub fn read(reply: &TopologyReply<'_>) -> Result<Map, WireError> {
+    pub fn read(reply: &TopologyReply<'_>) -> Result<ClusterMap, WireError> {
         let nodes = read_nodes(reply.nodes)?;
         if nodes.iter().any(|n| n.engines == 0) {
             return Err(WireError::Malformed);
         }
         let placement = read_placement(reply.placement)?;
-        Ok(Map {
+        Ok(ClusterMap {
             epoch: reply.epoch,
             cluster: reply.cluster,
             shards: reply.shards,

@@ -31,7 +31,7 @@ pub enum Outcome<'f> {
         /// The answer.
         reply: Reply<'f>,
         /// The session's standing in the shard, for a call that was stamped.
-        standing: Option<Standing>,
+        standing: Option<SessionLease>,
         /// The earliest that what was granted can have been granted.
         granted_at: Moment,
     },
@@ -42,7 +42,7 @@ pub enum Outcome<'f> {
         /// The address of the node.
         by: Arc<str>,
         /// What the node said.
-        said: Said<'f>,
+        said: NodeError<'f>,
     },
     /// It has no answer.
     Failed(Failure),
@@ -50,7 +50,7 @@ pub enum Outcome<'f> {
 
 /// A session's standing in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Standing {
+pub struct SessionLease {
     /// The session.
     pub session: SessionId,
     /// The shard.
@@ -70,9 +70,9 @@ pub enum Failure {
         last: Obstacle,
     },
     /// It may have been applied.
-    Unknown(Doubt),
+    Unknown(UnknownReason),
     /// Its session ended, and it was not applied.
-    SessionLost(Loss),
+    SessionLost(SessionLoss),
     /// So many calls are open that it was not taken.
     TooManyCalls {
         /// How many may be open.
@@ -86,7 +86,7 @@ pub enum Failure {
 
 /// Why it is not known whether a call was applied.
 #[derive(Clone, Debug)]
-pub enum Doubt {
+pub enum UnknownReason {
     /// It was not answered in time.
     NoAnswer {
         /// How long it was tried.
@@ -94,10 +94,10 @@ pub enum Doubt {
         /// What stood in its way last.
         last: Obstacle,
         /// Whether it is tried on.
-        after: After,
+        after: AfterDeadline,
     },
     /// The session ended before it was answered.
-    SessionEnded(End),
+    SessionEnded(SessionEnd),
     /// A node says that it does not know.
     Told(Obstacle),
     /// The client was closed.
@@ -106,7 +106,7 @@ pub enum Doubt {
 
 /// What becomes of a call whose time is up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum After {
+pub enum AfterDeadline {
     /// Nothing more.
     Nothing,
     /// It is tried until the session ends.
@@ -115,7 +115,7 @@ pub enum After {
 
 /// How a call lost its session.
 #[derive(Clone, Debug)]
-pub enum Loss {
+pub enum SessionLoss {
     /// The session ended before the call was sent.
     Before,
     /// A shard said so.
@@ -124,7 +124,7 @@ pub enum Loss {
 
 /// Why a session ended.
 #[derive(Clone, Debug)]
-pub enum End {
+pub enum SessionEnd {
     /// A shard confirmed no sign of life for too long.
     Silent {
         /// The shard.
@@ -157,28 +157,28 @@ pub enum Obstacle {
     /// The leader's address failed a moment ago.
     Resting(Arc<str>),
     /// The connection to an address was lost.
-    Lost(Arc<(Arc<str>, Trouble)>),
+    Lost(Arc<(Arc<str>, ConnectionError)>),
     /// The node at an address refused it.
-    Refused(Arc<(Arc<str>, Said<'static>)>),
+    Refused(Arc<(Arc<str>, NodeError<'static>)>),
     /// A node did not open the session.
-    Unopened(Arc<Said<'static>>),
+    Unopened(Arc<NodeError<'static>>),
 }
 
 impl Obstacle {
     /// The node at `address` said so.
     pub(in crate::core) fn refused(address: &Arc<str>, refusal: &Refusal<'_>) -> Obstacle {
-        let said = Said::of(refusal).into_owned();
+        let said = NodeError::of(refusal).into_owned();
         Obstacle::Refused(Arc::new((Arc::clone(address), said)))
     }
 }
 
 /// What is wrong with a connection.
 #[derive(Clone, Debug)]
-pub enum Trouble {
+pub enum ConnectionError {
     /// What the world says, in the driver's words.
     World(Arc<str>),
     /// A node refused the connection.
-    Said(Said<'static>),
+    Said(NodeError<'static>),
     /// Nothing was heard for so long.
     Silent(Duration),
     /// Nothing came within so long.
@@ -204,16 +204,16 @@ pub enum Trouble {
     Unwanted,
 }
 
-impl Trouble {
+impl ConnectionError {
     /// What the world says.
-    pub fn world(what: &str) -> Trouble {
-        Trouble::World(Arc::from(what))
+    pub fn io(what: &str) -> ConnectionError {
+        ConnectionError::World(Arc::from(what))
     }
 }
 
 /// What a node said, or at least its code.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Said<'f> {
+pub struct NodeError<'f> {
     /// The number of a [`Code`].
     pub code: u16,
     /// Words for people, UTF-8; maybe none.
@@ -222,18 +222,18 @@ pub struct Said<'f> {
     pub detail: Option<Detail<'f>>,
 }
 
-impl<'f> Said<'f> {
+impl<'f> NodeError<'f> {
     /// What a refusal says.
-    pub fn of(refusal: &Refusal<'f>) -> Said<'f> {
+    pub fn of(refusal: &Refusal<'f>) -> NodeError<'f> {
         // One that can't be read is as good as none.
         let detail = Detail::decode(refusal.detail).unwrap_or_default();
-        Said { code: refusal.code, text: Cow::Borrowed(refusal.text), detail }
+        NodeError { code: refusal.code, text: Cow::Borrowed(refusal.text), detail }
     }
 
     /// The same, with bytes of its own.
-    pub fn into_owned(self) -> Said<'static> {
+    pub fn into_owned(self) -> NodeError<'static> {
         let text = Cow::Owned(self.text.into_owned());
-        Said { code: self.code, text, detail: self.detail.map(Detail::into_owned) }
+        NodeError { code: self.code, text, detail: self.detail.map(Detail::into_owned) }
     }
 }
 
@@ -274,7 +274,7 @@ pub enum Event {
     Pushed {
         /// To which subscription.
         subscription: SubscriptionId,
-        /// What to name to [`Core::read_pushes`](crate::core::Core::read_pushes) once it was read.
+        /// What to name to [`Core::ack_notifications`](crate::core::Core::ack_notifications) once it was read.
         cursor: u64,
         /// The push's body, of the feed's kind.
         body: Box<[u8]>,
@@ -291,7 +291,7 @@ pub enum Event {
         /// The session's key.
         session: SessionKey,
         /// Its standing.
-        standing: Standing,
+        standing: SessionLease,
     },
     /// A session ended, and with it all that it held. Another took its place.
     Ended {
@@ -300,7 +300,7 @@ pub enum Event {
         /// The id of the one that ended.
         id: SessionId,
         /// Why.
-        why: End,
+        why: SessionEnd,
     },
     /// Every session is closed, or was tried to be for long enough: the client may vanish.
     Left,

@@ -14,7 +14,7 @@ use wire::{Call, Kind, lines, locks, namespaces, past};
 ///
 /// The core knows what each kind means for windows, retries and routes. Where names and payloads are kept is its
 /// driver's affair: the client's are its own, the load generator's lie in tables, the simulator's follow from a number.
-pub trait Ask: Clone {
+pub trait ShardRequest: Clone {
     /// What is known of its kind.
     fn facts(&self) -> &'static Facts;
     /// The name that decides the shard.

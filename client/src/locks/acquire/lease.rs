@@ -6,7 +6,7 @@
 
 use super::{Lock, LockGuard};
 use crate::core::surely;
-use crate::locks::inspect::Seen;
+use crate::locks::inspect::LockInfo;
 use crate::locks::watch::Held;
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
@@ -59,8 +59,9 @@ pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> L
 /// Until when the guard's lease surely lasts. None: the grant is over.
 async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Error> {
     let (sent, show) = (Moment::now(), Op::new(LockShow { name: guard.name() }).at_present_level());
-    let seen =
-        guard.handle.call(show, Duration::ZERO, None, |_, outcome| Ok(Seen::of(outcome?.given)));
+    let seen = guard
+        .handle
+        .call(show, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.given)));
     let seen = seen.await?;
     if let Some(grant) = seen.held.iter().find(|party| party.number == guard.fence()) {
         // The cluster rounds up to milliseconds.

@@ -11,7 +11,7 @@ use crate::runtime::call::Op;
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::{Next, Pending};
 use crate::runtime::session::Life;
 use std::collections::BTreeMap;
@@ -87,7 +87,7 @@ impl Plain {
         handle.call_then(op, self.wait, move |handle, outcome| match outcome {
             Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) => {
                 handle.has_fallen_back.store(true, Ordering::Relaxed);
-                Ok(Next::Steps(Several::new(self.acquire_for_session(handle))))
+                Ok(Next::Steps(Operation::new(self.acquire_for_session(handle))))
             }
             outcome => {
                 let Plain { name, mode, lease, .. } = self;

@@ -12,13 +12,13 @@ pub use transaction::Transaction;
 
 pub(crate) use transaction::Owner;
 
-use super::watch::{Awaited, Held, News};
+use super::watch::{Contention, Held, News};
 use crate::core::{CallId, Mode, SessionId, surely};
 use crate::runtime::call::{Answer, Given, Guard, Op};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use lease::Grants;
@@ -94,7 +94,7 @@ impl Lock {
     }
 
     /// Requests `weight` permits of a [semaphore](crate::Semaphore) that has `permits` in total.
-    pub fn counted(self, weight: u32, permits: u32) -> Lock {
+    pub fn permits(self, weight: u32, permits: u32) -> Lock {
         Lock { mode: Mode::Counted, weight, permits, ..self }
     }
 
@@ -134,7 +134,7 @@ impl Lock {
 
     /// Fails immediately with [`wire::Code::WaitersFull`] if more than `others` requests are
     /// already waiting. With 0, only the first waiter is queued and later ones are refused.
-    pub fn behind_at_most(mut self, others: u32) -> Lock {
+    pub fn max_waiters_ahead(mut self, others: u32) -> Lock {
         self.ahead_max = others;
         self
     }
@@ -153,7 +153,7 @@ impl Lock {
     /// grant, even if it is released earlier or its holder crashes. Use it for a job that must run
     /// at most once per period. It requires exclusive mode.
     ///
-    /// More than 12 hours needs feature level 14. [`Locks::reopen`](super::inspect::Locks::reopen)
+    /// More than 12 hours needs feature level 14. [`Locks::reopen`](super::Locks::reopen)
     /// ends the period early.
     pub fn hold_at_least(mut self, hold_min: Duration) -> Lock {
         self.hold_min = hold_min;
@@ -179,7 +179,7 @@ impl Lock {
         let asked = Lock { owner: Some(owner), ..self.clone() };
         let granted = self.ask(owner);
         let guard = async move { Ok(lease::recount(granted.await?, asked, lease).await) };
-        Pending::of_steps(Several::new(guard))
+        Pending::of_steps(Operation::new(guard))
     }
 
     /// Sends the acquire.
@@ -198,7 +198,7 @@ impl Lock {
         }
         let hold_min_ms = millis(hold_min);
         if hold_min_ms > HOLD_MS_MAX || (hold_min_ms > 0 && mode != Mode::Exclusive) {
-            let got = crate::runtime::text::span(hold_min);
+            let got = crate::runtime::text::format_duration(hold_min);
             let what =
                 format!("a minimum hold time needs an exclusive lock and at most 30d; got {got}");
             return Pending::failed(Error::Invalid { subject: subject(), what });
@@ -291,7 +291,7 @@ fn full_note(whoami: &str, what_for: &str) -> String {
 ///
 /// The lock can be lost while the guard exists: the session ends, no heartbeat is confirmed within
 /// the session's TTL, or the lease expires. The guard detects expiry by its own clock, never later
-/// than the cluster does. It learns of a [revocation](super::inspect::Locks::take) immediately if
+/// than the cluster does. It learns of a [revocation](super::Locks::revoke) immediately if
 /// [`LockGuard::until_lost`] has been called, and otherwise at its release or next guarded write.
 ///
 /// A process can pause for any time after checking [`LockGuard::is_valid`]. For safety, pass the
@@ -370,7 +370,7 @@ impl LockGuard {
 
     /// Returns a token with which another process can [take over](Lock::resume) the lock. It is
     /// valid while this session lasts, which after a crash is up to the session's TTL. For a
-    /// planned restart, call [`LockGuard::leave`] and [`Client::detach`](crate::Client::detach)
+    /// planned restart, call [`LockGuard::detach`] and [`Client::detach`](crate::Client::detach)
     /// before exiting.
     ///
     /// Keep the token secret, because it lets anyone act as this session. It changes after an
@@ -440,15 +440,15 @@ impl LockGuard {
     /// # fn main() -> Result<(), client::Error> {
     /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
     /// let guard = client.lock("scan").acquire().wait()?;
-    /// let others = guard.awaited().wait()?;
+    /// let others = guard.until_contended().wait()?;
     /// println!("{} wait, the next for {:?}", others.waiters, others.since);
     /// guard.release().wait()?;
     /// # Ok(())
     /// # }
     /// ```
-    pub fn awaited(&self) -> Pending<Awaited> {
+    pub fn until_contended(&self) -> Pending<Contention> {
         self.held.watch(&self.handle, News::Waiters, |outcome| match outcome?.given {
-            Given::Notice(notice) => Ok(Awaited::of(&notice)),
+            Given::Notice(notice) => Ok(Contention::of(&notice)),
             _ => unreachable!("who watches a lock is answered with a notice"),
         })
     }
@@ -523,8 +523,8 @@ impl LockGuard {
     }
 
     /// Passes the lock to a chosen waiter, ahead of all others. `to` is the
-    /// [`owner`](super::inspect::Party::owner) of a waiter listed by
-    /// [`Locks::show`](super::inspect::Locks::show).
+    /// [`owner`](super::Party::owner) of a waiter listed by
+    /// [`Locks::show`](super::Locks::show).
     ///
     /// If that waiter has left, the guard is returned and the lock is still held. After any error
     /// the lock is released to the next waiter. The lock must be held exclusively, and not by a
@@ -543,7 +543,7 @@ impl LockGuard {
         // If it comes to nothing the guard is dropped, which releases the lock.
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
-                self.leave();
+                self.detach();
                 Ok(None)
             }
             Err(error) if error.code() == Some(Code::NotWaiting) => Ok(Some(self)),
@@ -593,7 +593,7 @@ impl LockGuard {
         }
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
-                self.leave();
+                self.detach();
                 Ok(())
             }
             Err(error) => {
@@ -613,7 +613,7 @@ impl LockGuard {
     /// Discards the guard without releasing the lock. The lock stays held until its lease expires,
     /// its session ends, or it is released with
     /// [`Client::release_lock`](crate::Client::release_lock).
-    pub fn leave(mut self) {
+    pub fn detach(mut self) {
         self.back = None;
     }
 }

@@ -1,6 +1,6 @@
 //! Acquiring all locks of a set, or any one of them.
 //!
-//! - **All.** One transaction acquires the locks in the order that [`Together`] chooses. The caller
+//! - **All.** One transaction acquires the locks in the order that [`MultiLock`] chooses. The caller
 //!   receives no guard until all are held. On a failure, a timeout or cancellation, the locks
 //!   acquired so far are released.
 //! - **Any.** Each lock is tried once, starting at a random one. If none is free, all are awaited
@@ -8,11 +8,11 @@
 //!   delays the tries by at most [`TRIES_TIMEOUT`].
 
 use super::{Lock, LockGuard, Transaction};
-use crate::core::Together;
+use crate::core::MultiLock;
 use crate::limits::LOCKS_AT_ONCE_MAX;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -28,12 +28,12 @@ pub(crate) fn all(
     transaction: Transaction,
     locks: Vec<Lock>,
     wait: Duration,
-) -> Several<Vec<LockGuard>> {
+) -> Operation<Vec<LockGuard>> {
     let wrong = check(&locks).err();
-    Several::new(async move {
+    Operation::new(async move {
         wrong.map_or(Ok(()), Err)?;
         let names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
-        let mut together = Together::new(&names, Moment::now() + wait);
+        let mut together = MultiLock::new(&names, Moment::now() + wait);
         while let Some((at, wait)) = together.next(Moment::now()) {
             match locks[at].clone().within(&transaction).wait(wait).acquire().await {
                 Ok(guard) => together.on_granted(guard),
@@ -52,9 +52,9 @@ pub(crate) fn all(
 }
 
 /// Acquires one of some locks, within a time. `first`: which one is tried first.
-pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Several<LockGuard> {
+pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<LockGuard> {
     let wrong = check(&locks).err();
-    Several::new(async move {
+    Operation::new(async move {
         wrong.map_or(Ok(()), Err)?;
         let (mut locks, until) = (locks, Moment::now() + wait);
         let first = usize::try_from(first % locks.len() as u64).expect("there are few");

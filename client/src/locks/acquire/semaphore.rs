@@ -30,7 +30,7 @@ pub struct Semaphore {
 
 impl Semaphore {
     pub(crate) fn new(handle: Arc<Handle>, name: Vec<u8>, permits: u32) -> Semaphore {
-        Semaphore { lock: Lock::new(handle, name, None).counted(1, permits) }
+        Semaphore { lock: Lock::new(handle, name, None).permits(1, permits) }
     }
 
     /// Sets the number of permits to take: 1 by default, and at most the semaphore's total.

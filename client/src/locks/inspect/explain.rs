@@ -3,9 +3,9 @@
 //! Each lock is looked at by itself, and what is between two looks may change. So a circle is looked at once more: if each of
 //! its grants and waits is still there, all of them stood together at one moment.
 
-use super::{Deadlock, Listed, Locks, Party, Seen};
+use super::{Deadlock, Listed, LockInfo, Locks, Party};
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use wire::Detail;
@@ -20,7 +20,7 @@ const OTHER_WAITS_MAX: usize = 4;
 /// An explanation of why a lock is unavailable: the chain of holders and the locks that they wait
 /// for.
 #[derive(Clone, Debug)]
-pub struct Why {
+pub struct Explanation {
     /// The findings, in the order of the search. The first is the requested lock.
     pub steps: Vec<Step>,
     /// The most recent retained deadlock that involved a wait for the lock, or the error that
@@ -34,14 +34,14 @@ pub struct Step {
     /// The number of waits followed to reach this step.
     pub depth: usize,
     /// The finding.
-    pub found: Found,
+    pub found: Finding,
 }
 
 /// A finding of the search.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Found {
+pub enum Finding {
     /// A lock's name and state.
-    Lock(Vec<u8>, Seen),
+    Lock(Vec<u8>, LockInfo),
     /// A holder of that lock.
     Holder(Party),
     /// The number of further holders, which are not followed.
@@ -57,7 +57,7 @@ pub enum Found {
     /// The awaited lock is not inspected, because the search has reached its limit of 32 locks.
     TooFar(Vec<u8>),
     /// The wait closes a deadlock cycle, which a second read confirmed.
-    Circle(Circle),
+    Circle(Cycle),
     /// The wait closed a cycle that had dissolved by the second read.
     CircleGone,
 }
@@ -75,7 +75,7 @@ pub struct Hop {
 
 /// A deadlock cycle, in which each holder waits for the next one's lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Circle {
+pub struct Cycle {
     /// The links, starting with the lock to which the search returned.
     pub hops: Vec<Hop>,
 }
@@ -83,28 +83,28 @@ pub struct Circle {
 impl Locks {
     /// Explains why a lock is unavailable by following its holders, the locks that they wait for,
     /// the holders of those locks, and so on.
-    pub fn why(&self, name: impl AsRef<[u8]>) -> Several<Why> {
+    pub fn explain(&self, name: impl AsRef<[u8]>) -> Operation<Explanation> {
         let (looks, lock) = (self.clone(), name.as_ref().to_vec());
-        Several::new(async move {
+        Operation::new(async move {
             let (steps, path, waits) = (Vec::new(), Vec::new(), BTreeMap::new());
             let mut way = Way { looks, steps, path, looked_at: BTreeSet::new(), waits };
             way.follow(lock.clone()).await?;
             let broken = last_broken(&way.looks, &lock).await;
-            Ok(Why { steps: way.steps, broken })
+            Ok(Explanation { steps: way.steps, broken })
         })
     }
 }
 
-impl Why {
+impl Explanation {
     /// Returns whether the requested lock is free.
     pub fn is_free(&self) -> bool {
         self.locks().next().is_none_or(|(_, seen)| seen.is_free())
     }
 
     /// Returns the locks that were inspected.
-    pub fn locks(&self) -> impl Iterator<Item = (&[u8], &Seen)> {
+    pub fn locks(&self) -> impl Iterator<Item = (&[u8], &LockInfo)> {
         self.steps.iter().filter_map(|step| match &step.found {
-            Found::Lock(name, seen) => Some((&name[..], seen)),
+            Finding::Lock(name, seen) => Some((&name[..], seen)),
             _ => None,
         })
     }
@@ -112,15 +112,15 @@ impl Why {
     /// Returns the waits that were followed.
     pub fn hops(&self) -> impl Iterator<Item = &Hop> {
         self.steps.iter().filter_map(|step| match &step.found {
-            Found::Wait(hop) => Some(hop),
+            Finding::Wait(hop) => Some(hop),
             _ => None,
         })
     }
 
     /// Returns the confirmed deadlock cycles.
-    pub fn circles(&self) -> impl Iterator<Item = &Circle> {
+    pub fn cycles(&self) -> impl Iterator<Item = &Cycle> {
         self.steps.iter().filter_map(|step| match &step.found {
-            Found::Circle(circle) => Some(circle),
+            Finding::Circle(circle) => Some(circle),
             _ => None,
         })
     }
@@ -129,21 +129,21 @@ impl Why {
 impl Hop {
     /// Returns whether the same transaction both holds and waits. Otherwise only the client is the
     /// same, and possibly the thread.
-    pub fn is_one(&self) -> bool {
+    pub fn is_same_transaction(&self) -> bool {
         self.holder.transaction == self.wait.party.transaction
     }
 
     /// Returns whether the wait is for semaphore permits, so that any holder's release may end it.
-    pub fn is_for_any(&self) -> bool {
+    pub fn is_for_permits(&self) -> bool {
         self.wait.party.weight > 0
     }
 }
 
-impl Circle {
+impl Cycle {
     /// Returns a human-readable explanation of the cycle and of what can end it.
-    pub fn meaning(&self) -> &'static str {
-        match (self.hops.len(), self.hops.iter().all(Hop::is_one)) {
-            _ if self.hops.iter().any(Hop::is_for_any) => {
+    pub fn description(&self) -> &'static str {
+        match (self.hops.len(), self.hops.iter().all(Hop::is_same_transaction)) {
+            _ if self.hops.iter().any(Hop::is_for_permits) => {
                 "they wait for each other, unless another holder releases permits"
             }
             (1, _) => "its own client waits for it, unless another of its threads releases it",
@@ -167,7 +167,7 @@ struct Way {
 }
 
 impl Way {
-    fn note(&mut self, found: Found) {
+    fn note(&mut self, found: Finding) {
         self.steps.push(Step { depth: self.path.len(), found });
     }
 
@@ -179,14 +179,14 @@ impl Way {
         Box::pin(async move {
             let seen = self.looks.show(&lock).await?;
             self.looked_at.insert(lock.clone());
-            self.note(Found::Lock(lock.clone(), seen.clone()));
+            self.note(Finding::Lock(lock.clone(), seen.clone()));
             for party in seen.held.iter().take(HOLDERS_MAX) {
-                self.note(Found::Holder(party.clone()));
+                self.note(Finding::Holder(party.clone()));
                 self.follow_holder(&lock, party).await?;
             }
             let others = (seen.holders as usize).saturating_sub(HOLDERS_MAX);
             if others > 0 {
-                self.note(Found::OtherHolders(others));
+                self.note(Finding::OtherHolders(others));
             }
             Ok(())
         })
@@ -203,15 +203,15 @@ impl Way {
         let most = if own.is_empty() { OTHER_WAITS_MAX } else { 0 };
         let waits: Vec<Listed> = own.into_iter().chain(others.into_iter().take(most)).collect();
         if waits.is_empty() {
-            self.note(Found::NoWait);
+            self.note(Finding::NoWait);
         }
         for wait in waits {
             let hop = Hop { lock: lock.to_vec(), holder: party.clone(), wait };
-            if hop.wait.name == lock && hop.is_one() {
-                self.note(Found::Upgrade(hop));
+            if hop.wait.name == lock && hop.is_same_transaction() {
+                self.note(Finding::Upgrade(hop));
                 continue;
             }
-            self.note(Found::Wait(hop.clone()));
+            self.note(Finding::Wait(hop.clone()));
             self.path.push(hop);
             self.follow_wait().await?;
             self.path.pop();
@@ -223,15 +223,15 @@ impl Way {
     async fn follow_wait(&mut self) -> Result<(), Error> {
         let next = self.path.last().expect("somebody waits").wait.name.clone();
         let found = if let Some(begins) = self.path.iter().position(|hop| hop.lock == next) {
-            let circle = Circle { hops: self.path[begins..].to_vec() };
+            let circle = Cycle { hops: self.path[begins..].to_vec() };
             match stands(&self.looks, &circle).await? {
-                true => Found::Circle(circle),
-                false => Found::CircleGone,
+                true => Finding::Circle(circle),
+                false => Finding::CircleGone,
             }
         } else if self.looked_at.contains(&next) {
-            Found::Earlier(next)
+            Finding::Earlier(next)
         } else if self.looked_at.len() >= LOCKS_MAX {
-            Found::TooFar(next)
+            Finding::TooFar(next)
         } else {
             return self.follow(next).await;
         };
@@ -241,7 +241,7 @@ impl Way {
 }
 
 /// Whether each grant and each wait of a circle is still there.
-async fn stands(looks: &Locks, circle: &Circle) -> Result<bool, Error> {
+async fn stands(looks: &Locks, circle: &Cycle) -> Result<bool, Error> {
     for Hop { lock, holder, wait } in &circle.hops {
         let held = looks.show(lock).await?.held;
         let waits = waits_of(looks, holder.owner).await?;

@@ -2,15 +2,15 @@
 //!
 //! Each lock is looked at by itself. So a graph does not stand for one moment, and a circle in it may never have been.
 
-use super::{Locks, Party, Seen};
-use crate::runtime::operation::Several;
+use super::{LockInfo, Locks, Party};
+use crate::runtime::operation::Operation;
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 /// Locks that are looked at at a time.
 const LOOKS_AT_ONCE: usize = 64;
 
 /// The identity of a holder or waiter: its owner number and transaction number.
-pub type Who = (u64, u64);
+pub type PartyId = (u64, u64);
 
 /// A wait-for graph across all locks and shards. Each lock is read separately, so the graph is not
 /// a snapshot, and a cycle in it may never have existed.
@@ -18,18 +18,18 @@ pub type Who = (u64, u64);
 pub struct Graph {
     /// The locks that have waiters, by name. Their wait queues are not limited to the first 64
     /// waiters.
-    pub locks: BTreeMap<Vec<u8>, Seen>,
+    pub locks: BTreeMap<Vec<u8>, LockInfo>,
     /// The parties that are in a deadlock cycle.
-    pub circles: BTreeSet<Who>,
+    pub circles: BTreeSet<PartyId>,
     /// True if the graph was truncated because there are more waits than requested.
     pub is_cut: bool,
 }
 
 impl Locks {
     /// Builds the wait-for graph from at most `waits_max` waits and the locks that they wait for.
-    pub fn graph(&self, waits_max: usize) -> Several<Graph> {
+    pub fn graph(&self, waits_max: usize) -> Operation<Graph> {
         let looks = self.clone();
-        Several::new(async move {
+        Operation::new(async move {
             let waits = looks.list().waits().first(waits_max.saturating_add(1)).await?;
             let is_cut = waits.len() > waits_max;
             let mut lines: BTreeMap<Vec<u8>, Vec<Party>> = BTreeMap::new();
@@ -67,37 +67,37 @@ impl Graph {
         self.locks.iter().flat_map(|(name, lock)| {
             let line = lock.line.iter();
             line.flat_map(move |waits| {
-                let holders = lock.held.iter().filter(move |holds| holds.who() != waits.who());
+                let holders = lock.held.iter().filter(move |holds| holds.id() != waits.id());
                 holders.map(move |holds| (waits, holds, &name[..]))
             })
         })
     }
 
     /// Returns whether the edge from a waiter to a holder is part of a deadlock cycle.
-    pub fn is_caught(&self, waits: &Party, holds: &Party) -> bool {
-        let caught = |party: &Party| self.circles.contains(&party.who());
+    pub fn is_in_cycle(&self, waits: &Party, holds: &Party) -> bool {
+        let caught = |party: &Party| self.circles.contains(&party.id());
         caught(waits) && caught(holds) && is_needed(waits, holds)
     }
 
     /// Returns all holders and waiters in the graph.
-    pub fn parties(&self) -> BTreeMap<Who, &Party> {
+    pub fn parties(&self) -> BTreeMap<PartyId, &Party> {
         let parties = self.locks.values().flat_map(|lock| lock.held.iter().chain(&lock.line));
-        parties.map(|party| (party.who(), party)).collect()
+        parties.map(|party| (party.id(), party)).collect()
     }
 
     /// Lays out the graph, returning a column and a row for each party. Where possible, a waiter is
     /// to the left of the holders that it waits for, and edges do not cross.
-    pub fn places(&self) -> BTreeMap<Who, (usize, usize)> {
-        let mut depths: BTreeMap<Who, usize> =
+    pub fn layout(&self) -> BTreeMap<PartyId, (usize, usize)> {
+        let mut depths: BTreeMap<PartyId, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
         // Each round brings whoever waits behind somebody a column further; a circle would go on for ever.
         for _ in 0..depths.len().min(16) {
             let before = depths.clone();
             for (waits, holds, _) in
-                self.waits().filter(|(waits, holds, _)| !self.is_caught(waits, holds))
+                self.waits().filter(|(waits, holds, _)| !self.is_in_cycle(waits, holds))
             {
-                let behind = before[&holds.who()] + 1;
-                let depth = depths.get_mut(&waits.who()).expect("everybody has a place");
+                let behind = before[&holds.id()] + 1;
+                let depth = depths.get_mut(&waits.id()).expect("everybody has a place");
                 *depth = behind.max(*depth);
             }
             if depths == before {
@@ -111,13 +111,13 @@ impl Graph {
 
     /// Assigns rows in depth-first order. Each connected part gets rows of its own, and the waiters
     /// of one holder stay together, so the edges of a tree never cross.
-    fn rows(&self, depths: &BTreeMap<Who, usize>) -> BTreeMap<Who, usize> {
-        let mut neighbours: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+    fn rows(&self, depths: &BTreeMap<PartyId, usize>) -> BTreeMap<PartyId, usize> {
+        let mut neighbours: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
         for (waits, holds, _) in self.waits() {
-            neighbours.entry(waits.who()).or_default().insert(holds.who());
-            neighbours.entry(holds.who()).or_default().insert(waits.who());
+            neighbours.entry(waits.id()).or_default().insert(holds.id());
+            neighbours.entry(holds.id()).or_default().insert(waits.id());
         }
-        let mut roots: Vec<Who> = depths.keys().copied().collect();
+        let mut roots: Vec<PartyId> = depths.keys().copied().collect();
         roots.sort_by_key(|node| depths[node]);
         let (mut rows, mut free_rows) = (BTreeMap::new(), BTreeMap::new());
         for root in roots {
@@ -136,7 +136,7 @@ impl Graph {
 }
 
 /// Of a long line a look shows the first, and the list knows those behind.
-fn with_whole_line(mut seen: Seen, mut listed: Vec<Party>) -> Seen {
+fn with_whole_line(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     let last = seen.line.last().map_or(0, |last| last.number);
     listed.retain(|party| party.number > last);
     listed.sort_by_key(|party| party.number);
@@ -152,13 +152,13 @@ fn is_needed(waits: &Party, holds: &Party) -> bool {
 }
 
 /// For whom each one waits.
-fn edges(locks: &BTreeMap<Vec<u8>, Seen>) -> BTreeMap<Who, BTreeSet<Who>> {
-    let mut edges: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+fn edges(locks: &BTreeMap<Vec<u8>, LockInfo>) -> BTreeMap<PartyId, BTreeSet<PartyId>> {
+    let mut edges: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
     for lock in locks.values() {
         for waits in &lock.line {
             let needed = lock.held.iter().filter(|holds| is_needed(waits, holds));
-            let others = needed.map(Party::who).filter(|holds| *holds != waits.who());
-            edges.entry(waits.who()).or_default().extend(others);
+            let others = needed.map(Party::id).filter(|holds| *holds != waits.id());
+            edges.entry(waits.id()).or_default().extend(others);
         }
     }
     edges
@@ -166,12 +166,13 @@ fn edges(locks: &BTreeMap<Vec<u8>, Seen>) -> BTreeMap<Who, BTreeSet<Who>> {
 
 /// Who can be reached from itself. Whoever waits for nobody, or for those alone who are in no circle, is in none: so they
 /// are taken away, the last ones first, and then from the other end.
-fn circles(edges: &BTreeMap<Who, BTreeSet<Who>>) -> BTreeSet<Who> {
-    let mut left: BTreeSet<Who> = edges.keys().copied().collect();
+fn circles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
+    let mut left: BTreeSet<PartyId> = edges.keys().copied().collect();
     loop {
-        let awaited: BTreeSet<Who> = left.iter().flat_map(|node| &edges[node]).copied().collect();
-        let waits = |node: &Who| edges[node].iter().any(|next| left.contains(next));
-        let still: BTreeSet<Who> =
+        let awaited: BTreeSet<PartyId> =
+            left.iter().flat_map(|node| &edges[node]).copied().collect();
+        let waits = |node: &PartyId| edges[node].iter().any(|next| left.contains(next));
+        let still: BTreeSet<PartyId> =
             left.iter().copied().filter(|node| waits(node) && awaited.contains(node)).collect();
         if still.len() == left.len() {
             // What lies between two circles is left, too.
@@ -182,7 +183,11 @@ fn circles(edges: &BTreeMap<Who, BTreeSet<Who>>) -> BTreeSet<Who> {
 }
 
 /// Whether the way from somebody comes back.
-fn comes_back(edges: &BTreeMap<Who, BTreeSet<Who>>, among: &BTreeSet<Who>, start: Who) -> bool {
+fn comes_back(
+    edges: &BTreeMap<PartyId, BTreeSet<PartyId>>,
+    among: &BTreeSet<PartyId>,
+    start: PartyId,
+) -> bool {
     let (mut seen, mut ways) = (BTreeSet::new(), vec![start]);
     while let Some(node) = ways.pop() {
         for next in edges[&node].iter().copied().filter(|next| among.contains(next)) {
@@ -217,8 +222,16 @@ mod tests {
         let lock = |(waiter, holder)| {
             let (held, line) = (vec![party(holder)], vec![party(waiter)]);
             let (closed, value) = Default::default();
-            let seen =
-                Seen { holders: 1, waiters: 1, permits: 0, taken: 0, closed, value, held, line };
+            let seen = LockInfo {
+                holders: 1,
+                waiters: 1,
+                permits: 0,
+                taken: 0,
+                closed,
+                value,
+                held,
+                line,
+            };
             (format!("{waiter}-{holder}").into_bytes(), seen)
         };
         Graph { locks: waits.into_iter().map(lock).collect(), ..Graph::default() }
@@ -226,7 +239,7 @@ mod tests {
 
     #[test]
     fn independent_waits_each_get_a_row() {
-        let places = graph((0..10).map(|n| (n, 100 - n))).places();
+        let places = graph((0..10).map(|n| (n, 100 - n))).layout();
         for n in 0..10 {
             let row = 9 - n as usize;
             assert_eq!((places[&(n, 0)], places[&(100 - n, 0)]), ((0, row), (1, row)));
@@ -240,7 +253,7 @@ mod tests {
             let mut owners: Vec<u64> = (0..14).collect();
             chance.shuffle(&mut owners);
             let waits: Vec<_> = (3..14).map(|n| (owners[n], owners[chance.usize(..n)])).collect();
-            let places = graph(waits.clone()).places();
+            let places = graph(waits.clone()).layout();
             assert_eq!(places.values().collect::<BTreeSet<_>>().len(), places.len(), "{waits:?}");
             let edges = waits.iter().map(|(from, to)| (places[&(*from, 0)], places[&(*to, 0)]));
             for (a, b) in edges.clone().flat_map(|a| edges.clone().map(move |b| (a, b))) {
@@ -253,7 +266,7 @@ mod tests {
     #[test]
     fn who_waits_for_each_other_is_told_from_who_waits_behind_or_between() {
         let waits = [(1, 2), (2, 1), (3, 1), (2, 4), (4, 5), (5, 6), (6, 5), (7, 8)];
-        let mut edges: BTreeMap<Who, BTreeSet<Who>> = BTreeMap::new();
+        let mut edges: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
         for (from, to) in waits {
             edges.entry((from, 0)).or_default().insert((to, 0));
         }

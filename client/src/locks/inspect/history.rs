@@ -10,17 +10,17 @@ use wire::message::{LockJournal, LockMode, Told};
 use wire::past::{self, Ended, Rows};
 
 /// A lock's recent history of finished grants and waits. For current ones, see
-/// [`Seen`](super::Seen).
+/// [`LockInfo`](super::LockInfo).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Journal {
+pub struct History {
     /// The age of the oldest part of the history; earlier events may be missing. `None` if nothing
     /// has been recorded yet.
     pub reaches: Option<Duration>,
     /// Up to 32 finished grants and waits, most recent first.
-    pub stays: Vec<Stay>,
+    pub stays: Vec<HistoryRecord>,
 }
 
-impl Journal {
+impl History {
     /// Estimates the wait at position `place` in the wait queue, where 1 is the next waiter.
     /// Returns `None` if no finished grant is known.
     ///
@@ -43,7 +43,7 @@ impl Journal {
 
 /// A history record: one finished grant or wait.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stay {
+pub struct HistoryRecord {
     /// The time since it ended.
     pub ended: Duration,
     /// Its duration, or `None` if the cluster does not know it.
@@ -66,7 +66,7 @@ pub struct Stay {
 
 /// A lock's recent activity.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Busy {
+pub struct Activity {
     /// The first 39 bytes of the lock's name.
     pub name: Vec<u8>,
     /// True if the name was truncated.
@@ -92,7 +92,7 @@ pub struct Deadlock {
 
 /// A record of a lock revocation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Forced {
+pub struct Revocation {
     /// The time since the revocation.
     pub ended: Duration,
     /// The lock's name.
@@ -109,22 +109,22 @@ pub struct Forced {
 
 impl Locks {
     /// Reads a lock's recent history, as far as its shard's leader retains it.
-    pub fn journal(&self, name: impl AsRef<[u8]>) -> Pending<Journal> {
+    pub fn history(&self, name: impl AsRef<[u8]>) -> Pending<History> {
         let lock = name.as_ref();
         let shard = wire::name::shard(lock, self.handle.shards());
         self.look_back((Told::Lock, lock), shard, |reaches_ms, rows| {
             let Rows::Stays(stays) = rows else { unreachable!("{ASKED}") };
             let reaches = (reaches_ms > 0).then(|| Duration::from_millis(reaches_ms));
-            Journal { reaches, stays: stays.iter().map(Stay::of).collect() }
+            History { reaches, stays: stays.iter().map(HistoryRecord::of).collect() }
         })
     }
 
     /// Reads each shard's busiest locks from the history that its leader retains. Returns one
     /// concurrent call per shard.
-    pub fn busiest(&self) -> Vec<Pending<Vec<Busy>>> {
+    pub fn busiest(&self) -> Vec<Pending<Vec<Activity>>> {
         self.look_back_everywhere(Told::Busiest, |rows| {
             let Rows::Busy(rows) = rows else { unreachable!("{ASKED}") };
-            rows.iter().map(Busy::of).collect()
+            rows.iter().map(Activity::of).collect()
         })
     }
 
@@ -141,11 +141,11 @@ impl Locks {
         })
     }
 
-    /// Reads recent [revocations](Locks::take). Returns one concurrent call per shard.
-    pub fn taken(&self) -> Vec<Pending<Vec<Forced>>> {
+    /// Reads recent [revocations](Locks::revoke). Returns one concurrent call per shard.
+    pub fn revocations(&self) -> Vec<Pending<Vec<Revocation>>> {
         self.look_back_everywhere(Told::Taken, |rows| {
             let Rows::Forced(rows) = rows else { unreachable!("{ASKED}") };
-            rows.iter().map(Forced::of).collect()
+            rows.iter().map(Revocation::of).collect()
         })
     }
 
@@ -181,9 +181,9 @@ fn rows_of(told: Told, rows: &Bytes) -> Rows<'_> {
     Rows::read(told, rows).expect(super::LOOKED_AT)
 }
 
-impl Stay {
-    fn of(row: &past::Stay<'_>) -> Stay {
-        Stay {
+impl HistoryRecord {
+    fn of(row: &past::Stay<'_>) -> HistoryRecord {
+        HistoryRecord {
             ended: Duration::from_millis(row.ended_ms),
             lasted: (row.lasted_ms > 0).then(|| Duration::from_millis(row.lasted_ms)),
             owner: row.owner,
@@ -197,9 +197,9 @@ impl Stay {
     }
 }
 
-impl Busy {
-    fn of(row: &past::Busy<'_>) -> Busy {
-        Busy {
+impl Activity {
+    fn of(row: &past::Busy<'_>) -> Activity {
+        Activity {
             name: row.name.to_vec(),
             is_cut: row.is_cut == 1,
             grants: row.grants,
@@ -220,9 +220,9 @@ impl Busy {
     }
 }
 
-impl Forced {
-    fn of(row: &past::Forced<'_>) -> Forced {
-        Forced {
+impl Revocation {
+    fn of(row: &past::Forced<'_>) -> Revocation {
+        Revocation {
             ended: Duration::from_millis(row.ended_ms),
             name: row.name.to_vec(),
             fence: row.fence,
@@ -238,16 +238,26 @@ mod tests {
     use super::*;
 
     /// A grant that lasted from so many milliseconds ago to so many.
-    fn held(began: u64, ended: u64) -> Stay {
+    fn held(began: u64, ended: u64) -> HistoryRecord {
         let ms = Duration::from_millis;
         let (ended, lasted) = (ms(ended), Some(ms(began - ended)));
         let (mode, end, note) = (LockMode::Shared, Ended::Released, Vec::new());
-        Stay { ended, lasted, owner: 1, transaction: 0, number: 1, weight: 0, mode, end, note }
+        HistoryRecord {
+            ended,
+            lasted,
+            owner: 1,
+            transaction: 0,
+            number: 1,
+            weight: 0,
+            mode,
+            end,
+            note,
+        }
     }
 
     #[test]
     fn who_waits_expects_the_pace_of_the_last_grants() {
-        let expected = |stays| Journal { reaches: None, stays }.expected_wait(3);
+        let expected = |stays| History { reaches: None, stays }.expected_wait(3);
         assert_eq!(expected(Vec::new()), None);
         let one_by_one = vec![held(40, 10), held(100, 90), held(90, 40)];
         assert_eq!(expected(one_by_one), Some(Duration::from_millis(90)));

@@ -5,14 +5,14 @@ mod graph;
 mod history;
 mod explain;
 
-pub use self::graph::{Graph, Who};
-pub use explain::{Circle, Found, Hop, Step, Why};
-pub use history::{Busy, Deadlock, Forced, Journal, Stay};
+pub use self::graph::{Graph, PartyId};
+pub use explain::{Cycle, Explanation, Finding, Hop, Step};
+pub use history::{Activity, Deadlock, History, HistoryRecord, Revocation};
 
 use crate::runtime::call::{Given, Op};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::paging::{self, Cursor, Pages};
 use crate::runtime::pending::Pending;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub struct Locks {
 
 /// A snapshot of a lock's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Seen {
+pub struct LockInfo {
     /// The number of holders.
     pub holders: u32,
     /// The number of waiters.
@@ -127,9 +127,9 @@ impl Locks {
     }
 
     /// Reads a lock's holders and waiters. The read is linearizable.
-    pub fn show(&self, name: impl AsRef<[u8]>) -> Pending<Seen> {
+    pub fn show(&self, name: impl AsRef<[u8]>) -> Pending<LockInfo> {
         let op = Op::new(LockShow { name: name.as_ref() });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| Ok(Seen::of(outcome?.given)))
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.given)))
     }
 
     /// Revokes a grant, which admits the next waiter, and returns the revoked fencing token.
@@ -144,7 +144,7 @@ impl Locks {
     ///
     /// From feature level 14 on, this also ends a [minimum hold time](crate::Lock::hold_at_least),
     /// and reopens a lock that is closed by one.
-    pub fn take(
+    pub fn revoke(
         &self,
         name: impl AsRef<[u8]>,
         fence: Option<u64>,
@@ -166,22 +166,26 @@ impl Locks {
     }
 
     /// Reopens a lock that a [minimum hold time](crate::Lock::hold_at_least) keeps closed, and
-    /// returns the fencing token of its last grant. Unlike [`Locks::take`], it never revokes a
+    /// returns the fencing token of its last grant. Unlike [`Locks::revoke`], it never revokes a
     /// grant.
     ///
     /// Returns `None` if the lock is not closed or the cluster is below feature level 14.
-    pub fn reopen(&self, name: impl AsRef<[u8]>, reason: impl AsRef<str>) -> Several<Option<u64>> {
+    pub fn reopen(
+        &self,
+        name: impl AsRef<[u8]>,
+        reason: impl AsRef<str>,
+    ) -> Operation<Option<u64>> {
         let (name, reason) = (name.as_ref().to_vec(), String::from(reason.as_ref()));
         let shard = wire::name::shard(&name, self.handle.shards());
         // Only a list shows the fence of a closed lock.
         let (locks, mut rest) = (self.clone(), Some(self.list().prefix(&name).shard(shard)));
-        Several::new(async move {
+        Operation::new(async move {
             while let Some(list) = rest {
                 let page = list.page().await?;
                 if let Some(lock) =
                     page.locks.iter().find(|it| it.name == name && it.closed().is_some())
                 {
-                    return match locks.take(&name, Some(lock.party.number), reason).await {
+                    return match locks.revoke(&name, Some(lock.party.number), reason).await {
                         Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
                         taken => taken.map(Some),
                     };
@@ -207,7 +211,7 @@ impl List {
     }
 
     /// Lists only locks that have waiters.
-    pub fn awaited(mut self) -> List {
+    pub fn contended(mut self) -> List {
         self.listed = message::Listed::Awaited;
         self
     }
@@ -270,8 +274,8 @@ impl List {
     }
 
     /// Fetches the first `count` items, or all of them if there are fewer.
-    pub fn first(self, count: usize) -> Several<Vec<Listed>> {
-        Several::new(async move {
+    pub fn first(self, count: usize) -> Operation<Vec<Listed>> {
+        Operation::new(async move {
             let (mut locks, mut rest) = (Vec::new(), Some(self));
             while let Some(list) = rest.filter(|_| locks.len() < count) {
                 let page = list.page().await?;
@@ -292,7 +296,7 @@ impl List {
 /// Its rows are right: whoever took the answer looked at them.
 const LOOKED_AT: &str = "the rows of an answer are looked at when it comes";
 
-impl Seen {
+impl LockInfo {
     /// Returns whether the lock has no holder and is not closed, so that any request is granted
     /// immediately.
     pub fn is_free(&self) -> bool {
@@ -300,13 +304,13 @@ impl Seen {
     }
 
     /// Decodes the answer to a [`LockShow`].
-    pub(super) fn of(given: Given) -> Seen {
+    pub(super) fn of(given: Given) -> LockInfo {
         let Given::Lock(state) = given else {
             unreachable!("LockShow is answered with a LockState")
         };
         let state = LockState::decode(&state).expect("the runtime encoded it");
         let parties = |rows| read_parties(rows).expect(LOOKED_AT).iter().map(Party::of).collect();
-        Seen {
+        LockInfo {
             holders: state.holders,
             waiters: state.waiters,
             permits: state.permits,
@@ -321,7 +325,7 @@ impl Seen {
 
 impl Party {
     /// Returns its owner and transaction numbers.
-    pub fn who(&self) -> Who {
+    pub fn id(&self) -> PartyId {
         (self.owner, self.transaction)
     }
 

@@ -3,7 +3,7 @@
 use super::{MessageId, Side, Stage, Topic, partly};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use std::num::NonZeroU32;
 use std::time::Duration;
 use wire::Call;
@@ -64,29 +64,29 @@ impl Selection {
 impl Topic {
     /// Removes the selected messages, including those in flight, and returns their number. Like the
     /// other bulk changes, it does not affect messages that arrive while it runs.
-    pub fn purge(&self, which: Selection) -> Several<u64> {
+    pub fn purge(&self, which: Selection) -> Operation<u64> {
         self.steps(|topic| topic.change(which, Action::Remove, 0, None))
     }
 
     /// Removes the selected messages that are not in flight, and returns their number.
-    pub fn cancel(&self, which: Selection) -> Several<u64> {
+    pub fn cancel(&self, which: Selection) -> Operation<u64> {
         self.purge(Selection { states: which.states & !Stage::InFlight.bit(), ..which })
     }
 
     /// Makes the selected messages that are not in flight ready after `delay` from now, and returns
     /// their number.
-    pub fn reschedule(&self, which: Selection, delay: Duration) -> Several<u64> {
+    pub fn reschedule(&self, which: Selection, delay: Duration) -> Operation<u64> {
         self.steps(|topic| topic.change(which, Action::Delay, millis(delay), None))
     }
 
     /// Sets the priority of the selected messages that are not in flight, and returns their number.
-    pub fn reprioritize(&self, which: Selection, priority: u8) -> Several<u64> {
+    pub fn reprioritize(&self, which: Selection, priority: u8) -> Operation<u64> {
         self.steps(|topic| topic.change(which, Action::Prioritize, priority.into(), None))
     }
 
     /// Moves the selected dead letters to the end of their queue, at most `rate` per second, and
     /// returns their number.
-    pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Several<u64> {
+    pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Operation<u64> {
         let which = Selection { side: Side::Dead, ..which };
         self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
     }

@@ -4,14 +4,14 @@ use super::lanes::{Lanes, Wish};
 use super::{Fill, Received, Side, Topic};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The options of a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Consume {
+pub struct ConsumerOptions {
     /// The visibility timeout, 1 ms to 12 hours, counted from when the message reaches the client.
     pub visibility: Duration,
     /// The number of messages fetched ahead of the application, divided equally among the
@@ -31,9 +31,9 @@ pub struct Consume {
     pub side: Side,
 }
 
-impl Consume {
+impl ConsumerOptions {
     /// The default options: live messages, a visibility timeout of 30 s, and no prefetch.
-    pub const DEFAULT: Consume = Consume {
+    pub const DEFAULT: ConsumerOptions = ConsumerOptions {
         visibility: Duration::from_secs(30),
         prefetch: 0,
         fill: Fill::Spread,
@@ -54,23 +54,28 @@ pub struct Consumer {
 
 impl Topic {
     /// Creates a consumer. It sends no request until its first receive.
-    pub fn consumer(&self, how: Consume) -> Consumer {
+    pub fn consumer(&self, how: ConsumerOptions) -> Consumer {
         Consumer { lanes: Arc::new(Mutex::new(Lanes::new(self.clone(), how))) }
     }
 
     /// Receives one message from any partition, waiting up to `wait`. Returns `None` if all
     /// partitions are empty. For many messages, a [`Consumer`] is much cheaper.
-    pub fn pop(&self, how: Consume, wait: Duration) -> Several<Option<Received>> {
+    pub fn pop(&self, how: ConsumerOptions, wait: Duration) -> Operation<Option<Received>> {
         let batch = self.pop_batch(how, 1, wait);
-        Several::new(async move { Ok(batch.await?.pop()) })
+        Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
     /// Like `pop`, but receives up to `most` messages. It waits only for the first.
-    pub fn pop_batch(&self, how: Consume, most: usize, wait: Duration) -> Several<Vec<Received>> {
-        let mut consumer = self.consumer(Consume { prefetch: 0, ..how });
-        Several::new(async move {
+    pub fn pop_batch(
+        &self,
+        how: ConsumerOptions,
+        most: usize,
+        wait: Duration,
+    ) -> Operation<Vec<Received>> {
+        let mut consumer = self.consumer(ConsumerOptions { prefetch: 0, ..how });
+        Operation::new(async move {
             let batch = consumer.next_batch(most, wait).await?;
-            consumer.take_trouble().filter(|_| batch.is_empty()).map_or(Ok(batch), Err)
+            consumer.take_error().filter(|_| batch.is_empty()).map_or(Ok(batch), Err)
         })
     }
 }
@@ -78,26 +83,26 @@ impl Topic {
 impl Consumer {
     /// Receives the next message, or returns `None` if none arrives within `wait`. It may take
     /// longer than `wait` while replies are outstanding.
-    pub fn next(&mut self, wait: Duration) -> Several<Option<Received>> {
+    pub fn next(&mut self, wait: Duration) -> Operation<Option<Received>> {
         let batch = self.next_batch(1, wait);
-        Several::new(async move { Ok(batch.await?.pop()) })
+        Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
     /// Like `next`, but receives up to `most` messages. It waits only for the first.
-    pub fn next_batch(&mut self, most: usize, wait: Duration) -> Several<Vec<Received>> {
+    pub fn next_batch(&mut self, most: usize, wait: Duration) -> Operation<Vec<Received>> {
         let (lanes, wish) = (Arc::clone(&self.lanes), Wish { most, until: Moment::now() + wait });
-        Several::new(poll_fn(move |context| lock(&lanes).poll(context, wish)))
+        Operation::new(poll_fn(move |context| lock(&lanes).poll(context, wish)))
     }
 
     /// Returns and clears the last transient error that the consumer continued after, such as a
     /// leaderless partition, a lost session, or a queue without memory for more deliveries.
-    pub fn take_trouble(&mut self) -> Option<Error> {
+    pub fn take_error(&mut self) -> Option<Error> {
         lock(&self.lanes).trouble.take()
     }
 
     /// Stops receiving and gives back the prefetched messages, without counting a failure against
     /// them.
-    pub fn drain(self) -> Several<()> {
+    pub fn drain(self) -> Operation<()> {
         lock(&self.lanes).drain()
     }
 }

@@ -4,7 +4,7 @@ use super::{Event, Halt, MessageId, Page, Quota, Standing, Topic, Transition, al
 use crate::runtime::call::Op;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::paging::shards_of;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,7 +33,7 @@ pub struct Stats {
 
 /// The statistics of the messages of one priority, consumer or group.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Share {
+pub struct Breakdown {
     /// The number of messages.
     pub messages: u64,
     /// The age of a consumer's oldest message, or of a group's first waiting message.
@@ -55,7 +55,7 @@ impl Topics {
     }
 
     /// Lists the queues and topics whose names start with `prefix`, sorted by name.
-    pub fn list(&self, prefix: impl Into<Vec<u8>>) -> Several<Vec<Stats>> {
+    pub fn list(&self, prefix: impl Into<Vec<u8>>) -> Operation<Vec<Stats>> {
         let prefix = prefix.into();
         let (first, last) = shards_of(&self.handle, &prefix);
         self.list_some(prefix, (first..=last).collect(), usize::MAX)
@@ -68,9 +68,9 @@ impl Topics {
         prefix: impl Into<Vec<u8>>,
         shards: Vec<u32>,
         partitions_max: usize,
-    ) -> Several<Vec<Stats>> {
+    ) -> Operation<Vec<Stats>> {
         let (handle, prefix) = (Arc::clone(&self.handle), prefix.into());
-        Several::new(async move {
+        Operation::new(async move {
             let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
             let (mut at, mut cursor, mut partitions) = (0, 0, 0);
             while let Some(&shard) = shards.get(at).filter(|_| partitions < partitions_max) {
@@ -92,18 +92,18 @@ impl Topics {
     }
 
     /// Reads a namespace's per-shard queue quota from one shard.
-    pub fn quota(&self, namespace: impl AsRef<[u8]>) -> Several<Quota> {
+    pub fn quota(&self, namespace: impl AsRef<[u8]>) -> Operation<Quota> {
         let any = Topic::new(Arc::clone(&self.handle), &[namespace.as_ref(), b"/"].concat());
-        Several::new(async move { any.show(0, Shown::Quota, 0).await?.only() })
+        Operation::new(async move { any.show(0, Shown::Quota, 0).await?.only() })
     }
 
     /// Sets a namespace's queue quota in all shards. [`Quota::NONE`] removes it. After a failure
     /// only some shards may have it, so repeat the call.
-    pub fn set_quota(&self, namespace: impl Into<Vec<u8>>, mut quota: Quota) -> Several<()> {
+    pub fn set_quota(&self, namespace: impl Into<Vec<u8>>, mut quota: Quota) -> Operation<()> {
         let (handle, namespace) = (Arc::clone(&self.handle), namespace.into());
         quota.policy.settled = quota.policy.partitions;
         let quota = if quota == Quota::NONE { Vec::new() } else { quota.to_bytes() };
-        Several::new(async move {
+        Operation::new(async move {
             let op = Op::new(QueueQuota { call: Call::NONE, namespace: &namespace, quota: &quota });
             if namespace.contains(&b'/') {
                 let what =
@@ -140,7 +140,7 @@ impl Stats {
 
 impl Topic {
     /// Reads the topic's statistics.
-    pub fn stats(&self) -> Several<Stats> {
+    pub fn stats(&self) -> Operation<Stats> {
         self.steps(|topic| async move {
             let partitions = topic.standings(topic.read().await?.policy.partitions).await?;
             Ok(Stats::of(topic.name.to_vec(), partitions))
@@ -148,25 +148,25 @@ impl Topic {
     }
 
     /// Counts the ready messages by priority.
-    pub fn priorities(&self) -> Several<BTreeMap<u64, Share>> {
+    pub fn priorities(&self) -> Operation<BTreeMap<u64, Breakdown>> {
         self.shares(Shown::Priorities, |tally| tally.number)
     }
 
     /// Counts the messages in flight by consumer, identified by its session's owner number. Large
     /// counts take several reads, so they are not a snapshot.
-    pub fn consumers(&self) -> Several<BTreeMap<u64, Share>> {
+    pub fn consumers(&self) -> Operation<BTreeMap<u64, Breakdown>> {
         self.shares(Shown::Consumers, |tally| tally.number)
     }
 
     /// Reads the statistics of every group that has messages.
-    pub fn groups(&self) -> Several<BTreeMap<Vec<u8>, Share>> {
+    pub fn groups(&self) -> Operation<BTreeMap<Vec<u8>, Breakdown>> {
         self.shares(Shown::Groups, |tally| tally.name.to_vec())
     }
 
     /// Reads a message's state transitions, including those under its later ids, as far as its
     /// shard's leader retains them. The policy's `trace_one_in` determines which messages are
     /// traced.
-    pub fn trace(&self, message: MessageId) -> Several<Vec<Transition>> {
+    pub fn trace(&self, message: MessageId) -> Operation<Vec<Transition>> {
         self.steps(|topic| async move {
             let (mut all, mut ids) =
                 (topic.transitions(message.partition, &mut 0).await?, vec![message.id]);
@@ -195,7 +195,7 @@ impl Topic {
         &self,
         shown: Shown,
         key: fn(&Tally<'_>) -> K,
-    ) -> Several<BTreeMap<K, Share>> {
+    ) -> Operation<BTreeMap<K, Breakdown>> {
         self.steps(|topic| async move {
             let partitions = topic.read().await?.policy.partitions;
             let firsts = all((0..partitions).map(|it| topic.show(it, shown, 0))).await?;
@@ -203,7 +203,7 @@ impl Topic {
             for (partition, first) in (0..).zip(firsts) {
                 pages.extend(topic.tallies(partition, shown, first).await?);
             }
-            let mut shares = BTreeMap::<K, Share>::new();
+            let mut shares = BTreeMap::<K, Breakdown>::new();
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
@@ -252,7 +252,7 @@ impl Topic {
 impl Tail {
     /// Reads the transitions since the previous call, partition by partition. It does not wait for
     /// new ones.
-    pub fn look(&mut self) -> Several<Vec<(MessageId, Transition)>> {
+    pub fn read(&mut self) -> Operation<Vec<(MessageId, Transition)>> {
         let kept = Arc::clone(&self.cursors);
         self.topic.steps(|topic| async move {
             let lock = || kept.lock().unwrap_or_else(PoisonError::into_inner);

@@ -7,14 +7,14 @@
 //!
 //! # Invariants
 //! - What was taken is handed out by itself, or given back. So a suspect has no neighbour.
-//! - A lane that failed rests. No lane waits for another for longer than [`TAKE_PATIENCE`].
+//! - A lane that failed rests. No lane waits for another for longer than [`TAKE_TIMEOUT`].
 
-use super::{Consume, Fill, Letter, Page, Received, Side, Topic, Verdict};
-use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_PATIENCE};
+use super::{AckKind, ConsumerOptions, Fill, Message, Page, Received, Side, Topic};
+use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
 use crate::runtime::call::Op;
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 
 use std::collections::VecDeque;
@@ -35,13 +35,13 @@ pub(super) struct Wish {
 
 pub(super) struct Lanes {
     topic: Topic,
-    how: Consume,
+    how: ConsumerOptions,
     /// None until the policy is known.
     lanes: Vec<Lane>,
     /// Whose turn it is, modulo their count.
     turn: usize,
     /// The look at the policy that is under way, and when the next one is due.
-    tending: Option<Several<u64>>,
+    tending: Option<Operation<u64>>,
     tend_at: Moment,
     /// The version of the policy for which nothing is left to do.
     tended: u64,
@@ -74,7 +74,7 @@ struct Stock {
 }
 
 impl Lanes {
-    pub fn new(topic: Topic, how: Consume) -> Lanes {
+    pub fn new(topic: Topic, how: ConsumerOptions) -> Lanes {
         let turn = usize::from(topic.handle.draw() as u16);
         Lanes {
             topic,
@@ -103,7 +103,7 @@ impl Lanes {
             }
             match self.next_lane(now).map(|at| (at, &self.lanes[at])) {
                 Some((at, Lane::Rung)) => {
-                    self.ask(at, Asked::Take { most: wish.most, until: now + TAKE_PATIENCE });
+                    self.ask(at, Asked::Take { most: wish.most, until: now + TAKE_TIMEOUT });
                     continue;
                 }
                 Some((at, _)) => return Poll::Ready(Ok(self.hand_out(at, wish.most))),
@@ -116,14 +116,14 @@ impl Lanes {
         }
     }
 
-    pub fn drain(&mut self) -> Several<()> {
+    pub fn drain(&mut self) -> Operation<()> {
         let lanes = std::mem::take(&mut self.lanes);
         for lane in &lanes {
             if let Lane::Asking(_, call) = lane {
                 call.cut_short();
             }
         }
-        Several::new(async move {
+        Operation::new(async move {
             let mut left = Vec::new();
             for lane in lanes {
                 let stock = match lane {
@@ -136,7 +136,7 @@ impl Lanes {
                     left.extend(stock.messages.drain(..));
                 }
             }
-            let results = Received::settle_all(&left, Verdict::GiveBack).await?;
+            let results = Received::ack_all_with(&left, AckKind::GiveBack).await?;
             // After any other error the message is not this consumer's.
             results
                 .into_iter()
@@ -245,7 +245,7 @@ impl Lanes {
             Asked::Look | Asked::Stand => (self.share(), u8::from(self.share() > 0)),
         };
         let wait = if asked == Asked::Stand { RECEIVE_WAIT } else { Duration::ZERO };
-        let Consume { visibility, fill, overflow, side, .. } = self.how;
+        let ConsumerOptions { visibility, fill, overflow, side, .. } = self.how;
         let (topic, partition) = (self.topic.clone(), at as u32);
         let op = Op::new(QueueReceive {
             call: Call::NONE,
@@ -262,11 +262,11 @@ impl Lanes {
             let answer = outcome?;
             let (came_at, tenure) =
                 (answer.came_at, answer.tenure.clone().expect("a grant is stamped"));
-            let letters = Letter::all_of(&Page::of(answer), partition)?;
+            let letters = Message::all_of(&Page::of(answer), partition)?;
             // An answer that was repeated has less left than was asked for.
             let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
             // With a very short visibility nothing would ever be handed out.
-            let left = if ahead == 0 && visibility < TAKE_PATIENCE { TAKE_PATIENCE } else { left };
+            let left = if ahead == 0 && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
             let messages = letters.into_iter().map(|letter| Received {
                 topic: topic.clone(),
                 letter,
@@ -361,7 +361,7 @@ impl Stock {
 impl Drop for Stock {
     fn drop(&mut self) {
         if !self.messages.is_empty() {
-            drop(Received::settle_all(self.messages.make_contiguous(), Verdict::GiveBack));
+            drop(Received::ack_all_with(self.messages.make_contiguous(), AckKind::GiveBack));
         }
     }
 }

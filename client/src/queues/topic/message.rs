@@ -4,7 +4,7 @@ use super::{Failure, Page, Stage, Topic};
 use crate::runtime::call::Op;
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use crate::runtime::session::Tenure;
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub struct MessageId {
 
 /// A message of a topic, with its state at the time when it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Letter {
+pub struct Message {
     /// The id in its current sub-queue: live, dead-letter or retained.
     pub id: MessageId,
     /// The original id, assigned when it was sent.
@@ -65,7 +65,7 @@ pub struct Letter {
     pub payload: Bytes,
 }
 
-/// A delivered message, which dereferences to a [`Letter`]. It is hidden from other consumers until
+/// A delivered message, which dereferences to a [`Message`]. It is hidden from other consumers until
 /// the consumer ends the delivery, its visibility timeout expires, or the client's session ends.
 ///
 /// Dropping it has no effect. An ack, nack or other verdict is still sent if its pending call is
@@ -73,14 +73,14 @@ pub struct Letter {
 #[derive(Clone)]
 pub struct Received {
     pub(super) topic: Topic,
-    pub(super) letter: Letter,
+    pub(super) letter: Message,
     pub(super) tenure: Arc<Tenure>,
 }
 
 /// A consumer's response to a delivery, such as an ack or a nack. Each duration is at most 12
 /// hours.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum AckKind {
     /// Acknowledges the message as processed.
     Ack,
     /// Records a failure, and makes the message ready again after the delay.
@@ -113,16 +113,16 @@ impl std::str::FromStr for MessageId {
     }
 }
 
-impl Letter {
+impl Message {
     /// Returns the value of the first header with this name.
     pub fn header(&self, name: impl AsRef<[u8]>) -> Option<&[u8]> {
         self.headers.iter().find(|(it, _)| it == name.as_ref()).map(|(_, value)| &value[..])
     }
 
-    pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<Letter>, Error> {
+    pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<Message>, Error> {
         let keep = |part: &[u8]| page.bytes.slice_ref(part);
         let header = |Header { name, value }| (keep(name), keep(value));
-        let letters = page.rows()?.into_iter().map(|Envelope { label, body }| Letter {
+        let letters = page.rows()?.into_iter().map(|Envelope { label, body }| Message {
             id: MessageId { partition, id: label.id },
             first: MessageId { partition, id: body.first },
             delivery: label.delivery,
@@ -142,9 +142,9 @@ impl Letter {
 }
 
 impl std::ops::Deref for Received {
-    type Target = Letter;
+    type Target = Message;
 
-    fn deref(&self) -> &Letter {
+    fn deref(&self) -> &Message {
         &self.letter
     }
 }
@@ -175,42 +175,45 @@ impl Received {
 
     /// Acknowledges the message as processed.
     pub fn ack(&self) -> Pending<()> {
-        self.settle(Verdict::Ack)
+        self.ack_with(AckKind::Ack)
     }
 
     /// Records a failure, and makes the message ready again after `delay`.
     pub fn nack(&self, delay: Duration) -> Pending<()> {
-        self.settle(Verdict::Nack(delay))
+        self.ack_with(AckKind::Nack(delay))
     }
 
     /// Records a failure, and makes the message ready again after the policy's backoff.
     pub fn backoff(&self) -> Pending<()> {
-        self.settle(Verdict::Backoff)
+        self.ack_with(AckKind::Backoff)
     }
 
     /// Makes an unprocessed message ready again, without recording a failure.
     pub fn give_back(&self) -> Pending<()> {
-        self.settle(Verdict::GiveBack)
+        self.ack_with(AckKind::GiveBack)
     }
 
     /// Restarts the visibility timeout: the message stays hidden for `visibility` from now.
     pub fn extend(&self, visibility: Duration) -> Pending<()> {
-        self.settle(Verdict::Extend(visibility))
+        self.ack_with(AckKind::Extend(visibility))
     }
 
     /// Dead-letters the message immediately. A plain queue has no dead letters.
     pub fn reject(&self) -> Pending<()> {
-        self.settle(Verdict::Reject)
+        self.ack_with(AckKind::Reject)
     }
 
     /// Acks, nacks or otherwise ends or extends the delivery. After the visibility timeout the code
     /// is `StaleDelivery`, or `MessageUnknown` if the message has been removed or dead-lettered.
-    pub fn settle(&self, verdict: Verdict) -> Pending<()> {
-        self.topic.settle(self.id, self.delivery, verdict)
+    pub fn ack_with(&self, verdict: AckKind) -> Pending<()> {
+        self.topic.ack_with(self.id, self.delivery, verdict)
     }
 
-    /// Like `settle` for many messages, batched by partition. Returns one result per message.
-    pub fn settle_all(messages: &[Received], verdict: Verdict) -> Several<Vec<Result<(), Error>>> {
+    /// Like `ack_with` for many messages, batched by partition. Returns one result per message.
+    pub fn ack_all_with(
+        messages: &[Received],
+        verdict: AckKind,
+    ) -> Operation<Vec<Result<(), Error>>> {
         let mut parts = BTreeMap::<_, Vec<usize>>::new();
         for (at, Received { topic, letter, .. }) in messages.iter().enumerate() {
             let part = (Arc::as_ptr(&topic.handle), topic.name(), letter.id.partition);
@@ -223,7 +226,7 @@ impl Received {
             (places.to_vec(), topic.settle_together(&part.collect::<Vec<_>>(), verdict, Ok))
         });
         let (calls, mut results) = (calls.collect::<Vec<_>>(), vec![Ok(()); messages.len()]);
-        Several::new(async move {
+        Operation::new(async move {
             for (places, call) in calls {
                 let part = call.await.unwrap_or_else(|error| vec![Err(error); places.len()]);
                 places.into_iter().zip(part).for_each(|(at, result)| results[at] = result);
@@ -240,9 +243,9 @@ impl Received {
 }
 
 impl Topic {
-    /// Like [`Received::settle`], but identifies a delivery to this session by its message id and
+    /// Like [`Received::ack_with`], but identifies a delivery to this session by its message id and
     /// delivery number.
-    pub fn settle(&self, id: MessageId, delivery: u32, verdict: Verdict) -> Pending<()> {
+    pub fn ack_with(&self, id: MessageId, delivery: u32, verdict: AckKind) -> Pending<()> {
         self.settle_together(&[(id, delivery)], verdict, |mut results| results.remove(0))
     }
 
@@ -250,17 +253,17 @@ impl Topic {
     fn settle_together<T>(
         &self,
         part: &[(MessageId, u32)],
-        verdict: Verdict,
+        verdict: AckKind,
         finish: impl FnOnce(Vec<Result<(), Error>>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let (topic, partition, count) = (self.clone(), part[0].0.partition, part.len());
         let (how, time_ms) = match verdict {
-            Verdict::Ack => (Settlement::Ack, 0),
-            Verdict::Nack(delay) => (Settlement::Nack, millis(delay)),
-            Verdict::Backoff => (Settlement::Backoff, 0),
-            Verdict::GiveBack => (Settlement::GiveBack, 0),
-            Verdict::Extend(visibility) => (Settlement::Extend, millis(visibility)),
-            Verdict::Reject => (Settlement::Reject, 0),
+            AckKind::Ack => (Settlement::Ack, 0),
+            AckKind::Nack(delay) => (Settlement::Nack, millis(delay)),
+            AckKind::Backoff => (Settlement::Backoff, 0),
+            AckKind::GiveBack => (Settlement::GiveBack, 0),
+            AckKind::Extend(visibility) => (Settlement::Extend, millis(visibility)),
+            AckKind::Reject => (Settlement::Reject, 0),
         };
         if time_ms > LEASE_MS_MAX {
             return Pending::failed(

@@ -4,7 +4,7 @@
 //! # How it works
 //! The client chooses each message's partition, and a consumer receives from all partitions. Below
 //! feature level 14, the client also copies the policy from partition 0 to the others. No
-//! background thread does this work: a [`Several`] advances only while it is waited for or awaited.
+//! background thread does this work: an [`Operation`] advances only while it is waited for or awaited.
 //!
 //! # Invariants
 //! - A partition adopts only a policy that was just read from partition 0, never a cached one.
@@ -28,9 +28,9 @@ mod request;
 mod inspect;
 
 pub use change::Selection;
-pub use consumer::{Consume, Consumer};
-pub use inspect::{Share, Stats, Tail, Topics};
-pub use message::{Letter, MessageId, Received, Verdict};
+pub use consumer::{Consumer, ConsumerOptions};
+pub use inspect::{Breakdown, Stats, Tail, Topics};
+pub use message::{AckKind, Message, MessageId, Received};
 pub use outgoing::Outgoing;
 pub use reader::Reader;
 pub use request::{CORRELATION, DEADLINE, REPLY_TO};
@@ -42,10 +42,16 @@ pub use wire::queues::{
     Totals, Transition, Unique, WhenFull,
 };
 
+// Names of released versions.
+#[doc(hidden)]
+pub use self::{
+    AckKind as Verdict, Breakdown as Share, ConsumerOptions as Consume, Message as Letter,
+};
+
 use crate::runtime::call::{Answer, Given, Op};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::sync::{Arc, Mutex};
@@ -81,7 +87,7 @@ impl Topic {
     /// Returns a handle that never creates the topic. It treats a plain queue as a topic with one
     /// partition.
     #[must_use]
-    pub fn as_it_is(self) -> Topic {
+    pub fn without_creating(self) -> Topic {
         Topic { creates: false, ..self }
     }
 
@@ -94,11 +100,11 @@ impl Topic {
         partition::name(&self.name, number)
     }
 
-    fn steps<T, F>(&self, steps: impl FnOnce(Topic) -> F) -> Several<T>
+    fn steps<T, F>(&self, steps: impl FnOnce(Topic) -> F) -> Operation<T>
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        Several::new(steps(self.clone()))
+        Operation::new(steps(self.clone()))
     }
 
     /// Asks what is answered with rows.
@@ -162,12 +168,12 @@ fn partly(subject: String, done: &str, error: &Error) -> Error {
 }
 
 /// Makes all calls at once, and gives what each gave.
-fn all<T, I: IntoIterator<Item = Pending<T>>>(calls: I) -> Several<Vec<T>>
+fn all<T, I: IntoIterator<Item = Pending<T>>>(calls: I) -> Operation<Vec<T>>
 where
     T: Send + 'static,
 {
     let calls: Vec<_> = calls.into_iter().collect();
-    Several::new(async move {
+    Operation::new(async move {
         let mut given = Vec::with_capacity(calls.len());
         for call in calls {
             given.push(call.await?);

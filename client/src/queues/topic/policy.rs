@@ -8,7 +8,7 @@ use crate::limits::{POLICY_CHANGES_MAX, POLICY_READ_EVERY};
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::ops::Range;
 use std::pin::Pin;
@@ -74,7 +74,7 @@ impl Topic {
     ///
     /// The code is `TopicChanged` if the topic exists with a different policy, and `PolicyUnfit` if
     /// another queue has the name of a partition, such as `NAME#3`.
-    pub fn create(&self, policy: Policy) -> Several<()> {
+    pub fn create(&self, policy: Policy) -> Operation<()> {
         let policy = Policy { settled: policy.partitions, ..policy };
         self.steps(|topic| async move {
             if topic.read().await?.version == 0 {
@@ -92,9 +92,9 @@ impl Topic {
     /// Applies `change` to the policy in all partitions, and returns the new policy. `change` is
     /// called again after a concurrent update. Changes to the field `settled` are ignored.
     ///
-    /// With [`Topic::as_it_is`], a plain queue becomes a topic, and a name without messages or
+    /// With [`Topic::without_creating`], a plain queue becomes a topic, and a name without messages or
     /// consumers fails with the code `TopicUnknown`.
-    pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Several<Policy> {
+    pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
         self.steps(|topic| async move {
             for _ in 0..POLICY_CHANGES_MAX {
                 let before = topic.open().await?;
@@ -117,24 +117,24 @@ impl Topic {
 
     /// Increases the number of partitions to `partitions`. The code is `PolicyUnfit` if that is
     /// fewer than before, or if another queue has the name of a new partition.
-    pub fn grow(&self, partitions: u32) -> Several<Policy> {
+    pub fn grow(&self, partitions: u32) -> Operation<Policy> {
         self.configure(move |policy| policy.partitions = partitions)
     }
 
     /// Pauses delivery. Sends are still accepted.
-    pub fn pause(&self) -> Several<Policy> {
+    pub fn pause(&self) -> Operation<Policy> {
         self.configure(|policy| policy.paused = true)
     }
 
     /// Resumes delivery after a pause.
-    pub fn resume(&self) -> Several<Policy> {
+    pub fn resume(&self) -> Operation<Policy> {
         self.configure(|policy| policy.paused = false)
     }
 
     /// Deletes the topic, with its schedules and its live, dead-letter and retained messages. With
     /// an active producer it can fail with the code `TopicInUse`. After any failure, messages and
     /// schedules may already be gone.
-    pub fn delete(&self) -> Several<()> {
+    pub fn delete(&self) -> Operation<()> {
         self.steps(|topic| async move {
             topic.vet_no_partition().await?;
             for schedule in topic.schedules().await? {

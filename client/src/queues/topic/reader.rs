@@ -1,9 +1,9 @@
 //! Reading messages without taking them: a peek, or a replay of what is kept.
 
-use super::{Letter, MessageId, Selection, Side, Topic, all};
+use super::{Message, MessageId, Selection, Side, Topic, all};
 use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
@@ -38,7 +38,7 @@ struct Place {
 impl Topic {
     /// Creates a reader of the selected messages.
     pub fn peek(&self, which: Selection) -> Reader {
-        let topic = self.clone().as_it_is();
+        let topic = self.clone().without_creating();
         Reader {
             source: Source { topic, which, name: Vec::new(), since: None, place: Arc::default() },
         }
@@ -72,9 +72,9 @@ impl Reader {
 
     /// Reads up to `most` further messages from one partition. An empty result means that the
     /// reader has caught up.
-    pub fn next(&mut self, most: u32) -> Several<Vec<Letter>> {
+    pub fn next(&mut self, most: u32) -> Operation<Vec<Message>> {
         let (source, most) = (self.source.clone(), most.clamp(1, RECEIVE_MESSAGES_MAX));
-        Several::new(async move {
+        Operation::new(async move {
             let count = source.topic.read().await?.policy.partitions;
             let first = source.place().turn;
             for partition in (first..first + count).map(|it| it % count) {
@@ -89,10 +89,10 @@ impl Reader {
     }
 
     /// Durably stores a named replay's position, after all messages returned so far.
-    pub fn commit(&self) -> Several<()> {
+    pub fn commit(&self) -> Operation<()> {
         let Source { topic, name: reader, which, .. } = self.source.clone();
         let passed = self.source.place().passed.clone();
-        Several::new(async move {
+        Operation::new(async move {
             if reader.is_empty() || which.side != Side::Kept {
                 return Err(topic.invalid(
                     "mark position in queue",
@@ -114,7 +114,7 @@ impl Source {
     }
 
     /// The next page of a partition that is not empty, if there is one.
-    async fn read(&self, partition: u32, most: u32) -> Result<Vec<Letter>, Error> {
+    async fn read(&self, partition: u32, most: u32) -> Result<Vec<Message>, Error> {
         let Selection { side, states, ref group, ref tag, id } = self.which;
         let (name, reader) = (&self.topic.partition(partition), &self.name);
         let (first, last, most) = id.map_or((1, u64::MAX, most), |it| (it.id, it.id, 1));
@@ -124,7 +124,7 @@ impl Source {
                 self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
             let peek = QueuePeek { from, within_ms, most, side, states, group, tag, reader, name };
             let page = self.topic.ask(peek).await?;
-            let letters = Letter::all_of(&page, partition)?;
+            let letters = Message::all_of(&page, partition)?;
             if let Some(end) = letters.last().filter(|letter| letter.id.id <= last) {
                 self.place().passed.insert(partition, end.id.id);
                 return Ok(letters);

@@ -1,8 +1,8 @@
 //! Request and reply: three headers, a plain queue for each reply, and a time to live on both ways.
 
-use super::{Consume, Letter, Outgoing, Received, Topic, partly};
+use super::{ConsumerOptions, Message, Outgoing, Received, Topic, partly};
 use crate::runtime::clock::Moment;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ impl Topic {
         &self,
         request: impl Into<Outgoing>,
         within: Duration,
-    ) -> Several<Option<Letter>> {
+    ) -> Operation<Option<Message>> {
         let correlation = format!("{:016x}{:016x}", self.handle.draw(), self.handle.draw());
         let (name, within) =
             (format!("{REPLIES}{correlation}"), within.max(Duration::from_millis(1)));
@@ -32,9 +32,9 @@ impl Topic {
         let sent = self.send(request.header(REPLY_TO, &name).header(CORRELATION, correlation));
         let subject = self.subject("request of queue");
         let (replies, until) = (self.plain(name.as_bytes()), Moment::now() + within);
-        Several::new(async move {
+        Operation::new(async move {
             sent.await?;
-            let reply = replies.pop(Consume::DEFAULT, until.since(Moment::now())).await;
+            let reply = replies.pop(ConsumerOptions::DEFAULT, until.since(Moment::now())).await;
             let reply = reply.map_err(|error| partly(subject, "the request was sent", &error))?;
             // Should the acknowledgement fail, the reply's time to live removes it.
             Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.letter))
@@ -42,13 +42,13 @@ impl Topic {
     }
 
     fn plain(&self, name: &[u8]) -> Topic {
-        let queue = Topic::new(Arc::clone(&self.handle), name).as_it_is();
+        let queue = Topic::new(Arc::clone(&self.handle), name).without_creating();
         queue.memory().known = Some(super::policy::Known::PLAIN);
         queue
     }
 }
 
-impl Letter {
+impl Message {
     /// Returns how much of a request's timeout remained when it was delivered, or `None` if the
     /// message is not a request.
     pub fn time_left(&self) -> Option<Duration> {
@@ -60,9 +60,9 @@ impl Letter {
 impl Received {
     /// Sends a reply to a request, then acknowledges the request. An unread reply expires. If the
     /// acknowledgement fails, the reply has still been sent.
-    pub fn reply(&self, reply: impl Into<Outgoing>) -> Several<()> {
+    pub fn reply(&self, reply: impl Into<Outgoing>) -> Operation<()> {
         let (request, reply) = (self.clone(), reply.into());
-        Several::new(async move {
+        Operation::new(async move {
             let to = request.header(REPLY_TO).filter(|to| to.starts_with(REPLIES.as_bytes()));
             let said = (to, request.header(CORRELATION), request.time_left());
             let (Some(to), Some(correlation), Some(left)) = said else {

@@ -3,7 +3,7 @@
 use super::{Missed, Topic};
 use crate::queues::PRIORITY;
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
@@ -96,7 +96,7 @@ fn inverted_offset(zone: &str) -> Option<String> {
 impl Topic {
     /// Stores a schedule, replacing any with the same label. The code is `BadSchedule` if it cannot
     /// be parsed.
-    pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Several<()> {
+    pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Operation<()> {
         let label = label.into();
         let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
         let (rule, schedule) = (rule_of(&zone), Schedule { zone, ..schedule });
@@ -142,7 +142,7 @@ impl Topic {
     }
 
     /// Lists the topic's schedules.
-    pub fn schedules(&self) -> Several<Vec<Scheduled>> {
+    pub fn schedules(&self) -> Operation<Vec<Scheduled>> {
         self.steps(|topic| async move {
             let (mut all, mut cursor) = (Vec::new(), 0);
             loop {

@@ -6,7 +6,7 @@ use crate::limits::{BACKOFF_MAX, POLICY_CHANGES_MAX};
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
-use crate::runtime::operation::Several;
+use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::collections::BTreeMap;
 use wire::limits::{SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
@@ -49,9 +49,9 @@ impl Topic {
     ///
     /// Concurrent sends may be reordered. To preserve order, wait for each send or use
     /// [`Topic::send_all`].
-    pub fn send(&self, message: impl Into<Outgoing>) -> Several<Sent> {
+    pub fn send(&self, message: impl Into<Outgoing>) -> Operation<Sent> {
         let sent = self.send_all([message]);
-        Several::new(async move { sent.await?.pop().expect("each message has a result") })
+        Operation::new(async move { sent.await?.pop().expect("each message has a result") })
     }
 
     /// Sends up to 1,000 messages or 1 MiB, and returns one result per message, because one
@@ -62,7 +62,7 @@ impl Topic {
     pub fn send_all<M: Into<Outgoing>>(
         &self,
         messages: impl IntoIterator<Item = M>,
-    ) -> Several<Vec<Result<Sent, Error>>> {
+    ) -> Operation<Vec<Result<Sent, Error>>> {
         let messages: Vec<Outgoing> = messages.into_iter().map(Into::into).collect();
         let steps = self.steps(|topic| async move {
             topic.vet(&messages)?;
