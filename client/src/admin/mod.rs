@@ -3,6 +3,9 @@
 //!
 //! All operations are idempotent. A request whose reply was lost is sent again, and an interrupted
 //! program can simply start over.
+//!
+//! [`backup`] takes and verifies backups, and `survey` assembles the cluster's health from all
+//! nodes.
 
 pub mod backup;
 mod probe;

@@ -1,4 +1,4 @@
-//! A look at one node: whether it answers, how fast, and what it says of itself.
+//! Probing one node for its identity, round-trip time and status.
 
 use crate::limits::CONNECT_MAX;
 use crate::runtime::connection::{read_frame, visit};

@@ -1,9 +1,9 @@
 //! A cluster-wide view assembled from every node's status: replica placement, health and changes in
 //! progress.
 //!
-//! [`probe_all`] queries the nodes and blocks. A [`View`] is computed from their responses, which may
-//! also be obtained in any other way. In this module a *group* is a shard's Raft group: group 0 is
-//! the meta shard, and shard `s` is group `s + 1`.
+//! [`probe_all`] queries the nodes and blocks. A [`View`] is computed from their responses, which
+//! may also be obtained in any other way. In this module a *group* is a shard's Raft group: group 0
+//! is the meta shard, and shard `s` is group `s + 1`.
 
 use super::{Probe, Topology};
 use crate::runtime::text::format_ranges;

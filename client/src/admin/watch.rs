@@ -1,4 +1,4 @@
-//! Watching where everything is: a node tells it as it changes.
+//! Watching the cluster's topology through a node's notifications.
 
 use crate::core::{Feed, SubscriptionId};
 use crate::runtime::config::Config;

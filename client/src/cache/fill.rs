@@ -1,15 +1,19 @@
-//! Lines that one makes for all who want them.
+//! Stampede protection: one caller computes a missing value while the others wait for it.
 //!
 //! # How it works
 //!
-//! 1. Whoever finds no line asks for a lock that belongs to it, if at most its holder is ahead. Who gets the lock is to make the line.
-//! 2. The others ask for the lock shared. They are let in together once the line is made, and read it.
-//! 3. If it was not made after all, the one who waited next is to make it, and the others wait again.
+//! 1. A caller that misses requests the key's fill lock exclusively, provided that at most the
+//!    holder is ahead of it. The caller that is granted the lock computes the value.
+//! 2. The other callers request the lock in shared mode. They are admitted together once the value
+//!    is written, and read it.
+//! 3. If no value was written, the next exclusive waiter computes it, and the others wait again.
 //!
-//! The line is written under the lock: who took too long, and lost it, writes nothing.
+//! The value is written under the lock, so a filler that took too long and lost the lock writes
+//! nothing.
 //!
-//! A filler may leave a *note*: a line of the namespace `fill`, with the same tag, written under the same lock. It is read only when the
-//! line is not there. An empty note says that there is nothing to make. Any other has the version, a u64, and the value that was made.
+//! A filler may also leave a *note*: an entry in the namespace `fill`, with the same hash tag,
+//! written under the same lock. It is read only if the key is missing. An empty note is a negative
+//! result. Any other note contains the version as a u64, followed by the computed value.
 
 use super::{Cache, Entry, invalid, lives};
 use crate::locks::{Lock, LockGuard};

@@ -1,20 +1,4 @@
-//! Listing cache keys and watching them for changes. A *line* is a cache entry.
-//!
-//! ```no_run
-//! # fn main() -> Result<(), client::Error> {
-//! # let client = client::Client::connect(["127.0.0.1:7400"])?;
-//! let changes = client.cache().watch("config/").wait()?;
-//! // The watch started first, so each key is listed here or reported as a change.
-//! for line in client.cache().list().prefix("config/").each() {
-//!     println!("{}", line?.key.escape_ascii());
-//! }
-//! for change in changes {
-//!     let change = change?;
-//!     println!("{} became {:?}", change.key.escape_ascii(), change.became);
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! Listing cache entries, page by page.
 
 use crate::runtime::call::{Given, Op};
 use crate::runtime::error::Error;

@@ -1,4 +1,24 @@
-//! The cache: linearizable lines with versions.
+//! The cache: linearizable keys with versions and TTLs.
+//!
+//! [`Cache`] reads, writes, lists and watches keys. [`NearCache`] keeps coherent entries in this
+//! process, and [`namespaces`] sets policies. This example loads keys and then follows their
+//! changes:
+//!
+//! ```no_run
+//! # fn main() -> Result<(), client::Error> {
+//! # let client = client::Client::connect(["127.0.0.1:7400"])?;
+//! let changes = client.cache().watch("config/").wait()?;
+//! // The watch started first, so each key is listed here or reported as a change.
+//! for entry in client.cache().list().prefix("config/").each() {
+//!     println!("{}", entry?.key.escape_ascii());
+//! }
+//! for change in changes {
+//!     let change = change?;
+//!     println!("{} became {:?}", change.key.escape_ascii(), change.became);
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 mod fill;
 mod list;

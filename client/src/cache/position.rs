@@ -1,4 +1,4 @@
-//! How far a watch has come, as text that can be stored.
+//! The position of a watch, and its text form for storage.
 
 use crate::runtime::error::Error;
 use std::fmt;

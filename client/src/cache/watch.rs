@@ -1,4 +1,4 @@
-//! Watches: the changes of all keys with a prefix, from one long poll for each shard.
+//! Watches: the changes to all keys with a prefix, from one long poll per shard.
 
 use super::list::LOOKED_AT;
 use super::{Became, Position};

@@ -1,4 +1,4 @@
-//! Writes that are done together, or not at all.
+//! Batches of cache and queue writes that are applied atomically.
 
 use crate::cache::{Delete, Put, invalid, lives};
 use crate::limits::POLICY_CHANGES_MAX;

@@ -1,4 +1,6 @@
-//! The client itself: what users hold, and hand out locks, queues and the cache with.
+//! The entry point: [`Client`] connects to a cluster and creates the handles of all services.
+//!
+//! The submodules contain the features that span services: atomic batches and proxied sessions.
 
 mod batch;
 pub mod proxy;

@@ -2,8 +2,8 @@
 //! different gateway for each call.
 //!
 //! The owner has the session opened and renewed within its TTL, so the session survives the failure
-//! of a gateway. `core/protocol/proxied.rs` describes how gateways avoid reusing each other's sequence
-//! numbers.
+//! of a gateway. `core/protocol/proxied.rs` describes how gateways avoid reusing each other's
+//! sequence numbers.
 
 use crate::core::{Numbering, SessionId};
 use crate::locks::Owner;

@@ -1,48 +1,48 @@
-//! The protocol's client side, once: sessions, windows, retries, routes, heartbeats. No socket, no clock, no thread:
-//! each input says what happened and when, and what is to be done comes out as data.
+//! The client side of the protocol as a state machine: sessions, call windows, retries, routing and
+//! heartbeats. It has no socket, clock or thread. Each input states what happened and when, and
+//! each effect is returned as data.
 //!
-//! Whoever drives it (the client's threads, a load generator, a simulator) carries bytes, tells the time, and decides
-//! nothing.
+//! A *driver* (the client's runtime, a load generator or the simulator) moves bytes and supplies
+//! the time. It makes no protocol decision.
 //!
 //! # How it works
-//! In: [`Core::submit`] takes a call, [`Core::on_frame`] what a node answered, [`Core::on_connected`] and
-//! [`Core::on_closed`] what became of a connection, [`Core::tick`] that time passed, at the latest at
-//! [`Core::wake_at`]. Out: [`Core::next_event`] says what is to be done, [`Core::next_finished`] what calls came to,
-//! [`Core::next_to_send`] which connection has bytes in [`Core::bytes_of`]. The answer that a frame brings to a call is given
-//! by `on_frame` itself, so that its bytes may stay where they are.
+//! Inputs are [`Core::submit`] for a call, [`Core::on_frame`] for a received frame,
+//! [`Core::on_connected`] and [`Core::on_closed`] for connections, and [`Core::tick`], which is due
+//! at [`Core::wake_at`]. Outputs are [`Core::next_event`], [`Core::next_finished`] for completed
+//! calls, and [`Core::next_to_send`] for a connection with bytes in [`Core::bytes_of`]. `on_frame`
+//! itself returns the call that a frame completes, so that the reply is not copied.
 //!
-//! `dispatch` brings a call as far as it goes: a
-//! call goes into its shard's window (`seats`), to the shard's leader (`routes`), onto a connection (`links`), where it
-//! is sent as soon as there is credit. `replies` reads what comes back: the result, or a reason to try again, which
-//! brings the call to `Place::Backoff` and back to `dispatch`. Every call has one timer (`timers`), for its deadline
-//! or its next try.
+//! A request is a [`ShardRequest`]. The core keeps it and encodes it again for each attempt,
+//! without knowing where its bytes are stored. Several sessions can share a core and its
+//! connections, each with its own windows. Several gateways can share a session.
 //!
-//! What nodes tell by themselves comes by subscriptions (`pushes`), which go on at another node when one falls silent.
+//! | module | contents |
+//! |---|---|
+//! | `protocol` | the behaviour of [`Core`] |
+//! | `types` | requests, replies, outcomes and events |
+//! | `cache` | the near cache's protocols, and watermarks for replica reads |
+//! | `multi_lock` | the order in which several locks are acquired |
+//! | `base` | time, timers, a slab and randomness |
 //!
-//! What is asked is an [`ShardRequest`]: the core keeps it, encodes it anew for each try, and does not know where its bytes lie.
-//! Several sessions may share a core: they share its connections, and each has windows of its own. Several gateways may share a session (`guests`).
-//!
-//! What is more than one call has a plan of its own: several locks at once (`together`), and copies of lines that are used without asking (`copies`).
-//!
-//! Tables are dense (`slab`). A call is one row, and a request says which, so an answer finds its call without a search.
-//! A window is a ring of the sequences that a shard remembers. In the steady state a call allocates nothing.
+//! A call is one row of a slab, and its request id encodes the row, so a reply finds its call
+//! without a search. In the steady state a call allocates nothing.
 //!
 //! # Invariants
-//! - A call that changes something keeps its (session, sequence) over all tries.
-//! - A call is finished once, and its place in the window is free from then on.
-//! - A call that may bring a lock or a message is not forgotten before it was answered, even if its
-//!   caller has given it up: what it brings is given back.
-//! - Nor is a call that gives something back, before the session ended: it has places of its own in the
-//!   window and in a connection's credit.
-//! - The same inputs give the same outputs. Chance comes from a seed, and nothing is hashed.
+//! - A call that changes state keeps its (session, sequence) pair across all attempts.
+//! - A call finishes exactly once, which frees its slot in the window.
+//! - A call that may obtain a lock or a message is tracked until it is answered, even if its caller
+//!   has abandoned it. What it obtains is then returned.
+//! - A call that returns something is tracked until it is answered or the session ends. It has
+//!   reserved capacity in the window and in a connection's credit.
+//! - Equal inputs give equal outputs. Randomness comes from a seed, and no hash table is used.
 //!
-//! # Left out
-//! - The hello: a driver says it and hands over the welcome, since it knows best how to wait for one.
-//! - Words: failures are data, and say what they mean only when they are shown (`words`).
+//! # Left to the driver
+//! - The handshake. The driver sends the hello, waits for the welcome and passes it in.
+//! - Error text. Failures are data, and are formatted only when they are displayed.
 //!
 //! # Sources
-//! Exactly-once by session and sequence: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. The shape:
-//! quinn-proto, a state machine that is told the time.
+//! Exactly-once calls by session and sequence number: Ongaro, Consensus: Bridging Theory and
+//! Practice, section 6.3. The sans-IO structure: quinn-proto.
 
 mod aliases;
 mod base;

@@ -1,9 +1,8 @@
-//! Several locks for one transaction, all or nothing.
+//! The plan for acquiring several locks in one transaction, all or none.
 //!
-//! # How it works
-//! They are acquired one by one, in the order of their names, whatever order the caller gave. So two who want the same
-//! locks never wait for each other in a circle. Nobody is given anything before all are held. When one can't be had in
-//! time, what was acquired until then goes back.
+//! The locks are acquired one at a time in name order, whatever order the caller gave, so two
+//! callers that want the same locks cannot deadlock. No grant is handed out before all are held. If
+//! one lock cannot be acquired in time, the earlier ones are released.
 
 use super::base::time::Moment;
 use alloc::vec::Vec;

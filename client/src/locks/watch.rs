@@ -1,9 +1,8 @@
-//! What guards are told without asking each time: that others wait for the lock, or that it is lost.
+//! Notifications for guards: that other requests are waiting for the lock, or that it is lost.
 //!
-//! # How it works
-//! A guard has at most one request of each kind at its shard's leader, which answers once there is something to tell.
-//! However many wait for it here, and however often they begin anew, they share that one. What ends by the client's own
-//! clock (the session, the lease) is told by that, also when no node answers.
+//! A guard has at most one long poll of each kind at its shard's leader. All local waiters share
+//! that poll, however often they restart. The polls run as a background [`Task`]. The expiry of the
+//! session or the lease is detected by the client's clock, even if no node answers.
 
 use crate::core::{Failure, Outcome as Came, Reply};
 use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};

@@ -1,4 +1,4 @@
-//! Queues: durable, at least once.
+//! Plain queues: durable, in one shard, with at-least-once delivery.
 
 use crate::locks::LockGuard;
 use crate::runtime::call::{Given, Guard, Op};

@@ -1,4 +1,5 @@
-//! A call: what is asked, and what was answered.
+//! A call as the runtime stores it: the encoded request (`Op`), the recipient of its outcome
+//! (`Errand`), and the reply with bytes of its own (`Answer`).
 
 use super::clock::Moment;
 use super::pending::Slot;
@@ -297,7 +298,8 @@ pub(crate) enum Given {
         reaches_ms: u64,
         rows: Bytes,
     },
-    /// Validated rows of a listing or a read, with the cursor of the next page or the read's watermark.
+    /// Validated rows of a listing or a read, with the cursor of the next page or the read's
+    /// watermark.
     Rows {
         cursor: u64,
         rows: Bytes,

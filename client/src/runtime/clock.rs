@@ -1,5 +1,5 @@
-//! The client's clock: BOOTTIME, which also passes while the machine sleeps, so that a guard does
-//! not outlive its session over a suspend.
+//! The client's clock. It is `CLOCK_BOOTTIME`, which advances while the host is suspended, so that
+//! a guard does not outlive its session across a suspend.
 
 pub(crate) use crate::core::{Moment, millis};
 

@@ -1,4 +1,4 @@
-//! How a client is set up.
+//! The client's settings and their validation.
 
 use super::error::Error;
 use crate::limits::CONNECTIONS_MAX;

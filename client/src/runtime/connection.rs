@@ -1,6 +1,8 @@
-//! A connection's threads: one makes it and writes, one reads. They carry bytes and decide nothing.
+//! The two threads of a connection: one connects and writes, and the other reads. They move bytes
+//! and make no protocol decision.
 //!
-//! Both end when the [`Outbox`] is killed, which shuts the socket, or when the other side closes.
+//! Both end when the peer closes the connection or the [`Outbox`] is killed, which shuts the socket
+//! down.
 
 use super::error::text_of;
 use super::handle::Shared;

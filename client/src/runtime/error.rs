@@ -1,4 +1,4 @@
-//! What can go wrong, and what to do about it.
+//! The client's error type, with a remedy for each error.
 
 use super::call::Op;
 use crate::core::{ConnectionError, Failure, NodeError};

@@ -1,4 +1,12 @@
-//! What ties the core to the world: its mutex, its driver thread, and its end.
+//! The handle through which services make calls, and the client's startup and shutdown.
+//!
+//! `Shared` has the mutex around the client's state, and the driver thread that runs its timers.
+//! Every thread of the client references it. A `Handle` adds a session, and is referenced only by
+//! values that the application holds. Dropping the last one stops the client.
+//!
+//! # Invariants
+//! - Slots are completed and threads are started only after the mutex is released.
+//! - A thread of the client never waits for the client's shutdown.
 
 use super::call::{Answer, Errand, Op, To};
 use super::clock::Moment;
@@ -216,7 +224,8 @@ impl Shared {
         Pending::of_news(Arc::clone(self), slot, finish)
     }
 
-    /// Makes a call in the session reserved for write buffers. Otherwise like [`Shared::ask_shard`].
+    /// Makes a call in the session reserved for write buffers. Otherwise like
+    /// [`Shared::ask_shard`].
     pub fn call_for_buffer<T>(
         self: &Arc<Shared>,
         op: Op,

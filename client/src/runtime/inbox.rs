@@ -1,9 +1,8 @@
-//! Bytes that came on a connection, and the frames in them.
+//! A connection's receive buffer, and the splitting of it into frames.
 //!
-//! # How it works
-//! Bytes are read into one buffer, and frames are read where they lie. What a large frame brings is not copied: its
-//! part of the buffer is cut off and lives as long as whoever was given it. A small one is copied, so that it
-//! does not keep a whole buffer alive.
+//! Frames are decoded in place. A large frame is not copied: its part of the buffer is split off
+//! and lives as long as the values that refer to it. A small frame is copied, so that it does not
+//! keep a whole buffer alive.
 
 use bytes::{Bytes, BytesMut};
 use std::io::{ErrorKind, Read};

@@ -1,9 +1,10 @@
 //! The runtime: the threads, sockets and clock that drive the [core](crate::core), and the futures
 //! through which callers receive results. Locks, queues and the cache are built on it.
 //!
-//! A service encodes a request as an `Op` (`call`) and submits it through a `Handle` (`handle`). The
-//! handle locks the client's `state`, which contains the core, and returns a `Pending` (`pending`).
-//! Connection threads (`connection`, `inbox`) pass replies to the core and complete the `Pending`.
+//! A service encodes a request as an `Op` (`call`) and submits it through a `Handle` (`handle`).
+//! The handle locks the client's `state`, which contains the core, and returns a `Pending`
+//! (`pending`). Connection threads (`connection`, `inbox`) pass replies to the core and complete
+//! the `Pending`.
 //!
 //! The runtime imports no service. A service that needs more than calls registers a background
 //! `Task` (`task`), a `WriteBuffer` to be flushed on close, or state of its own on the handle.

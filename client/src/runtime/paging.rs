@@ -1,4 +1,4 @@
-//! Lists that are read shard by shard and page by page.
+//! Pagination of listings, which are read shard by shard and page by page.
 
 use super::error::Error;
 use super::handle::Handle;

@@ -1,4 +1,4 @@
-//! A call that is under way: wait for it, or await it.
+//! The future for one call, and the slot in which the runtime leaves its outcome.
 
 use super::call::Answer;
 use super::error::Error;

@@ -1,4 +1,5 @@
-//! What guards know of the session by which they hold something.
+//! The part of a session's state that guards and received messages read without the client's mutex:
+//! whether the session has ended, and how long it certainly lasts in each shard.
 
 use super::clock::Moment;
 use crate::core::SessionId;

@@ -1,6 +1,9 @@
-//! The core and what this client keeps beside it: where outcomes are left, what guards know, connections' outboxes.
+//! The state under the client's mutex: the core, the connections' outboxes, timers, subscriptions
+//! and background tasks.
 //!
-//! Here the core's data becomes what users see: answers with bytes of their own, and errors in words.
+//! This module turns the core's borrowed outcomes into owned answers and errors. Work that may run
+//! other code, such as waking a caller, is collected in a `Todo` and done after the mutex is
+//! released.
 
 use super::call::{Answer, Errand, Given, Op, To};
 use super::clock::Moment;

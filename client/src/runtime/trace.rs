@@ -1,4 +1,4 @@
-//! The trace that this thread's calls belong to.
+//! The thread-local trace id that calls carry.
 
 use std::cell::Cell;
 

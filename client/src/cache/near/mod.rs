@@ -1,4 +1,7 @@
-//! A near cache: copies of lines in this process, read without asking anybody.
+//! The near cache: cached entries in this process, read without contacting the cluster.
+//!
+//! The coherence protocol is in the core. This module drives it from one thread per near cache,
+//! which renews leases, applies invalidations and writes back owned entries.
 
 mod stats;
 mod table;

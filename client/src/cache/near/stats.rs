@@ -1,4 +1,5 @@
-//! What a near cache counts. Threads count in lines of memory of their own, so that none waits for another.
+//! A near cache's counters. They are striped across CPU cache lines, so that threads do not
+//! contend.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 

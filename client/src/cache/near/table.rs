@@ -1,18 +1,18 @@
 //! The concurrent table of a near cache's entries. A hit takes no lock.
 //!
-//! This module is public only so that `client/benches/near.rs` can measure it without a cluster.
+//! The type is public only so that `client/benches/near.rs` can measure it without a cluster.
 //!
 //! # How it works
-//! [`CachedEntries`] makes all decisions, under a mutex. Its insertions and removals are then published to
-//! a hash table. Each slot points to a short immutable list, and a change replaces the list. A
-//! reader that sees an outdated list is safe, because an invalidated entry is itself marked as
-//! invalid ([`CachedEntry::read`]).
+//! [`CachedEntries`] makes all decisions, under a mutex. Its insertions and removals are then
+//! published to a hash table. Each slot points to a short immutable list, and a change replaces the
+//! list. A reader that sees an outdated list is safe, because an invalidated entry is itself marked
+//! as invalid ([`CachedEntry::read`]).
 //!
 //! A hit writes to no memory that other threads read, except the returned value's reference count.
 //!
 //! # Invariants
-//! - After [`EntryTable::with`], the table has the same entries as [`CachedEntries`]. An invalidated entry is
-//!   freed when its last reader finishes.
+//! - After [`EntryTable::with`], the table has the same entries as [`CachedEntries`]. An
+//!   invalidated entry is freed when its last reader finishes.
 //! - A forked process uses no cached entry, because it would not see the invalidations that its
 //!   parent acknowledges.
 //!

@@ -1,4 +1,4 @@
-//! Chance, from one seed: pauses that spread clients out, and the ids of sessions.
+//! A seeded random number generator, for backoff jitter and session ids.
 
 use crate::core::SessionId;
 use core::time::Duration;

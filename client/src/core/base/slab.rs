@@ -1,9 +1,9 @@
-//! A dense table whose rows are found by number, without hashing.
+//! A dense table whose rows are addressed by index and generation, without hashing.
 //!
 //! # Invariants
-//! - A key that was given out names one row, and nothing once that row was removed: each use of a place has a
-//!   generation of its own.
-//! - No key of a row has the generation 0.
+//! - A key identifies one row, and nothing after that row is removed: each reuse of an index has a
+//!   new generation.
+//! - No row has generation 0.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! Time, as the core is told it.
+//! Time as the driver supplies it to the core, and conversions of durations.
 
 use core::ops::{Add, Sub};
 use core::time::Duration;

@@ -1,13 +1,13 @@
-//! When each call's timer rings.
+//! The timers of calls, rescheduled lazily.
 //!
-//! # How it works
-//! A place of the table of calls has at most one moment here that counts. A call whose timer is later than that
-//! costs nothing: when the moment comes, its call's timer is looked at, and the place is entered anew if that is
-//! later, or if it is another call's by then. So the steady state, in which calls are answered long before their
-//! deadlines, enters each place once a deadline and not once a call.
+//! Each index of the call table has at most one valid entry here. Setting a timer later than that
+//! entry costs nothing. When the entry fires, the timer of the call that now has the index is
+//! checked, and a new entry is made if it is later. In the steady state calls are answered long
+//! before their deadlines, so each index is entered once per deadline period instead of once per
+//! call.
 //!
 //! # Invariants
-//! - A place is looked at no later than the timer of the call that has it.
+//! - An index fires no later than the timer of the call that has it.
 
 use super::time::Moment;
 use alloc::collections::BinaryHeap;

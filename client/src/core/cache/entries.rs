@@ -1,22 +1,27 @@
-//! The copies of cache lines that a client keeps, and uses without asking: the other side of the shards' directories.
+//! The entries that a near cache reads locally, and the leases that keep them coherent. The shard's
+//! side is its directory of lease holders.
 //!
 //! # How it works
-//! A copy comes with a *fill* ([`CachedEntries::begin_fill`]). It is good as long as the client follows its copies of that shard: a request
-//! ([`CachedEntries::follow`]) that the shard's leader answers with news after a moment at most. Each answer is a lease on all copies of the
-//! shard, counted from when the request was sent. The next request says which news was carried out.
+//! An entry arrives through a *fill* ([`CachedEntries::begin_fill`]). It stays valid while the
+//! client *follows* its shard ([`CachedEntries::follow`]): a long poll that the leader answers
+//! promptly with any invalidations. Each answer is a lease on all entries of that shard, counted
+//! from when the request was sent. The next request acknowledges the invalidations that were
+//! applied.
 //!
-//! All changes are made by one at a time. Any number of threads read meanwhile, without a lock: each copy says itself whether it may
-//! be used ([`CachedEntry::read`]). How they find it is their driver's affair, who is told what came and went
-//! ([`CachedEntries::drain_changes`]).
+//! There is one writer at a time. Any number of threads read concurrently without a lock, because
+//! each entry records its own validity ([`CachedEntry::read`]). The driver maintains the index in
+//! which readers find entries, from [`CachedEntries::drain_changes`].
 //!
-//! Room is made by SIEVE (Zhang, Yang, Yue, Vigfusson, Rashmi, 2024): a hand goes from the oldest copy to the newest, and drops the first
-//! one that nobody read since it last came by.
+//! Eviction uses SIEVE (Zhang, Yang, Yue, Vigfusson, Rashmi, 2024): a hand moves from the oldest
+//! entry to the newest, and evicts the first one that was not read since its last pass.
 //!
 //! # Invariants
-//! - No copy is used after the lease on it, by the client's own clock.
-//! - No read that begins after a shard was told that a copy is dropped uses it, on any thread.
-//! - All copies of a shard are dropped when the lease ran out once, or another node leads. What follows has a higher epoch.
-//! - What is dropped while it is on its way is not kept when it comes.
+//! - No entry is used after its lease has expired by the client's clock.
+//! - Once an invalidation is acknowledged to the shard, no read that begins later uses the entry,
+//!   on any thread.
+//! - All entries of a shard are dropped when its lease lapses or its leader changes. Later entries
+//!   have a higher epoch.
+//! - An entry that is invalidated during its fill is not cached.
 
 use crate::core::SessionId;
 use crate::core::base::time::{Moment, surely};

@@ -1,7 +1,10 @@
-//! What a line is to an agent that writes it, as one table: state and event give the next state, and what is sent.
+//! The states of an entry in a near cache that writes it. One table maps a state and an event to
+//! the next state and an action.
 //!
-//! `docs/guide/near-cache.md` shows the same table, and a test holds that. Invalid and Shared are one row here, [`State::Unowned`]: a write
-//! does the same in both, and the shard takes the writer's copy away like anybody's. What tells them apart is in `copies.rs`.
+//! A test checks that `docs/guide/near-cache.md` shows the same table. MESI's Invalid and Shared
+//! are one state here, [`State::Unowned`]: a write behaves the same in both, and the shard
+//! invalidates the writer's cached entry like any other.
+//! [`CachedEntries`](crate::core::CachedEntries) distinguishes the two.
 
 use wire::message::Back;
 use wire::mutant::{self, Mutant};

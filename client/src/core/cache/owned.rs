@@ -1,14 +1,18 @@
-//! The lines that an agent owns: it writes them in its own memory, and back to their shards later.
+//! The entries that a near cache owns. It writes them in memory, and writes them back to their
+//! shards later.
 //!
 //! # How it works
-//! Each line goes by the [table](super::mesi). Its first write goes through, and brings a lease. What is written after that goes back
-//! after [`RENEW`] at the latest, which renews the lease. A line that nobody wrote in that time is given up.
+//! Each entry follows the [transition table](super::mesi). The first write goes to the shard and
+//! obtains a lease. Later writes are written back within [`RENEW`], which also renews the lease. An
+//! entry that was not written in that time is released.
 //!
 //! # Invariants
-//! - A line is used only while its lease lasts by the agent's own clock, counted from before it was asked for.
-//! - It is not used once it is being given up.
-//! - One write-back of a line is on its way at a time.
-//! - Each line that may be lost is told ([`OwnedEntries::take_lost`]), and until then fails the next call for its key ([`OwnedEntries::take_loss`]).
+//! - An entry is used only while its lease lasts by the client's clock, counted from before the
+//!   request was sent.
+//! - An entry is not used once its release has begun.
+//! - Each entry has at most one write-back in flight.
+//! - Every entry whose writes may be lost is reported ([`OwnedEntries::take_lost`]). Until then it
+//!   fails the next call for its key ([`OwnedEntries::take_loss`]).
 
 use super::mesi::{Action, Event, State};
 use crate::core::base::time::{Moment, surely};
@@ -79,7 +83,8 @@ struct OwnedLine<V> {
 pub enum WriteOutcome {
     /// It is done, in memory.
     Here,
-    /// It is to be sent as [`CacheOwn`](wire::message::CacheOwn), and [`OwnedEntries::on_answer`] told what came of it.
+    /// It is to be sent as [`CacheOwn`](wire::message::CacheOwn), and [`OwnedEntries::on_answer`]
+    /// told what came of it.
     Claims,
     /// It is to be sent as anybody's write.
     Through,
@@ -181,7 +186,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         fails
     }
 
-    /// As [`OwnedEntries::write`], for a write that keeps the TTL: a claim is to be sent as [`CacheUpdate`](wire::message::CacheUpdate).
+    /// As [`OwnedEntries::write`], for a write that keeps the TTL: a claim is to be sent as
+    /// [`CacheUpdate`](wire::message::CacheUpdate).
     pub fn update(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let wrote = self.write(now, key, value);
         if wrote == WriteOutcome::Claims {

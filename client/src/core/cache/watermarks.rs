@@ -1,8 +1,9 @@
-//! Reads that may be a little old, from any replica.
+//! Watermarks for reads with bounded staleness, which any replica may serve.
 //!
-//! A replica can't know how old it is: it may be cut off, and so may the leader that it hears. The client can. A linearizable read
-//! gives a *mark*, and a replica that has come so far knows all that was written before that read was asked for. So "at most a second
-//! old" is "at least the mark of a read of the last second". No clock is asked but the client's own.
+//! A replica cannot know how stale it is, because it or the leader that it follows may be
+//! partitioned. The client can. A linearizable read returns a *watermark*, and a replica that has
+//! reached it has every write that preceded the read. "At most 1 s old" therefore means "at or past
+//! the watermark of a read sent within the last second". Only the client's clock is used.
 
 use crate::core::base::time::{Moment, surely};
 use alloc::collections::BTreeMap;

@@ -1,4 +1,8 @@
-//! Calls: how each is taken, brought on its way, tried again, and finished.
+//! The life of a call: submission, dispatch, retries, cancellation and completion.
+//!
+//! `dispatch` advances a call as far as it can go: into its shard's window, to the leader's
+//! connection, and onto the wire once there is credit. A retry puts the call in `Place::Backoff`
+//! and later dispatches it again. Each call has one timer, for its deadline or its next attempt.
 
 use super::links::Sent;
 use super::session::{Asks, Opening};

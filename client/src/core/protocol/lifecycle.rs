@@ -1,4 +1,5 @@
-//! The sessions' side of the core: windows, openings, heartbeats, and a session's end.
+//! The life of sessions: opening them in shards, admitting calls to their windows, heartbeats and
+//! expiry.
 
 use super::calls::{Aside, Place, Seated};
 use super::links::{Beat, What};

@@ -1,4 +1,5 @@
-//! Connections as the core sees them: credit, what is unanswered, and silence.
+//! The core's view of connections: flow-control credit, unanswered requests and the detection of
+//! silence.
 
 use super::calls::{Call, Place, Seated};
 use super::session::Asks;

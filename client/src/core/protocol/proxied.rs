@@ -1,24 +1,29 @@
-//! Sessions that several gateways call in, each for callers who keep no client.
+//! Sessions that several gateways share, on behalf of callers that run no client.
 //!
-//! A *guest* is a session that somebody else opened and keeps alive. The core only makes calls in it: it sends no heartbeat
-//! for it, and never closes it. A gateway's own session is shared too, since any other gateway may settle what it received.
+//! A *proxied session* (`Guest` in this module) is opened and renewed by its owner. The core only
+//! makes calls in it: it sends no heartbeats for it and never closes it. A gateway's own session is
+//! shared too, because any other gateway may ack or nack the messages that it received.
 //!
 //! # How it works
-//! A shard remembers a call by its sequence, so two gateways must never use the same one. Each numbers its calls in *runs*:
+//! A shard deduplicates calls by sequence number, so two gateways must never use the same one. Each
+//! gateway numbers its calls in *runs*:
 //!
 //! ```text
-//! bit 63    62 .. 22                  21 .. 15     14 .. 0
-//! apart     millisecond of its begin  the node     the call in the run
+//! bit 63    62 .. 22                    21 .. 15    14 .. 0
+//! apart     start of the run, in ms     node        call within the run
 //! ```
 //!
-//! A later run says that all calls of earlier ones were answered. So the shard refuses those as `sequence-stale`, and ends
-//! their waits. Such a call was not done, unless an earlier try of it was lost. It is numbered anew, in a run that begins now.
+//! A later run implies that all calls of earlier runs were answered. The shard therefore refuses
+//! those as `sequence-stale` and ends their waits. Such a call was not applied, unless the reply to
+//! an earlier attempt was lost. It is renumbered in a run that starts now.
 //!
 //! # Invariants
-//! - Runs of different nodes have no sequence in common, unless their ids differ by a multiple of [`NODES`].
-//! - Calendars need not agree: a gateway whose calendar is behind waits until it has caught up. Only one that is set back to the very
-//!   millisecond of a session's last run would use a sequence twice.
-//! - A call that may have been done is never numbered anew.
+//! - Runs of different nodes share no sequence number, unless the node ids differ by a multiple of
+//!   [`NODES`].
+//! - Wall clocks need not agree: a gateway whose clock is behind waits until it has caught up. A
+//!   sequence number is reused only if a clock is set back to the exact millisecond of the
+//!   session's last run.
+//! - A call that may have been applied is never renumbered.
 
 use super::session::Session;
 use crate::core::base::time::{Moment, millis};

@@ -1,4 +1,4 @@
-//! What comes back, and what follows from it.
+//! The handling of received frames. A reply completes its call, or causes a redirect or a retry.
 
 use super::calls::{Aside, Call};
 use super::links::{Beat, What};

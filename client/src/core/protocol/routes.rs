@@ -1,4 +1,4 @@
-//! Where everything is: the topology, who leads a shard, and how it is asked for.
+//! Routing: fetching the topology, tracking each shard's leader and choosing its connection.
 
 use super::links::{Link, LinkKey};
 use crate::core::base::time::Moment;

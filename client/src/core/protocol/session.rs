@@ -1,11 +1,11 @@
-//! A session, and its standing in each shard.
+//! The state of a session, and of its window and lease in each shard.
 //!
 //! # Invariants
-//! - A session id is never opened in a shard again once that shard confirmed it, nor used again
-//!   once it ended in any shard.
-//! - A sequence is used by one call only, and `answered_below` never passes an open call.
-//! - A standing only moves on by a heartbeat that the shard's confirmed leader answered, counted from
-//!   the moment when that heartbeat was sent, and never once it ran out.
+//! - A session id is never reopened in a shard that has confirmed it, and never reused after it has
+//!   ended in any shard.
+//! - Each sequence number belongs to one call, and `answered_below` never passes an open call.
+//! - A lease is extended only by a heartbeat that the shard's confirmed leader answered. It counts
+//!   from when that heartbeat was sent, and is never extended after it has expired.
 
 use super::window::Window;
 use crate::core::base::time::Moment;

@@ -1,4 +1,5 @@
-//! How the client ends: nothing new, the sessions closed, then everything gone.
+//! Shutdown: the core refuses new calls, closes its sessions, and then drops all calls and
+//! connections.
 
 use super::lifecycle::close;
 use crate::core::base::time::Moment;

@@ -1,16 +1,19 @@
-//! Subscriptions: what a node tells by itself as it changes.
+//! Subscriptions to notifications that a node sends when something changes.
 //!
 //! # How it works
-//! [`Core::subscribe`] names a [`Feed`]. The core asks a node for it, and each push is an [`Event::Pushed`] with its
-//! cursor. Whoever has read one says so with [`Core::ack_notifications`], which gives its credit back: who reads slowly is told
-//! less often, and nothing is kept for it.
+//! [`Core::subscribe`] requests a [`Feed`] from a node. Each notification becomes an
+//! [`Event::Pushed`] with a cursor. The reader acknowledges it with [`Core::ack_notifications`],
+//! which returns its credit. A slow reader is therefore notified less often, and nothing is
+//! buffered for it.
 //!
-//! When the connection breaks, falls silent or is refused, or the node cuts the subscription off, the next node is
-//! asked, from the cursor of the last push that was given out. While any of them is unread nobody is asked.
+//! If the connection breaks, falls silent or is refused, or the node ends the subscription, the
+//! core subscribes at the next node from the last cursor that it delivered. It first waits until
+//! all delivered notifications are acknowledged.
 //!
 //! # Invariants
-//! - What was pushed is given out once, in the order in which the node sent it.
-//! - No more pushes of a subscription are unread than its credit, whoever told them: a node that sends more is left.
+//! - Each notification is delivered once, in the order in which the node sent it.
+//! - A subscription never has more unacknowledged notifications than its credit, across all nodes.
+//!   A node that exceeds the credit is dropped.
 
 use super::links::What;
 use crate::core::base::time::Moment;

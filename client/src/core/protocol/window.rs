@@ -1,4 +1,5 @@
-//! A session's sequences in one shard: which call has which, and below which all are answered.
+//! A session's call window in one shard: a ring that maps sequence numbers to open calls, and
+//! tracks the number below which all calls are answered.
 
 use super::proxied::{RUN_CALLS, RUN_STEP};
 use alloc::vec;

@@ -1,4 +1,4 @@
-//! What the core's outcomes are in words. They are made when somebody reads them, and not per try.
+//! The text of the core's failures. It is formatted on display, not for each attempt.
 
 use super::outcome::{
     AfterDeadline, ConnectionError, NodeError, Obstacle, SessionEnd, SessionLoss, UnknownReason,

@@ -1,4 +1,4 @@
-//! Where everything is, as a node tells it.
+//! The cluster map: the nodes and the placement of shards, as reported by a node.
 
 use alloc::collections::BTreeMap;
 use wire::WireError;

@@ -1,5 +1,5 @@
-//! What the core tells its driver: what calls came to, and what is to be done. All of it is data; `words` says it to
-//! people.
+//! The core's outputs: the outcomes of calls, and events for the driver. They are plain data, which
+//! `display` formats.
 
 use super::request::Reply;
 use crate::core::base::time::Moment;
@@ -274,7 +274,8 @@ pub enum Event {
     Pushed {
         /// To which subscription.
         subscription: SubscriptionId,
-        /// What to name to [`Core::ack_notifications`](crate::core::Core::ack_notifications) once it was read.
+        /// What to name to [`Core::ack_notifications`](crate::core::Core::ack_notifications) once
+        /// it was read.
         cursor: u64,
         /// The push's body, of the feed's kind.
         body: Box<[u8]>,

@@ -1,4 +1,5 @@
-//! What is asked of a shard, and what it answers, whoever keeps the bytes.
+//! The requests that the core sends to shards, and their decoded replies. Neither prescribes where
+//! the bytes are stored.
 
 use crate::core::SessionId;
 use alloc::vec::Vec;

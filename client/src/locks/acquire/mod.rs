@@ -1,4 +1,7 @@
-//! Locks: shared or exclusive, with a fence.
+//! Acquiring and holding locks: the [`Lock`] builder and the [`LockGuard`] with its fencing token.
+//!
+//! The submodules add transactions, semaphores, sets of locks, lease accounting, resume tokens and
+//! the fallback for clusters below feature level 6.
 
 mod lease;
 mod legacy;

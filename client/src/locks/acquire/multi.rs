@@ -1,8 +1,8 @@
 //! Acquiring all locks of a set, or any one of them.
 //!
-//! - **All.** One transaction acquires the locks in the order that [`MultiLock`] chooses. The caller
-//!   receives no guard until all are held. On a failure, a timeout or cancellation, the locks
-//!   acquired so far are released.
+//! - **All.** One transaction acquires the locks in the order that [`MultiLock`] chooses. The
+//!   caller receives no guard until all are held. On a failure, a timeout or cancellation, the
+//!   locks acquired so far are released.
 //! - **Any.** Each lock is tried once, starting at a random one. If none is free, all are awaited
 //!   concurrently: the first grant is kept and the others are released. An unresponsive shard
 //!   delays the tries by at most [`TRIES_TIMEOUT`].

@@ -1,4 +1,4 @@
-//! Semaphores: so many may hold one at a time.
+//! Semaphores: locks that admit holders up to a number of permits.
 
 use super::{Lock, LockGuard};
 use crate::runtime::handle::Handle;

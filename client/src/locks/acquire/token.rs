@@ -1,4 +1,4 @@
-//! What a process must know to go on with a lock of another one.
+//! The resume token, with which a process takes over a lock from an earlier session.
 
 use crate::core::{Mode, SessionId};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Transactions: locks that belong together.
+//! Lock transactions: owners of several locks, and the unit of deadlock detection.
 
 use super::{Grants, Lock};
 use crate::runtime::handle::Handle;

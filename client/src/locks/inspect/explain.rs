@@ -1,7 +1,8 @@
-//! Why a lock is not to be had: who holds it, and what its holder waits for, over all locks and shards.
+//! The explanation of why a lock is unavailable: its holders and the locks that they wait for,
+//! across all shards.
 //!
-//! Each lock is looked at by itself, and what is between two looks may change. So a circle is looked at once more: if each of
-//! its grants and waits is still there, all of them stood together at one moment.
+//! Each lock is read separately, and state can change between reads. A cycle is therefore read a
+//! second time. If all its grants and waits still exist, they all existed at one instant.
 
 use super::{Deadlock, Listed, LockInfo, Locks, Party};
 use crate::runtime::error::Error;

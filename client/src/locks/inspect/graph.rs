@@ -1,6 +1,7 @@
-//! Who waits for whom, over all locks and shards.
+//! The wait-for graph across all locks and shards.
 //!
-//! Each lock is looked at by itself. So a graph does not stand for one moment, and a circle in it may never have been.
+//! Each lock is read separately, so the graph is not a snapshot and may show a cycle that never
+//! existed.
 
 use super::{LockInfo, Locks, Party};
 use crate::runtime::operation::Operation;

@@ -1,4 +1,4 @@
-//! What happened to locks lately.
+//! The recent history of locks: finished grants and waits, activity, deadlocks and revocations.
 
 use super::Locks;
 use crate::runtime::call::{Given, Op};

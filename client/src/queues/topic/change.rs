@@ -1,4 +1,5 @@
-//! Messages that are in a topic: which ones are meant, and how they are removed, delayed, prioritized and redriven.
+//! Selecting a topic's messages, and purging, cancelling, rescheduling, reprioritizing or redriving
+//! them.
 
 use super::{MessageId, Side, Stage, Topic, partly};
 use crate::runtime::clock::{Moment, millis};

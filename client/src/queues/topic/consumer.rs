@@ -1,4 +1,4 @@
-//! A consumer: it receives from all partitions of a topic.
+//! Consumers, which receive from all partitions of a topic.
 
 use super::lanes::{Lanes, Wish};
 use super::{Fill, Received, Side, Topic};

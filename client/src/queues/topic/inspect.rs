@@ -1,4 +1,5 @@
-//! Seeing topics: which there are, what they hold, and what happened to their messages. And the quotas of namespaces.
+//! Inspection of topics: listings, statistics and message transitions. Also the quotas of
+//! namespaces.
 
 use super::{Event, Halt, MessageId, Page, Quota, Standing, Topic, Transition, all};
 use crate::runtime::call::Op;

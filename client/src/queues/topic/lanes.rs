@@ -1,13 +1,15 @@
-//! What a consumer has under way: a *lane* for each partition.
+//! A consumer's receive state, with one *lane* per partition.
 //!
 //! # How it works
-//! A lane has one receive standing in its shard, with its share of the prefetch as credit. It asks again once all that came is
-//! handed out. An answer without messages is a *ring*: the credit was 0, or a suspect is first. A lane that rang *takes* when its
-//! turn comes and the application waits. Nothing moves here while the application does not wait.
+//! Each lane keeps one receive open in its shard, with its share of the prefetch as credit. It
+//! sends the next one once all its messages are handed out. A reply without messages is a *ring*,
+//! which signals that a message is ready: either the credit was 0, or the first message is a
+//! *suspect*, which must be delivered alone. A lane that rang *takes* a message when it has its
+//! turn and the application is waiting. Nothing advances while the application is not waiting.
 //!
 //! # Invariants
-//! - What was taken is handed out by itself, or given back. So a suspect has no neighbour.
-//! - A lane that failed rests. No lane waits for another for longer than [`TAKE_TIMEOUT`].
+//! - A taken message is handed out alone or given back, so a suspect never shares a batch.
+//! - A lane pauses after a failure. No lane waits for another for longer than [`TAKE_TIMEOUT`].
 
 use super::{AckKind, ConsumerOptions, Fill, Message, Page, Received, Side, Topic};
 use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};

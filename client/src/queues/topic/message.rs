@@ -1,4 +1,4 @@
-//! Messages as they are read or received, and how a delivery ends.
+//! Messages as they are read or received, and the acks and nacks that end a delivery.
 
 use super::{Failure, Page, Stage, Topic};
 use crate::runtime::call::Op;
@@ -65,8 +65,9 @@ pub struct Message {
     pub payload: Bytes,
 }
 
-/// A delivered message, which dereferences to a [`Message`]. It is hidden from other consumers until
-/// the consumer ends the delivery, its visibility timeout expires, or the client's session ends.
+/// A delivered message, which dereferences to a [`Message`]. It is hidden from other consumers
+/// until the consumer ends the delivery, its visibility timeout expires, or the client's session
+/// ends.
 ///
 /// Dropping it has no effect. An ack, nack or other verdict is still sent if its pending call is
 /// dropped.

@@ -4,7 +4,8 @@
 //! # How it works
 //! The client chooses each message's partition, and a consumer receives from all partitions. Below
 //! feature level 14, the client also copies the policy from partition 0 to the others. No
-//! background thread does this work: an [`Operation`] advances only while it is waited for or awaited.
+//! background thread does this work: an [`Operation`] advances only while it is waited for or
+//! awaited.
 //!
 //! # Invariants
 //! - A partition adopts only a policy that was just read from partition 0, never a cached one.

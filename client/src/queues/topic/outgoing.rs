@@ -1,4 +1,4 @@
-//! A message that is to be sent.
+//! A message to send, with its options.
 
 use super::{Policy, Unique};
 use crate::queues::PRIORITY;

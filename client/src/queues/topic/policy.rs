@@ -1,7 +1,8 @@
-//! A topic's policy: how it is read, remembered, changed, and spread over the partitions.
+//! Reading, caching and changing a topic's policy, and propagating it to the partitions.
 //!
-//! The requests are the same at every feature level. Below level 14 they carry the policy to each partition and delete it there.
-//! From level 14 on the servers do that, and the same requests wait until they have.
+//! The requests are the same at every feature level. Below level 14 they carry the policy to each
+//! partition, or delete it there. From level 14 on the servers do that, and the same requests wait
+//! until it is done.
 
 use super::{Page, Policy, Quota, Selection, Side, Standing, Topic, all, partly};
 use crate::limits::{POLICY_CHANGES_MAX, POLICY_READ_EVERY};
@@ -92,8 +93,8 @@ impl Topic {
     /// Applies `change` to the policy in all partitions, and returns the new policy. `change` is
     /// called again after a concurrent update. Changes to the field `settled` are ignored.
     ///
-    /// With [`Topic::without_creating`], a plain queue becomes a topic, and a name without messages or
-    /// consumers fails with the code `TopicUnknown`.
+    /// With [`Topic::without_creating`], a plain queue becomes a topic, and a name without messages
+    /// or consumers fails with the code `TopicUnknown`.
     pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
         self.steps(|topic| async move {
             for _ in 0..POLICY_CHANGES_MAX {

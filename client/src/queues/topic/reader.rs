@@ -1,4 +1,4 @@
-//! Reading messages without taking them: a peek, or a replay of what is kept.
+//! Reading messages without consuming them: peeks, and replays of retained messages.
 
 use super::{Message, MessageId, Selection, Side, Topic, all};
 use crate::runtime::clock::millis;

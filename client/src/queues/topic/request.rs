@@ -1,4 +1,5 @@
-//! Request and reply: three headers, a plain queue for each reply, and a time to live on both ways.
+//! Request and reply, built from three headers, a plain queue per reply, and a TTL in both
+//! directions.
 
 use super::{ConsumerOptions, Message, Outgoing, Received, Topic, partly};
 use crate::runtime::clock::Moment;

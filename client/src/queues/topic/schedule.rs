@@ -1,4 +1,4 @@
-//! Schedules: the cluster sends a message at each tick. They live in partition 0.
+//! Schedules, by which the cluster sends a message at each tick. They are stored in partition 0.
 
 use super::{Missed, Topic};
 use crate::queues::PRIORITY;

@@ -1,4 +1,4 @@
-//! Sending: each message follows the way of its key until a partition takes it.
+//! Sending: each message is routed by its key, and rerouted until a partition accepts it.
 
 use super::policy::Known;
 use super::{Fate, MessageId, Outgoing, Page, Topic, unreadable};
