@@ -6,16 +6,14 @@
 mod args;
 mod cache;
 mod cluster;
-mod keep;
+mod supervisor;
 mod lock;
 mod manual;
 mod output;
 mod queue;
-mod run;
 mod signals;
 mod status;
 mod top;
-mod tree;
 
 use args::{Args, Command};
 use output::{Failure, Output};

@@ -5,8 +5,8 @@
 #[allow(dead_code)]
 mod fake;
 mod input;
-mod looks;
+mod locks;
 mod run;
-mod series;
+mod rotation;
 mod tool;
 mod top;

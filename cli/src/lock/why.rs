@@ -1,7 +1,7 @@
 //! `tercet lock why`: who holds a lock, and what its holder waits for, over all locks and shards.
 
-use super::past;
-use super::see::{RED, count, holder, shown};
+use super::history;
+use super::inspect::{RED, count, holder, shown};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, exit, name};
@@ -90,6 +90,6 @@ fn document(why: &Why) -> Value {
         "locks": why.locks().map(|(lock, seen)| shown(lock, seen)).collect::<Vec<_>>(),
         "waits": why.hops().map(hop).collect::<Vec<_>>(),
         "circles": why.circles().map(circle).collect::<Vec<_>>(),
-        "broken": why.broken.iter().flatten().next().map(past::document_of_broken),
+        "broken": why.broken.iter().flatten().next().map(history::document_of_broken),
     })
 }

@@ -3,14 +3,14 @@
 //! Each command runs under a supervisor (`keep`), which kills it before the message can be delivered again, also when this
 //! process is stopped or killed.
 
-use super::shown::{about, id_of};
+use super::format::{about, id_of};
 use super::topic;
 use crate::args::OnLost;
 use crate::args::queue::Work;
-use crate::keep::{Ended, Moment, Outcome, Report, Supervisor, Terms};
 use crate::output::{Failure, Output, exit};
 use crate::signals::{ENDING, heeded};
-use crate::tree::{self, Reaped};
+use crate::supervisor::process_tree::{self, Reaped};
+use crate::supervisor::{Ended, Moment, Outcome, Report, Supervisor, Terms};
 use client::topic::{Consume, Received, Verdict};
 use client::{Client, Error};
 use serde_json::json;
@@ -84,7 +84,7 @@ fn handle(
         Ok(supervisor) => attend(supervisor, message, work.visibility, stops)?,
         Err(why) => return Err(cannot_run(work, message, &why)),
     };
-    while let Reaped::One(..) = tree::reap()? {}
+    while let Reaped::One(..) = process_tree::reap()? {}
     let status = match report {
         Some(Report::Ran(Outcome { how, signalled, .. })) => {
             // A signal to the command's parent is meant for this process, which may have got it, too.

@@ -1,7 +1,7 @@
 //! What the nodes have counted up to a moment.
 
 use crate::args::Common;
-use crate::lock::past;
+use crate::lock::history;
 use client::admin::{self, Topology};
 use client::locks::Busy;
 use client::namespaces::Namespace;
@@ -63,7 +63,7 @@ impl Sampler {
         Sample {
             at,
             listed_at: Instant::now(),
-            locks: list(&view, || past::all(client.locks().busiest())),
+            locks: list(&view, || history::all(client.locks().busiest())),
             queues: match queues(&statuses) {
                 ..=QUEUES_MAX => list(&view, || client.topics().list("").wait()),
                 _ => Err(format!("there are over {QUEUES_MAX}; see tercet queue ls")),

@@ -1,8 +1,8 @@
 //! `tercet lock graph`: who waits for whom, as text, for Graphviz, or as a picture.
 
-mod picture;
+mod svg;
 
-use super::see::{GREY, RED, document, holder, waiter};
+use super::inspect::{GREY, RED, document, holder, waiter};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Failure, Output, name};
@@ -42,7 +42,7 @@ pub fn graph(common: &Common, form: Form, output: &Output) -> Done {
     let text = match form {
         Form::Plain => text(&graph, output),
         Form::Dot => dot(&graph),
-        Form::Svg => picture::svg(&graph),
+        Form::Svg => svg::svg(&graph),
     };
     output.result(&document_of_graph(&graph), &text)?;
     Ok(ExitCode::SUCCESS)

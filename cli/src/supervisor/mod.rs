@@ -15,6 +15,7 @@
 
 mod handle;
 mod messages;
+pub mod process_tree;
 
 pub use handle::Supervisor;
 pub use messages::{Ended, Moment, Order, Outcome, Report};
@@ -23,7 +24,7 @@ use crate::Done;
 use crate::args::OnLost;
 use crate::output::Failure;
 use crate::signals::{ENDING, heeded};
-use crate::tree::{self, Reaped};
+use process_tree::Reaped;
 use rustix::io::{Errno, ioctl_fionread};
 use rustix::process::{Pid, Signal, WaitStatus, kill_process, setsid};
 use signal_hook::consts::{
@@ -83,7 +84,7 @@ pub fn keep(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
     let path = |fd: i32| format!("/proc/{}/fd/{fd}", pipes.process);
     let mut orders = File::open(path(pipes.orders))?;
     let mut report = OpenOptions::new().write(true).open(path(pipes.report))?;
-    tree::adopt()?;
+    process_tree::adopt()?;
     let (events, inbox) = sync_channel(EVENTS_MAX);
     let signalled = watch_signals(events.clone())?;
     let Some(until) = newest_deadline(&mut orders, &events) else {
@@ -175,7 +176,7 @@ impl Keeper {
     /// Takes notice of all that ended; says whether nothing is left.
     fn reap(&mut self) -> Result<bool, Failure> {
         loop {
-            match tree::reap()? {
+            match process_tree::reap()? {
                 Reaped::One(pid, status) if pid == self.child => {
                     self.ended = Some((how_of(status), Moment::now()));
                 }
@@ -216,7 +217,7 @@ impl Keeper {
             return Ok(kill_at.since(now));
         }
         // Again and again: what is killed may have begun something a moment before.
-        tree::signal_all(Signal::KILL)?;
+        process_tree::signal_all(Signal::KILL)?;
         Ok(LOOK)
     }
 
@@ -235,9 +236,9 @@ impl Keeper {
         }
         self.ending = Some(now);
         if now < self.kill_at(now) {
-            tree::signal_all(Signal::TERM)?;
+            process_tree::signal_all(Signal::TERM)?;
             // A process that Ctrl-Z stopped needs this to use its grace time.
-            tree::signal_all(Signal::CONT)?;
+            process_tree::signal_all(Signal::CONT)?;
         }
         Ok(())
     }
@@ -246,7 +247,7 @@ impl Keeper {
     fn pass_on(&mut self, signal: i32) -> Result<(), Failure> {
         let Some(named) = Signal::from_named_raw(signal) else { return Ok(()) };
         if ENDING.contains(&signal) {
-            return Ok(tree::signal_all(named)?);
+            return Ok(process_tree::signal_all(named)?);
         }
         if self.ended.is_none() {
             // It was not reaped, so the number is still its own.

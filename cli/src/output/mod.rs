@@ -3,7 +3,7 @@
 //! Commands escape names with [`wire::text::Readable`]. Everything but a piped payload is filtered here once more, because
 //! messages also quote text from servers and files.
 
-mod safe;
+mod escape;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -172,7 +172,7 @@ impl Output {
     }
 
     fn shown(&self, document: &Value, text: &str) -> String {
-        if self.json { safe::json(document) } else { safe::text(text, self.colour) }
+        if self.json { escape::json(document) } else { escape::text(text, self.colour) }
     }
 
     /// Prints a result: `document` for scripts, `text` for people.
@@ -206,7 +206,7 @@ impl Output {
             return Ok(put(&mut out, &[bytes])?);
         }
         // A prompt should not stand behind the value.
-        let text = safe::payload(bytes.strip_suffix(b"\n").unwrap_or(bytes));
+        let text = escape::payload(bytes.strip_suffix(b"\n").unwrap_or(bytes));
         Ok(put(&mut out, &[text.as_bytes(), b"\n"])?)
     }
 
@@ -222,7 +222,7 @@ impl Output {
     /// Says something to people only.
     pub fn note(&self, text: &str) -> Result<(), Failure> {
         if !self.json {
-            put(&mut io::stderr().lock(), &[safe::text(text, self.colour).as_bytes(), b"\n"])?;
+            put(&mut io::stderr().lock(), &[escape::text(text, self.colour).as_bytes(), b"\n"])?;
         }
         Ok(())
     }
@@ -230,13 +230,13 @@ impl Output {
     /// Tells scripts how something went whose output is a command's own: on the standard error.
     pub fn report(&self, document: &Value) {
         // Where even this can't be written, the exit status remains.
-        let _unread = put(&mut io::stderr().lock(), &[safe::json(document).as_bytes(), b"\n"]);
+        let _unread = put(&mut io::stderr().lock(), &[escape::json(document).as_bytes(), b"\n"]);
     }
 
     /// Shows a person at a terminal how far something is, in place of what was shown before; nothing clears it.
     pub fn progress(&self, text: &str) {
         if !self.json && io::stderr().is_terminal() {
-            let text = safe::text(text, false);
+            let text = escape::text(text, false);
             // Where it can't be shown it is not missed.
             let _unseen = put(&mut io::stderr().lock(), &[b"\r\x1b[K", text.as_bytes()]);
         }
@@ -261,9 +261,9 @@ impl Output {
                     fields.insert(String::from("detail"), document_of(detail));
                 }
             }
-            safe::json(&document)
+            escape::json(&document)
         } else {
-            safe::text(&format!("tercet: {message}"), false)
+            escape::text(&format!("tercet: {message}"), false)
         };
         // Where even this can't be written, the exit status remains.
         let _unread = put(&mut io::stderr().lock(), &[text.as_bytes(), b"\n"]);

@@ -1,6 +1,6 @@
 //! What `tercet queue` shows.
 
-use super::shown::{self, HEAD};
+use super::format::{self, HEAD};
 use super::topic;
 use crate::args::topic::Look;
 use crate::output::{Failure, Output, exit, name};
@@ -61,7 +61,7 @@ fn read(
         if letters.is_empty() {
             break;
         }
-        output.rows(letters.iter().map(shown::letter))?;
+        output.rows(letters.iter().map(format::letter))?;
         printed(&reader)?;
         left = left.saturating_sub(letters.len() as u32);
     }
@@ -72,7 +72,7 @@ fn summed(stats: &Stats) -> (Value, String) {
     let (is_topic, partitions) = (stats.total.version > 0, stats.total.policy.partitions);
     let mut label = stats.name.readable();
     label.extend(is_topic.then(|| format!(", {partitions} partition(s)")));
-    let (mut document, text) = shown::standing(&stats.total, &label);
+    let (mut document, text) = format::standing(&stats.total, &label);
     document["queue"] = name(&stats.name);
     (document["topic"], document["partitions"]) = (json!(is_topic), json!(partitions));
     (document, text)
@@ -88,10 +88,10 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     let (seconds, totals) = (begun.elapsed().as_secs_f64(), stats.total.totals);
     let (mut document, sum) = summed(&stats);
     let parts =
-        stats.partitions.iter().enumerate().map(|(at, it)| shown::standing(it, &format!("#{at}")));
+        stats.partitions.iter().enumerate().map(|(at, it)| format::standing(it, &format!("#{at}")));
     let (parts, lines): (Vec<_>, Vec<_>) = parts.unzip();
     (document["by_partition"], document["policy"]) =
-        (json!(parts), shown::policy(&stats.total.policy));
+        (json!(parts), format::policy(&stats.total.policy));
     let mut text = format!("{HEAD}PARTITION\n{}\n{sum}\n", lines.join("\n"));
     for ((what, count), (_, before)) in counts(&totals).into_iter().zip(before) {
         document["totals"][what] = json!(count);
@@ -162,7 +162,8 @@ fn tail(
         let mut steps = tail.look().wait()?;
         steps.sort_by_key(|(_, step)| std::cmp::Reverse(step.ago_us));
         let steps = &steps[steps.len().saturating_sub(last)..];
-        output.rows(steps.iter().take(left).map(|(id, it)| shown::transition(id.partition, it)))?;
+        output
+            .rows(steps.iter().take(left).map(|(id, it)| format::transition(id.partition, it)))?;
         (left, last) = (left.saturating_sub(steps.len()), usize::MAX);
         if left == 0 {
             return Ok(());
@@ -173,12 +174,12 @@ fn tail(
 
 fn trace(topic: &Topic, id: MessageId, output: &Output) -> Result<(), Failure> {
     let steps = topic.trace(id).wait()?;
-    let mut rows: Vec<_> = steps.iter().map(|it| shown::transition(id.partition, it)).collect();
+    let mut rows: Vec<_> = steps.iter().map(|it| format::transition(id.partition, it)).collect();
     let moved = steps.iter().rfind(|it| it.event != Event::Delivered && it.other > 0);
     let id = MessageId { id: moved.map_or(id.id, |it| it.other), ..id };
     for side in Side::ALL {
         for letter in topic.peek(Selection::of(*side).id(id)).next(1).wait()? {
-            let (mut document, text) = shown::letter(&letter);
+            let (mut document, text) = format::letter(&letter);
             document["side"] = json!(word(side));
             rows.push((document, format!("it is {}: {text}", word(side))));
         }

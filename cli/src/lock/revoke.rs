@@ -1,6 +1,6 @@
 //! `tercet lock break`: takes a lock away from its holder, or reopens one that a minimum hold time keeps closed.
 
-use super::see;
+use super::inspect;
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, exit, name};
@@ -37,7 +37,7 @@ pub fn take(
     let left = seen.holders as usize - taken.len();
     let document = json!({
         "lock": name(lock.as_bytes()),
-        "taken": taken.iter().map(|party| see::document(party)).collect::<Vec<_>>(),
+        "taken": taken.iter().map(|party| inspect::document(party)).collect::<Vec<_>>(),
         "left": left,
         "reopened": reopened,
     });
@@ -53,7 +53,7 @@ pub fn take(
         _ => format!("{shown} was taken away from"),
     };
     for party in &taken {
-        let _ = write!(text, "\n  {}", see::holder(party, output));
+        let _ = write!(text, "\n  {}", inspect::holder(party, output));
     }
     if left > 0 {
         let _ = write!(text, "\n{left} more held it, and may still");

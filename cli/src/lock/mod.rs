@@ -1,14 +1,15 @@
 //! `tercet lock`.
 
-mod force;
+mod revoke;
 mod graph;
-pub mod past;
-pub mod see;
+pub mod history;
+mod inspect;
+mod run;
 mod why;
 
 use crate::args::{Common, Lock, Session};
 use crate::output::{Failure, Output, hex, name};
-use crate::{Done, keep, run, signals};
+use crate::{Done, signals, supervisor};
 use client::{Client, Error};
 use serde_json::json;
 use std::ffi::OsStr;
@@ -25,14 +26,14 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
         Lock::Release { name, session, fence } => release(common, &name, session, fence, output),
         Lock::Ls { prefix, namespace, waiters } => {
             let prefix = prefix.or(namespace.map(|name| [name, "/".into()].into_iter().collect()));
-            see::list(common, prefix.as_deref(), waiters, output)
+            inspect::list(common, prefix.as_deref(), waiters, output)
         }
-        Lock::Show { name } => see::show(common, &name, output),
-        Lock::Journal { name: Some(name), .. } => past::journal(common, &name, output),
-        Lock::Journal { taken: true, .. } => past::taken(common, output),
-        Lock::Journal { .. } => past::deadlocks(common, output),
-        Lock::Top { count } => past::top(common, count, output),
-        Lock::Break { name, reason, fence } => force::take(common, &name, fence, &reason, output),
+        Lock::Show { name } => inspect::show(common, &name, output),
+        Lock::Journal { name: Some(name), .. } => history::journal(common, &name, output),
+        Lock::Journal { taken: true, .. } => history::taken(common, output),
+        Lock::Journal { .. } => history::deadlocks(common, output),
+        Lock::Top { count } => history::top(common, count, output),
+        Lock::Break { name, reason, fence } => revoke::take(common, &name, fence, &reason, output),
         Lock::Why { name } => why::why(common, &name, output),
         Lock::Graph { dot, svg } => graph::graph(common, graph::Form::of(dot, svg), output),
         #[rustfmt::skip]
@@ -48,10 +49,10 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
             run::run(common, &under, &command, output)
         }
         Lock::Keep { process, orders, report, grace_ms, linger_ms, on_lost, command } => {
-            let pipes = keep::Pipes { process, orders, report };
+            let pipes = supervisor::Pipes { process, orders, report };
             let (grace, linger) =
                 (Duration::from_millis(grace_ms), linger_ms.map(Duration::from_millis));
-            keep::keep(pipes, keep::Terms { grace, on_lost, linger }, &command)
+            supervisor::keep(pipes, supervisor::Terms { grace, on_lost, linger }, &command)
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What `tercet queue` changes of whole topics: policies, quotas, many messages, schedules.
 
-use super::shown::{self, about, fields};
+use super::format::{self, about, fields};
 use super::{payload_of, topic};
 use crate::args::topic::{self as args, Change, Filter, Manage};
 use crate::output::{Failure, Output, exit, name};
@@ -14,7 +14,7 @@ use wire::text::Readable;
 pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), Failure> {
     let tell = |name: &OsStr, policy: Policy, text: &str| {
         output.result(
-            &about(name, shown::policy(&policy)),
+            &about(name, format::policy(&policy)),
             &format!("{}{text}", name.as_bytes().readable()),
         )
     };
@@ -28,7 +28,7 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
         }
         Manage::Configure { name, policy } => {
             let policy = topic(client, &name).configure(move |it| *it = policy.of(*it)).wait()?;
-            tell(&name, policy, &format!(":\n{}", fields(&shown::policy(&policy))))
+            tell(&name, policy, &format!(":\n{}", fields(&format::policy(&policy))))
         }
         Manage::Pause { name } => tell(&name, topic(client, &name).pause().wait()?, " is paused"),
         Manage::Resume { name } => {
@@ -63,7 +63,7 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
                 [quota.messages_max, quota.bytes_max].map(|it| (it < u64::MAX).then_some(it));
             let mut document =
                 json!({ "messages": messages, "bytes": bytes, "creates": quota.creates });
-            let policy = shown::policy(&quota.policy);
+            let policy = format::policy(&quota.policy);
             let text = format!(
                 "{}\n\nof new topics:\n{}",
                 fields(&document).replace("null", "no limit"),
@@ -130,7 +130,7 @@ pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Re
         }
         args::Schedule::Ls { name } => {
             let all = topic(client, &name).schedules().wait()?;
-            return output.rows(all.iter().map(shown::scheduled));
+            return output.rows(all.iter().map(format::scheduled));
         }
     };
     output.result(

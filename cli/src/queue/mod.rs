@@ -1,10 +1,10 @@
 //! `tercet queue`.
 
 mod work;
-mod steer;
-mod look;
+mod manage;
+mod inspect;
 mod schedule;
-mod shown;
+mod format;
 
 use crate::Done;
 use crate::args::Common;
@@ -14,8 +14,8 @@ use crate::signals;
 use client::topic::{Consume, Fate, MessageId, Outgoing, Sent, Side, Topic, Unique};
 use client::words::word;
 use client::{Client, Pending};
+use format::{about, id_of, with_payload};
 use serde_json::{Value, json};
-use shown::{about, id_of, with_payload};
 use std::ffi::OsStr;
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
@@ -59,10 +59,10 @@ pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
             output.result(&document, &format!("{id} is given back"))
         }),
         Queue::Work(it) => connected(common, |client| work::work(client, &it, output)),
-        Queue::Manage(it) => connected(common, |client| steer::manage(client, it, output)),
-        Queue::Change(it) => connected(common, |client| steer::change(client, it, output)),
-        Queue::Schedule(it) => connected(common, |client| steer::schedule(client, it, output)),
-        Queue::Look(it) => connected(common, |client| look::look(client, it, output)),
+        Queue::Manage(it) => connected(common, |client| manage::manage(client, it, output)),
+        Queue::Change(it) => connected(common, |client| manage::change(client, it, output)),
+        Queue::Schedule(it) => connected(common, |client| manage::schedule(client, it, output)),
+        Queue::Look(it) => connected(common, |client| inspect::look(client, it, output)),
     }
 }
 
@@ -207,9 +207,9 @@ fn hand_over(
     } else {
         let message = topic.pop(how, wait).wait()?;
         let message =
-            message.ok_or_else(|| steer::halted(&topic, how.side).unwrap_or_else(empty))?;
+            message.ok_or_else(|| manage::halted(&topic, how.side).unwrap_or_else(empty))?;
         // If it can't be given back either, the session's end does that.
-        print(shown::letter(&message).0, message.id, &message.payload)
+        print(format::letter(&message).0, message.id, &message.payload)
             .inspect_err(|_| drop(message.give_back().wait()))?;
         (after == After::Ack).then(|| message.ack())
     };

@@ -1,6 +1,6 @@
 //! `tercet lock journal` and `tercet lock top`: what happened to locks lately.
 
-use super::see::{GREY, mode};
+use super::inspect::{GREY, mode};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, document_of, name};

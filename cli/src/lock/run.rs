@@ -11,10 +11,10 @@
 
 use crate::Done;
 use crate::args::{Common, OnLost};
-use crate::keep::{Ended, Moment, Order, Outcome, PASSED_ON, Report, Supervisor, Terms};
 use crate::lock::Share;
 use crate::output::{Failure, Output, exit, name};
 use crate::signals::{CLOSE_MAX, ENDING, heeded};
+use crate::supervisor::{Ended, Moment, Order, Outcome, PASSED_ON, Report, Supervisor, Terms};
 use client::{Client, Code, Error, LockGuard, Pending};
 use serde_json::json;
 use signal_hook::consts::SIGCHLD;

@@ -6,8 +6,8 @@
 
 mod addresses;
 mod backup;
-mod joining;
-mod series;
+mod join;
+mod rotation;
 pub mod table;
 
 use crate::Done;
@@ -17,8 +17,8 @@ use client::admin::{self, Joiner, Joins, Present, Topology};
 use client::survey::{self, Group, State, View, Vote, look};
 use client::words::ranges;
 use client::{Code, Error};
+use rotation::Series;
 use serde_json::{Value, json};
-use series::Series;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -144,7 +144,7 @@ impl Tool<'_> {
         able(&self.view()?)?;
         let topology = self.topology()?;
         let candidate = candidate(address, &topology)?;
-        joining::check_id(&candidate, &topology)?;
+        join::check_id(&candidate, &topology)?;
         let id = candidate.node;
         let known = topology.nodes.iter().find(|node| node.id == id);
         // Where it is known already, it keeps the address that the cluster knows.

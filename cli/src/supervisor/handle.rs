@@ -1,9 +1,9 @@
 //! The tool's side of a supervisor process: starting it, moving its deadline, and reading its report.
 
+use super::process_tree::{self, Reaped};
 use super::{Moment, Order, Report, Terms};
 use crate::output::Failure;
 use crate::signals::ENDING;
-use crate::tree::{self, Reaped};
 use clap::ValueEnum;
 use rustix::process::Signal;
 use std::ffi::OsString;
@@ -37,7 +37,7 @@ impl Supervisor {
         prepare: impl FnOnce(&mut Command),
     ) -> io::Result<Supervisor> {
         // Its orphans come here, if it is killed.
-        tree::adopt()?;
+        process_tree::adopt()?;
         let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
         let mut keeper = Command::new("/proc/self/exe");
         keeper.arg0("tercet").args(["lock", "keep"]);
@@ -107,8 +107,8 @@ fn millis(time: Duration) -> String {
 /// Kills what a killed supervisor left.
 fn end_orphans() -> Result<(), Failure> {
     loop {
-        tree::signal_all(Signal::KILL)?;
-        match tree::reap()? {
+        process_tree::signal_all(Signal::KILL)?;
+        match process_tree::reap()? {
             Reaped::Empty => return Ok(()),
             Reaped::One(..) => {}
             Reaped::None => std::thread::sleep(Duration::from_millis(5)),
