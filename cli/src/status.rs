@@ -24,7 +24,7 @@ const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     if let Some(url) = &status.http {
-        let body = fetch(url, common.deadline)
+        let body = fetch_within(url, common.deadline)
             .map_err(|why| Failure::Other(exit::UNAVAILABLE, format!("{url}: {why}")))?;
         let document: Value = serde_json::from_str(&body).map_err(|why| {
             Failure::Other(exit::FAILED, format!("{url} did not return valid JSON: {why}"))
@@ -238,8 +238,17 @@ fn led_by(node: u32, view: &View) -> Vec<u32> {
     led.into_iter().map(|group| group - 1).collect()
 }
 
+/// Runs [`fetch`] on another thread, so that the deadline also covers name resolution and connecting.
+fn fetch_within(url: &str, deadline: Duration) -> Result<String, String> {
+    let (url, (sender, receiver)) = (url.to_owned(), std::sync::mpsc::sync_channel(1));
+    std::thread::spawn(move || sender.send(fetch(&url)));
+    let late =
+        |_| format!("no response within {deadline:?}. Check the address, or raise --deadline");
+    receiver.recv_timeout(deadline).map_err(late)?
+}
+
 /// Fetches /status from a node's HTTP address: one plain GET, the connection closed after it.
-fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
+fn fetch(url: &str) -> Result<String, String> {
     let rest = match url.split_once("://") {
         Some(("http", rest)) => rest,
         Some(_) => return Err(String::from("unsupported URL scheme. Use http://host:port")),
@@ -249,7 +258,6 @@ fn fetch(url: &str, deadline: Duration) -> Result<String, String> {
     let path = if path.is_empty() { "status" } else { path };
     let host = wire::text::address(host, wire::text::HTTP_PORT)?;
     let mut stream = TcpStream::connect(&host).map_err(|e| e.to_string())?;
-    stream.set_read_timeout(Some(deadline)).map_err(|e| e.to_string())?;
     let request =
         format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n\r\n");
     stream.write_all(request.as_bytes()).map_err(|e| e.to_string())?;

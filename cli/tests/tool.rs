@@ -3,6 +3,7 @@
 use crate::fake::{Act, Fake, refuse};
 use rustix::process::Signal;
 use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -298,6 +299,18 @@ fn the_status_tells_who_answers_and_who_leads() {
     assert_eq!((code(&seen), &json(&seen)["settled"]), (8, &false.into()));
     fake.lead(2);
     assert_eq!(code(&run(&fake, &["status"])), 4);
+}
+
+#[test]
+fn status_over_http_stops_connecting_at_the_deadline() {
+    // The kernel drops connection attempts to a listener whose backlog is full.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    rustix::net::listen(&listener, 0).unwrap();
+    let address = listener.local_addr().unwrap();
+    let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok();
+    let _backlog: Vec<_> = std::iter::from_fn(connect).take(8).collect();
+    let status = ["status", "--http", &address.to_string(), "--deadline", "200ms"];
+    assert_eq!(wait(&mut tercet(&Fake::new(1, 1), &status).spawn().unwrap()), 4);
 }
 
 #[test]
