@@ -1,7 +1,7 @@
 //! Arguments of `tercet cache`.
 
 use super::duration;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args as Group, Subcommand, value_parser};
 use client::lines::Position;
 use client::namespaces::{Eviction, OnFull, Sharing};
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Names of the [`Sharing`] values, indexed by number.
-pub const SHARINGS: [&str; 3] = ["write-through", "write-back", "uncopied"];
+pub const SHARINGS: [&str; 3] = ["write-through", "write-back", "none"];
 /// Names of the [`Eviction`] values, indexed by number, followed by the name for no eviction.
 pub const EVICTIONS: [&str; 3] = ["s3fifo", "lru", "never"];
 
@@ -23,17 +23,17 @@ pub enum Cache {
     /// value. The exit status is 3 if any key does not exist.
     #[command(after_help = "Examples:\n  tercet cache get config/colour\n  \
         tercet cache get config/colour --json | jq .version\n  \
-        tercet cache get 'cart/{7}' 'total/{7}' --at-least 1042")]
+        tercet cache get 'cart/{7}' 'total/{7}' --min-version 1042")]
     Get {
         /// Keys to read
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<OsString>,
         /// Allow a read from any replica that has applied the write with this version
-        #[arg(long, value_name = "VERSION")]
-        at_least: Option<u64>,
+        #[arg(long, alias = "at-least", value_name = "VERSION")]
+        min_version: Option<u64>,
         /// Maximum staleness to accept; the leader still serves the read, because a new client
         /// cannot know a replica's lag
-        #[arg(long, value_parser = duration, conflicts_with = "at_least")]
+        #[arg(long, value_parser = duration, conflicts_with = "min_version")]
         max_age: Option<Duration>,
     },
     /// Set the value of a key and print its new version
@@ -115,7 +115,7 @@ pub enum Cache {
     },
     /// Print changes to keys, one per line, until interrupted
     ///
-    /// The events are `written`, `passed` (written, but already superseded by a later change),
+    /// The events are `written`, `superseded` (written, but already changed again; `passed` in JSON),
     /// `deleted`, `expired`, `evicted` and `lost` (the near cache that owned the key did not write
     /// it back in time).
     ///
@@ -138,10 +138,10 @@ pub enum Cache {
         #[arg(long, value_name = "PATH")]
         position_file: Option<PathBuf>,
     },
-    /// Show a key's coherence state: its near-cache copies or owner, and what a write would wait
-    /// for
+    /// Show a key's coherence state: the near caches that hold or own it, and what a write would
+    /// wait for
     ///
-    /// The query does not invalidate any copy or recall ownership. Near caches are identified by
+    /// The query does not invalidate any cached entry or recall ownership. Near caches are identified by
     /// ID. The exit status is 3 if the key does not exist.
     #[command(after_help = "Example:\n  tercet cache why config/colour")]
     Why {
@@ -174,8 +174,9 @@ pub enum Cache {
         #[command(flatten)]
         rounds: Rounds,
         /// Number of near caches to read through, from 0 to 64
-        #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(..=64))]
-        agents: u8,
+        #[arg(long, alias = "agents", value_name = "N", default_value_t = 3)]
+        #[arg(value_parser = value_parser!(u8).range(..=64))]
+        near_caches: u8,
     },
 }
 
@@ -203,9 +204,9 @@ pub enum Namespace {
 
 #[derive(Group, Debug)]
 pub struct PolicyChange {
-    /// Near-cache mode: write-through caches reads, write-back also buffers writes, and uncopied
+    /// Near-cache mode: write-through caches reads, write-back also buffers writes, and none
     /// disables near caching
-    #[arg(long, value_parser = choice(&SHARINGS, Sharing::from_number))]
+    #[arg(long, value_parser = aliased_choice(&SHARINGS, &[("uncopied", "none")], Sharing::from_number))]
     pub sharing: Option<Sharing>,
     /// Default time to live for keys written without one; 0 means no expiry
     #[arg(long, value_parser = millis)]
@@ -251,13 +252,27 @@ fn eviction(number: u8) -> Option<(Eviction, OnFull)> {
     evicts.or(Some((Eviction::S3Fifo, OnFull::Refuse)))
 }
 
+/// Parses one of `names`, which are indexed by the value's number.
 pub fn choice<T: Clone + Send + Sync + 'static>(
-    words: &'static [&'static str],
+    names: &'static [&'static str],
     of_number: fn(u8) -> Option<T>,
 ) -> impl TypedValueParser<Value = T> {
-    PossibleValuesParser::new(words).map(move |said| {
-        let found = (0..).zip(words).find(|(_, word)| **word == said);
-        found.and_then(|(number, _)| of_number(number)).expect("it is one of the words")
+    aliased_choice(names, &[], of_number)
+}
+
+/// Like [`choice`], but also accepts hidden aliases, given as pairs of alias and name.
+pub fn aliased_choice<T: Clone + Send + Sync + 'static>(
+    names: &'static [&'static str],
+    aliases: &'static [(&'static str, &'static str)],
+    of_number: fn(u8) -> Option<T>,
+) -> impl TypedValueParser<Value = T> {
+    let values = names.iter().map(move |name| {
+        let aliases = aliases.iter().filter(|(_, of)| of == name).map(|(alias, _)| alias);
+        PossibleValue::new(name).aliases(aliases)
+    });
+    PossibleValuesParser::new(values.clone()).map(move |given| {
+        let found = (0..).zip(values.clone()).find(|(_, value)| value.matches(&given, false));
+        found.and_then(|(number, _)| of_number(number)).expect("clap accepted the value")
     })
 }
 

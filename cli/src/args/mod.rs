@@ -54,6 +54,7 @@ pub struct Args {
 
 /// Options accepted by every command.
 #[derive(Group, Debug)]
+#[command(next_help_heading = "Global options")]
 pub struct Common {
     /// Addresses of one or more nodes, separated by commas or whitespace; the default port is 7400
     #[arg(long, short, global = true, env = "TERCET_SERVERS", value_parser = servers)]
@@ -117,8 +118,8 @@ pub enum Command {
 /// A shard counts as available only if its leader has committed an entry in its current term and
 /// has recently heard from a majority.
 ///
-/// `phi` is the failure detector's suspicion level. `between nodes` is the highest round-trip time
-/// from any peer to the node. `from here` is the round-trip time from this tool.
+/// `phi` is the failure detector's suspicion level. `peer rtt` is the highest round-trip time
+/// from any peer to the node. `client rtt` is the round-trip time from this tool.
 ///
 /// The exit status is 4 if any shard, including the meta shard, has no leader; 8 if all have
 /// leaders but replicas are missing or unreachable; otherwise 0.
@@ -205,7 +206,7 @@ pub enum Lock {
     #[command(after_help = "Examples:\n  tercet lock run nightly -- ./backup.sh\n  \
         tercet lock run reports --shared --wait 1m -- sh -c 'echo fence $TERCET_LOCK_FENCE'\n  \
         tercet lock run converters --permits 4 -- ./convert.sh\n  \
-        tercet lock run cleanup --at-least 1h --wait 0 -E 75 -- ./cleanup.sh   # at most once an hour")]
+        tercet lock run cleanup --min-hold 1h --wait 0 -E 75 -- ./cleanup.sh   # at most once an hour")]
     Run {
         /// Lock name
         name: OsString,
@@ -229,13 +230,14 @@ pub enum Lock {
         #[arg(long, value_name = "TEXT")]
         note: Option<String>,
         /// Treat the lock as a semaphore with N permits, so that up to N commands run concurrently
-        #[arg(long, value_name = "N", conflicts_with_all = ["shared", "at_least"])]
+        #[arg(long, value_name = "N", conflicts_with_all = ["shared", "min_hold"])]
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         permits: Option<u32>,
         /// Minimum hold time, up to 30d: the lock stays unavailable for this long even if the
         /// command exits earlier
-        #[arg(long, default_value = "0", value_parser = duration, conflicts_with = "shared")]
-        at_least: Duration,
+        #[arg(long, alias = "at-least", value_name = "TIME", conflicts_with = "shared")]
+        #[arg(default_value = "0", value_parser = duration)]
+        min_hold: Duration,
         /// Action to take when the lock is lost
         #[arg(long, value_enum, default_value_t = OnLost::Term)]
         on_lost: OnLost,
@@ -280,21 +282,11 @@ pub enum Lock {
     ///
     /// The output lists up to 32 completed grants and waits, newest first, with their duration and
     /// outcome. The history is kept in memory on the shard's leader, and the output states how far
-    /// back it reaches. With --taken or --deadlocks, the command shows events for all locks
+    /// back it reaches. With --revoked or --deadlocks, the command shows events for all locks
     /// instead.
-    #[command(after_help = "Examples:\n  tercet lock journal jobs/nightly\n  \
-        tercet lock journal --taken\n  tercet lock journal --deadlocks")]
-    Journal {
-        /// Lock name
-        #[arg(required_unless_present_any = ["taken", "deadlocks"])]
-        name: Option<OsString>,
-        /// List recently revoked locks, with the holder, the revoking client and the reason
-        #[arg(long, conflicts_with = "name")]
-        taken: bool,
-        /// List recently resolved deadlocks, with their cycles
-        #[arg(long, conflicts_with_all = ["name", "taken"])]
-        deadlocks: bool,
-    },
+    #[command(after_help = "Examples:\n  tercet lock history jobs/nightly\n  \
+        tercet lock history --revoked\n  tercet lock history --deadlocks")]
+    History(History),
     /// Show the busiest locks, with their grant rates and wait times
     ///
     /// The figures are computed from the recent history that each shard's leader keeps in memory.
@@ -312,21 +304,12 @@ pub enum Lock {
     /// that it has stopped or that the protected resource rejects stale fencing tokens.
     ///
     /// A shared lock is revoked from its first 64 holders. A lock that is unavailable because of
-    /// --at-least is reopened. The exit status is 3 if nothing was revoked or reopened.
+    /// --min-hold is reopened. The exit status is 3 if nothing was revoked or reopened.
     #[command(
-        after_help = "Examples:\n  tercet lock break jobs/nightly --reason 'web-3 is gone'\n  \
-        tercet lock break jobs/nightly --reason 'web-3 is gone' --fence 1042"
+        after_help = "Examples:\n  tercet lock revoke jobs/nightly --reason 'web-3 is gone'\n  \
+        tercet lock revoke jobs/nightly --reason 'web-3 is gone' --fence 1042"
     )]
-    Break {
-        /// Lock name
-        name: OsString,
-        /// Reason reported to the holder, 1 to 128 bytes
-        #[arg(long, value_name = "TEXT")]
-        reason: String,
-        /// Revoke only the grant with this fencing token, as shown by `tercet lock show`
-        #[arg(long, value_name = "N")]
-        fence: Option<u64>,
-    },
+    Revoke(Revoke),
     /// Explain why a lock is unavailable by following its chain of holders
     ///
     /// If a holder is waiting for another lock, that lock is explained too, across all shards. The
@@ -348,9 +331,15 @@ pub enum Lock {
         #[arg(long, conflicts_with_all = ["json", "dot"])]
         svg: bool,
     },
+    // Commands rather than clap aliases: `compat` finds a release's commands, and their usage
+    // lines, through the list in `--help`.
+    /// Alias of `history`
+    Journal(History),
+    /// Alias of `revoke`
+    Break(Revoke),
     /// The supervisor that runs the command of `tercet lock run` and `tercet queue work`
-    #[command(hide = true)]
-    Keep {
+    #[command(hide = true, alias = "keep")]
+    Supervise {
         #[arg(long)]
         process: u32,
         #[arg(long)]
@@ -366,6 +355,31 @@ pub enum Lock {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
+}
+
+#[derive(Group, Debug)]
+pub struct History {
+    /// Lock name
+    #[arg(required_unless_present_any = ["revoked", "deadlocks"])]
+    pub name: Option<OsString>,
+    /// List recently revoked locks, with the holder, the revoking client and the reason
+    #[arg(long, alias = "taken", conflicts_with = "name")]
+    pub revoked: bool,
+    /// List recently resolved deadlocks, with their cycles
+    #[arg(long, conflicts_with_all = ["name", "revoked"])]
+    pub deadlocks: bool,
+}
+
+#[derive(Group, Debug)]
+pub struct Revoke {
+    /// Lock name
+    pub name: OsString,
+    /// Reason reported to the holder, 1 to 128 bytes
+    #[arg(long, value_name = "TEXT")]
+    pub reason: String,
+    /// Revoke only the grant with this fencing token, as shown by `tercet lock show`
+    #[arg(long, value_name = "N")]
+    pub fence: Option<u64>,
 }
 
 /// Action taken on a command when its lock is lost.
@@ -384,11 +398,11 @@ pub enum OnLost {
 pub enum Cluster {
     /// Show each node's replicas, and each shard's leader and members
     ///
-    /// The output lists Raft groups: group 0 is the meta shard, and shard S is group S + 1. A group
-    /// is `settled` (healthy) when it has a leader, its voters match the intended placement, and
-    /// the leader can reach all of them.
+    /// A shard is healthy (`settled` in JSON) when it has a leader, its voters match the intended
+    /// placement, and the leader can reach all of them. The `group` column is the shard's Raft
+    /// group number, which `transfer-leader` takes.
     ///
-    /// The exit status is 4 if any group has no leader; 8 if replicas are missing or unreachable;
+    /// The exit status is 4 if any shard has no leader; 8 if replicas are missing or unreachable;
     /// otherwise 0.
     #[command(after_help = "Examples:\n  tercet cluster status\n  \
         tercet cluster status --json | jq '.groups[] | select(.settled | not)'")]
@@ -507,7 +521,7 @@ pub enum Cluster {
     TransferLeader {
         /// Raft group number: 0 for the meta shard, S + 1 for shard S
         group: u32,
-        /// ID of the new leader, which must be a voter of the group
+        /// ID of the new leader, which must be a voter of the shard
         node: u32,
     },
 }
@@ -558,6 +572,37 @@ mod tests {
     #[test]
     fn the_command_line_is_well_formed() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn an_old_name_parses_to_the_same_as_its_standard_name() {
+        let parse = |line: String| {
+            let args = Args::try_parse_from(format!("tercet {line}").split(' '));
+            let command = args.unwrap_or_else(|error| panic!("{line}: {error}")).command;
+            let command = match command {
+                Command::Lock(Lock::Journal(it)) => Command::Lock(Lock::History(it)),
+                Command::Lock(Lock::Break(it)) => Command::Lock(Lock::Revoke(it)),
+                other => other,
+            };
+            format!("{command:?}")
+        };
+        for (line, old, standard) in [
+            ("lock _ l", "journal", "history"),
+            ("lock history _", "--taken", "--revoked"),
+            ("lock _ l --reason r --fence 7", "break", "revoke"),
+            ("lock run l _ 1h -- true", "--at-least", "--min-hold"),
+            ("cache get k _ 7", "--at-least", "--min-version"),
+            ("cache check _ 7", "--agents", "--near-caches"),
+            ("cache namespace set n --sharing _", "uncopied", "none"),
+            ("queue create q --on-failure _", "bury", "dead-letter"),
+            ("queue configure q _ 7", "--group-flights", "--group-in-flight-max"),
+            ("queue peek q _", "--side=kept", "--sub-queue=retained"),
+            ("queue purge q _", "--side=dead", "--sub-queue=dead-letter"),
+            ("queue quota n _ false", "--creates", "--auto-create"),
+            ("top _ 7", "--names", "--rows"),
+        ] {
+            assert_eq!(parse(line.replace('_', old)), parse(line.replace('_', standard)));
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::cache::choice;
 use super::duration;
-use super::topic::{Change, Look, Manage, Schedule};
+use super::topic::{Change, Inspect, Manage, Schedule};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as Group, Subcommand};
 use client::topic::{MessageId, Unique};
@@ -100,7 +100,7 @@ pub enum Queue {
     #[command(flatten)]
     Manage(Manage),
     #[command(flatten)]
-    Look(Look),
+    Inspect(Inspect),
     #[command(flatten)]
     Change(Change),
     /// Manage schedules that push messages at an interval or on a cron expression

@@ -26,6 +26,6 @@ pub struct Top {
     #[arg(long, conflicts_with = "count")]
     pub once: bool,
     /// Number of rows in each list of busiest locks, queues and namespaces
-    #[arg(long, default_value_t = 5, value_name = "N")]
-    pub names: usize,
+    #[arg(long, alias = "names", default_value_t = 5, value_name = "N")]
+    pub rows: usize,
 }

@@ -1,7 +1,8 @@
 //! Arguments of the `tercet queue` commands that inspect and manage topics.
 
-use super::cache::{bytes, choice, millis};
+use super::cache::{aliased_choice, bytes, choice, millis};
 use super::duration;
+use clap::builder::TypedValueParser;
 use clap::{Args as Group, Subcommand};
 use client::topic::{MessageId, Missed, OnFailure, Policy, Selection, Side, Stage, WhenFull};
 use std::ffi::OsString;
@@ -9,7 +10,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 /// Names of the [`Side`] values, indexed by number.
-const SIDES: [&str; 3] = ["live", "dead", "kept"];
+pub const SUB_QUEUES: [&str; 3] = ["live", "dead-letter", "retained"];
 
 #[derive(Subcommand, Debug)]
 pub enum Manage {
@@ -55,7 +56,9 @@ pub enum Manage {
         name: OsString,
     },
     /// Show or change a namespace's per-shard quota and the default policy of its new topics
-    #[command(after_help = "Example:\n  tercet queue quota billing --bytes 1GiB --creates false")]
+    #[command(
+        after_help = "Example:\n  tercet queue quota billing --bytes 1GiB --auto-create false"
+    )]
     Quota {
         /// Namespace: the part of a queue name before the first /
         namespace: OsString,
@@ -66,8 +69,8 @@ pub enum Manage {
         #[arg(long, value_parser = bytes, value_name = "SIZE")]
         bytes: Option<u64>,
         /// Allow queues and topics to be created on first use
-        #[arg(long)]
-        creates: Option<bool>,
+        #[arg(long, alias = "creates")]
+        auto_create: Option<bool>,
         /// Reset the quota and the default policy before applying the other options
         #[arg(long)]
         reset: bool,
@@ -77,7 +80,7 @@ pub enum Manage {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum Look {
+pub enum Inspect {
     /// List queues and topics with their message counts
     #[command(after_help = "Example:\n  tercet queue ls billing/")]
     Ls {
@@ -104,9 +107,8 @@ pub enum Look {
         #[command(flatten)]
         filter: Filter,
         /// Sub-queue: live messages, dead letters, or acknowledged messages retained for replay
-        /// (kept)
-        #[arg(long, default_value = "live", value_parser = choice(&SIDES, Side::from_number))]
-        side: Side,
+        #[arg(long, alias = "side", default_value = "live", value_parser = sub_queue())]
+        sub_queue: Side,
         /// Maximum number of messages to show
         #[arg(long, default_value_t = 20)]
         count: u32,
@@ -181,16 +183,15 @@ pub enum Change {
     },
     /// Delete all matching messages, including those in flight
     #[command(after_help = "Examples:\n  tercet queue purge mail\n  \
-        tercet queue purge mail --side dead")]
+        tercet queue purge mail --sub-queue dead-letter")]
     Purge {
         /// Queue or topic name
         name: OsString,
         #[command(flatten)]
         filter: Filter,
         /// Sub-queue: live messages, dead letters, or acknowledged messages retained for replay
-        /// (kept)
-        #[arg(long, default_value = "live", value_parser = choice(&SIDES, Side::from_number))]
-        side: Side,
+        #[arg(long, alias = "side", default_value = "live", value_parser = sub_queue())]
+        sub_queue: Side,
     },
     /// Delete selected messages that are not in flight; the exit status is 3 if none match
     #[command(after_help = "Example:\n  tercet queue cancel mail --tag reminder-42")]
@@ -307,14 +308,14 @@ pub struct PolicyChange {
     #[arg(long, value_parser = millis, value_name = "TIME")]
     retain: Option<u32>,
     /// Maximum number of in-flight messages per group
-    #[arg(long, value_name = "N")]
-    group_flights: Option<u32>,
+    #[arg(long, alias = "group-flights", value_name = "N")]
+    group_in_flight_max: Option<u32>,
     /// Minimum interval between deliveries from one group
     #[arg(long, value_parser = micros, value_name = "TIME")]
     group_gap: Option<u32>,
     /// Effect of a failed message on the rest of its group: they wait for it (block), overtake it
-    /// (skip), or wait and are dead-lettered with it (bury)
-    #[arg(long, value_parser = choice(&["block", "skip", "bury"], OnFailure::from_number))]
+    /// (skip), or wait and are dead-lettered with it (dead-letter)
+    #[arg(long, value_parser = on_failure())]
     on_failure: Option<OnFailure>,
     /// Response to a push when the queue is full: fail it (reject), or have the client retry until
     /// its deadline (wait)
@@ -373,7 +374,7 @@ impl PolicyChange {
             dedup_ms: self.dedup.unwrap_or(before.dedup_ms),
             ttl_ms: self.ttl.unwrap_or(before.ttl_ms),
             retain_ms: self.retain.unwrap_or(before.retain_ms),
-            group_flights: self.group_flights.unwrap_or(before.group_flights),
+            group_flights: self.group_in_flight_max.unwrap_or(before.group_flights),
             group_gap_us: self.group_gap.unwrap_or(before.group_gap_us),
             on_failure: self.on_failure.unwrap_or(before.on_failure),
             when_full: self.when_full.unwrap_or(before.when_full),
@@ -389,6 +390,15 @@ impl PolicyChange {
             ..before
         }
     }
+}
+
+fn sub_queue() -> impl TypedValueParser<Value = Side> {
+    aliased_choice(&SUB_QUEUES, &[("dead", "dead-letter"), ("kept", "retained")], Side::from_number)
+}
+
+fn on_failure() -> impl TypedValueParser<Value = OnFailure> {
+    let names = &["block", "skip", "dead-letter"];
+    aliased_choice(names, &[("bury", "dead-letter")], OnFailure::from_number)
 }
 
 fn micros(text: &str) -> Result<u32, String> {

@@ -28,9 +28,10 @@ const LAG_STEP: Duration = Duration::from_millis(1);
 const EVENTS_MAX: usize = 80;
 const NEAR_BYTES_MAX: usize = 4 << 20;
 
-pub fn check(common: &Common, rounds: &Rounds, agents: u8, output: &Output) -> Done {
+pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output) -> Done {
     let client = common.connect()?;
-    let near = (0..agents).map(|_| client.near_cache(NEAR_BYTES_MAX)).collect::<Result<_, _>>()?;
+    let near =
+        (0..near_caches).map(|_| client.near_cache(NEAR_BYTES_MAX)).collect::<Result<_, _>>()?;
     let readers =
         Readers { cache: client.cache(), near, ttl: rounds.every.saturating_add(OUTLIVES) };
     let shards = u32::try_from(client.topology().1.len()).expect("shards have their limit");

@@ -19,8 +19,8 @@ use wire::text::Readable;
 
 pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
     match command {
-        Cache::Get { keys, at_least, max_age } => {
-            let freshness = at_least.map(Freshness::AtLeast).or(max_age.map(Freshness::AtMost));
+        Cache::Get { keys, min_version, max_age } => {
+            let freshness = min_version.map(Freshness::AtLeast).or(max_age.map(Freshness::AtMost));
             get(common, &keys, freshness.unwrap_or_default(), output)
         }
         Cache::Put { key, value, ttl, if_version, if_absent } => {
@@ -83,7 +83,7 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
         Cache::Why { key } => why::why(common, &key, output),
         Cache::Namespace(command) => namespace::namespace(common, command, output),
         Cache::Top(rounds) => stats::top(common, &rounds, output),
-        Cache::Check { rounds, agents } => check::check(common, &rounds, agents, output),
+        Cache::Check { rounds, near_caches } => check::check(common, &rounds, near_caches, output),
     }
 }
 
@@ -134,7 +134,8 @@ fn watch(common: &Common, watched: (&OsStr, watch::Resume), output: &Output) -> 
             add_bytes(&mut document, "value", &value);
         }
         let key = key.readable();
-        let text = format!("{word:<8} {key}  {}", value.readable());
+        let event = if became == Became::Passed { "superseded" } else { &word };
+        let text = format!("{event:<10} {key}  {}", value.readable());
         output.rows([(document.into(), String::from(text.trim_end()))].into_iter())
     })
 }

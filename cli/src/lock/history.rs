@@ -15,8 +15,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 use wire::text::Readable;
 
-/// What happened to a lock, and how it is now.
-pub fn journal(common: &Common, lock: &OsStr, output: &Output) -> Done {
+/// Prints a lock's current state and its history.
+pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let past = client.locks().journal(lock.as_bytes()).wait()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
@@ -67,8 +67,8 @@ fn document(stay: &Stay) -> Value {
     })
 }
 
-/// The locks that were taken away by force, the last one first.
-pub fn taken(common: &Common, output: &Output) -> Done {
+/// Lists recently revoked locks, newest first.
+pub fn revoked(common: &Common, output: &Output) -> Done {
     let client = common.connect()?;
     let mut taken = all(client.locks().taken())?;
     client.close();

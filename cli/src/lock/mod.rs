@@ -29,30 +29,32 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
             inspect::list(common, prefix.as_deref(), waiters, output)
         }
         Lock::Show { name } => inspect::show(common, &name, output),
-        Lock::Journal { name: Some(name), .. } => history::journal(common, &name, output),
-        Lock::Journal { taken: true, .. } => history::taken(common, output),
-        Lock::Journal { .. } => history::deadlocks(common, output),
+        Lock::History(of) | Lock::Journal(of) => match of.name {
+            Some(name) => history::of_lock(common, &name, output),
+            None if of.revoked => history::revoked(common, output),
+            None => history::deadlocks(common, output),
+        },
         Lock::Top { count } => history::top(common, count, output),
-        Lock::Break { name, reason, fence } => revoke::take(common, &name, fence, &reason, output),
+        Lock::Revoke(it) | Lock::Break(it) => revoke::revoke(common, &it, output),
         Lock::Why { name } => why::why(common, &name, output),
         Lock::Graph { dot, svg } => graph::graph(common, graph::Form::of(dot, svg), output),
         #[rustfmt::skip]
         Lock::Run {
-            name, wait, shared, ttl, grace, linger, permits, at_least, on_lost, conflict_exit_code,
+            name, wait, shared, ttl, grace, linger, permits, min_hold, on_lost, conflict_exit_code,
             note, command,
         } => {
             let (share, conflict) = (Share::of(shared), conflict_exit_code);
             let note = note.unwrap_or_else(|| run::note_of(&command));
             let under = run::Under {
-                name, wait, share, permits, at_least, ttl, grace, linger, on_lost, conflict, note,
+                name, wait, share, permits, min_hold, ttl, grace, linger, on_lost, conflict, note,
             };
             run::run(common, &under, &command, output)
         }
-        Lock::Keep { process, orders, report, grace_ms, linger_ms, on_lost, command } => {
+        Lock::Supervise { process, orders, report, grace_ms, linger_ms, on_lost, command } => {
             let pipes = supervisor::Pipes { process, orders, report };
             let (grace, linger) =
                 (Duration::from_millis(grace_ms), linger_ms.map(Duration::from_millis));
-            supervisor::keep(pipes, supervisor::Terms { grace, on_lost, linger }, &command)
+            supervisor::supervise(pipes, supervisor::Terms { grace, on_lost, linger }, &command)
         }
     }
 }

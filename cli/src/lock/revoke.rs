@@ -2,7 +2,7 @@
 
 use super::inspect;
 use crate::Done;
-use crate::args::Common;
+use crate::args::{Common, Revoke};
 use crate::output::{Output, exit, name};
 use client::locks::Party;
 use client::words::span;
@@ -14,20 +14,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use wire::text::Readable;
 
-/// Takes the lock from those who hold it now, or from the one with this fence. Whoever gets it meanwhile keeps it.
-pub fn take(
-    common: &Common,
-    lock: &OsStr,
-    fence: Option<u64>,
-    reason: &str,
-    output: &Output,
-) -> Done {
+/// Revokes the current grants, or the one with the given fencing token.
+pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
+    let (lock, fence, reason) = (&args.name, args.fence, &args.reason);
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
     let asked = |party: &&Party| fence.is_none_or(|fence| party.number == fence);
     let mut taken = Vec::new();
     for party in seen.held.iter().filter(asked) {
-        if take_from(&client, lock, party.number, reason)? {
+        if revoke_grant(&client, lock, party.number, reason)? {
             taken.push(party);
         }
     }
@@ -66,13 +61,13 @@ pub fn take(
 fn reopen(client: &Client, lock: &OsStr, fence: Option<u64>, reason: &str) -> Result<bool, Error> {
     match fence {
         // To the cluster the fence 0 means any grant.
-        Some(fence) => Ok(fence > 0 && take_from(client, lock, fence, reason)?),
+        Some(fence) => Ok(fence > 0 && revoke_grant(client, lock, fence, reason)?),
         None => Ok(client.locks().reopen(lock.as_bytes(), reason).wait()?.is_some()),
     }
 }
 
-/// Whether it was taken: its holder may have given it back just now.
-fn take_from(client: &Client, lock: &OsStr, fence: u64, reason: &str) -> Result<bool, Error> {
+/// Revokes one grant. Returns false if its holder has released it in the meantime.
+fn revoke_grant(client: &Client, lock: &OsStr, fence: u64, reason: &str) -> Result<bool, Error> {
     match client.locks().take(lock.as_bytes(), Some(fence), reason).wait() {
         Ok(_) => Ok(true),
         Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(false),

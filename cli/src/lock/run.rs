@@ -46,7 +46,7 @@ pub struct Under {
     pub share: Share,
     /// Of a semaphore.
     pub permits: Option<u32>,
-    pub at_least: Duration,
+    pub min_hold: Duration,
     pub ttl: Duration,
     pub grace: Duration,
     /// How long processes may outlive the command.
@@ -75,7 +75,7 @@ impl Under {
         match self.permits {
             Some(permits) => client.semaphore(name, permits).wait(wait).note(&self.note).acquire(),
             None => {
-                let lock = self.share.apply(client.lock(name)).hold_at_least(self.at_least);
+                let lock = self.share.apply(client.lock(name)).hold_at_least(self.min_hold);
                 lock.wait(wait).note(&self.note).acquire()
             }
         }
@@ -175,7 +175,7 @@ pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output
 
 /// Releases the lock of a command that never started, without its minimum hold time: the job is still to be done.
 fn give_up(client: Client, under: &Under, failure: Failure, guard: LockGuard) -> Failure {
-    if !under.at_least.is_zero() && guard.is_valid() {
+    if !under.min_hold.is_zero() && guard.is_valid() {
         // A downgrade gives up the hold time. Closing the session releases the lock, however this ends.
         drop(guard.downgrade().wait());
     }

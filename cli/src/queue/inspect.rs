@@ -2,7 +2,7 @@
 
 use super::format::{self, HEAD};
 use super::topic;
-use crate::args::topic::Look;
+use crate::args::topic::Inspect;
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
 use client::topic::{Event, MessageId, Reader, Selection, Share, Side, Stats, Topic, Totals};
@@ -17,22 +17,22 @@ const TAIL_EVERY: Duration = Duration::from_millis(100);
 /// The priorities, consumers or groups that `stats` shows to people.
 const SHARES_MAX: usize = 20;
 
-pub fn look(client: &Client, command: Look, output: &Output) -> Result<(), Failure> {
+pub fn inspect(client: &Client, command: Inspect, output: &Output) -> Result<(), Failure> {
     let peek = |topic: Topic, which, count| read(topic.peek(which), count, output, |_| Ok(()));
     match command {
-        Look::Ls { prefix } => {
+        Inspect::Ls { prefix } => {
             let all = client.topics().list(prefix.unwrap_or_default().into_vec()).wait()?;
             output.note(&format!("{HEAD}QUEUE"))?;
             output.rows(all.iter().map(summed))
         }
-        Look::Stats { name, over } => stats(&topic(client, &name), over, output),
-        Look::Peek { name, filter, side, count } => {
-            peek(topic(client, &name), filter.of(side), count)
+        Inspect::Stats { name, over } => stats(&topic(client, &name), over, output),
+        Inspect::Peek { name, filter, sub_queue, count } => {
+            peek(topic(client, &name), filter.of(sub_queue), count)
         }
-        Look::Dlq { name, filter, count } => {
+        Inspect::Dlq { name, filter, count } => {
             peek(topic(client, &name), filter.of(Side::Dead), count)
         }
-        Look::Replay { name, reader, since, from, count } => {
+        Inspect::Replay { name, reader, since, from, count } => {
             let since = since.and_then(|ago| SystemTime::now().checked_sub(ago));
             let replay = topic(client, &name).replay().named(reader.clone().unwrap_or_default());
             let replay =
@@ -45,8 +45,8 @@ pub fn look(client: &Client, command: Look, output: &Output) -> Result<(), Failu
                 Ok(())
             })
         }
-        Look::Tail { name, last, count } => tail(&topic(client, &name), last, count, output),
-        Look::Trace { name, id } => trace(&topic(client, &name), id, output),
+        Inspect::Tail { name, last, count } => tail(&topic(client, &name), last, count, output),
+        Inspect::Trace { name, id } => trace(&topic(client, &name), id, output),
     }
 }
 

@@ -41,19 +41,19 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
                 &format!("{} is gone", name.as_bytes().readable()),
             )
         }
-        Manage::Quota { namespace, messages, bytes, creates, reset, policy } => {
+        Manage::Quota { namespace, messages, bytes, auto_create, reset, policy } => {
             let (topics, namespace) = (client.topics(), namespace.as_bytes());
             let before = if reset { Quota::NONE } else { topics.quota(namespace).wait()? };
             let quota = Quota {
                 messages_max: messages.unwrap_or(before.messages_max),
                 bytes_max: bytes.unwrap_or(before.bytes_max),
-                creates: creates.unwrap_or(before.creates),
+                creates: auto_create.unwrap_or(before.creates),
                 policy: policy.of(before.policy),
             };
             // Also what looks unchanged is set: an earlier try may have reached only some shards.
             if reset
                 || messages.or(bytes).is_some()
-                || creates.is_some()
+                || auto_create.is_some()
                 || policy != Default::default()
             {
                 topics.set_quota(namespace, quota).wait()?;
@@ -89,8 +89,8 @@ pub fn change(client: &Client, command: Change, output: &Output) -> Result<(), F
             "redriven",
             topic(client, &name).redrive(filter.of(Side::Dead), rate).wait()?,
         ),
-        Change::Purge { name, filter, side } => {
-            tell(&name, "purged", topic(client, &name).purge(filter.of(side)).wait()?)
+        Change::Purge { name, filter, sub_queue } => {
+            tell(&name, "purged", topic(client, &name).purge(filter.of(sub_queue)).wait()?)
         }
         Change::Cancel { name, filter } => {
             tell(&name, "cancelled", some(topic(client, &name).cancel(certain(filter)?).wait()?)?)

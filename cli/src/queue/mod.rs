@@ -62,7 +62,7 @@ pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
         Queue::Manage(it) => connected(common, |client| manage::manage(client, it, output)),
         Queue::Change(it) => connected(common, |client| manage::change(client, it, output)),
         Queue::Schedule(it) => connected(common, |client| manage::schedule(client, it, output)),
-        Queue::Look(it) => connected(common, |client| inspect::look(client, it, output)),
+        Queue::Inspect(it) => connected(common, |client| inspect::inspect(client, it, output)),
     }
 }
 

@@ -39,19 +39,19 @@ impl Supervisor {
         // Its orphans come here, if it is killed.
         process_tree::adopt()?;
         let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
-        let mut keeper = Command::new("/proc/self/exe");
-        keeper.arg0("tercet").args(["lock", "keep"]);
-        keeper.args(["--grace-ms", &millis(terms.grace)]);
+        let mut process = Command::new("/proc/self/exe");
+        process.arg0("tercet").args(["lock", "supervise"]);
+        process.args(["--grace-ms", &millis(terms.grace)]);
         if let Some(linger) = terms.linger {
-            keeper.args(["--linger-ms", &millis(linger)]);
+            process.args(["--linger-ms", &millis(linger)]);
         }
         let on_lost = terms.on_lost.to_possible_value().expect("no value is left out");
-        keeper.args(["--on-lost", on_lost.get_name()]);
-        keeper.args(["--process", &std::process::id().to_string()]);
-        keeper.args(["--orders", &ordered.as_raw_fd().to_string()]);
-        keeper.args(["--report", &reported.as_raw_fd().to_string(), "--"]).args(command);
-        prepare(&mut keeper);
-        let (process, its_ends) = (keeper.spawn()?, (ordered, reported));
+        process.args(["--on-lost", on_lost.get_name()]);
+        process.args(["--process", &std::process::id().to_string()]);
+        process.args(["--orders", &ordered.as_raw_fd().to_string()]);
+        process.args(["--report", &reported.as_raw_fd().to_string(), "--"]).args(command);
+        prepare(&mut process);
+        let (process, its_ends) = (process.spawn()?, (ordered, reported));
         Ok(Supervisor { process, orders, report, its_ends, told: None, is_revoked: false })
     }
 

@@ -1,4 +1,4 @@
-//! `tercet lock keep`: the supervisor process between `tercet lock run` or `tercet queue work` and their command. Users
+//! `tercet lock supervise`: the supervisor process between `tercet lock run` or `tercet queue work` and their command. Users
 //! do not call it.
 //!
 //! # How it works
@@ -80,7 +80,7 @@ pub struct Pipes {
 }
 
 /// Runs the command, and sees that it ends in time.
-pub fn keep(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
+pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
     let path = |fd: i32| format!("/proc/{}/fd/{fd}", pipes.process);
     let mut orders = File::open(path(pipes.orders))?;
     let mut report = OpenOptions::new().write(true).open(path(pipes.report))?;
@@ -100,9 +100,10 @@ pub fn keep(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
         Err(report) => report,
         Ok(child) => {
             let (ending, ended, lost, leftovers_ended) = (None, None, false, false);
-            let mut keeper = Keeper { child, until, terms, ending, ended, lost, leftovers_ended };
-            let how = keeper.attend(&inbox)?;
-            let Keeper { lost, leftovers_ended, .. } = keeper;
+            let mut supervised =
+                Supervised { child, until, terms, ending, ended, lost, leftovers_ended };
+            let how = supervised.attend(&inbox)?;
+            let Supervised { lost, leftovers_ended, .. } = supervised;
             let signalled = signalled.load(Ordering::SeqCst);
             Report::Ran(Outcome { how, lost, leftovers_ended, signalled })
         }
@@ -135,7 +136,7 @@ fn start(command: &[OsString]) -> Result<Pid, Report> {
     Ok(Pid::from_child(&child))
 }
 
-struct Keeper {
+struct Supervised {
     child: Pid,
     /// Until when the lock is surely held.
     until: Moment,
@@ -148,7 +149,7 @@ struct Keeper {
     leftovers_ended: bool,
 }
 
-impl Keeper {
+impl Supervised {
     /// Keeps the command until nothing of it is left.
     fn attend(&mut self, inbox: &Receiver<Event>) -> Result<Ended, Failure> {
         loop {

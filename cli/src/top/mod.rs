@@ -20,7 +20,7 @@ pub fn top(common: &Common, top: Top, output: &Output) -> Done {
     let mut before = sampler.take();
     let frames = rounds.each().map(move |_| {
         let now = sampler.take();
-        let frame = frame::between(&before, &now, top.names);
+        let frame = frame::between(&before, &now, top.rows);
         before = now;
         frame
     });
