@@ -2,7 +2,7 @@
 
 use crate::Done;
 use crate::args::{Common, Status};
-use crate::cluster::table;
+use crate::cluster::table::{self, show_phi, state_name};
 use crate::output::{Failure, Output, exit};
 use client::admin::{self, Change, Watch};
 use client::survey::{Group, View, look, messages_lost, statuses};
@@ -103,23 +103,23 @@ fn described(change: &Change) -> Value {
 /// A change, for people.
 fn told(change: &Change) -> String {
     let by = |leader: u32| match leader {
-        0 => String::from("nobody leads"),
-        leader => format!("node {leader} leads"),
+        0 => String::from("no leader"),
+        leader => format!("leader {leader}"),
     };
     match change {
-        Change::Told { node, address } => format!("node {node} at {address} tells"),
+        Change::Told { node, address } => format!("watching through node {node} at {address}"),
         Change::Node(node) => format!("node {} is at {}", node.id, node.address),
-        Change::Gone(node) => format!("node {} has gone", node.id),
+        Change::Gone(node) => format!("node {} was removed", node.id),
         Change::Shard { was: None, is } => {
-            format!("shard {}: {}, kept by {:?}", is.shard, by(is.leader), is.replicas)
+            format!("shard {}: {}, replicas {:?}", is.shard, by(is.leader), is.replicas)
         }
         Change::Shard { was: Some(was), is } => {
             let mut text = format!("shard {}:", is.shard);
             if was.leader != is.leader {
-                let _ = write!(text, " {} (before: {})", by(is.leader), by(was.leader));
+                let _ = write!(text, " {} (was {})", by(is.leader), by(was.leader));
             }
             if was.replicas != is.replicas {
-                let _ = write!(text, " kept by {:?} (before: {:?})", is.replicas, was.replicas);
+                let _ = write!(text, " replicas {:?} (was {:?})", is.replicas, was.replicas);
             }
             text
         }
@@ -178,7 +178,7 @@ fn table(
 ) -> String {
     let mut out = format!("cluster {}, {} shards\n", view.cluster, view.groups.len() - 1);
     let width = nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
-    let head = "state  phi   between nodes   from here  engines  leads shards";
+    let head = "state  phi     peer rtt  client rtt  engines  leads shards";
     let _ = writeln!(out, "node  {:<width$}  {head}", "address");
     let ms = |us: Option<f64>| us.map_or(String::from("-"), |us| format!("{:.2} ms", us / 1e3));
     for (node, probe) in nodes.iter().zip(probes) {
@@ -194,7 +194,7 @@ fn table(
         let (id, address, engines) = (node.id, &node.address, node.engines);
         let _ = writeln!(
             out,
-            "{id:<4}  {address:<width$}  {state}  {phi:<4}  {between:>13}  {here:>10}  {engines:>7}  {leads}"
+            "{id:<4}  {address:<width$}  {state}  {phi:<4}  {between:>10}  {here:>10}  {engines:>7}  {leads}"
         );
     }
     out.push_str(&table::troubles(view, output));
@@ -203,7 +203,7 @@ fn table(
         for group in view.groups.iter().skip(1) {
             let leader = group.leader.map_or(String::from("-"), |leader| leader.to_string());
             let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
-            let (shard, state) = (group.group - 1, group.state().name());
+            let (shard, state) = (group.group - 1, state_name(group.state()));
             let _ = writeln!(
                 out,
                 "shard {shard:<4} leader {leader:<4} {state:<11} replicas {replicas:?}"
@@ -220,17 +220,12 @@ fn page_troubles(view: &View, probes: &[Result<Probe, client::Error>], output: &
         (group, String::from("its leader can't read a page of messages, and no other replica has sent it. Start every replica, and read the leader's log"))
     });
     let lost = messages_lost(&statuses(probes)).into_iter().map(|(group, count)| {
-        (group, format!("{count} messages were lost with damaged pages. The log of its leader at the time names them"))
+        (group, format!("{count} messages were lost with damaged pages. They are listed in the log of the node that led the shard at the time"))
     });
     let line = |(group, what): (u32, String)| {
         output.paint(&format!("shard {}: {what}", group.saturating_sub(1)), 31) + "\n"
     };
     lacking.chain(lost).map(line).collect()
-}
-
-/// For a table.
-pub fn show_phi(phi: Option<f64>) -> String {
-    phi.map_or(String::from("-"), |phi| format!("{phi:.1}"))
 }
 
 fn led_by(node: u32, view: &View) -> Vec<u32> {

@@ -48,7 +48,7 @@ fn a_lock_is_shown_and_a_free_one_has_its_own_exit_status() {
     let lines: Vec<&str> = shown.lines().collect();
     assert_eq!(lines[0], "a is held");
     assert_eq!(lines[1], "  000000000000000a/1, exclusive, fence 10, for 1.5s  web-3 4711");
-    assert_eq!(lines[2], "2 wait");
+    assert_eq!(lines[2], "2 waiters");
     assert!(lines[3].starts_with("  1. 000000000000000b/2, exclusive"), "{shown}");
     let shown = json(&run(&fake, &["lock", "show", "b", "--json"]));
     assert_eq!((&shown["held"][0]["fence"], &shown["waiters"]), (&20.into(), &1.into()));
@@ -60,7 +60,7 @@ fn a_lock_is_shown_and_a_free_one_has_its_own_exit_status() {
 fn a_wait_is_followed_until_it_comes_back() {
     let fake = caught();
     let why = text(&run(&fake, &["lock", "why", "a"]));
-    assert!(why.contains("a is held, and 2 wait for it, the next one for 1.5s"), "{why}");
+    assert!(why.contains("a is held, with 2 waiters, the first waiting for 1.5s"), "{why}");
     assert!(why.contains("which waits for b, for 1.5s"), "{why}");
     assert!(
         why.contains("a deadlock cycle: 000000000000000a/1, 000000000000000b/2: they wait"),
@@ -78,8 +78,8 @@ fn a_wait_is_followed_until_it_comes_back() {
 fn the_graph_is_text_a_document_graphviz_or_a_picture() {
     let fake = caught();
     let plain = text(&run(&fake, &["lock", "graph"]));
-    assert!(plain.contains("3 waits for 2 locks"), "{plain}");
-    assert_eq!(plain.matches("in a circle").count(), 2, "{plain}");
+    assert!(plain.contains("3 waiter(s) on 2 lock(s)"), "{plain}");
+    assert_eq!(plain.matches("in a deadlock cycle").count(), 2, "{plain}");
     let document = json(&run(&fake, &["lock", "graph", "--json"]));
     assert_eq!(document["waits"].as_array().unwrap().len(), 3);
     let dot = text(&run(&fake, &["lock", "graph", "--dot"]));

@@ -327,7 +327,7 @@ fn a_group_without_a_majority_is_not_shown_as_led_and_the_cluster_s_own_group_st
     }
     let status = run(&fake, &["status"]);
     let text = String::from_utf8_lossy(&status.stdout).into_owned();
-    assert!(text.contains("without a majority: the cluster's own group, shards 1"), "{text}");
+    assert!(text.contains("without a majority: the meta shard, shards 1"), "{text}");
     assert!(text.contains("replicas missing: shards 0, 2"), "{text}");
     let begun = Instant::now();
     let removed = run(&fake, &["cluster", "remove-node", "3"]);
@@ -346,7 +346,7 @@ fn a_backup_is_taken_checked_and_told_for_scripts() {
     let taken = run(&fake, &["cluster", "backup", path]);
     assert_eq!(code(&taken), 0, "{taken:?}");
     let text = String::from_utf8_lossy(&taken.stdout).into_owned();
-    assert!(text.contains("holds 3 groups of cluster 0707"), "{text}");
+    assert!(text.contains("contains 2 shards of cluster 0707"), "{text}");
     assert!(taken.stderr.is_empty(), "no bar where nobody looks");
     let told = json(&run(&fake, &["cluster", "backup", path, "--json"]));
     assert_eq!((&told["shards"], &told["groups"]), (&2.into(), &3.into()));
@@ -455,9 +455,9 @@ fn leadership_is_moved_and_shown() {
     assert_eq!(fake.memory.lock().unwrap().leaders, [2, 1, 1]);
     let status = run(&fake, &["cluster", "status"]);
     let text = String::from_utf8_lossy(&status.stdout).into_owned();
-    assert!(text.contains("4 of 4 groups settled"), "{text}");
+    assert!(text.contains("4 of 4 shards healthy"), "{text}");
     let second = text.lines().find(|line| line.starts_with("1      0 ")).unwrap();
-    assert!(second.split_whitespace().eq(["1", "0", "2", "1-3", "-", "settled"]), "{text}");
+    assert!(second.split_whitespace().eq(["1", "0", "2", "1-3", "-", "healthy"]), "{text}");
     assert_eq!(code(&run(&fake, &["cluster", "transfer-leader", "9", "2"])), 2);
     assert_eq!(code(&run(&fake, &["cluster", "transfer-leader", "1", "9"])), 3);
     fake.lead(9);
@@ -481,8 +481,8 @@ fn help_is_there_for_every_command() {
         "lock acquire",
         "lock ls",
         "lock show",
-        "lock break",
-        "lock journal",
+        "lock revoke",
+        "lock history",
         "lock top",
         "lock why",
         "lock graph",

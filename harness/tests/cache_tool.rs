@@ -28,7 +28,7 @@ fn the_tool_reads_explains_and_checks_the_cache() {
 fn a_policy_changes_only_in_what_is_named(tool: &Tool) {
     tool.text("namespace set back --sharing write-back --budget 1MiB", 0);
     let set = tool.text("namespace set back --ttl 1m --eviction lru", 0);
-    assert_eq!(set, "back: write-back, ttl 60s, lru within 1048576 bytes a shard\n");
+    assert_eq!(set, "back: write-back, ttl 60s, lru within 1048576 bytes per shard\n");
     tool.text("namespace set back --budget 9GiB", 1);
     tool.text("namespace set back --ttl 40d", 2);
     tool.text("namespace set back/ --ttl 1m", 2);
@@ -45,8 +45,9 @@ fn a_namespace_that_never_evicts_keeps_its_older_keys_and_refuses_new_ones(
     });
     tool.text("namespace set kept --eviction never", 1);
     let set = tool.text("namespace set kept --eviction never --budget 300", 0);
-    assert_eq!(set, "kept: write-through, no eviction within 300 bytes a shard\n");
-    assert_eq!(tool.json("namespace set kept --sharing uncopied")[0]["eviction"], "never");
+    assert_eq!(set, "kept: write-through, no eviction within 300 bytes per shard\n");
+    let set = &tool.json("namespace set kept --sharing none")[0];
+    assert_eq!([&set["sharing"], &set["eviction"]], ["uncopied", "never"]);
     let begun = Instant::now();
     while tool.json("namespace ls")[1]["bytes"] != 336 {
         assert!(begun.elapsed().as_secs() < 20, "the budget does not cover the older keys");
@@ -61,7 +62,7 @@ fn a_namespace_that_never_evicts_keeps_its_older_keys_and_refuses_new_ones(
 fn lines_are_appended_to_and_read_together(tool: &Tool) {
     let [.., version] =
         ["a{1} x", "b{1} y", "a{1} z"].map(|it| tool.text(&format!("append {it}"), 0));
-    let both = tool.json(&format!("get a{{1}} b{{1}} --at-least {version}"));
+    let both = tool.json(&format!("get a{{1}} b{{1}} --min-version {version}"));
     assert_eq!([&both[0]["value"], &both[1]["value"]], ["xz", "y"]);
     assert_eq!(tool.text("get a{1} --max-age 1s", 0), "xz");
     assert!(tool.text("get c{1} a{1}", 3).ends_with(" a{1}  xz\n"));
@@ -72,7 +73,7 @@ fn lines_are_appended_to_and_read_together(tool: &Tool) {
 fn who_has_a_line_is_explained_and_counted(tool: &Tool, client: &Client) {
     let near = client.near_cache(1 << 20).expect("there is a thread for it");
     let agent = format!("near cache {:016x}", near.agent());
-    assert!(tool.text("why nothing", 3).contains("Invalid"));
+    assert!(tool.text("why nothing", 3).contains("Not cached"));
     keep(&near, "a{1}");
     assert!(tool.text("why a{1}", 0).contains(&format!("Shared: {agent}")));
     near.put("back/a", "x").expect("it is written");

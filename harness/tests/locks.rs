@@ -337,19 +337,19 @@ fn a_lease_begins_with_its_grant_however_long_that_was_waited_for(one: &Client, 
 }
 
 fn a_lock_that_is_closed_for_days_is_reopened_by_the_tool(one: &Client, nodes: &[String]) {
-    let run = || tercet(nodes, &["run", "weekly", "--at-least", "6d", "--wait", "0", "--", "true"]);
+    let run = || tercet(nodes, &["run", "weekly", "--min-hold", "6d", "--wait", "0", "--", "true"]);
     assert_eq!([run(), run()].map(|it| it.status.code()), [Some(0), Some(3)]);
     let closed = one.locks().show("weekly").wait().expect("the cluster answers").closed;
     assert!(closed > Duration::from_secs(5 * 86_400), "{closed:?}");
-    let wrong = tercet(nodes, &["break", "weekly", "--reason", "rerun", "--fence", "1"]);
+    let wrong = tercet(nodes, &["revoke", "weekly", "--reason", "rerun", "--fence", "1"]);
     assert_eq!(wrong.status.code(), Some(3), "{wrong:?}");
-    let broken = tercet(nodes, &["break", "weekly", "--reason", "rerun"]);
+    let broken = tercet(nodes, &["revoke", "weekly", "--reason", "rerun"]);
     assert!(broken.status.success() && documents(&broken)[0]["reopened"] == true, "{broken:?}");
     assert_eq!(run().status.code(), Some(0));
 }
 
 fn a_command_that_never_started_does_not_close_its_lock(one: &Client, nodes: &[String]) {
-    let ran = tercet(nodes, &["run", "typo", "--at-least", "1h", "--", "/dev/null"]);
+    let ran = tercet(nodes, &["run", "typo", "--min-hold", "1h", "--", "/dev/null"]);
     assert_eq!(ran.status.code(), Some(126), "{ran:?}");
     drop(one.lock("typo").wait(LONG).acquire().wait().expect("it is free"));
 }
@@ -425,12 +425,12 @@ fn who_waits_for_each_other_over_two_shards_is_told_also_after_their_leader_died
         let pool = documents(&tercet(&living, &["show", "pool"])).remove(0);
         assert_eq!((&pool["taken"], &pool["permits"]), (&2.into(), &5.into()), "{pool}");
     }
-    let broken = tercet(&servers(&cluster)[1..], &["break", "pool", "--reason", "a test"]);
+    let broken = tercet(&servers(&cluster)[1..], &["revoke", "pool", "--reason", "a test"]);
     assert_eq!(documents(&broken)[0]["taken"][0]["fence"], permits.fence(), "{broken:?}");
     assert_eq!(code(permits.release().wait()), Some(Code::Taken));
-    let taken = documents(&tercet(&servers(&cluster)[1..], &["journal", "--taken"])).remove(0);
+    let taken = documents(&tercet(&servers(&cluster)[1..], &["history", "--revoked"])).remove(0);
     assert_eq!((&taken["lock"], &taken["reason"]), (&"pool".into(), &"a test".into()), "{taken}");
-    let journal = documents(&tercet(&servers(&cluster)[1..], &["journal", "pool"])).remove(0);
+    let journal = documents(&tercet(&servers(&cluster)[1..], &["history", "pool"])).remove(0);
     assert_eq!(journal["past"][0]["end"], "taken", "{journal}");
     drop(second);
     let held = waits.0.wait().expect("the other one gave it back");

@@ -25,7 +25,9 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
     assert_eq!(text(on, "pop t/a --ack", 0), "hello");
     let trace = text(on, &format!("trace t/a {id}"), 0);
     assert!(
-        ["pushed", "buried", "redriven", "acked", "it is kept"].iter().all(|it| trace.contains(it))
+        ["pushed", "dead-lettered", "redriven", "acked", "in the retained sub-queue"]
+            .iter()
+            .all(|it| trace.contains(it))
     );
     assert_eq!(json(on, "tail t/a --last 99 --count 1")["event"], "pushed");
     assert_eq!(json(on, "replay t/a --reader r --since 1h")["payload"], "hello");
@@ -48,7 +50,7 @@ pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Told
     text(on, "cancel slip", 2);
     assert_eq!(text(on, "purge slip --tag ", 0), "0 purged");
     assert_eq!(text(on, &format!("cancel slip --id {id}"), 0), "1 cancelled");
-    text(on, "quota strict --creates false --partitions 2", 0);
+    text(on, "quota strict --auto-create false --partitions 2", 0);
     text(on, "push strict/typo x --topic", 3);
     assert_eq!(json(on, "create strict/known")["partitions"], 2);
     text(on, "push strict/known x", 0);

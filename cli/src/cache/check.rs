@@ -213,8 +213,8 @@ impl Round {
             "unchecked": unchecked,
         });
         let mut text = format!(
-            "round {number}: {reads} reads, none stale; {copies} copies dropped; \
-            slowest write {write_max:.1?}; lag of replicas {lag_max:.1?}"
+            "round {number}: {reads} reads, none stale; {copies} near-cache entries invalidated; \
+            slowest write {write_max:.1?}; replica lag {lag_max:.1?}"
         );
         text.extend(unchecked.iter().map(|why| format!("\n  not checked: {why}")));
         output.result(&document, &text)

@@ -3,7 +3,7 @@
 use crate::Done;
 use crate::args::{self, Common, EVICTIONS, PolicyChange, SHARINGS};
 use crate::output::{Output, name};
-use client::namespaces::{Namespace, OnFull, Policy};
+use client::namespaces::{Namespace, OnFull, Policy, Sharing};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ fn listed((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
     (document["hits"], document["misses"]) = (json!(hits), json!(misses));
     (document["bytes"], document["shards_apart"]) = (json!(bytes), json!(shards_apart));
     if policy.bytes_max > 0 {
-        text += &format!("; {bytes} bytes are taken in all");
+        text += &format!("; {bytes} bytes used in total");
     }
     if shards_apart > 0 {
         text += &format!("; {shards_apart} shard(s) have another policy: set it again");
@@ -59,8 +59,15 @@ fn changed(before: Policy, change: &PolicyChange) -> Policy {
     }
 }
 
+/// The name of a near-cache mode in JSON output.
+pub fn json_name(sharing: Sharing) -> &'static str {
+    match sharing {
+        Sharing::Uncopied => "uncopied",
+        other => SHARINGS[usize::from(other.number())],
+    }
+}
+
 fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
-    let sharing = SHARINGS[usize::from(policy.sharing.number())];
     let [.., never] = EVICTIONS;
     let eviction = match on_full {
         OnFull::Evict => EVICTIONS[usize::from(policy.eviction.number())],
@@ -68,19 +75,23 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
     };
     let document = json!({
         "namespace": name(namespace),
-        "sharing": sharing,
+        "sharing": json_name(policy.sharing),
         "ttl_ms": policy.ttl_ms,
         "jitter_ms": policy.jitter_ms,
         "budget_bytes": policy.bytes_max,
         "eviction": eviction,
     });
+    let sharing = match policy.sharing {
+        Sharing::Uncopied => "no near caching",
+        other => json_name(other),
+    };
     let mut text = format!("{}: {sharing}", namespace.readable());
     for (what, ms) in [("ttl", policy.ttl_ms), ("jitter", policy.jitter_ms)] {
         text.extend((ms > 0).then(|| format!(", {what} {:?}", Duration::from_millis(ms.into()))));
     }
     if policy.bytes_max > 0 {
         let eviction = if on_full == OnFull::Refuse { "no eviction" } else { eviction };
-        text += &format!(", {eviction} within {} bytes a shard", policy.bytes_max);
+        text += &format!(", {eviction} within {} bytes per shard", policy.bytes_max);
     }
     (document, text)
 }

@@ -68,7 +68,7 @@ pub fn top(common: &Common, rounds: &Rounds, output: &Output) -> Done {
         let now = Sample::take(&client)?;
         let (mut all, mut rows) = now.rates_since(&before);
         let document = json!({ "all": all, "namespaces": rows });
-        all["namespace"] = json!("(all, a second)");
+        all["namespace"] = json!("(total per second)");
         rows.insert(0, all);
         output.result(&document, &(table("namespace", &RATES, &rows) + "\n"))?;
         before = now;
@@ -168,10 +168,21 @@ fn tenths(number: f64) -> Value {
     json!((number * 10.0).round() / 10.0)
 }
 
+/// The column heading for a JSON key.
+fn heading(key: &str) -> &str {
+    match key {
+        "lines" => "keys",
+        "agents" => "near_caches",
+        "copies" => "cached_entries",
+        "drops" => "invalidating_writes",
+        other => other,
+    }
+}
+
 fn table(first: &str, columns: &[&str], rows: &[Value]) -> String {
     let mut lines = vec![String::new(); rows.len() + 1];
     for &column in [first].iter().chain(columns) {
-        let mut cells = vec![String::from(column)];
+        let mut cells = vec![String::from(heading(column))];
         cells.extend(rows.iter().map(|row| match &row[column] {
             Value::Null => String::from("-"),
             Value::String(text) => text.readable(),

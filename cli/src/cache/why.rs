@@ -1,7 +1,8 @@
 //! `tercet cache why`: how things stand with a line, in sentences.
 
+use super::namespace::json_name;
 use crate::Done;
-use crate::args::{Common, SHARINGS};
+use crate::args::Common;
 use crate::output::{Output, exit, name};
 use client::namespaces::Sharing;
 use serde_json::{Value, json};
@@ -26,13 +27,13 @@ pub fn explain(key: &[u8], line: &CacheState) -> (Value, String) {
     let is = match (version, left_ms) {
         (0, _) => String::from("is not in the cache"),
         (_, 0) => format!("has version {version}"),
-        _ => format!("has version {version}, and lives for another {left:.0?}"),
+        _ => format!("has version {version}, and expires in {left:.0?}"),
     };
     let (state, who) = match (owned_ms, copies) {
-        (0, 0) => ("invalid", String::from("Invalid: no near cache has it from this leader")),
-        (0, 1) => ("shared", format!("Shared: near cache {agent} has a copy")),
-        (0, _) => ("shared", format!("Shared: {copies} near caches have a copy, {agent} is one")),
-        _ => ("owned", format!("Exclusive or Modified: near cache {agent} owns it")),
+        (0, 0) => ("invalid", String::from("Not cached: no near cache holds it from this leader")),
+        (0, 1) => ("shared", format!("Shared: near cache {agent} holds it")),
+        (0, _) => ("shared", format!("Shared: {copies} near caches hold it, including {agent}")),
+        _ => ("owned", format!("Owned: near cache {agent} owns it")),
     };
     let document = json!({
         "key": name(key),
@@ -45,39 +46,43 @@ pub fn explain(key: &[u8], line: &CacheState) -> (Value, String) {
         "waited_ms": line.waited_ms,
         "closed_ms": line.closed_ms,
         "restless": line.restless > 0,
-        "sharing": SHARINGS[usize::from(line.sharing.number())],
+        "sharing": json_name(line.sharing),
     });
     let (key, copy, write) = (key.readable(), of_a_copy(line), of_a_write(line));
-    (document, format!("\"{key}\" {is}.\nIt is {who}.\n{copy}.\nA write {write}."))
+    (document, format!("\"{key}\" {is}.\n{who}.\n{copy}.\nA write {write}."))
 }
 
 fn of_a_copy(line: &CacheState) -> String {
     let why = match line {
-        CacheState { sharing: Sharing::Uncopied, .. } => "its namespace is uncopied",
+        CacheState { sharing: Sharing::Uncopied, .. } => "its namespace disables near caching",
         CacheState { owned_ms: 1.., .. } => "its owner may have a newer value",
-        CacheState { version: 0, .. } => "there is nothing to copy",
-        CacheState { closed_ms: 1.., .. } => "its leader is new",
-        CacheState { waited_ms: 1.., .. } => "a write waits",
-        CacheState { restless: 1.., .. } => "it was written more often than asked for lately",
-        _ => return String::from("A near cache that reads it may keep a copy"),
+        CacheState { version: 0, .. } => "the key does not exist",
+        CacheState { closed_ms: 1.., .. } => "the shard's leader is new",
+        CacheState { waited_ms: 1.., .. } => "a write is waiting",
+        CacheState { restless: 1.., .. } => {
+            "it is write-hot (recently written more often than read)"
+        }
+        _ => return String::from("Near caches may cache it"),
     };
-    format!("No copy is given out: {why}")
+    format!("Near caches may not cache it: {why}")
 }
 
 fn of_a_write(line: &CacheState) -> String {
     match line {
         CacheState { owned_ms: ms @ 1.., .. } => {
             format!(
-                "or a read waits for the owner. If that is silent for {ms} ms, the line is lost"
+                "or a read waits for the owner. If the owner does not respond within {ms} ms, the key is lost"
             )
         }
         CacheState { closed_ms: ms @ 1.., .. } => {
-            format!("waits for the near caches of the leader before, for {ms} ms at most")
+            format!("waits up to {ms} ms for the previous leader's near-cache leases to expire")
         }
         CacheState { waited_ms: ms @ 1.., .. } => {
-            format!("has waited for {ms} ms until the copies are dropped")
+            format!("has been waiting {ms} ms for near caches to invalidate the key")
         }
-        CacheState { copies: 1.., .. } => String::from("waits until the copies are dropped"),
-        _ => String::from("waits for nobody"),
+        CacheState { copies: 1.., .. } => {
+            String::from("waits for near caches to invalidate the key")
+        }
+        _ => String::from("does not have to wait"),
     }
 }

@@ -79,7 +79,7 @@ pub fn print(servers: &[String], path: &Path, timeout: Duration, output: &Output
 
 fn taken_outcome(file: &Path, taken: &Summary, begun: Instant) -> Outcome {
     let seconds = begun.elapsed().as_secs_f64();
-    let mut outcome = outcome(file, taken, "holds");
+    let mut outcome = outcome(file, taken, "contains");
     outcome.document["seconds"] = json!(seconds);
     outcome.text = format!("{}, taken in {seconds:.1} s", outcome.text);
     outcome
@@ -87,7 +87,7 @@ fn taken_outcome(file: &Path, taken: &Summary, begun: Instant) -> Outcome {
 
 pub fn verify(file: &Path) -> Result<Outcome, Failure> {
     let summary = backup::verify(if is_dash(file) { Path::new("/dev/stdin") } else { file })?;
-    let mut outcome = outcome(file, &summary, "is whole and holds");
+    let mut outcome = outcome(file, &summary, "is complete and contains");
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let age = now.saturating_sub(Duration::from_micros(summary.head.taken_us)).as_secs();
     let (days, hours, minutes) = (age / 86_400, age / 3600 % 24, age / 60 % 60);
@@ -95,7 +95,7 @@ pub fn verify(file: &Path) -> Result<Outcome, Failure> {
     Ok(outcome)
 }
 
-fn outcome(file: &Path, summary: &Summary, holds: &str) -> Outcome {
+fn outcome(file: &Path, summary: &Summary, verb: &str) -> Outcome {
     let (head, bytes) = (&summary.head, summary.bytes);
     let (cluster, groups) = (hex(&head.cluster), head.shards + 1);
     let document = json!({
@@ -109,7 +109,7 @@ fn outcome(file: &Path, summary: &Summary, holds: &str) -> Outcome {
     });
     let file = if is_dash(file) { "the stream".into() } else { file.to_string_lossy() };
     let size = mebibytes(bytes);
-    let text = format!("{file} {holds} {groups} groups of cluster {cluster}, {size}");
+    let text = format!("{file} {verb} {} shards of cluster {cluster}, {size}", head.shards);
     Outcome { document, text }
 }
 
@@ -120,7 +120,7 @@ fn line(progress: Progress) -> String {
     let width = width as usize;
     let (full, empty) = ("#".repeat(done), ".".repeat(width - done));
     let (bytes, total) = (mebibytes(bytes), mebibytes(total));
-    format!("[{full}{empty}] group {group} of {groups}: {bytes} of {total}")
+    format!("[{full}{empty}] shard {group} of {groups}: {bytes} of {total}")
 }
 
 fn mebibytes(bytes: u64) -> String {

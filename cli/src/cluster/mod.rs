@@ -205,7 +205,7 @@ impl Tool<'_> {
             return Ok(Outcome {
                 document: json!({ "node": id, "address": address, "settled": false }),
                 text: format!(
-                    "node {id} is added; replicas move to it by themselves: see tercet cluster status"
+                    "node {id} is added; replicas move to it automatically. Follow them with `tercet cluster status`"
                 ),
             });
         };
@@ -239,7 +239,10 @@ impl Tool<'_> {
         })?;
         let replicas = view.groups_of(id);
         Ok(Outcome {
-            text: format!("node {id} at {address} is there and keeps {} replicas", replicas.len()),
+            text: format!(
+                "node {id} at {address} has joined and stores {} replicas",
+                replicas.len()
+            ),
             document: json!({ "node": id, "address": address, "settled": true, "replicas": replicas }),
         })
     }
@@ -254,7 +257,7 @@ impl Tool<'_> {
             return Ok(Outcome {
                 document: json!({ "node": id, "drained": true, "removed": false }),
                 text: format!(
-                    "node {id} is drained: its replicas move away. Leave it running until tercet cluster remove-node {id}, run again, has finished"
+                    "node {id} is draining: its replicas are moving away. Leave it running until `tercet cluster remove-node {id}`, run again, has finished"
                 ),
             });
         };
@@ -321,9 +324,7 @@ impl Tool<'_> {
             self.remove(id, Wait::AtMost(timeout))?;
             return Ok(Outcome {
                 document: json!({ "node": new, "address": address, "replaced": id, "settled": true }),
-                text: format!(
-                    "node {new} at {address} has taken the place of node {id}: stop that one"
-                ),
+                text: format!("node {new} at {address} has replaced node {id}. Stop node {id}"),
             });
         }
         let groups = view.groups_of(id);
@@ -355,7 +356,10 @@ impl Tool<'_> {
         )?;
         Ok(Outcome {
             document: json!({ "group": group, "leader": id, "before": from }),
-            text: format!("node {id} leads group {group}"),
+            text: match group.checked_sub(1) {
+                Some(shard) => format!("node {id} leads shard {shard} (group {group})"),
+                None => format!("node {id} leads the meta shard (group 0)"),
+            },
         })
     }
 

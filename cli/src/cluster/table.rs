@@ -55,7 +55,7 @@ pub fn group(group: &Group) -> Value {
 pub fn troubles(view: &View, output: &Output) -> String {
     let kinds = [
         (State::NoMajority, "without a majority", 31),
-        (State::NoLeader, "no leader that answers", 31),
+        (State::NoLeader, "no reachable leader", 31),
         (State::Degraded, "replicas missing", 33),
     ];
     let mut out = String::new();
@@ -65,7 +65,7 @@ pub fn troubles(view: &View, output: &Output) -> String {
             continue;
         }
         let shards: Vec<u32> = groups.iter().filter_map(|group| group.checked_sub(1)).collect();
-        let own = groups.contains(&0).then(|| String::from("the cluster's own group"));
+        let own = groups.contains(&0).then(|| String::from("the meta shard"));
         let shards = (!shards.is_empty()).then(|| format!("shards {}", ranges(&shards)));
         let names: Vec<String> = own.into_iter().chain(shards).collect();
         let text = format!("{what}: {}", names.join(", "));
@@ -80,11 +80,11 @@ pub fn table(view: &View, output: &Output) -> String {
     let (of, nodes) = (view.groups.len(), view.nodes.len());
     let level = view.level.map_or(String::new(), |level| format!(", feature level {level}"));
     let mut out = format!(
-        "cluster {}: {nodes} nodes, {settled} of {of} groups settled{level}\n\n",
+        "cluster {}: {nodes} nodes, {settled} of {of} shards healthy (including the meta shard){level}\n\n",
         view.cluster
     );
     let width = view.nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
-    let head = "state  phi   standing  replicas  learners  leads";
+    let head = "state  phi   membership  replicas  learners  leads";
     let _ = writeln!(out, "node  {:<width$}  {head}", "address");
     for node in &view.nodes {
         let state = match node.error {
@@ -92,34 +92,34 @@ pub fn table(view: &View, output: &Output) -> String {
             Some(_) => output.paint("down ", 31),
         };
         let standing = node.standing.as_deref().unwrap_or("-");
-        let phi = crate::status::show_phi(node.phi);
+        let phi = show_phi(node.phi);
         let replicas = view.groups_of(node.id).len();
         let learners = view.groups(|g| g.those(Vote::Learners).contains(&node.id)).len();
         let leads = view.groups(|g| g.leader == Some(node.id)).len();
         let _ = writeln!(
             out,
-            "{:<4}  {:<width$}  {state}  {phi:<4}  {standing:<8}  {replicas:>8}  {learners:>8}  {leads:>5}",
+            "{:<4}  {:<width$}  {state}  {phi:<4}  {standing:<10}  {replicas:>8}  {learners:>8}  {leads:>5}",
             node.id, node.address
         );
     }
     out.push_str("\ngroup  shard  leader  voters        learners      state\n");
     for group in &view.groups {
-        let or_none = |number: Option<u32>| number.map_or(String::from("-"), |n| n.to_string());
         let missing = ranges(&sorted(group.missing.clone()));
         let state = match group.state() {
-            State::Settled => String::from("settled"),
+            State::Settled => String::from(state_name(State::Settled)),
             State::Moving => output.paint("moving", 33),
             State::Degraded if group.lacks_pages() => {
                 output.paint("degraded: the leader can't read a page of messages", 33)
             }
             State::Degraded if group.missing.is_empty() => {
-                output.paint("degraded: replicas are to come", 33)
+                output.paint("degraded: replicas are being added", 33)
             }
-            State::Degraded => output.paint(&format!("degraded: not there: {missing}"), 33),
-            State::NoLeader => output.paint("no leader that answers", 31),
-            State::NoMajority => output.paint(&format!("no majority: not there: {missing}"), 31),
+            State::Degraded => output.paint(&format!("degraded: missing nodes {missing}"), 33),
+            State::NoLeader => output.paint("no reachable leader", 31),
+            State::NoMajority => output.paint(&format!("no majority: missing nodes {missing}"), 31),
         };
-        let (shard, leader) = (or_none(group.group.checked_sub(1)), or_none(group.leader));
+        let shard = group.group.checked_sub(1).map_or(String::from("meta"), |it| it.to_string());
+        let leader = group.leader.map_or(String::from("-"), |it| it.to_string());
         let (voters, learners) = (list(group, Vote::Voters), list(group, Vote::Learners));
         let _ = writeln!(
             out,
@@ -129,6 +129,16 @@ pub fn table(view: &View, output: &Output) -> String {
     }
     out.truncate(out.trim_end().len());
     out
+}
+
+/// The name of a state in text output. JSON has [`State::name`].
+pub fn state_name(state: State) -> &'static str {
+    if state == State::Settled { "healthy" } else { state.name() }
+}
+
+/// Formats a failure detector's suspicion level.
+pub fn show_phi(phi: Option<f64>) -> String {
+    phi.map_or(String::from("-"), |phi| format!("{phi:.1}"))
 }
 
 fn list(group: &Group, vote: Vote) -> String {

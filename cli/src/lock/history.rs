@@ -33,8 +33,8 @@ pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
         let _ = write!(text, "\n  {:>7} ago  {}", span(stay.ended), line(stay, output));
     }
     let _ = match past.reaches {
-        Some(reaches) => write!(text, "\nwhat was {} ago and before is not known", span(reaches)),
-        None => write!(text, "\nnothing is known of what was before"),
+        Some(reaches) => write!(text, "\nthe history covers the last {}", span(reaches)),
+        None => write!(text, "\nno earlier history is available"),
     };
     output.result(&document, &text)?;
     Ok(ExitCode::SUCCESS)
@@ -42,11 +42,11 @@ pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
 
 fn line(stay: &Stay, output: &Output) -> String {
     let (who, how) = (format!("{:016x}/{}", stay.owner, stay.transaction), ended(stay.end));
-    let did = if stay.end.is_of_wait() { "waited" } else { "held it" };
+    let did = if stay.end.is_of_wait() { "waited" } else { "held" };
     let lasted = stay.lasted.map_or(String::new(), |lasted| format!(" for {}", span(lasted)));
     let fence = match stay.end.is_of_wait() {
         true => String::new(),
-        false => format!(" under fence {}", stay.number),
+        false => format!(" with fence {}", stay.number),
     };
     let note = stay.note.readable();
     format!("{who} {did}{lasted}{fence}: {how}  {}", output.paint(&note, GREY))
@@ -84,7 +84,7 @@ pub fn revoked(common: &Common, output: &Output) -> Done {
         });
         let (lock, reason) = (it.name.readable(), it.reason.readable());
         let text = format!(
-            "{:>7} ago  {lock}, fence {}, from {:016x} by {:016x}: {reason}",
+            "{:>7} ago  {lock}, fence {}, revoked from {:016x} by {:016x}: {reason}",
             span(it.ended),
             it.fence,
             it.owner,

@@ -40,7 +40,7 @@ pub fn list(common: &Common, prefix: Option<&OsStr>, waiters: bool, output: &Out
 }
 
 fn head() -> String {
-    format!("{:<11} {:>7} {:>7}  {:<16}  lock", "held", "for", "waiting", "by")
+    format!("{:<11} {:>7} {:>7}  {:<16}  lock", "mode", "held", "waiters", "holder")
 }
 
 /// A lock in the list. Its name comes last, since nobody knows how long others are.
@@ -49,7 +49,7 @@ fn line(lock: &Listed, output: &Output) -> String {
     let (held, by) = match (lock.closed(), holders) {
         (Some(left), _) => (String::from("closed"), format!("opens in {}", span(left))),
         (None, 1) => (how(party), format!("{:016x}", party.owner)),
-        (None, holders) => (format!("by {holders}"), format!("{:016x}", party.owner)),
+        (None, holders) => (format!("{holders} holders"), format!("{:016x}", party.owner)),
     };
     let since = party.since.map_or(String::from("-"), span);
     let waiting = format!("{waiters:>7}");
@@ -104,7 +104,7 @@ pub fn shown(lock: &[u8], seen: &Seen) -> Value {
 fn text(lock: &[u8], seen: &Seen, pace: Option<Duration>, output: &Output) -> String {
     let mut text = format!("{} is {}", lock.readable(), state(seen));
     if !seen.value.is_empty() {
-        let _ = write!(text, "\n  and keeps the value {}", seen.value.readable());
+        let _ = write!(text, "\n  value: {}", seen.value.readable());
     }
     for party in &seen.held {
         let _ = write!(text, "\n  {}", holder(party, output));
@@ -113,7 +113,7 @@ fn text(lock: &[u8], seen: &Seen, pace: Option<Duration>, output: &Output) -> St
     if seen.waiters > 0 {
         let _ = write!(text, "\n{}", output.paint(&count(seen.waiters), YELLOW));
         if let Some(pace) = pace {
-            let _ = write!(text, ", and one is served every {} or so", span(pace));
+            let _ = write!(text, ", about one grant every {}", span(pace));
         }
     }
     for (place, party) in (1..).zip(&seen.line) {
@@ -123,9 +123,9 @@ fn text(lock: &[u8], seen: &Seen, pace: Option<Duration>, output: &Output) -> St
     text
 }
 
-/// So many wait.
+/// Formats a number of waiters.
 pub fn count(waiters: u32) -> String {
-    if waiters == 1 { String::from("1 waits") } else { format!("{waiters} wait") }
+    if waiters == 1 { String::from("1 waiter") } else { format!("{waiters} waiters") }
 }
 
 fn more(text: &mut String, all: u32, shown: usize) {
@@ -145,7 +145,7 @@ pub fn holder(party: &Party, output: &Output) -> String {
         let _ = write!(text, ", acquired {} times", party.acquires);
     }
     if let Some(left) = party.left {
-        let _ = write!(text, ", its lease ends in {}", span(left));
+        let _ = write!(text, ", lease expires in {}", span(left));
     }
     text + &output.paint(&note(party), GREY)
 }
@@ -157,7 +157,7 @@ pub fn waiter(party: &Party, output: &Output) -> String {
         let _ = write!(text, ", for {}", span(since));
     }
     if let Some(left) = party.left {
-        let _ = write!(text, ", gives up in {}", span(left));
+        let _ = write!(text, ", times out in {}", span(left));
     }
     text + &output.paint(&note(party), GREY)
 }

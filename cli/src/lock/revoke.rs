@@ -40,18 +40,18 @@ pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
     let mut text = match taken[..] {
         [] if reopened => format!("{shown} is reopened, {} early", span(seen.closed)),
         [] if is_closed => format!(
-            "{shown} is closed for {} more: nothing was done. Reopening needs feature level 14; with --fence, also the \
-             fence of the last grant",
+            "{shown} is closed by a minimum hold time for another {}, and was not reopened. Reopening needs \
+             feature level 14, and --fence must match the last grant",
             span(seen.closed)
         ),
-        [] => format!("{shown} is not held so: nothing was done"),
-        _ => format!("{shown} was taken away from"),
+        [] => format!("{shown} has no matching grant: nothing was revoked"),
+        _ => format!("{shown} was revoked from"),
     };
     for party in &taken {
         let _ = write!(text, "\n  {}", inspect::holder(party, output));
     }
     if left > 0 {
-        let _ = write!(text, "\n{left} more held it, and may still");
+        let _ = write!(text, "\n{left} other holder(s) may still hold it");
     }
     output.result(&document, &text)?;
     Ok(ExitCode::from(if taken.is_empty() && !reopened { exit::NOT_THERE } else { 0 }))

@@ -24,7 +24,7 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
         Ok(Some(Deadlock { ended, circle })) => {
             text.push(format!("a deadlock was broken {} ago: {circle}", span(*ended)));
         }
-        Err(error) => text.push(format!("which deadlocks were broken is not known: {error}")),
+        Err(error) => text.push(format!("the deadlock history is unavailable: {error}")),
     }
     output.result(&document(&why), &text.join("\n"))?;
     Ok(ExitCode::from(if why.is_free() { exit::NOT_THERE } else { 0 }))
@@ -36,21 +36,21 @@ fn told(found: &Found, output: &Output) -> String {
     match found {
         Found::Lock(lock, seen) if seen.is_free() => format!("{} is free", lock.readable()),
         Found::Lock(lock, seen) => {
-            format!("{} is {}, and {}", lock.readable(), state(seen), line(seen))
+            format!("{} is {}, with {}", lock.readable(), state(seen), waiters(seen))
         }
         Found::Holder(party) => format!("by {}", holder(party, output)),
-        Found::OtherHolders(others) => format!("and by {others} others"),
+        Found::OtherHolders(others) => format!("and by {others} other holder(s)"),
         Found::NoWait => String::from(
-            "  which waits for no lock: it is free once that one gives it back, or its session ends",
+            "  which is not waiting: it holds the lock until it releases it or its session ends",
         ),
         Found::Upgrade(hop) => format!("  which waits to upgrade to exclusive{}", since(hop)),
         Found::Wait(hop) => {
             let who = if hop.is_one() { "which" } else { "whose client" };
             format!("  {who} waits for {}{}", hop.wait.name.readable(), since(hop))
         }
-        Found::Earlier(lock) => format!("{} is told of above", lock.readable()),
+        Found::Earlier(lock) => format!("{} is explained above", lock.readable()),
         Found::TooFar(lock) => {
-            format!("{} is not looked at: the way is too long", lock.readable())
+            format!("{} was not inspected: the chain is too long", lock.readable())
         }
         Found::Circle(circle) => {
             let members: Vec<String> = circle.hops.iter().map(|hop| who(&hop.holder)).collect();
@@ -59,17 +59,19 @@ fn told(found: &Found, output: &Output) -> String {
                 RED,
             )
         }
-        Found::CircleGone => String::from("which closed a circle that is gone by now"),
+        Found::CircleGone => {
+            String::from("which was part of a deadlock cycle that has since ended")
+        }
     }
 }
 
-/// Who waits for a lock.
-fn line(seen: &Seen) -> String {
+/// Summarizes a lock's wait queue.
+fn waiters(seen: &Seen) -> String {
     match seen.line.first() {
-        None => String::from("nobody waits for it"),
-        Some(Party { since: None, .. }) => format!("{} for it", count(seen.waiters)),
+        None => String::from("no waiters"),
+        Some(Party { since: None, .. }) => count(seen.waiters),
         Some(Party { since: Some(since), .. }) => {
-            format!("{} for it, the next one for {}", count(seen.waiters), span(*since))
+            format!("{}, the first waiting for {}", count(seen.waiters), span(*since))
         }
     }
 }

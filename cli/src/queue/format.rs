@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::text::Readable;
 
 /// What stands above the lines of [`standing`].
-pub const HEAD: &str = "    READY IN FLIGHT   DELAYED      DEAD      KEPT       BYTES   OLDEST  ";
+pub const HEAD: &str = "    READY IN FLIGHT   DELAYED      DEAD  RETAINED       BYTES   OLDEST  ";
 /// How much of a payload a line for people shows, in bytes.
 const PAYLOAD_BYTES_MAX: usize = 200;
 
@@ -30,10 +30,26 @@ pub fn id_of(id: MessageId) -> Value {
     if id.partition == 0 { json!(id.id) } else { json!(id.to_string()) }
 }
 
-/// A flat document, a line for each field.
+/// The standard term for a JSON key or value. JSON keeps the released names; text shows these.
+pub fn term(word: &str) -> &str {
+    match word {
+        "buried" => "dead-lettered",
+        "bury" => "dead-letter",
+        "creates" => "auto_create",
+        "dead-full" => "dead-letter limit",
+        "followed" => "dead-lettered-with-group",
+        "group_flights" => "group_in_flight_max",
+        "orphaned" => "session-ended",
+        "settled" => "repartitioned_to",
+        "unsettled" => "unconfirmed",
+        other => other,
+    }
+}
+
+/// Formats a flat document with one field per line.
 pub fn fields(document: &Value) -> String {
     let line = |(key, value): (&String, &Value)| {
-        format!("{key:<18} {}", value.to_string().trim_matches('"'))
+        format!("{:<19} {}", term(key), term(value.to_string().trim_matches('"')))
     };
     document.as_object().into_iter().flatten().map(line).collect::<Vec<_>>().join("\n")
 }
@@ -83,7 +99,7 @@ pub fn standing(it: &Standing<'_>, label: &str) -> (Value, String) {
     let mut text = format!(
         "{ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {kept:>9} {bytes:>11} {oldest:>8}  {label}"
     );
-    text.extend(document["halt"].as_str().map(|halt| format!(" (halted: {halt})")));
+    text.extend(document["halt"].as_str().map(|halt| format!(" (halted: {})", term(halt))));
     (document, text)
 }
 
@@ -114,7 +130,7 @@ pub fn letter(it: &Letter) -> (Value, String) {
         text.extend((!label.is_empty()).then(|| format!(", {what} {}", label.readable())));
     }
     if let Some(last) = it.history.last() {
-        text += &format!(", {} failure(s), last {}", it.failures, word(last.event));
+        text += &format!(", {} failure(s), last {}", it.failures, term(&word(last.event)));
     }
     let (head, rest) = it.payload.split_at(it.payload.len().min(PAYLOAD_BYTES_MAX));
     text += &format!(": {}", head.readable());
@@ -127,7 +143,7 @@ pub fn transition(partition: u32, it: &Transition) -> (Value, String) {
     let (event, index, ago) = (word(it.event), it.index, span(Duration::from_micros(it.ago_us)));
     let mut document =
         json!({ "id": id_of(id), "event": event, "index": index, "ago_us": it.ago_us });
-    let mut text = format!("{ago:>7} ago  index {index}  {id} {event}");
+    let mut text = format!("{ago:>7} ago  index {index}  {id} {}", term(&event));
     if it.event == Event::Delivered {
         document["consumer"] = json!(format!("{:016x}", it.other));
         text += &format!(" to {:016x}", it.other);

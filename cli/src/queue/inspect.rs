@@ -2,7 +2,7 @@
 
 use super::format::{self, HEAD};
 use super::topic;
-use crate::args::topic::Inspect;
+use crate::args::topic::{Inspect, SUB_QUEUES};
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
 use client::topic::{Event, MessageId, Reader, Selection, Share, Side, Stats, Topic, Totals};
@@ -95,7 +95,7 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     let mut text = format!("{HEAD}PARTITION\n{}\n{sum}\n", lines.join("\n"));
     for ((what, count), (_, before)) in counts(&totals).into_iter().zip(before) {
         document["totals"][what] = json!(count);
-        text += &format!("\n{what:<12}{count:>10}");
+        text += &format!("\n{:<14}{count:>10}", format::term(what));
         if over.is_some() {
             let rate = count.saturating_sub(before) as f64 / seconds;
             document["rates"][what] = json!(rate);
@@ -104,7 +104,7 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     }
     let dwell_us = totals.dwell_us / totals.delivered.saturating_sub(totals.redelivered).max(1);
     document["dwell_us"] = json!(dwell_us);
-    text += &format!("\nmean dwell  {:>10.1?}", Duration::from_micros(dwell_us));
+    text += &format!("\nmean dwell    {:>10.1?}", Duration::from_micros(dwell_us));
     let priorities = topic.priorities().wait()?.into_iter().map(|(it, share)| (json!(it), share));
     document["by_priority"] = shares("priority", priorities.collect(), &mut text);
     let consumers = topic
@@ -181,7 +181,8 @@ fn trace(topic: &Topic, id: MessageId, output: &Output) -> Result<(), Failure> {
         for letter in topic.peek(Selection::of(*side).id(id)).next(1).wait()? {
             let (mut document, text) = format::letter(&letter);
             document["side"] = json!(word(side));
-            rows.push((document, format!("it is {}: {text}", word(side))));
+            let sub_queue = SUB_QUEUES[usize::from(side.number())];
+            rows.push((document, format!("in the {sub_queue} sub-queue: {text}")));
         }
     }
     if rows.is_empty() {

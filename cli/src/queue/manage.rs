@@ -32,13 +32,13 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
         }
         Manage::Pause { name } => tell(&name, topic(client, &name).pause().wait()?, " is paused"),
         Manage::Resume { name } => {
-            tell(&name, topic(client, &name).resume().wait()?, " is not paused")
+            tell(&name, topic(client, &name).resume().wait()?, " is resumed")
         }
         Manage::Delete { name } => {
             topic(client, &name).delete().wait()?;
             output.result(
                 &about(&name, json!({ "deleted": true })),
-                &format!("{} is gone", name.as_bytes().readable()),
+                &format!("{} is deleted", name.as_bytes().readable()),
             )
         }
         Manage::Quota { namespace, messages, bytes, auto_create, reset, policy } => {
@@ -65,7 +65,7 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
                 json!({ "messages": messages, "bytes": bytes, "creates": quota.creates });
             let policy = format::policy(&quota.policy);
             let text = format!(
-                "{}\n\nof new topics:\n{}",
+                "{}\n\ndefault policy of new topics:\n{}",
                 fields(&document).replace("null", "no limit"),
                 fields(&policy)
             );

@@ -56,7 +56,7 @@ pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
         Queue::Nack { name, id, delivery, delay } => connected(common, |client| {
             partition_of(client, &name, id).nack(id.id, delivery, delay).wait()?;
             let document = about(&name, json!({ "id": id_of(id), "given_back": true }));
-            output.result(&document, &format!("{id} is given back"))
+            output.result(&document, &format!("{id} is nacked"))
         }),
         Queue::Work(it) => connected(common, |client| work::work(client, &it, output)),
         Queue::Manage(it) => connected(common, |client| manage::manage(client, it, output)),

@@ -1,9 +1,9 @@
 //! `tercet queue work`: a command for each message.
 //!
-//! Each command runs under a supervisor (`keep`), which kills it before the message can be delivered again, also when this
+//! Each command runs under a supervisor process, which kills it before the message can be delivered again, also when this
 //! process is stopped or killed.
 
-use super::format::{about, id_of};
+use super::format::{about, id_of, term};
 use super::topic;
 use crate::args::OnLost;
 use crate::args::queue::Work;
@@ -115,7 +115,7 @@ fn handle(
         output.report(&about(&work.name, told));
     }
     let status = status.map_or_else(String::from, |status| status.to_string());
-    output.note(&format!("{id} {outcome} ({})", error.unwrap_or(status)))?;
+    output.note(&format!("{id} {} ({})", term(outcome), error.unwrap_or(status)))?;
     Ok(unsettled)
 }
 

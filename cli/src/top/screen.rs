@@ -100,7 +100,7 @@ impl Screen {
         let height = if told == 0 { HEIGHT } else { told };
         let mut lines = match frame {
             Some(frame) => text::lines(frame, height - 1, output),
-            None => vec![String::from("the first round is being measured")],
+            None => vec![String::from("measuring the first interval")],
         };
         lines.resize(height - 1, String::new());
         lines.push(String::from("q quits"));

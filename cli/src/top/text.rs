@@ -33,9 +33,9 @@ const TABLES: [Table; 5] = [
     ),
     (
         "requests",
-        "none was answered",
+        "none in this interval",
         &[
-            ("a second", "per_s", tenths),
+            ("req/s", "per_s", tenths),
             ("mean", "mean_us", micros),
             ("p50", "p50_below_us", below),
             ("p99", "p99_below_us", below),
@@ -45,7 +45,7 @@ const TABLES: [Table; 5] = [
     ),
     (
         "locks",
-        "none was released lately",
+        "none released recently",
         &[
             ("grants/s", "grants_per_s", tenths),
             ("waits", "waits", plain),
@@ -55,7 +55,7 @@ const TABLES: [Table; 5] = [
     ),
     (
         "queues",
-        "none that is there had a push or an acknowledgement",
+        "no pushes or acknowledgements in this interval",
         &[
             ("pushed/s", "pushed_per_s", tenths),
             ("acked/s", "acked_per_s", tenths),
@@ -67,7 +67,7 @@ const TABLES: [Table; 5] = [
     ),
     (
         "namespaces",
-        "none that has a policy was read",
+        "no reads in namespaces that have a policy",
         &[
             ("hits/s", "hits_per_s", tenths),
             ("misses/s", "misses_per_s", tenths),
@@ -95,21 +95,21 @@ pub fn lines(frame: &Value, height: usize, output: &Output) -> Vec<String> {
 
 fn title(frame: &Value, output: &Output) -> String {
     let state = plain(&frame["state"]);
-    let colour = match state.as_str() {
-        "settled" => GREEN,
-        "moving" | "degraded" => YELLOW,
-        _ => RED,
+    let (state, colour) = match state.as_str() {
+        "settled" => ("healthy", GREEN),
+        state @ ("moving" | "degraded") => (state, YELLOW),
+        state => (state, RED),
     };
     let (cluster, seconds) = (plain(&frame["cluster"]), tenths(&frame["seconds"]));
-    let (shards, state) = (&frame["shards"], output.paint(&state, colour));
-    format!("cluster {cluster:.8}, {shards} shards: {state}; the last {seconds} s")
+    let (shards, state) = (&frame["shards"], output.paint(state, colour));
+    format!("cluster {cluster:.8}, {shards} shards: {state}; last {seconds} s")
 }
 
 fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> Vec<String> {
     let &(field, empty, columns) = table;
     let all = rows(&frame[field]);
     if let Some(why) = frame["unknown"].get(field) {
-        return vec![format!("{field}: not known: {}", plain(why))];
+        return vec![format!("{field}: unavailable: {}", plain(why))];
     }
     if all.is_empty() {
         return vec![format!("{field}: {empty}")];
@@ -168,7 +168,7 @@ fn micros(value: &Value) -> String {
 fn below(value: &Value) -> String {
     match value.as_u64() {
         None => String::from("-"),
-        Some(1) => String::from("at once"),
+        Some(1) => String::from("instant"),
         Some(_) => format!("<{}", micros(value)),
     }
 }

@@ -50,7 +50,7 @@ pub fn graph(common: &Common, form: Form, output: &Output) -> Done {
 
 fn text(graph: &Graph, output: &Output) -> String {
     if graph.locks.is_empty() {
-        return String::from("nobody waits for a lock");
+        return String::from("no lock has waiters");
     }
     let mut text = String::new();
     for (name, lock) in &graph.locks {
@@ -60,12 +60,13 @@ fn text(graph: &Graph, output: &Output) -> String {
         }
         for waits in &lock.line {
             let caught = lock.held.iter().any(|holds| graph.is_caught(waits, holds));
-            let mark = if caught { output.paint("  in a circle", RED) } else { String::new() };
+            let mark =
+                if caught { output.paint("  in a deadlock cycle", RED) } else { String::new() };
             let _ = writeln!(text, "  <- {}{mark}", waiter(waits, output));
         }
     }
     let all: usize = graph.locks.values().map(|lock| lock.line.len()).sum();
-    let sum = format!("{all} waits for {} locks", graph.locks.len());
+    let sum = format!("{all} waiter(s) on {} lock(s)", graph.locks.len());
     text + &output.paint(&sum, GREY)
 }
 
