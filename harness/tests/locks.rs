@@ -341,6 +341,11 @@ fn a_lock_that_is_closed_for_days_is_reopened_by_the_tool(one: &Client, nodes: &
     assert_eq!([run(), run()].map(|it| it.status.code()), [Some(0), Some(3)]);
     let closed = one.locks().show("weekly").wait().expect("the cluster answers").closed;
     assert!(closed > Duration::from_secs(5 * 86_400), "{closed:?}");
+    let mut acquire = Command::new(program("tercet"));
+    acquire.args(["--servers", &nodes.join(","), "lock", "acquire", "weekly"]);
+    let refused = acquire.output().expect("the tool starts");
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(3) && said.contains("minimum hold"), "{refused:?}");
     let wrong = tercet(nodes, &["revoke", "weekly", "--reason", "rerun", "--fence", "1"]);
     assert_eq!(wrong.status.code(), Some(3), "{wrong:?}");
     let broken = tercet(nodes, &["revoke", "weekly", "--reason", "rerun"]);

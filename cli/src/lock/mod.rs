@@ -10,7 +10,7 @@ mod why;
 use crate::args::{Common, Lock, Session};
 use crate::output::{Failure, Output, hex, name};
 use crate::{Done, signals, supervisor};
-use client::{Client, Error};
+use client::{Client, Code, Error};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -110,7 +110,7 @@ fn take_and_tell(
     output: &Output,
 ) -> Result<(), Failure> {
     let asked = share.apply(client.lock(lock.as_bytes())).wait(wait).lease(ttl);
-    let guard = asked.acquire().wait()?;
+    let guard = asked.acquire().wait().map_err(|it| explain(client, lock, it.into(), output))?;
     let (fence, session) = (guard.fence(), hex(&guard.session()));
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let document = json!({
@@ -132,6 +132,26 @@ fn take_and_tell(
     output.result(&document, &text)?;
     guard.leave();
     Ok(())
+}
+
+/// The cluster refuses a lock that a minimum hold time keeps closed with the code `LockHeld`, although it has no holder. Text
+/// output names the real cause. JSON output keeps the cluster's error.
+fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> Failure {
+    let (Failure::Client(error) | Failure::As(_, error)) = &failure else { return failure };
+    // The refusal of a held lock names its holder in a detail.
+    if output.json || error.code() != Some(Code::LockHeld) || error.detail().is_some() {
+        return failure;
+    }
+    match client.locks().show(lock.as_bytes()).wait() {
+        Ok(seen) if seen.holders == 0 && !seen.is_free() => {
+            let (lock, state) = (lock.as_bytes().readable(), client::words::state(&seen));
+            let text = format!(
+                "lock \"{lock}\" is {state}. Retry later, or reopen it with `tercet lock revoke`"
+            );
+            Failure::Other(failure.status(), text)
+        }
+        _ => failure,
+    }
 }
 
 fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: &Output) -> Done {

@@ -9,9 +9,9 @@
 //! kernel sent, and passes on what a process sent. Without a terminal the command has a group of its own, so that who
 //! signals the group of `tercet` does not reach it twice.
 
+use super::{Share, explain};
 use crate::Done;
 use crate::args::{Common, OnLost};
-use crate::lock::Share;
 use crate::output::{Failure, Output, exit, name};
 use crate::signals::{CLOSE_MAX, ENDING, heeded};
 use crate::supervisor::{Ended, Moment, Order, Outcome, PASSED_ON, Report, Supervisor, Terms};
@@ -133,8 +133,9 @@ pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output
         match inbox.recv() {
             Ok(Event::Granted(Ok(guard))) => break guard,
             Ok(Event::Granted(Err(error))) => {
+                let failure = explain(&client, &under.name, under.not_acquired(error), output);
                 client.close_within(CLOSE_MAX);
-                return Err(under.not_acquired(error));
+                return Err(failure);
             }
             Ok(Event::Signal(Origin { signal: SIGCHLD, .. }) | Event::Lost) => {}
             Ok(Event::Signal(Origin { signal, .. })) => {
