@@ -495,6 +495,8 @@ fn help_is_there_for_every_command() {
         assert_eq!(code(&help), 0);
         let text = String::from_utf8_lossy(&help.stdout).into_owned();
         assert!(text.contains("Usage:") && text.contains("--servers"), "{text}");
+        assert!(text.contains("Global options:"), "{text}");
+        assert!(text.lines().all(|line| line.len() <= 100), "{text}");
     }
     let help = run(&fake, &["--help"]);
     assert!(String::from_utf8_lossy(&help.stdout).contains("Exit status:"));
