@@ -1,7 +1,8 @@
 //! `tercet`: Tercet's command-line tool.
 //!
-//! Results go to the standard output, everything else to the standard error. With `--json` both are
-//! one JSON document each. The exit status says how it went; `tercet --help` lists its values.
+//! `args` declares the command line. Each command has a module of its name, which calls the `client` library and prints through
+//! `output`. Results go to standard output and everything else to standard error; with `--json` both are JSON. `tercet --help` lists
+//! the exit statuses.
 
 mod args;
 mod cache;

@@ -1,4 +1,4 @@
-//! `tercet completions` and `tercet man`: what follows from the declaration of the command line.
+//! `tercet completions` and `tercet man`: shell completions and man pages, generated from the command-line definitions.
 
 use crate::Done;
 use crate::args::Args;

@@ -1,4 +1,4 @@
-//! Signals: what ends a process ends its waits first, and what it was told to ignore stays ignored.
+//! Signal handling. A terminating signal closes the session before the process exits, and signals that were ignored at startup stay ignored.
 
 use crate::output::Failure;
 use client::Client;

@@ -1,4 +1,4 @@
-//! `tercet status`.
+//! `tercet status`: node reachability and shard leaders, as a snapshot, as a stream of changes, or from a node's HTTP port.
 
 use crate::Done;
 use crate::args::{Common, Status};

@@ -1,4 +1,6 @@
 //! Command-line definitions. The doc comments on commands and arguments are the `--help` text.
+//!
+//! Every command, flag and value of a release stays valid. One that has a standard name is an alias of that name.
 
 mod cache;
 mod environment;

@@ -1,10 +1,9 @@
-//! `tercet cache check`: whether anything stale is read, while the cluster serves.
+//! `tercet cache check`: tests a running cluster for stale reads.
 //!
-//! # How it works
-//! Each shard has a line that only this process writes. Near caches have copies of it from the round before. Once the next write is
-//! acknowledged, whoever promises a fresh read has to show that one.
+//! Each shard has a test key that only this process writes, and that near caches hold from the previous round. Once the next write is
+//! acknowledged, every read that promises freshness must return it.
 //!
-//! A line that is gone breaks no promise: it may have been evicted. It is counted apart, and its shard does not count as checked.
+//! A missing key is no violation, because it may have been evicted. It is reported separately, and its shard does not count as checked.
 
 use super::why::explain;
 use crate::Done;

@@ -1,4 +1,4 @@
-//! `tercet cache`.
+//! `tercet cache`: reads, writes and lists keys. Submodules implement the `check`, `namespace`, `stats`, `top`, `watch` and `why` commands.
 
 mod check;
 mod namespace;

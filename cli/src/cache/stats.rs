@@ -1,6 +1,6 @@
-//! `tercet cache stats` and `top`: what the nodes count.
+//! `tercet cache stats` and `tercet cache top`: cache counters from the nodes' status documents.
 //!
-//! Each replica counts from its own start on. So a rate is made of what each one counted more, and survives a change of leaders.
+//! Each replica counts from its own start, so a rate is the sum of per-replica increases and stays valid across a leader change.
 
 use crate::Done;
 use crate::args::{Common, Rounds};

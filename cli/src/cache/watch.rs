@@ -1,4 +1,4 @@
-//! `tercet cache watch`: following changes over outages, and going on from a position.
+//! `tercet cache watch`: follows changes through outages, and resumes from a saved position.
 
 use crate::Done;
 use crate::args::Common;

@@ -1,4 +1,4 @@
-//! `tercet cache why`: how things stand with a line, in sentences.
+//! `tercet cache why`: explains a key's coherence state.
 
 use super::namespace::json_name;
 use crate::Done;

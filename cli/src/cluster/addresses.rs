@@ -1,4 +1,4 @@
-//! Addresses of nodes: one is checked by all nodes before the cluster learns it, and a node may get another.
+//! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster adopts it.
 
 use super::{Candidate, Outcome, Tool, candidate, known};
 use crate::output::{Failure, exit};

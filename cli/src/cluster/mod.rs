@@ -1,8 +1,9 @@
-//! `tercet cluster`: nodes come and go, leaders move.
+//! `tercet cluster`: membership changes, leadership transfers, backups and replica placement.
 //!
-//! The cluster does the work: once it knows that a node is there, or that one is to go, each group's leader
-//! moves its own replicas. The tool says what is wanted, and watches. So whatever is interrupted here goes on,
-//! and running it again watches on.
+//! The cluster does the work: once a node is registered or drained, each shard's leader moves its own replicas. The tool only requests
+//! the change and polls for its completion. An interrupted change therefore continues, and repeating the command resumes the wait.
+//!
+//! `join` and `addresses` validate a node before it is added or moved, `backup` and `rotation` write backups, and `table` prints the status.
 
 mod addresses;
 mod backup;
@@ -17,7 +18,7 @@ use client::admin::{self, Joiner, Joins, Present, Topology};
 use client::survey::{self, Group, State, View, Vote, look};
 use client::words::ranges;
 use client::{Code, Error};
-use rotation::Series;
+use rotation::Rotation;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -61,10 +62,10 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
             backup::take(&common.servers, path, *timeout, output)?
         }
         Cluster::Backup { path, keep: Some(keep), every, timeout, .. } => {
-            let series = Series::open(path, *keep)?;
-            let take = || series.take(&common.servers, *timeout, output);
+            let rotation = Rotation::open(path, *keep)?;
+            let take = || rotation.take(&common.servers, *timeout, output);
             match every {
-                Some(period) => return series.repeat(*period, take, output),
+                Some(period) => return rotation.repeat(*period, take, output),
                 None => take()?,
             }
         }

@@ -1,12 +1,11 @@
-//! `tercet cluster backup DIR --keep N --every PERIOD`: a series of backups, of which the newest stay.
+//! `tercet cluster backup DIR --keep N --every PERIOD`: periodic backups, of which the newest N are retained.
 //!
-//! A backup is called `tercet-CLUSTER-20261225T181403.250Z.backup`: names sort by time.
+//! A backup is named `tercet-CLUSTER-20261225T181403.250Z.backup`, so names sort by time.
 //!
 //! # Invariants
-//!
-//! - Nothing is removed before a new backup is whole, and never that one, whatever the clock said.
-//! - Only what has such a name, of the same cluster, is removed. So the backups of a cluster that was born in the place of a
-//!   lost one do not push those of the lost one out.
+//! - Nothing is deleted before a new backup is complete, and the new backup is never deleted, even if the clock went backwards.
+//! - Only files with such a name and the same cluster ID are deleted. The backups of a replacement cluster therefore never displace those
+//!   of the cluster that was lost.
 
 use super::{Outcome, backup};
 use crate::Done;
@@ -29,20 +28,20 @@ const AGAIN_AFTER: Duration = Duration::from_secs(60);
 const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
 
 /// A directory of backups.
-pub struct Series<'a> {
+pub struct Rotation<'a> {
     dir: &'a Path,
     keep: NonZeroUsize,
 }
 
-impl<'a> Series<'a> {
+impl<'a> Rotation<'a> {
     /// Makes the directory, if it is not there.
-    pub fn open(dir: &'a Path, keep: NonZeroUsize) -> Result<Series<'a>, Failure> {
+    pub fn open(dir: &'a Path, keep: NonZeroUsize) -> Result<Rotation<'a>, Failure> {
         if backup::is_dash(dir) {
             let why = "--keep needs a directory, but - means standard output. Specify a directory";
             return Err(Failure::Usage(why.into()));
         }
         fs::create_dir_all(dir).map_err(|why| failed(dir, &why))?;
-        Ok(Series { dir, keep })
+        Ok(Rotation { dir, keep })
     }
 
     /// Takes a backup, then removes those that are too many.

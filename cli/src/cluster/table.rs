@@ -1,4 +1,4 @@
-//! What `tercet cluster status` prints.
+//! The output of `tercet cluster status`, and the parts of it that `tercet status` shares.
 
 use crate::output::Output;
 use client::survey::{Group, Node, State, View, Vote, sorted};

@@ -1,4 +1,4 @@
-//! `tercet lock journal` and `tercet lock top`: what happened to locks lately.
+//! `tercet lock history` and `tercet lock top`: reports from the recent history that each shard's leader keeps in memory.
 
 use super::inspect::{GREY, mode};
 use crate::Done;

@@ -1,4 +1,4 @@
-//! `tercet lock ls` and `tercet lock show`: who holds a lock, and who waits for it.
+//! `tercet lock ls` and `tercet lock show`, and the formatting of holders and waiters that other lock commands share.
 
 use crate::Done;
 use crate::args::Common;

@@ -1,4 +1,6 @@
-//! `tercet lock`.
+//! `tercet lock`: dispatches its subcommands, and implements `acquire` and `release`.
+//!
+//! `run` holds a lock while a command runs, and `revoke` ends other clients' grants. `inspect`, `history`, `why` and `graph` only read.
 
 mod revoke;
 mod graph;

@@ -1,4 +1,6 @@
-//! `tercet lock break`: takes a lock away from its holder, or reopens one that a minimum hold time keeps closed.
+//! `tercet lock revoke`: revokes a lock's grants, or reopens a lock that a minimum hold time keeps closed.
+//!
+//! Grants are listed first and then revoked by fencing token, so a client that acquires the lock in between keeps it.
 
 use super::inspect;
 use crate::Done;

@@ -1,13 +1,13 @@
-//! `tercet lock run`: a command that runs while a lock is held.
+//! `tercet lock run`: runs a command while holding a lock.
 //!
 //! # How it works
-//! One thread turns signals into events, one waits for the grant and then for its loss, this one decides. The command is run by a process
-//! between (`keep`), which ends it and all that it began before the lock can be granted again, also when this one is
-//! stopped or killed. Should that one be killed, what it kept comes to this one, which ends it.
+//! One thread turns signals into events, another waits for the grant and then for its loss, and the main thread acts on the events. The
+//! command runs under a [`Supervisor`] process, which terminates it and its descendants before the lock can be granted again, even if this
+//! process is stopped or killed. If the supervisor is killed, this process inherits the descendants and terminates them.
 //!
-//! A terminal's Ctrl-C goes to the whole foreground group, hence to the command, once: this process disregards what the
-//! kernel sent, and passes on what a process sent. Without a terminal the command has a group of its own, so that who
-//! signals the group of `tercet` does not reach it twice.
+//! A terminal sends Ctrl-C to the whole foreground process group, which includes the command. This process therefore ignores signals from
+//! the kernel and forwards only those from other processes. Without a terminal the command gets its own process group, so that a signal
+//! to the group of `tercet` does not reach it twice.
 
 use super::{Share, explain};
 use crate::Done;

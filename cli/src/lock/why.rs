@@ -1,4 +1,4 @@
-//! `tercet lock why`: who holds a lock, and what its holder waits for, over all locks and shards.
+//! `tercet lock why`: follows the chain of a lock's holders and the locks that they wait for, across shards.
 
 use super::history;
 use super::inspect::{RED, count, holder, shown};

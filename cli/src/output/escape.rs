@@ -1,4 +1,4 @@
-//! Filters that keep output from driving a terminal.
+//! Escapes control characters, so that untrusted text cannot send commands to a terminal.
 
 use serde_json::Value;
 use wire::text::{Readable, is_printable};

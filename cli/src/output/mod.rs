@@ -1,7 +1,7 @@
-//! What is printed, for people and for scripts, and how a failure becomes an exit status.
+//! Text and JSON output, and the mapping from failures to exit statuses.
 //!
-//! Commands escape names with [`wire::text::Readable`]. Everything but a piped payload is filtered here once more, because
-//! messages also quote text from servers and files.
+//! Commands escape names with [`wire::text::Readable`]. Everything except a piped payload also passes through `escape`, because messages
+//! quote text from servers and files.
 
 mod escape;
 

@@ -1,4 +1,4 @@
-//! How things of queues are printed: each as a document for scripts, and as text for people.
+//! Formats policies, queue depths, messages, events and schedules, each as a JSON document and as text.
 
 use crate::output::{add_bytes, name};
 use client::topic::{Event, Halt, Letter, MessageId, Policy, Scheduled, Standing, Transition};

@@ -1,4 +1,4 @@
-//! What `tercet queue` shows.
+//! The `tercet queue` commands that inspect queues: `ls`, `stats`, `peek`, `dlq`, `replay`, `tail` and `trace`.
 
 use super::format::{self, HEAD};
 use super::topic;

@@ -1,4 +1,4 @@
-//! What `tercet queue` changes of whole topics: policies, quotas, many messages, schedules.
+//! The `tercet queue` commands that change topics: policies, quotas, bulk operations on messages, and schedules.
 
 use super::format::{self, about, fields};
 use super::{payload_of, topic};

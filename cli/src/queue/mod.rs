@@ -1,4 +1,6 @@
-//! `tercet queue`.
+//! `tercet queue`: dispatches its subcommands, and implements `push`, `pop`, `ack` and `nack`.
+//!
+//! `work` runs a command per message, `manage` and `schedule` change topics, `inspect` reads them, and `format` renders the results.
 
 mod work;
 mod manage;

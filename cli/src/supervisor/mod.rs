@@ -1,17 +1,17 @@
-//! `tercet lock supervise`: the supervisor process between `tercet lock run` or `tercet queue work` and their command. Users
-//! do not call it.
+//! The supervisor process between `tercet lock run` or `tercet queue work` and their command, started as the hidden command
+//! `tercet lock supervise`. `handle` is the tool's side, `messages` the protocol between the two, and `process_tree` finds descendants.
 //!
 //! # How it works
-//! The tool sends a deadline, up to which the lock or the message is surely held, and moves it on after each renewal. The
-//! supervisor enforces it by its own clock, also when the tool is stopped, killed or cut off: every process below it gets
-//! SIGTERM the grace time before the deadline, and SIGKILL at it.
+//! The tool sends a deadline until which the lock or message is certain to be held, and advances it after each renewal. The supervisor
+//! enforces the deadline by its own clock, even if the tool is stopped, killed or disconnected: every descendant receives SIGTERM one
+//! grace period before the deadline, and SIGKILL at the deadline.
 //!
-//! The command stays in the process group in which the supervisor began, so a terminal's keys reach it. The supervisor then
-//! leaves for a session of its own: Ctrl-Z, `kill -STOP %1` and `kill -9 %1` must not reach it.
+//! The command stays in the supervisor's initial process group, so that terminal signals reach it. The supervisor then moves to a session
+//! of its own, out of reach of Ctrl-Z, `kill -STOP %1` and `kill -9 %1`.
 //!
 //! # Invariants
-//! - Nothing below it runs after the last deadline, but for the time that a kill takes.
-//! - When it ends, no process of the command is left that `/proc` shows, unless [`Terms::linger`] leaves them.
+//! - No descendant runs after the last deadline, except for the time that a kill takes.
+//! - When the supervisor exits, `/proc` shows no process of the command, unless [`Terms::linger`] leaves them running.
 
 mod handle;
 mod messages;

@@ -1,6 +1,6 @@
-//! The processes below this one, whatever groups and sessions they made.
+//! Finds, signals and reaps this process's descendants, in any process group or session.
 //!
-//! This process adopts those whose parent ended (`adopt`), so none of them gets out of sight.
+//! [`adopt`] makes this process a subreaper, so an orphaned descendant becomes its child and cannot escape.
 
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, pidfd_open, pidfd_send_signal,

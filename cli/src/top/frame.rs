@@ -1,6 +1,6 @@
-//! What happened between two samples, as a document.
+//! Computes rates and latencies from two samples, as a JSON document.
 //!
-//! A node counts from its own start on. So each node is compared with itself, and one that was restarted has no rates for a round.
+//! A node counts from its own start, so each node is compared with itself, and a restarted node has no rates for one round.
 
 use super::sample::{ASKED, Listed, Sample, rows};
 use crate::output::name;

@@ -1,7 +1,7 @@
-//! `tercet top`: the cluster, live.
+//! `tercet top`: a live view of the cluster.
 //!
-//! Each round takes a [`sample`] of what the nodes have counted. Two samples make a [`frame`], which is a JSON document. People get
-//! its [`text`], on a terminal's whole [`screen`] or line after line. It needs only the nodes' ports for clients.
+//! Each round takes a [`sample`] of the nodes' counters. Two samples yield a [`frame`], a JSON document. It is rendered as [`text`], either
+//! on the full [`screen`] or as consecutive reports. Only the nodes' client ports are used.
 
 mod frame;
 mod sample;

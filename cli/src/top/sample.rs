@@ -1,4 +1,4 @@
-//! What the nodes have counted up to a moment.
+//! Collects the nodes' counters and the shards' busiest names at one point in time.
 
 use crate::args::Common;
 use crate::lock::history;

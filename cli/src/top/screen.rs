@@ -1,5 +1,4 @@
-//! A terminal's whole screen, for as long as frames are shown. It is given back as it was: after q, before a signal ends the
-//! process, and while the process is suspended.
+//! Full-screen display. The terminal is restored on q, before a signal terminates the process, and while the process is suspended.
 
 use super::text;
 use crate::output::{Failure, Output};

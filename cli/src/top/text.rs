@@ -1,4 +1,4 @@
-//! A frame for people. A row's name stands last, so that a long one shifts nothing and a narrow screen cuts only that.
+//! Renders a frame as text. Names are in the last column, so a long name shifts nothing and a narrow screen truncates only the name.
 
 use super::sample::rows;
 use crate::output::Output;

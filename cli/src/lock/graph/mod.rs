@@ -1,4 +1,4 @@
-//! `tercet lock graph`: who waits for whom, as text, for Graphviz, or as a picture.
+//! `tercet lock graph`: the wait-for graph as text, JSON, Graphviz DOT or (in `svg`) an image.
 
 mod svg;
 

@@ -1,4 +1,4 @@
-//! The graph as a picture: whoever waits stands to the left of whom it waits for.
+//! Draws the wait-for graph as SVG, with each waiter to the left of the holder that it waits for.
 
 use super::label;
 use client::locks::Graph;
