@@ -3,7 +3,7 @@
 //! An order and its announcement are one entry of one shard. A relay carries announcements to a topic that spans all shards. A worker
 //! mails them. What it can't mail becomes a dead letter, and is redriven once the cause is gone.
 
-use client::topic::{ConsumerOptions, Message, Outgoing, Policy, Selection, Side};
+use client::topic::{ConsumerOptions, NewMessage, Outgoing, Policy, Selection, Side};
 use client::{Client, Error};
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub fn relay(client: &Client) -> Result<(), Error> {
 }
 
 /// The worker. `mail` says whether it succeeded.
-pub fn work(client: &Client, mut mail: impl FnMut(&Message) -> bool) -> Result<(), Error> {
+pub fn work(client: &Client, mut mail: impl FnMut(&NewMessage) -> bool) -> Result<(), Error> {
     let mut consumer =
         client.topic(MAIL).consumer(ConsumerOptions { prefetch: 16, ..ConsumerOptions::DEFAULT });
     while let Some(message) = consumer.next(IDLE).wait()? {

@@ -11,7 +11,7 @@
 //! - A taken message is handed out alone or given back, so a suspect never shares a batch.
 //! - A lane pauses after a failure. No lane waits for another for longer than [`TAKE_TIMEOUT`].
 
-use super::{AckKind, ConsumerOptions, Fill, Message, Page, Received, Side, Topic};
+use super::{AckKind, ConsumerOptions, Fill, NewMessage, Page, Received, Side, Topic};
 use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
 use crate::runtime::call::Op;
 use crate::runtime::clock::{Moment, millis};
@@ -264,7 +264,7 @@ impl Lanes {
             let answer = outcome?;
             let (came_at, tenure) =
                 (answer.came_at, answer.tenure.clone().expect("a grant is stamped"));
-            let letters = Message::all_of(&Page::of(answer), partition)?;
+            let letters = NewMessage::all_of(&Page::of(answer), partition)?;
             // An answer that was repeated has less left than was asked for.
             let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
             // With a very short visibility nothing would ever be handed out.

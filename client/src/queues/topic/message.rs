@@ -36,7 +36,7 @@ pub struct MessageId {
 
 /// A message of a topic, with its state at the time when it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Message {
+pub struct NewMessage {
     /// The id in its current sub-queue: live, dead-letter or retained.
     pub id: MessageId,
     /// The original id, assigned when it was sent.
@@ -65,7 +65,7 @@ pub struct Message {
     pub payload: Bytes,
 }
 
-/// A delivered message, which dereferences to a [`Message`]. It is hidden from other consumers
+/// A delivered message, which dereferences to a [`NewMessage`]. It is hidden from other consumers
 /// until the consumer ends the delivery, its visibility timeout expires, or the client's session
 /// ends.
 ///
@@ -74,7 +74,7 @@ pub struct Message {
 #[derive(Clone)]
 pub struct Received {
     pub(super) topic: Topic,
-    pub(super) letter: Message,
+    pub(super) letter: NewMessage,
     pub(super) tenure: Arc<Tenure>,
 }
 
@@ -114,16 +114,16 @@ impl std::str::FromStr for MessageId {
     }
 }
 
-impl Message {
+impl NewMessage {
     /// Returns the value of the first header with this name.
     pub fn header(&self, name: impl AsRef<[u8]>) -> Option<&[u8]> {
         self.headers.iter().find(|(it, _)| it == name.as_ref()).map(|(_, value)| &value[..])
     }
 
-    pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<Message>, Error> {
+    pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<NewMessage>, Error> {
         let keep = |part: &[u8]| page.bytes.slice_ref(part);
         let header = |Header { name, value }| (keep(name), keep(value));
-        let letters = page.rows()?.into_iter().map(|Envelope { label, body }| Message {
+        let letters = page.rows()?.into_iter().map(|Envelope { label, body }| NewMessage {
             id: MessageId { partition, id: label.id },
             first: MessageId { partition, id: body.first },
             delivery: label.delivery,
@@ -143,9 +143,9 @@ impl Message {
 }
 
 impl std::ops::Deref for Received {
-    type Target = Message;
+    type Target = NewMessage;
 
-    fn deref(&self) -> &Message {
+    fn deref(&self) -> &NewMessage {
         &self.letter
     }
 }

@@ -31,7 +31,7 @@ mod inspect;
 pub use change::Selection;
 pub use consumer::{Consumer, ConsumerOptions};
 pub use inspect::{Breakdown, Stats, Tail, Topics};
-pub use message::{AckKind, Message, MessageId, Received};
+pub use message::{AckKind, MessageId, NewMessage, Received};
 pub use outgoing::Outgoing;
 pub use reader::Reader;
 pub use request::{CORRELATION, DEADLINE, REPLY_TO};
@@ -46,7 +46,7 @@ pub use wire::queues::{
 // Names of released versions.
 #[doc(hidden)]
 pub use self::{
-    AckKind as Verdict, Breakdown as Share, ConsumerOptions as Consume, Message as Letter,
+    AckKind as Verdict, Breakdown as Share, ConsumerOptions as Consume, NewMessage as Letter,
 };
 
 use crate::runtime::call::{Answer, Given, Op};

@@ -1,6 +1,6 @@
 //! Reading messages without consuming them: peeks, and replays of retained messages.
 
-use super::{Message, MessageId, Selection, Side, Topic, all};
+use super::{MessageId, NewMessage, Selection, Side, Topic, all};
 use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
@@ -72,7 +72,7 @@ impl Reader {
 
     /// Reads up to `most` further messages from one partition. An empty result means that the
     /// reader has caught up.
-    pub fn next(&mut self, most: u32) -> Operation<Vec<Message>> {
+    pub fn next(&mut self, most: u32) -> Operation<Vec<NewMessage>> {
         let (source, most) = (self.source.clone(), most.clamp(1, RECEIVE_MESSAGES_MAX));
         Operation::new(async move {
             let count = source.topic.read().await?.policy.partitions;
@@ -114,7 +114,7 @@ impl Source {
     }
 
     /// The next page of a partition that is not empty, if there is one.
-    async fn read(&self, partition: u32, most: u32) -> Result<Vec<Message>, Error> {
+    async fn read(&self, partition: u32, most: u32) -> Result<Vec<NewMessage>, Error> {
         let Selection { side, states, ref group, ref tag, id } = self.which;
         let (name, reader) = (&self.topic.partition(partition), &self.name);
         let (first, last, most) = id.map_or((1, u64::MAX, most), |it| (it.id, it.id, 1));
@@ -124,7 +124,7 @@ impl Source {
                 self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
             let peek = QueuePeek { from, within_ms, most, side, states, group, tag, reader, name };
             let page = self.topic.ask(peek).await?;
-            let letters = Message::all_of(&page, partition)?;
+            let letters = NewMessage::all_of(&page, partition)?;
             if let Some(end) = letters.last().filter(|letter| letter.id.id <= last) {
                 self.place().passed.insert(partition, end.id.id);
                 return Ok(letters);

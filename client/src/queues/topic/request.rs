@@ -1,7 +1,7 @@
 //! Request and reply, built from three headers, a plain queue per reply, and a TTL in both
 //! directions.
 
-use super::{ConsumerOptions, Message, Outgoing, Received, Topic, partly};
+use super::{ConsumerOptions, NewMessage, Outgoing, Received, Topic, partly};
 use crate::runtime::clock::Moment;
 use crate::runtime::operation::Operation;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl Topic {
         &self,
         request: impl Into<Outgoing>,
         within: Duration,
-    ) -> Operation<Option<Message>> {
+    ) -> Operation<Option<NewMessage>> {
         let correlation = format!("{:016x}{:016x}", self.handle.draw(), self.handle.draw());
         let (name, within) =
             (format!("{REPLIES}{correlation}"), within.max(Duration::from_millis(1)));
@@ -49,7 +49,7 @@ impl Topic {
     }
 }
 
-impl Message {
+impl NewMessage {
     /// Returns how much of a request's timeout remained when it was delivered, or `None` if the
     /// message is not a request.
     pub fn time_left(&self) -> Option<Duration> {
