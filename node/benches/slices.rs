@@ -19,8 +19,8 @@ use engine::entry::kind;
 use engine::machine::{Checksum, Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};
 use engine::secret::Secret;
 use engine::time::{Duration, Elapsed};
-use node::clock::thread_cpu;
-use node::memory;
+use node::host::allocator;
+use node::host::clock::thread_cpu;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::hint::black_box;
@@ -254,7 +254,7 @@ impl Run {
 
 /// One run. The steps go to standard output, for [`compare`].
 fn run(mib: u64, state: &str, first: bool) {
-    memory::start().expect("a thread can be started");
+    allocator::start().expect("a thread can be started");
     let (mut run, mut load) = (Run::new(), Load::new(state.parse().unwrap_or(0)));
     let rows = match state {
         "locks" => {

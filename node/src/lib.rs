@@ -16,44 +16,25 @@
 //! - A failed write or sync is fatal. It is never tried again.
 
 // The data plane, bottom up.
-pub mod bridge;
-pub mod clock;
-pub mod counters;
-pub mod ring;
-pub mod wal;
+pub mod bench;
+pub mod host;
+pub mod io;
+pub mod mailbox;
 
-pub mod links;
 pub mod net;
 
-mod core;
-pub mod data;
+pub mod data_plane;
 
 // What measures the world that the planes work with: the harness's floor, its load and its faults.
-pub mod appends;
-pub mod shared;
-pub mod streams;
-pub mod touch;
 
 // The control plane.
-pub mod birth;
+pub mod bootstrap;
 pub mod config;
 pub mod control;
-pub mod environment;
-pub mod files;
 pub mod http;
-pub mod logs;
-pub mod manifest;
-pub mod memory;
-pub mod metrics;
-pub mod otlp;
-pub mod pages;
-mod process;
-pub mod recover;
-pub mod repair;
-pub mod report;
 pub mod restore;
-pub mod snapshots;
-mod stamps;
 pub mod startup;
+pub mod storage;
+pub mod telemetry;
 #[cfg(test)]
 pub(crate) mod testing;

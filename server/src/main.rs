@@ -12,24 +12,29 @@ use engine::engine::EngineConfig;
 use engine::ids::{ClusterId, GroupId, Index};
 use engine::level::Kinds;
 use engine::shard::balance::BALANCE_AFTER;
-use node::birth::{self, BirthError, Newborn};
-use node::bridge::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
+use node::bootstrap;
+use node::bootstrap::{BirthError, Newborn};
 use node::config::{
     Arguments, CACHE_BYTES_DEFAULT, Command, Config, ConfigError, Pin, REPLICATION, Wal,
 };
 use node::control::{self, ControlPlane, Setup, Stop};
-use node::data::{self, DataPlane, Plan, StartError};
+use node::data_plane;
+use node::data_plane::repair::Repair;
+use node::data_plane::{DataPlane, Plan, StartError};
+use node::host::{allocator, environment};
 use node::http::Port;
-use node::manifest::{DataDir, DirError, Manifest, new_incarnation};
+use node::io::ring::RingError;
+use node::mailbox::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
 use node::net::Seats;
-use node::recover::{self, RecoverError};
-use node::repair::Repair;
-use node::report::Facts;
+use node::restore::recover;
+use node::restore::recover::RecoverError;
 use node::restore::{Backup, RestoreError};
-use node::ring::RingError;
 use node::startup::Startup;
-use node::wal::{Writer, segments, trial};
-use node::{environment, logs, memory, snapshots};
+use node::storage::data_dir::{DataDir, DirError, Manifest, new_incarnation};
+use node::storage::snapshots;
+use node::storage::wal::{Writer, segments, trial};
+use node::telemetry::logs;
+use node::telemetry::status::Facts;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -161,7 +166,7 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     }
     logs::start(&config);
     environment::check()?;
-    memory::start().map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
+    allocator::start().map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
     if let Some(Command::Restore(arguments)) = &arguments.command {
         return restore(&config, &arguments.file);
     }
@@ -240,7 +245,7 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
         stop: stop.flag(),
         startup: startup.clone(),
     };
-    let manifest = match birth::join_cluster(founder) {
+    let manifest = match bootstrap::join_cluster(founder) {
         Err(BirthError::Stopped) => return Ok(None),
         joined => joined.map_err(Failure::Birth)?,
     };
@@ -301,7 +306,7 @@ fn serve(mut node: Node) -> Result<(), Failure> {
         load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
         repair: Some(Arc::clone(&repair)),
     };
-    let plane = Arc::new(data::start(plan).map_err(Failure::Start)?);
+    let plane = Arc::new(data_plane::start(plan).map_err(Failure::Start)?);
     for (engine, engine_dir) in (0..).zip(&engine_dirs) {
         let named = named.lock().expect("nobody panics while holding it");
         let of_engine = named.iter().filter(|(e, _, _)| *e == engine);
@@ -540,7 +545,7 @@ fn seats(
     Ok(seats)
 }
 
-fn make_config(config: &Config, manifest: &Manifest) -> Box<data::MakeConfig> {
+fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plane::MakeConfig> {
     let (config, manifest) = (config.clone(), manifest.clone());
     let journals_bytes =
         u64::from(manifest.engines) * u64::from(config.segments_max) * manifest.segment_bytes;
@@ -578,7 +583,7 @@ fn make_config(config: &Config, manifest: &Manifest) -> Box<data::MakeConfig> {
 /// Snapshots that were asked for: the engine, the group and the index.
 type Named = Arc<Mutex<BTreeSet<(u32, GroupId, Index)>>>;
 
-fn load_snapshot(data_dir: &Path, named: Named) -> Box<data::LoadSnapshot> {
+fn load_snapshot(data_dir: &Path, named: Named) -> Box<data_plane::LoadSnapshot> {
     let data_dir = data_dir.to_owned();
     Box::new(move |engine, group, index, each| {
         named.lock().expect("nobody panics while holding it").insert((engine, group, index));

@@ -4,7 +4,7 @@ use engine::ids::{GroupId, Index, Term};
 use engine::machine::{Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};
 use engine::secret::Secret;
 use engine::time::Elapsed;
-use node::snapshots;
+use node::storage::snapshots;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use wire::Call;

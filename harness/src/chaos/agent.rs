@@ -11,7 +11,7 @@ use super::owner;
 use crate::checks::{RisingCheck, UNASKED, VIOLATIONS_KEPT_MAX, Violation};
 use crate::cluster::launch::end_with;
 use client::{Config, Error, NearCache};
-use node::shared::SharedNumbers;
+use node::bench::shared_memory::SharedNumbers;
 use rustix::process::Signal;
 use std::fs::File;
 use std::io;

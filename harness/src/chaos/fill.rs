@@ -2,7 +2,7 @@
 
 use super::ChaosError;
 use crate::cluster::ask::{Ask, AskError};
-use node::environment::random_seed;
+use node::host::environment::random_seed;
 use serde::Serialize;
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpStream};

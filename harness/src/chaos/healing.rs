@@ -8,7 +8,7 @@
 use super::schedule::Fault;
 use crate::cluster::ask::{Ask, AskError};
 use crate::load::names::Names;
-use node::environment::random_seed;
+use node::host::environment::random_seed;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -19,7 +19,7 @@ use crate::cluster::CLIENTS_PORT;
 use crate::cluster::ask::{Ask, AskError};
 use crate::load::names::Names;
 use crate::load::router;
-use node::environment::random_seed;
+use node::host::environment::random_seed;
 use serde::Serialize;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -32,7 +32,7 @@ impl CacheCheck {
     /// Has memory fetch what is known of a key, which is needed soon.
     #[inline]
     pub fn touch(&self, key: u32) {
-        node::touch::touch(&self.lines[key as usize]);
+        node::bench::prefetch::touch(&self.lines[key as usize]);
     }
 
     /// A put that began at `floor` was acknowledged.

@@ -1,7 +1,7 @@
 //! Several appenders at once on one disk.
 
-use node::appends;
-use node::wal::Writer;
+use node::bench::appends;
+use node::storage::wal::Writer;
 use std::io;
 use std::path::Path;
 use std::time::Duration;

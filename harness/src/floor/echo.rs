@@ -1,8 +1,8 @@
 //! The loopback echo: one thread answers, one asks, each on a ring of its own.
 
 use hdrhistogram::Histogram;
-use node::ring::{CORE_SIZES, Park, RingError};
-use node::streams::{Event, Streams};
+use node::bench::streams::{Event, Streams};
+use node::io::ring::{CORE_SIZES, Park, RingError};
 use std::collections::VecDeque;
 use std::io;
 use std::net::{TcpListener, TcpStream};

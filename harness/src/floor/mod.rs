@@ -27,7 +27,7 @@ pub mod stalls;
 use crate::scenario::{DELIVERY_PAUSE, Scenario, Step};
 use appends::Appends;
 use echo::{Echo, EchoConfig};
-use node::wal::Writer;
+use node::storage::wal::Writer;
 use serde::Serialize;
 use stalls::Stalls;
 use std::collections::BTreeMap;
@@ -180,11 +180,11 @@ impl FloorMeter {
     }
 
     fn append(&mut self, bytes: usize) -> io::Result<Appends> {
-        let pages = bytes.div_ceil(node::wal::PAGE_BYTES);
+        let pages = bytes.div_ceil(node::storage::wal::PAGE_BYTES);
         if let Some(known) = self.appends.get(&pages) {
             return Ok(*known);
         }
-        let bytes = pages * node::wal::PAGE_BYTES;
+        let bytes = pages * node::storage::wal::PAGE_BYTES;
         let measured = appends::measure(
             &self.dir,
             self.nodes,

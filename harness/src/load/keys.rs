@@ -1,7 +1,7 @@
 //! The keys of lines, so close together that one is found with one look into memory.
 
 use super::names::Names;
-use node::touch::touch;
+use node::bench::prefetch::touch;
 use std::ops::Range;
 
 /// Names that are counted up shard by shard, each in a row of the same length.

@@ -58,7 +58,7 @@ use crate::checks::Violations;
 use crate::cluster::ask::AskError;
 use crate::scenario::Scenario;
 use clients::near::Hits;
-use node::ring::RingError;
+use node::io::ring::RingError;
 use record::Record;
 use std::io;
 use std::net::SocketAddr;

@@ -1,9 +1,9 @@
 //! The two threads that do what engines ask of pages: one writes and removes, in order; one reads, and waits for no sync.
 
-use super::super::bridge::{Fatal, ToCore};
-use super::super::pages;
-use super::super::wal::segments::engine_dir;
 use super::{Cores, FULL_REST};
+use crate::mailbox::{Fatal, ToCore};
+use crate::storage::pages;
+use crate::storage::wal::segments::engine_dir;
 use crossbeam::channel::{Receiver, Sender};
 use engine::effects::PageJob;
 use engine::limits::PAGES_AT_ONCE_MAX;

@@ -9,7 +9,7 @@
 //!
 //! The watchdog does not ask for a majority: a node that lacks one is well, and a restart would not bring the others back.
 
-use super::super::http::Site;
+use crate::http::Site;
 use std::ffi::OsStr;
 use std::io;
 use std::os::linux::net::SocketAddrExt;

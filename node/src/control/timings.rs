@@ -1,7 +1,7 @@
 //! What becomes of the engines' timings: a line in the log for slow requests, and spans for traced ones.
 
 use super::{Cores, State};
-use crate::otlp::Exporter;
+use crate::telemetry::otlp::Exporter;
 use engine::timing::{TimePart, Timing, Trace};
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! One connection, from its accept to its close.
 
-use super::io::Socket;
-use super::seats::{Ousted, Seat};
+use super::slots::{Ousted, Seat};
+use super::socket::Socket;
 use super::{Answer, Body, CLOGGED, Front, HEAD_WITHIN, Site, WATCHED, problem, sleep, watched};
 use futures_lite::future::or;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};

@@ -1,7 +1,7 @@
 use super::*;
 use crate::config::{Config, Settings};
-use crate::counters::Counters;
-use crate::report::{NoteCounts, Phase};
+use crate::data_plane::counters::Counters;
+use crate::telemetry::status::{NoteCounts, Phase};
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::machine::meta::{self, Meta};
 use engine::raft::ReadMode;

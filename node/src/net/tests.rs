@@ -1,6 +1,6 @@
 use super::*;
-use crate::clock;
-use crate::ring::{Park, SMALL_SIZES};
+use crate::host::clock;
+use crate::io::ring::{Park, SMALL_SIZES};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
@@ -49,7 +49,7 @@ impl Echo {
         let mut completions = Vec::new();
         self.ring.drain(&mut completions);
         for completion in &completions {
-            let (op, index) = crate::core::read_token(completion.token);
+            let (op, index) = crate::data_plane::worker::read_token(completion.token);
             match op {
                 Op::Accept => {
                     let fd = self.net.on_accept(now, &mut self.ring, completion).unwrap();
@@ -368,5 +368,5 @@ fn an_attempt_to_connect_that_is_not_answered_ends_before_the_kernel_s_next_try(
     let mut overdue = Vec::new();
     net.sweep(now + DIAL_MAX, &mut overdue);
     assert_eq!(overdue, [(net.id(index), Overdue::Passing)]);
-    assert!(DIAL_MAX + crate::links::BACKOFF_MAX < Duration::from_secs(2));
+    assert!(DIAL_MAX + super::links::BACKOFF_MAX < Duration::from_secs(2));
 }

@@ -1,7 +1,7 @@
 use super::*;
-use crate::manifest::new_incarnation;
+use crate::storage::data_dir::new_incarnation;
+use crate::storage::wal::{Writer, high_water};
 use crate::testing::TempDir;
-use crate::wal::{Writer, witness};
 use engine::engine::machine_config;
 use engine::engine::{Disk, Engine, EngineConfig};
 use engine::ids::NodeId;
@@ -86,7 +86,7 @@ fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
     let mut snapshot = |group: GroupId, index: Index, each: &mut dyn FnMut(&[u8])| {
         snapshots::load(&engine_dir, group, index, each).unwrap()
     };
-    let witnesses = witness::load(data_dir, engine).unwrap();
+    let witnesses = high_water::load(data_dir, engine).unwrap();
     let witness = witnesses.copies();
     let disk = Disk { segments: &slices, pages: &[], witness, snapshot: &mut snapshot };
     let config = EngineConfig {
@@ -231,7 +231,7 @@ fn damage_to_a_journal_that_was_just_begun_is_noticed() {
     let opened = Journal::recover(config.clone(), 1, &slices, None, &mut |_| {});
     assert!(matches!(opened, Err(JournalError::Damaged { .. })), "it does not look new");
     // Nor does it when nothing of it is left.
-    let found = witness::load(temp.path(), 0).unwrap();
+    let found = high_water::load(temp.path(), 0).unwrap();
     let said = engine::wal::witness::read(found.copies()).unwrap();
     let slices: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
     let opened = Journal::recover(config, 1, &slices, said, &mut |_| {});

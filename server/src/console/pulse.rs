@@ -12,7 +12,7 @@ use client::survey::{self, State, View};
 use client::words::ranges;
 use hyper::body::Bytes;
 use node::http::sleep;
-use node::report::{Facts, Gathered};
+use node::telemetry::status::{Facts, Gathered};
 use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

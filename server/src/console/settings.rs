@@ -2,8 +2,8 @@
 
 use clap::parser::ValueSource;
 use node::config::{Arguments, Bytes, Config, Settings};
-use node::environment;
-use node::report::Facts;
+use node::host::environment;
+use node::telemetry::status::Facts;
 use std::path::PathBuf;
 
 /// The arguments that name files of settings. An earlier one goes before a later one.

@@ -6,8 +6,9 @@ use clap::{Arg, CommandFactory};
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
 use node::config::{Arguments, Config, Settings};
-use node::metrics::{self, topics::TopicScrape};
-use node::report::{Facts, Gathered, NoteCounts, Phase};
+use node::telemetry::metrics;
+use node::telemetry::metrics::topics::TopicScrape;
+use node::telemetry::status::{Facts, Gathered, NoteCounts, Phase};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

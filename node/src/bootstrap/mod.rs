@@ -1,0 +1,264 @@
+//! The driver of [`Bootstrap`]: blocking sockets, threads and files around the state machine.
+//!
+//! It runs before any engine, and then hands the listening socket on. The calling thread accepts connections and keeps the
+//! time. Each conversation has a thread of its own.
+//!
+//! # Invariants
+//!
+//! - The state machine is fed and its saves are made under one lock, so no answer shows state that is not durable.
+//! - After a failed save the node answers nobody.
+//! - Clients that come too early are told [`wire::Code::NotReady`], and are never kept waiting.
+
+mod roll_call;
+mod probe;
+mod exchange;
+#[cfg(test)]
+mod tests;
+
+pub use probe::Scouts;
+pub use roll_call::{RollCalls, is_there};
+
+use crate::config::Peers;
+use crate::host::clock;
+use crate::startup::Startup;
+use crate::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
+use engine::cluster::bootstrap::{Bootstrap, BootstrapAction, BootstrapConfig, BootstrapError};
+use engine::cluster::{NodeDisk, PeerAddresses};
+use engine::effects::Outdated;
+use engine::level::Level;
+use engine::time::Time;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{Builder, JoinHandle};
+use tracing::{info, warn};
+
+/// How long the accepting thread waits for a connection before it looks at the time.
+const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
+/// The most incoming conversations at a time.
+const TALKS_MAX: usize = 64;
+
+/// Why a node did not come to belong to a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum BirthError {
+    /// The data directory is refused.
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    /// The cluster is at a feature level that this node does not know.
+    #[error(transparent)]
+    Outdated(Outdated),
+    /// The listening socket failed.
+    #[error("E131 the listening socket failed: {0}. Check --listen, then restart the node")]
+    Listen(std::io::Error),
+    /// The node was asked to stop.
+    #[error("stopped before the node joined a cluster")]
+    Stopped,
+}
+
+/// What a node brings to its birth.
+pub struct Newborn<'a> {
+    /// Where others reach it; it stays the caller's, and blocking.
+    pub listener: &'a TcpListener,
+    /// Its data directory.
+    pub dir: Arc<DataDir>,
+    /// What stands in it.
+    pub manifest: Manifest,
+    /// The founders and their addresses; empty for a single node.
+    pub peers: Peers,
+    /// How others reach this node.
+    pub advertised: String,
+    /// The budget of the cache that the configuration asks for; `None` takes the cluster's.
+    pub cache_bytes_asked: Option<u64>,
+    /// The number of engines that the configuration asks for; `None` takes the cluster's.
+    pub engines_asked: Option<u32>,
+    /// The newest feature level that this node takes part in.
+    pub level_max: Level,
+    /// Set when the node is to stop.
+    pub stop: &'a AtomicBool,
+    /// Where it says for whom it waits.
+    pub startup: Startup,
+}
+
+/// Waits until the node belongs to a cluster, and gives its manifest with the founders' present
+/// addresses. A node that does already only makes sure that its peers belong to the same.
+///
+/// # Errors
+/// [`BirthError`].
+pub fn join_cluster(newborn: Newborn<'_>) -> Result<Manifest, BirthError> {
+    let Newborn { listener, dir, manifest, peers, advertised, level_max, stop, .. } = newborn;
+    let Newborn { cache_bytes_asked, engines_asked, startup, .. } = newborn;
+    let config = BootstrapConfig {
+        peers: addresses(&peers),
+        advertised,
+        cache_bytes_asked,
+        engines_asked,
+        level_max,
+        new_cluster: new_cluster(),
+    };
+    let disk = NodeDisk { record: manifest.record(), origin: dir.origin(), halt: dir.halt()? };
+    let bootstrap = Bootstrap::start(clock::now(), config, disk);
+    let running = Running { bootstrap, dir, manifest };
+    let state = State { running: Some(running), outcome: None, announcers: Vec::new() };
+    let driver = Arc::new(Driver { state: Mutex::new(state), startup, talks: AtomicUsize::new(0) });
+    let outcome = driver.serve(listener, stop);
+    let announcers = {
+        let mut state = driver.lock();
+        // A conversation that goes on must not keep the directory locked.
+        state.running = None;
+        std::mem::take(&mut state.announcers)
+    };
+    for announcer in announcers {
+        // Its panic has been reported already.
+        let _ = announcer.join();
+    }
+    outcome
+}
+
+fn addresses(peers: &Peers) -> PeerAddresses {
+    peers.iter().map(|(node, address)| (node, address.to_owned())).collect()
+}
+
+struct Driver {
+    state: Mutex<State>,
+    startup: Startup,
+    /// The number of incoming conversations.
+    talks: AtomicUsize,
+}
+
+struct State {
+    /// `None` after a failure, and once the listening socket is handed on.
+    running: Option<Running>,
+    outcome: Option<Result<Manifest, BirthError>>,
+    announcers: Vec<JoinHandle<()>>,
+}
+
+struct Running {
+    bootstrap: Bootstrap,
+    dir: Arc<DataDir>,
+    /// The manifest as it was read. Its record is the state machine's to change.
+    manifest: Manifest,
+}
+
+impl Driver {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("nobody panics while holding the state")
+    }
+
+    /// Answers whoever connects, until there is an outcome.
+    fn serve(
+        self: &Arc<Self>,
+        listener: &TcpListener,
+        stop: &AtomicBool,
+    ) -> Result<Manifest, BirthError> {
+        listener.set_nonblocking(true).map_err(BirthError::Listen)?;
+        loop {
+            self.feed(|bootstrap, now| bootstrap.tick(now));
+            if let Some(outcome) = self.lock().outcome.take() {
+                listener.set_nonblocking(false).map_err(BirthError::Listen)?;
+                return outcome;
+            }
+            if stop.load(Ordering::Acquire) {
+                return Err(BirthError::Stopped);
+            }
+            match poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&TICK)) {
+                Ok(0) | Err(rustix::io::Errno::INTR) => continue,
+                Ok(_) => {}
+                Err(error) => return Err(BirthError::Listen(error.into())),
+            }
+            // The other side retries a connection that is gone again, or that finds no descriptor.
+            if let Ok((stream, _)) = listener.accept()
+                && self.talks.load(Ordering::Acquire) < TALKS_MAX
+            {
+                self.talks.fetch_add(1, Ordering::AcqRel);
+                self.spawn(move |driver| {
+                    exchange::answer(driver, stream);
+                    driver.talks.fetch_sub(1, Ordering::AcqRel);
+                })?;
+            }
+        }
+    }
+
+    /// Gives the state machine an input and performs its actions. Returns `None` if the node must not answer any more.
+    fn feed<T>(self: &Arc<Self>, input: impl FnOnce(&mut Bootstrap, Time) -> T) -> Option<T> {
+        let mut state = self.lock();
+        let mut running = state.running.take()?;
+        let output = input(&mut running.bootstrap, clock::now());
+        while let Some(action) = running.bootstrap.next_action() {
+            if let Err(error) = self.perform(action, &running, &mut state) {
+                state.outcome = Some(Err(error));
+                return None;
+            }
+        }
+        state.running = Some(running);
+        Some(output)
+    }
+
+    fn perform(
+        self: &Arc<Self>,
+        action: BootstrapAction,
+        Running { bootstrap, dir, manifest }: &Running,
+        state: &mut State,
+    ) -> Result<(), BirthError> {
+        match action {
+            BootstrapAction::SaveRecord(record) => dir.write(&manifest.with_record(record))?,
+            BootstrapAction::SaveOrigin(origin) => dir.write_origin(origin)?,
+            BootstrapAction::SaveHalt(halt) => dir.write_halt(halt)?,
+            BootstrapAction::Ask(question) => {
+                self.spawn(move |driver| {
+                    let (answer, reply) = exchange::ask(driver, &question);
+                    driver.feed(|it, now| it.on_answer(now, question.node, answer, reply));
+                })?;
+            }
+            BootstrapAction::Announce { address, hello, frames } => {
+                state.announcers.push(self.spawn(move |_| {
+                    if let Err(why) = exchange::announce(&address, &hello, &frames) {
+                        info!(
+                            address,
+                            "could not send the bootstrap announcement to a node ({why}); it will receive it later"
+                        );
+                    }
+                })?);
+            }
+            BootstrapAction::Info(text) => info!("{text}"),
+            BootstrapAction::Warn(text) => warn!("{text}"),
+            BootstrapAction::Status(text) => self.startup.say(text),
+            BootstrapAction::Finish(Ok(record)) => {
+                state.outcome = Some(Ok(manifest.with_record(record)));
+            }
+            BootstrapAction::Finish(Err(error)) => {
+                return Err(explain(error, dir, manifest, bootstrap.hello().engines));
+            }
+        }
+        Ok(())
+    }
+
+    fn spawn(
+        self: &Arc<Self>,
+        talk: impl FnOnce(&Arc<Driver>) + Send + 'static,
+    ) -> Result<JoinHandle<()>, BirthError> {
+        let driver = Arc::clone(self);
+        let thread = Builder::new().name("tercet-bootstrap".into());
+        thread.spawn(move || talk(&driver)).map_err(BirthError::Listen)
+    }
+}
+
+/// The numbered error for a refusal to start. `engines` is the node's engine count by now.
+fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u32) -> BirthError {
+    let (path, Manifest { node, cluster, .. }) = (dir.path().to_owned(), manifest);
+    BirthError::Dir(match error {
+        BootstrapError::Outdated(outdated) => return BirthError::Outdated(outdated),
+        BootstrapError::Halted(halt) => dir.explain_halt(halt, manifest),
+        BootstrapError::OtherCluster { why } => {
+            DirError::OtherCluster { path, kept: *cluster, why }
+        }
+        BootstrapError::Removed => DirError::Removed { path, node: *node, cluster: *cluster },
+        BootstrapError::UnknownPeer { node, cluster } => DirError::NotAFounder { node, cluster },
+        BootstrapError::OtherCacheSize { kept, asked } => {
+            DirError::OtherCacheSize { path, kept, asked }
+        }
+        BootstrapError::IdleEngines { cluster, shards } => {
+            DirError::IdleEngines { path, cluster, engines, shards }
+        }
+    })
+}

@@ -1,0 +1,49 @@
+//! Whom this node meets at an address: asked before the cluster is told that a node is there ([`wire::peer::Reach`]).
+//!
+//! A name server or a connection may take seconds, so each question has a thread. It speaks as nobody: a hello in this
+//! node's name would take the place of a link that stands.
+
+use super::exchange;
+use super::exchange::Talk;
+use crate::mailbox::Question;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::Code;
+
+/// Questions that are answered at a time.
+const SCOUTS_MAX: usize = 4;
+/// How long the address may take to accept a connection, and again to say who is there.
+const MET_WITHIN: Duration = Duration::from_secs(2);
+
+/// The threads that look.
+#[derive(Default)]
+pub struct Scouts {
+    /// Each of them holds it, and so is counted.
+    out: Arc<()>,
+}
+
+impl Scouts {
+    /// Has the question answered, and does not wait for that.
+    pub fn send(&self, asker: TcpStream, question: Question) {
+        let Question { request, address } = question;
+        // Whatever goes wrong with the asker's connection ends that connection, and no more.
+        let Ok(mut asker) = Talk::over(asker, MET_WITHIN) else { return };
+        if Arc::strong_count(&self.out) > SCOUTS_MAX {
+            let _ = asker.refuse(request, Code::Busy);
+            return;
+        }
+        let out = Arc::clone(&self.out);
+        let look = move || {
+            let met = exchange::who_is_at(&address, MET_WITHIN);
+            drop(out);
+            let _ = match met {
+                Ok(hello) => asker.answer_hello(request, &hello),
+                Err(why) => asker.refuse_with(request, Code::Unavailable, &why.to_string()),
+            };
+        };
+        if let Err(error) = std::thread::Builder::new().name("tercet-scout".into()).spawn(look) {
+            tracing::warn!(%error, "cannot start a thread to probe an address; closing the connection that requested the probe");
+        }
+    }
+}

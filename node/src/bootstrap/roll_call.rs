@@ -1,0 +1,112 @@
+//! The driver of [`Attendance`] in a running node: it answers roll calls, and keeps one thread for each address to call.
+//!
+//! A name server or a dead host can block a call for long, and must not delay the calls to other peers.
+
+use super::exchange;
+use super::exchange::Talk;
+use crate::config::Peers;
+use crate::storage::data_dir::{DataDir, Manifest};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
+use engine::cluster::Halt;
+use engine::cluster::roll_call::{Attendance, CALL_EVERY, CALL_TIMEOUT};
+use engine::ids::{ClusterId, NodeId};
+use engine::machine::meta::Meta;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
+use tracing::warn;
+use wire::peer::{RollCall, RollCallReply};
+
+/// How long a caller uses the result of a name lookup.
+const RESOLVE_EVERY: Duration = Duration::from_secs(1);
+
+/// The roll call of a running node. Its threads end when it is dropped.
+pub struct RollCalls {
+    roll: Attendance,
+    /// The threads, by the id and address that each calls. A thread ends when its sender is dropped.
+    callers: BTreeMap<(u32, String), Sender<()>>,
+}
+
+impl RollCalls {
+    /// Starts to call every peer, until it is linked.
+    pub fn start(dir: &DataDir, manifest: &Manifest, peers: &Peers) -> RollCalls {
+        let roll = Attendance::new(manifest.record(), dir.origin(), super::addresses(peers));
+        let mut calls = RollCalls { roll, callers: BTreeMap::new() };
+        calls.update_callers();
+        calls
+    }
+
+    /// Takes a newer list of members.
+    pub fn on_members(&mut self, members: Meta) {
+        self.roll.on_members(members);
+        self.update_callers();
+    }
+
+    /// Takes the set of peers that are linked now.
+    pub fn on_links(&mut self, linked: BTreeSet<NodeId>) {
+        self.roll.on_links(linked);
+        self.update_callers();
+    }
+
+    /// Answers a call. The reply fits the buffer of a new socket, so this does not block.
+    ///
+    /// # Errors
+    /// The [`Halt`] with which the node must stop.
+    pub fn on_call(&self, caller: TcpStream, call: &RollCall) -> Result<(), Halt> {
+        let reply = self.roll.on_call(call)?;
+        // A caller that gets no reply calls again.
+        let _ = Talk::over(caller, CALL_TIMEOUT)
+            .and_then(|mut talk| talk.say(RollCallReply::KIND, |body| reply.encode(body)));
+        Ok(())
+    }
+
+    fn update_callers(&mut self) {
+        let mut old = std::mem::take(&mut self.callers);
+        for (address, call) in self.roll.calls() {
+            let key = (call.to, address);
+            if let Some(caller) = old.remove(&key).or_else(|| start_caller(key.1.clone(), call)) {
+                self.callers.insert(key, caller);
+            }
+        }
+    }
+}
+
+fn start_caller(address: String, call: RollCall) -> Option<Sender<()>> {
+    let (sender, ended) = crossbeam::channel::bounded(0);
+    let thread = std::thread::Builder::new().name("tercet-roll".into());
+    let started = thread.spawn(move || keep_calling(&address, &call, &ended));
+    if let Err(error) = &started {
+        warn!(%error, node = call.to, "cannot start a thread to contact a disconnected peer");
+    }
+    started.ok().map(|_| sender)
+}
+
+/// The first call comes after a pause, in which most links are up again.
+fn keep_calling(address: &str, call: &RollCall, ended: &Receiver<()>) {
+    let mut resolved: Option<(Instant, Vec<SocketAddr>)> = None;
+    let mut has_warned = false;
+    let mut next = Instant::now() + CALL_EVERY;
+    while ended.recv_deadline(next) == Err(RecvTimeoutError::Timeout) {
+        next = Instant::now() + CALL_EVERY;
+        resolved.take_if(|(at, _)| at.elapsed() >= RESOLVE_EVERY);
+        let (_, targets) = resolved.get_or_insert_with(|| {
+            let targets = address.to_socket_addrs().into_iter().flatten().collect();
+            (Instant::now(), targets)
+        });
+        if let Ok(reply) = exchange::call(&targets[..], call, CALL_TIMEOUT)
+            && reply.restored_from == call.cluster
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            let (node, restored) = (call.to, ClusterId(reply.cluster));
+            warn!(
+                "cluster {restored}, restored from a backup of this cluster, answers at {address}, the address of node {node}. Both clusters are running and may grant the same lock. Stop the one that you do not want"
+            );
+        }
+    }
+}
+
+/// Whether a node of the manifest's cluster answers at `address`.
+pub fn is_there(manifest: &Manifest, address: &str, within: Duration) -> bool {
+    let answer = exchange::ask_within(address, &manifest.record().hello(), within);
+    answer.is_ok_and(|answer| answer.cluster == manifest.cluster.0)
+}

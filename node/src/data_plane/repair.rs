@@ -1,0 +1,126 @@
+//! The driver of [`repair`]: it performs the steps on the data directory.
+//!
+//! Only damage is repaired. Data of another version is refused, and so is a file that cannot be opened or has another
+//! length. So is an intact WAL that contradicts itself (`E104`): that may be a bug of this version, on every node at once.
+
+pub use engine::cluster::repair::DAMAGED_MAX;
+
+use super::StartError;
+use crate::storage::data_dir::{DataDir, Manifest, sync_dir};
+use crate::storage::snapshots;
+use crate::storage::wal::high_water;
+use crate::storage::wal::segments::engine_dir;
+use engine::cluster::repair::{self, RepairRefusal, RepairStep};
+use engine::engine::OpenError;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// Begins damaged engines anew, on whichever threads they are.
+#[derive(Debug)]
+pub struct Repair {
+    dir: Arc<DataDir>,
+    manifest: Mutex<Manifest>,
+}
+
+impl Repair {
+    /// For the engines of a data directory, with its manifest as it is on the disk.
+    pub fn new(dir: Arc<DataDir>, manifest: Manifest) -> Repair {
+        Repair { dir, manifest: Mutex::new(manifest) }
+    }
+
+    /// The manifest as it is on the disk now.
+    pub fn manifest(&self) -> Manifest {
+        self.lock().clone()
+    }
+
+    /// Whether the engine was ever begun anew: then it must not found its groups.
+    pub fn is_renewed(&self, engine: u32) -> bool {
+        !repair::may_found_groups(&self.lock().record(), engine)
+    }
+
+    /// Whether the engine may have no journal.
+    pub fn may_be_new(&self, engine: u32) -> bool {
+        repair::may_start_empty(&self.lock().record(), engine)
+    }
+
+    /// Begins an engine anew: once this returns it may be opened.
+    ///
+    /// # Errors
+    /// [`StartError::Damaged`] without enough other nodes, [`StartError::DamagedAgain`] after [`DAMAGED_MAX`]
+    /// times, [`StartError::Io`]. Called again, it goes on where it was.
+    pub fn renew(&self, engine: u32, error: OpenError) -> Result<(), StartError> {
+        // Held throughout: another engine's repair must not save a record that lacks this one.
+        let mut manifest = self.lock();
+        let failed = |what| move |error| StartError::Io { what, error };
+        let dir = engine_dir(self.dir.path(), engine);
+        let set_aside = self.set_aside(engine);
+        let set_aside =
+            set_aside.map_err(failed(format!("choosing a new name for {}", dir.display())))?;
+        let steps = match repair::plan(&manifest.record(), engine, &set_aside) {
+            Ok(steps) => steps,
+            Err(RepairRefusal::TooFewPeers) => return Err(StartError::Damaged { engine, error }),
+            Err(RepairRefusal::TooOften) => return Err(StartError::DamagedAgain { engine, error }),
+        };
+        for step in steps {
+            self.perform(&mut manifest, engine, &step)?;
+            if let RepairStep::MoveAside(number) = step {
+                let kept = self.aside(engine, number);
+                let kept = kept.display();
+                tracing::error!(
+                    engine,
+                    "E105 an engine's data is damaged: {error}. Rebuilding the engine from the other nodes. The damaged data was moved to {kept}: check the disk, and remove that directory once `tercet cluster status` shows all shards fully replicated"
+                );
+            }
+        }
+        snapshots::prepare(&dir).map_err(failed(format!("creating {}", dir.display())))
+    }
+
+    fn perform(
+        &self,
+        manifest: &mut Manifest,
+        engine: u32,
+        step: &RepairStep,
+    ) -> Result<(), StartError> {
+        let data_dir = self.dir.path();
+        let (what, done) = match step {
+            RepairStep::SaveRecord(record) => {
+                let renewed = manifest.with_record(record.clone());
+                let saved = self.dir.replace(&renewed).map(|()| *manifest = renewed);
+                ("writing MANIFEST".to_owned(), saved)
+            }
+            RepairStep::RemoveWitness => (
+                "removing the WAL's high-water mark".to_owned(),
+                high_water::forget(data_dir, engine),
+            ),
+            RepairStep::MoveAside(number) => {
+                let (from, to) = (engine_dir(data_dir, engine), self.aside(engine, *number));
+                let moved = std::fs::rename(&from, &to).and_then(|()| sync_dir(data_dir));
+                (format!("moving {} to {}", from.display(), to.display()), moved)
+            }
+        };
+        done.map_err(|error| StartError::Io { what, error })
+    }
+
+    /// The numbers of an engine's damaged directories.
+    fn set_aside(&self, engine: u32) -> io::Result<Vec<u32>> {
+        let mut numbers = Vec::new();
+        for number in 1..=DAMAGED_MAX {
+            if self.aside(engine, number).try_exists()? {
+                numbers.push(number);
+            }
+        }
+        Ok(numbers)
+    }
+
+    fn aside(&self, engine: u32, number: u32) -> PathBuf {
+        engine_dir(self.dir.path(), engine).with_extension(format!("damaged-{number}"))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Manifest> {
+        self.manifest.lock().expect("nobody panics while holding it")
+    }
+}
+
+#[cfg(test)]
+mod tests;

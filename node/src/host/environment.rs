@@ -1,0 +1,237 @@
+//! What the machine must have: a kernel, io_uring, and memory that may be locked. Each that is missing is
+//! one line that says what to do.
+
+use crate::http::{CONNECTIONS_DEFAULT, CONNECTIONS_MIN};
+use crate::io::ring::{Ring, RingError, SMALL_SIZES};
+use crate::net::{CLIENTS_MAX, NEWCOMERS_MAX, Seats};
+use engine::secret::Secret;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+
+/// The oldest kernel that is good enough: major and minor version.
+const KERNEL_MIN: (u32, u32) = (6, 1);
+/// What glommio asks for, in bytes.
+const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
+
+/// Descriptors that a node needs whatever it serves: its logs, its lock, its listeners.
+const FILES_OF_NODE: u64 = 32;
+/// Descriptors of one connection that the HTTP API makes, as a client, to an engine.
+const FILES_OF_CLIENT: u64 = 3;
+/// By default HTTP has one in so many descriptors.
+const HTTP_ONE_IN: u64 = 8;
+/// Descriptors that a thread needs: its rings and doorbells.
+const FILES_OF_THREAD: u64 = 24;
+/// Descriptors that an engine needs beside its segments: snapshots, directories, and links that are being made.
+const FILES_OF_ENGINE: u64 = 16;
+/// Links that an engine has at least descriptors for.
+const LINKS_MIN: u64 = 8;
+/// Clients of a thread, below which a node does not start.
+const CLIENTS_MIN: u64 = 8;
+
+/// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard library asks for 128,
+/// and each client beyond that waits a second to send its SYN again.
+///
+/// # Errors
+/// What the system says.
+pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    rustix::net::listen(&listener, i32::MAX)?;
+    Ok(listener)
+}
+
+/// Too few descriptors.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "E308 the open-file limit is {may}, but with these settings the node needs {needs} files before it can accept a client. Raise the limit with ulimit -n, or LimitNOFILE= in a systemd unit"
+)]
+pub struct TooFewFiles {
+    /// How many it may open.
+    may: u64,
+    /// How many it needs.
+    needs: u64,
+}
+
+/// What descriptors are needed for.
+#[derive(Clone, Copy, Debug)]
+pub struct Needs {
+    /// Engines.
+    pub engines: u32,
+    /// Threads.
+    pub threads: u32,
+    /// Segments of each engine.
+    pub segments_max: u32,
+    /// The cluster's other nodes.
+    pub peers: usize,
+    /// Connections of the HTTP port.
+    pub http: u32,
+}
+
+/// How many files this process may open.
+pub fn files_max() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// How many connections HTTP has seats for by default, when the process may open `files`.
+pub fn http_connections(files: u64) -> u32 {
+    let share = u32::try_from(files / HTTP_ONE_IN).unwrap_or(u32::MAX);
+    share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
+}
+
+/// How many connections each thread has seats for, when the process may open `files` and `needs` is kept back.
+///
+/// # Errors
+/// [`TooFewFiles`] when hardly any would be left.
+pub fn seats(files: u64, needs: Needs) -> Result<Seats, TooFewFiles> {
+    let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
+    let links = LINKS_MIN.max(2 * needs.peers as u64);
+    let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
+    let of_http = u64::from(needs.http) + engines * FILES_OF_CLIENT * (needs.peers as u64 + 1);
+    let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
+    let of_thread = files.saturating_sub(kept) / threads;
+    // A quarter for those who have not said who they are: a peer may be among them.
+    let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
+    let clients = (of_thread - newcomers).min(CLIENTS_MAX as u64);
+    if clients < CLIENTS_MIN {
+        return Err(TooFewFiles { may: files, needs: kept + threads * CLIENTS_MIN * 4 / 3 });
+    }
+    let count = |seats: u64| usize::try_from(seats).expect("seats are few");
+    Ok(Seats { clients: count(clients), newcomers: count(newcomers) })
+}
+
+/// Checks the machine, and raises this process's own limits as far as it may.
+///
+/// # Errors
+/// [`RingError`] of what is missing.
+pub fn check() -> Result<(), RingError> {
+    let name = rustix::system::uname();
+    let release = name.release().to_string_lossy();
+    if parse_release(&release).is_some_and(|version| version < KERNEL_MIN) {
+        return Err(RingError::OldKernel(format!("Linux {release}")));
+    }
+    raise(Resource::Memlock);
+    raise(Resource::Nofile);
+    if let Some(limit) = getrlimit(Resource::Memlock).current
+        && limit < MEMLOCK_BYTES_MIN
+    {
+        return Err(RingError::Memlock { limit_kib: limit >> 10 });
+    }
+    Ring::new(SMALL_SIZES).map(drop)
+}
+
+/// The CPUs that this process may use.
+pub fn usable_cpus() -> Vec<usize> {
+    let Ok(set) = rustix::thread::sched_getaffinity(None) else { return vec![] };
+    (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
+}
+
+/// Chance, for what an engine draws.
+pub fn random_seed() -> u64 {
+    getrandom::u64().expect("Linux gives random bytes once it has booted")
+}
+
+/// Chance that nobody is told, for the tables of an engine.
+pub fn random_secret() -> Secret {
+    let mut bits = [0; 16];
+    getrandom::fill(&mut bits).expect("Linux gives random bytes once it has booted");
+    Secret::new(bits)
+}
+
+/// Raises the soft limit to the hard one.
+fn raise(resource: Resource) {
+    let Rlimit { maximum, .. } = getrlimit(resource);
+    // What was not raised is found out where it is too small.
+    let _ = setrlimit(resource, Rlimit { current: maximum, maximum });
+}
+
+fn parse_release(release: &str) -> Option<(u32, u32)> {
+    let mut parts = release.split(|c: char| !c.is_ascii_digit());
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+/// The memory that this process may use, in bytes: the machine's, or the lowest limit of its control groups.
+pub fn memory_max() -> u64 {
+    let machine = rustix::system::sysinfo();
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    memory_limit(Path::new("/sys/fs/cgroup"), &groups)
+        .min(machine.totalram * u64::from(machine.mem_unit))
+}
+
+/// The size of a directory's file system, in bytes. One that does not say it counts as endless.
+pub fn disk_bytes(dir: &Path) -> u64 {
+    let size = rustix::fs::statvfs(dir).map(|it| it.f_blocks.saturating_mul(it.f_frsize));
+    size.ok().filter(|size| *size > 0).unwrap_or(u64::MAX)
+}
+
+/// What is left of a directory's file system, in bytes, if it says so.
+pub fn disk_free_bytes(dir: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
+    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// The lowest limit of some control groups and of those above them, of either version.
+fn memory_limit(root: &Path, groups: &str) -> u64 {
+    let groups = groups
+        .lines()
+        .filter_map(|line| line.split_once(":/"))
+        .flat_map(|(_, path)| Path::new(path).ancestors());
+    let files = groups.flat_map(|group| {
+        [
+            root.join(group).join("memory.max"),
+            root.join("memory").join(group).join("memory.limit_in_bytes"),
+        ]
+    });
+    files
+        .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
+        .min()
+        .unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_a_control_group_and_of_those_above_it_counts() {
+        let root = crate::testing::TempDir::new();
+        for (file, limit) in [
+            ("pod/memory.max", "512\n"),
+            ("pod/box/memory.max", "max\n"),
+            ("memory/old/memory.limit_in_bytes", "256\n"),
+        ] {
+            let file = root.path().join(file);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, limit).unwrap();
+        }
+        let limits = ["0::/pod/box", "4:memory:/old", "0::/"]
+            .map(|groups| memory_limit(root.path(), groups));
+        assert_eq!(limits, [512, 256, u64::MAX]);
+    }
+
+    #[test]
+    fn connections_get_what_files_leave_and_peers_their_share_first() {
+        let needs = Needs { engines: 2, threads: 2, segments_max: 12, peers: 2, http: 64 };
+        assert_eq!(seats(1 << 20, needs), Ok(Seats::MOST));
+        for files in [300, 400, 1024, 4096, 20_000] {
+            let seats = seats(files, needs).unwrap();
+            let taken = 2 * (seats.clients + seats.newcomers) as u64;
+            assert!(taken + 96 + 2 * 24 + 2 * 36 <= files, "{files} files, {taken} taken");
+            assert!(seats.newcomers > 0 && seats.clients > 2 * seats.newcomers);
+        }
+        let refused = seats(128, needs).unwrap_err().to_string();
+        assert!(refused.contains("E308 ") && refused.contains("ulimit -n"), "{refused}");
+    }
+
+    #[test]
+    fn a_kernel_is_known_by_its_release() {
+        for (release, version) in [
+            ("6.1.0-13-amd64", Some((6, 1))),
+            ("6.18.44-fc-v669", Some((6, 18))),
+            ("5.15", Some((5, 15))),
+            ("unknown", None),
+        ] {
+            assert_eq!(parse_release(release), version, "{release}");
+        }
+        assert!((5, 15) < KERNEL_MIN && (6, 1) >= KERNEL_MIN && (10, 0) > KERNEL_MIN);
+    }
+}

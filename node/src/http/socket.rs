@@ -1,0 +1,75 @@
+//! glommio's socket as hyper wants one. It tells the connection's seat what passes.
+
+use super::slots::Seat;
+use futures_lite::io::{AsyncRead, AsyncWrite};
+use glommio::net::TcpStream;
+use hyper::StatusCode;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use std::io::Result;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+/// How much is read at a time, in bytes.
+const READ_BYTES: usize = 4096;
+/// Where the status stands in the first line of an answer.
+const STATUS_AT: std::ops::Range<usize> = 9..12;
+
+/// A socket between glommio and hyper.
+pub struct Socket {
+    pub stream: TcpStream,
+    /// hyper answers a head that it can't read by itself, and without a body. That answer is not sent: this is its status.
+    pub withheld: Option<StatusCode>,
+    seat: Rc<Seat>,
+    /// Where glommio reads to, since hyper's own buffer is not initialized.
+    buffer: Box<[u8; READ_BYTES]>,
+}
+
+impl Socket {
+    /// Takes a stream over.
+    pub fn new(stream: TcpStream, seat: Rc<Seat>) -> Socket {
+        Socket { stream, withheld: None, seat, buffer: Box::new([0; READ_BYTES]) }
+    }
+}
+
+impl Read for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        mut out: ReadBufCursor<'_>,
+    ) -> Poll<Result<()>> {
+        let Socket { stream, buffer, seat, .. } = &mut *self;
+        let room = out.remaining().min(READ_BYTES);
+        let count = ready!(Pin::new(stream).poll_read(cx, &mut buffer[..room]))?;
+        out.put_slice(&buffer[..count]);
+        seat.on_read();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Write for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<Result<usize>> {
+        if !self.seat.is_answering() {
+            let status = bytes.get(STATUS_AT).and_then(|it| StatusCode::from_bytes(it).ok());
+            self.withheld = self.withheld.or(status);
+            return Poll::Ready(Ok(bytes.len()));
+        }
+        let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.seat.on_write(&wrote);
+        wrote
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
+        self.seat.on_flushed();
+        Poll::Ready(Ok(()))
+    }
+
+    /// The connection's task does that, after its last word.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}

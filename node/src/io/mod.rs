@@ -1,0 +1,4 @@
+//! Low-level I/O.
+
+pub mod ring;
+pub(crate) mod stderr;

@@ -1,0 +1,125 @@
+//! The standard error, written by a thread of its own.
+//!
+//! A thread that logs only puts its line into a bounded queue. A reader that is slow or gone, or a full disk, therefore
+//! neither stalls nor stops the node. Lines that do not fit or cannot be written are dropped and counted.
+
+use crossbeam::channel::{Receiver, Sender, bounded};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
+use std::io;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// Lines that wait to be written, at most.
+const QUEUE_LINES_MAX: usize = 4096;
+/// How long the end of the process waits for queued lines.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+/// How long the report of a panic may take. A backtrace needs seconds on a busy host.
+const PANIC_REPORT_WITHIN: Duration = Duration::from_secs(5);
+
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// `None` if the operating system refused the thread. Lines are then written directly.
+static QUEUE: LazyLock<Option<Sender<Job>>> = LazyLock::new(|| {
+    let (sender, jobs) = bounded(QUEUE_LINES_MAX);
+    std::thread::Builder::new().name("tercet-log".into()).spawn(move || drain(&jobs)).ok()?;
+    // SAFETY: `flush` takes no arguments, does not unwind, and does not call `exit`.
+    unsafe { libc::atexit(flush) };
+    Some(sender)
+});
+
+enum Job {
+    Write(Vec<u8>),
+    /// Answered once all earlier lines are written.
+    Flush(Sender<()>),
+}
+
+/// Takes a whole line with each write, and never blocks or fails.
+pub(crate) struct Queued;
+
+impl io::Write for Queued {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        enqueue(line.to_vec(), Duration::ZERO);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The number of lines that were dropped since the start.
+pub fn dropped() -> u64 {
+    DROPPED.load(Ordering::Relaxed)
+}
+
+/// Writes a line of a process that is about to end, whatever the log's filter and format are.
+pub fn last_line(line: &str) {
+    enqueue(format!("{line}\n").into_bytes(), FLUSH_WITHIN);
+}
+
+/// Reports a panic and aborts, also if the report blocks on a stalled standard error.
+pub fn abort_after(report: impl FnOnce()) -> ! {
+    // Without this thread the report is still worth the risk.
+    let _ = std::thread::Builder::new().name("tercet-abort".into()).spawn(|| {
+        std::thread::sleep(PANIC_REPORT_WITHIN);
+        std::process::abort()
+    });
+    flush();
+    report();
+    std::process::abort()
+}
+
+fn enqueue(line: Vec<u8>, timeout: Duration) {
+    let is_taken = match &*QUEUE {
+        Some(queue) => queue.send_timeout(Job::Write(line), timeout).is_ok(),
+        None => write(&line).is_ok(),
+    };
+    DROPPED.fetch_add(u64::from(!is_taken), Ordering::Relaxed);
+}
+
+extern "C" fn flush() {
+    let (until, (done, answer)) = (Instant::now() + FLUSH_WITHIN, bounded(1));
+    if QUEUE.as_ref().is_some_and(|queue| queue.send_deadline(Job::Flush(done), until).is_ok()) {
+        // The process ends either way.
+        let _ = answer.recv_deadline(until);
+    }
+}
+
+fn drain(jobs: &Receiver<Job>) {
+    let mut reported = 0;
+    for job in jobs {
+        match job {
+            Job::Flush(done) => _ = done.send(()),
+            Job::Write(line) if write(&line).is_err() => {
+                _ = DROPPED.fetch_add(1, Ordering::Relaxed)
+            }
+            Job::Write(_) if jobs.is_empty() && dropped() > reported => {
+                let lines = dropped() - reported;
+                reported += lines;
+                tracing::warn!(
+                    lines,
+                    "log lines were dropped: writing to standard error blocked or failed"
+                );
+            }
+            Job::Write(_) => {}
+        }
+    }
+}
+
+/// Bypasses the lock of [`io::Stderr`], so that a blocked write holds up no other thread.
+fn write(mut bytes: &[u8]) -> Result<(), Errno> {
+    let stderr = io::stderr();
+    while !bytes.is_empty() {
+        match rustix::io::write(&stderr, bytes) {
+            Ok(0) => return Err(Errno::IO),
+            Ok(written) => bytes = &bytes[written..],
+            Err(Errno::INTR) => {}
+            // The parent process may have made the descriptor non-blocking. The next write reports any error.
+            Err(Errno::AGAIN) => _ = poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], None),
+            Err(other) => return Err(other),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! The files of pages of bodies: written, read and removed beside the cores. What is in them is the engine's affair.
+//!
+//! ```text
+//!  DIR/engine-KK/pages/g7-1203.page       page 1203 of group 7
+//!                      g7-1203.page.new   on its way there
+//!                      g7-1203.page.damaged   its messages were lost; kept for an operator, and never read again
+//! ```
+//!
+//! # Invariants
+//!
+//! - A file with a final name is whole and was synced. It is reported once its directory was synced too.
+//! - Nothing of them stays in the system's page cache: the engine has a budget of its own for that.
+
+use super::data_dir::sync_dir;
+use super::files::patiently;
+use engine::engine::PageFile;
+use engine::ids::GroupId;
+use rustix::fs::{Advice, fadvise};
+use rustix::io::Errno;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+const EXTENSION_NEW: &str = "page.new";
+
+/// Where an engine's pages are.
+pub fn dir(engine_dir: &Path) -> PathBuf {
+    engine_dir.join("pages")
+}
+
+fn path(engine_dir: &Path, group: GroupId, page: u64) -> PathBuf {
+    dir(engine_dir).join(format!("g{group}-{page}.page"))
+}
+
+/// Makes an engine's directory of pages, unless it is there, removes what was not finished, and lists the rest.
+///
+/// # Errors
+/// What the system says.
+pub fn prepare(engine_dir: &Path) -> io::Result<Vec<PageFile>> {
+    fs::create_dir_all(dir(engine_dir))?;
+    let mut found = Vec::new();
+    for row in fs::read_dir(dir(engine_dir))? {
+        let row = row?;
+        let name = row.file_name().to_string_lossy().into_owned();
+        if let Some((group, page)) = parse_name(&name) {
+            found.push(PageFile {
+                group,
+                page,
+                bytes: row.metadata()?.len().try_into().unwrap_or(u32::MAX),
+            });
+        } else if name.ends_with(EXTENSION_NEW) {
+            fs::remove_file(row.path())?;
+        }
+    }
+    sync_dir(engine_dir)?;
+    sync(engine_dir)?;
+    Ok(found)
+}
+
+fn parse_name(name: &str) -> Option<(GroupId, u64)> {
+    let (group, page) = name.strip_prefix('g')?.strip_suffix(".page")?.split_once('-')?;
+    Some((GroupId(group.parse().ok()?), page.parse().ok()?))
+}
+
+/// Writes a page's file, in place of the one before. It is durable after [`sync`].
+///
+/// # Errors
+/// What the system says.
+pub fn save(engine_dir: &Path, group: GroupId, page: u64, bytes: &[u8]) -> io::Result<()> {
+    let last = path(engine_dir, group, page);
+    let new = last.with_extension(EXTENSION_NEW);
+    let mut file = patiently("a page", || {
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)
+    })?;
+    file.write_all(bytes)?;
+    file.sync_data()?;
+    forget(&file);
+    fs::rename(new, last)
+}
+
+/// Makes the names of the files durable that were saved.
+///
+/// # Errors
+/// What the system says.
+pub fn sync(engine_dir: &Path) -> io::Result<()> {
+    patiently("the page directory", || File::open(dir(engine_dir)))?.sync_all()
+}
+
+/// Reads a page's file.
+///
+/// # Errors
+/// What the system says.
+pub fn load(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) =
+        (patiently("a page", || File::open(path(engine_dir, group, page)))?, Vec::new());
+    file.read_to_end(&mut bytes)?;
+    forget(&file);
+    Ok(bytes)
+}
+
+/// Removes a page's file. That it is gone already is no error.
+///
+/// # Errors
+/// What the system says.
+pub fn remove(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
+    match fs::remove_file(path(engine_dir, group, page)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+/// Renames a page's damaged file. That it is gone is no error.
+///
+/// # Errors
+/// What the system says.
+pub fn set_aside(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
+    let file = path(engine_dir, group, page);
+    match fs::rename(&file, file.with_extension("page.damaged")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+/// Whether an error of [`load`] means that the file's content is gone: the file does not exist, or the disk or the file system
+/// reports it as corrupt. After other errors, such as a denied permission, the content may be intact.
+pub fn is_damage(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::NOENT | Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+}
+
+fn forget(file: &File) {
+    // It is only advice.
+    let _ = fadvise(file, 0, None, Advice::DontNeed);
+}

@@ -1,0 +1,92 @@
+//! The files in which engines keep their stamps ([`engine::outage`]), and the thread that writes them.
+//!
+//! A stamp is advice: without one a node measures no outage. So a stamp that cannot be read or written is logged, and
+//! stops nothing.
+
+use super::data_dir::sync_dir;
+use super::wal::segments::engine_dir;
+use crossbeam::channel::{self, Receiver, Sender};
+use engine::outage::BootId;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+const FILE_NAME: &str = "stamp";
+/// Stamps that wait for the thread. An engine whose stamp finds no room offers it again.
+const WAITING_MAX: usize = 256;
+/// The pause before a stamp that could not be written is tried again.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// An engine's number and its stamp. `None` ends the thread.
+pub type Job = Option<(u32, Vec<u8>)>;
+
+/// The id of this boot of the host, if the kernel tells it.
+pub fn boot_id() -> Option<BootId> {
+    let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let digits: Vec<u32> = text.chars().filter_map(|it| it.to_digit(16)).collect();
+    let bytes: Vec<u8> =
+        digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();
+    BootId::try_from(bytes).ok().filter(|id| *id != BootId::default())
+}
+
+/// Reads the stamp in an engine's directory; empty if there is none.
+pub fn load(engine_dir: &Path) -> Vec<u8> {
+    let path = engine_dir.join(FILE_NAME);
+    fs::read(&path).unwrap_or_else(|error| {
+        if error.kind() != ErrorKind::NotFound {
+            tracing::warn!(
+                "cannot read {}, so this node measures no outage: {error}",
+                path.display()
+            );
+        }
+        Vec::new()
+    })
+}
+
+/// Starts the thread that writes stamps.
+///
+/// # Errors
+/// When the operating system cannot start a thread.
+pub fn start(data_dir: &Path) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
+    let ((sender, jobs), data_dir) = (channel::bounded(WAITING_MAX), data_dir.to_owned());
+    let thread = std::thread::Builder::new().name("tercet-stamps".into());
+    Ok((sender, thread.spawn(move || write_stamps(&data_dir, &jobs))?))
+}
+
+fn write_stamps(data_dir: &Path, jobs: &Receiver<Job>) {
+    let (mut unwritten, mut is_ending) = (BTreeMap::new(), false);
+    while !is_ending {
+        let first = match unwritten.is_empty() {
+            true => Some(jobs.recv().unwrap_or(None)),
+            false => {
+                jobs.recv_timeout(RETRY).map_or_else(|e| e.is_disconnected().then_some(None), Some)
+            }
+        };
+        for job in first.into_iter().chain(jobs.try_iter()) {
+            is_ending |= job.is_none();
+            unwritten.extend(job);
+        }
+        unwritten.retain(|engine, stamp| {
+            let dir = engine_dir(data_dir, *engine);
+            let Err(error) = save(&dir, stamp) else { return false };
+            tracing::warn!(
+                "cannot write the stamp in {}, so TTLs may not count an outage: {error}",
+                dir.display()
+            );
+            true
+        });
+    }
+}
+
+fn save(engine_dir: &Path, stamp: &[u8]) -> io::Result<()> {
+    let path = engine_dir.join(FILE_NAME);
+    let new = path.with_extension("new");
+    let mut file = File::create(&new)?;
+    file.write_all(stamp)?;
+    file.sync_all()?;
+    fs::rename(&new, path)?;
+    sync_dir(engine_dir)
+}

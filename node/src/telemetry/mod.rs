@@ -1,0 +1,6 @@
+//! Logs, metrics, spans and the status document.
+
+pub mod logs;
+pub mod metrics;
+pub mod otlp;
+pub mod status;
