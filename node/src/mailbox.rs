@@ -6,12 +6,12 @@
 //! ring, the control plane through glommio.
 
 use crossbeam::queue::ArrayQueue;
-use engine::effects::{News, Note, Outdated, PageJob, SnapshotPart};
+use engine::effects::{News, Note, PageJob, SnapshotPart};
 use engine::ids::{GroupId, Index};
 use engine::status::EngineStatus;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// Messages that wait for one data thread.
 pub const CORE_MAILBOX_MAX: usize = 4096;
@@ -246,57 +246,6 @@ pub enum ToCore {
         /// What was read from it.
         read: Vec<u8>,
     },
-}
-
-/// Why the node can't go on: set once, by whoever finds out first. No mailbox can be too full for it.
-#[derive(Default)]
-pub struct Latch(OnceLock<(u32, Fatal)>);
-
-impl Latch {
-    /// An engine can't go on. The first reason counts.
-    pub fn set(&self, engine: u32, reason: Fatal) {
-        // A later reason is most likely a consequence of the first.
-        let _ = self.0.set((engine, reason));
-    }
-
-    /// Which engine can't go on, and why.
-    pub fn get(&self) -> Option<&(u32, Fatal)> {
-        self.0.get()
-    }
-}
-
-/// Why a node stops by itself. Each has a number that is also the end of its message.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum Fatal {
-    /// A write or a sync of the journal failed.
-    #[error(
-        "E201 writing the WAL failed: {0}. The node acknowledges no further writes. Check the disk, then restart the node"
-    )]
-    JournalWrite(String),
-    /// The disk is full.
-    #[error(
-        "E202 the disk is full: {0}. The node acknowledges no further writes. Free space, then restart the node"
-    )]
-    DiskFull(String),
-    /// A snapshot could not be written.
-    #[error("E203 writing a snapshot failed: {0}. Check the disk, then restart the node")]
-    SnapshotWrite(String),
-    /// The ring failed.
-    #[error("E204 io_uring failed: {0}. Check the kernel log, then restart the node")]
-    Ring(String),
-    /// The manifest could not be written.
-    #[error(
-        "E205 writing the MANIFEST failed: {0}. The previous copy is intact. Check the disk, then restart the node"
-    )]
-    ManifestWrite(String),
-    /// A page of bodies could not be written.
-    #[error(
-        "E207 writing a page of message bodies failed: {0}. Check the disk, then restart the node"
-    )]
-    PageWrite(String),
-    /// The cluster went where this node can't follow.
-    #[error(transparent)]
-    Outdated(Outdated),
 }
 
 #[cfg(test)]

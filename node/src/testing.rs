@@ -1,7 +1,25 @@
 //! What the edge's own tests share.
 
+use crate::storage::data_dir::{Codec, Manifest};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Every manifest that [`CODEC`] has encoded in this process.
+static MANIFESTS: Mutex<Vec<Manifest>> = Mutex::new(Vec::new());
+
+/// A stand-in for the server's codec. The text of a manifest is its index in a list in memory.
+pub const CODEC: Codec = Codec {
+    encode: |manifest| {
+        let mut manifests = MANIFESTS.lock().expect("nobody panics while holding it");
+        manifests.push(manifest.clone());
+        (manifests.len() - 1).to_string()
+    },
+    decode: |text| {
+        let index: usize = text.parse().expect("`encode` wrote the text");
+        Ok(MANIFESTS.lock().expect("nobody panics while holding it")[index].clone())
+    },
+};
 
 /// A directory of this test's own, removed with everything in it when it is dropped.
 pub struct TempDir(PathBuf);
@@ -30,6 +48,12 @@ impl TempDir {
     /// Where it is.
     pub fn path(&self) -> &Path {
         &self.0
+    }
+}
+
+impl Default for TempDir {
+    fn default() -> TempDir {
+        TempDir::new()
     }
 }
 

@@ -21,10 +21,13 @@ use node::control::{self, ControlPlane, Setup, Stop};
 use node::data_plane;
 use node::data_plane::repair::Repair;
 use node::data_plane::{DataPlane, Plan, StartError};
+use node::descriptors;
+use node::fatal::Fatal;
 use node::host::{allocator, environment};
 use node::http::Port;
 use node::io::ring::RingError;
-use node::mailbox::{CONTROL_MAILBOX_MAX, Fatal, Inbox, Post, ToControl, mailbox};
+use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
+use node::manifest::CODEC;
 use node::net::Seats;
 use node::restore::recover;
 use node::restore::recover::RecoverError;
@@ -70,7 +73,7 @@ enum Failure {
     #[error(transparent)]
     Machine(#[from] RingError),
     #[error(transparent)]
-    Files(#[from] environment::TooFewFiles),
+    Files(#[from] descriptors::TooFewFiles),
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error(
@@ -206,7 +209,7 @@ struct Node {
 /// Takes the data directory and the addresses, and waits until the node belongs to a cluster; `None`
 /// when it is told to stop before.
 fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
-    let dir = Arc::new(DataDir::take(&config.data_dir)?);
+    let dir = Arc::new(DataDir::take(&config.data_dir, CODEC)?);
     let manifest = match dir.read(config.node)? {
         Some(manifest) if manifest.is_born() => manifest,
         Some(manifest) => adjust(&dir, &config, manifest)?,
@@ -237,7 +240,7 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
         listener: &listener,
         dir: Arc::clone(&dir),
         manifest,
-        peers: config.peers.clone(),
+        peers: config.peers.addresses(),
         advertised: advertised.clone(),
         cache_bytes_asked: config.cache_bytes_max,
         engines_asked: config.engines_asked,
@@ -267,7 +270,7 @@ fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
 }
 
 fn http_connections(config: &Config) -> u32 {
-    config.http_connections.unwrap_or(environment::http_connections(environment::files_max()))
+    config.http_connections.unwrap_or(descriptors::http_connections(descriptors::files_max()))
 }
 
 /// Starts both planes and waits until the node is to stop, or can't go on.
@@ -300,7 +303,7 @@ fn serve(mut node: Node) -> Result<(), Failure> {
         writer,
         segment_bytes,
         make_config,
-        peers: node.config.peers.iter().map(|(peer, at)| (peer, at.to_owned())).collect(),
+        peers: node.config.peers.addresses().into_iter().collect(),
         to_control: node.post.clone(),
         seats,
         load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
@@ -326,7 +329,7 @@ fn serve(mut node: Node) -> Result<(), Failure> {
         manifest: manifest.clone(),
         segments_max: node.config.segments_max,
         nodes,
-        peers: node.config.peers,
+        peers: node.config.peers.addresses(),
         stop: node.stop,
         // One for the hand-over, and one for an election if that fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
@@ -360,7 +363,7 @@ fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
             "the restored node would advertise {address}, but port 0 is not reachable. Pass the --listen or --advertise address that the node will run with"
         ))));
     }
-    let dir = DataDir::take(&config.data_dir)?;
+    let dir = DataDir::take(&config.data_dir, CODEC)?;
     dir.begin_restore()?;
     dir.write_origin(Origin::Restored { from: ClusterId(backup.head().cluster) })?;
     backup.restore(&dir, blank(&dir, config)?, address.clone())?;
@@ -522,15 +525,15 @@ fn seats(
     threads: u32,
     nodes: usize,
 ) -> Result<Seats, Failure> {
-    let needs = environment::Needs {
+    let needs = descriptors::Needs {
         engines: manifest.engines,
         threads,
         segments_max: config.segments_max,
         peers: nodes.saturating_sub(1),
         http: http_connections(config),
     };
-    let files = environment::files_max();
-    let seats = environment::seats(files, needs)?;
+    let files = descriptors::files_max();
+    let seats = descriptors::seats(files, needs)?;
     let (clients, newcomers) = (seats.clients, seats.newcomers);
     if seats == Seats::MOST {
         info!(files, clients, newcomers, "connection limits per thread");

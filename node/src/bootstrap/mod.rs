@@ -18,7 +18,6 @@ mod tests;
 pub use probe::Scouts;
 pub use roll_call::{RollCalls, is_there};
 
-use crate::config::Peers;
 use crate::host::clock;
 use crate::startup::Startup;
 use crate::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
@@ -65,7 +64,7 @@ pub struct Newborn<'a> {
     /// What stands in it.
     pub manifest: Manifest,
     /// The founders and their addresses; empty for a single node.
-    pub peers: Peers,
+    pub peers: PeerAddresses,
     /// How others reach this node.
     pub advertised: String,
     /// The budget of the cache that the configuration asks for; `None` takes the cluster's.
@@ -89,7 +88,7 @@ pub fn join_cluster(newborn: Newborn<'_>) -> Result<Manifest, BirthError> {
     let Newborn { listener, dir, manifest, peers, advertised, level_max, stop, .. } = newborn;
     let Newborn { cache_bytes_asked, engines_asked, startup, .. } = newborn;
     let config = BootstrapConfig {
-        peers: addresses(&peers),
+        peers,
         advertised,
         cache_bytes_asked,
         engines_asked,
@@ -113,10 +112,6 @@ pub fn join_cluster(newborn: Newborn<'_>) -> Result<Manifest, BirthError> {
         let _ = announcer.join();
     }
     outcome
-}
-
-fn addresses(peers: &Peers) -> PeerAddresses {
-    peers.iter().map(|(node, address)| (node, address.to_owned())).collect()
 }
 
 struct Driver {

@@ -4,10 +4,10 @@
 
 use super::exchange;
 use super::exchange::Talk;
-use crate::config::Peers;
 use crate::storage::data_dir::{DataDir, Manifest};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use engine::cluster::Halt;
+use engine::cluster::PeerAddresses;
 use engine::cluster::roll_call::{Attendance, CALL_EVERY, CALL_TIMEOUT};
 use engine::ids::{ClusterId, NodeId};
 use engine::machine::meta::Meta;
@@ -29,8 +29,8 @@ pub struct RollCalls {
 
 impl RollCalls {
     /// Starts to call every peer, until it is linked.
-    pub fn start(dir: &DataDir, manifest: &Manifest, peers: &Peers) -> RollCalls {
-        let roll = Attendance::new(manifest.record(), dir.origin(), super::addresses(peers));
+    pub fn start(dir: &DataDir, manifest: &Manifest, peers: &PeerAddresses) -> RollCalls {
+        let roll = Attendance::new(manifest.record(), dir.origin(), peers.clone());
         let mut calls = RollCalls { roll, callers: BTreeMap::new() };
         calls.update_callers();
         calls

@@ -1,6 +1,7 @@
 use super::*;
 use crate::storage::data_dir::new_incarnation;
 use crate::storage::wal::Writer;
+use crate::testing::CODEC;
 use crate::testing::TempDir;
 use engine::cluster::bootstrap::write_announcement;
 use engine::engine::Founder;
@@ -62,12 +63,12 @@ impl Machine {
     }
 
     fn write(&self, manifest: &Manifest) {
-        DataDir::take(self.temp.path()).unwrap().write(manifest).unwrap();
+        DataDir::take(self.temp.path(), CODEC).unwrap().write(manifest).unwrap();
     }
 
     /// Starts a node here, as `tercetd` does.
-    fn start(&self, node: u32, peers: &Peers) -> JoinHandle<Outcome> {
-        let dir = Arc::new(DataDir::take(self.temp.path()).unwrap());
+    fn start(&self, node: u32, peers: &PeerAddresses) -> JoinHandle<Outcome> {
+        let dir = Arc::new(DataDir::take(self.temp.path(), CODEC).unwrap());
         let manifest = dir.read(NodeId(node)).unwrap().unwrap_or_else(|| {
             let fresh = self.fresh(node);
             dir.write(&fresh).unwrap();
@@ -106,9 +107,10 @@ impl Machine {
     }
 }
 
-fn machines() -> ([Machine; 3], Peers) {
+fn machines() -> ([Machine; 3], PeerAddresses) {
     let machines = [Machine::new(), Machine::new(), Machine::new()];
-    let peers = Peers::new((1..).map(NodeId).zip(machines.iter().map(Machine::address)));
+    let peers =
+        PeerAddresses::from_iter((1..).map(NodeId).zip(machines.iter().map(Machine::address)));
     (machines, peers)
 }
 
@@ -187,11 +189,11 @@ fn pause() {
 #[test]
 fn a_lone_node_founds_a_cluster_once() {
     let machine = Machine::new();
-    let born = machine.start(1, &Peers::default()).join().unwrap().unwrap();
+    let born = machine.start(1, &PeerAddresses::new()).join().unwrap().unwrap();
     assert!(born.is_born());
     assert_eq!(born.founders.len(), 1);
     assert_eq!(born.founders[0].address, machine.address());
-    let again = machine.start(1, &Peers::default()).join().unwrap().unwrap();
+    let again = machine.start(1, &PeerAddresses::new()).join().unwrap().unwrap();
     assert_eq!(again, born);
 }
 
@@ -207,14 +209,14 @@ fn a_lone_node_that_is_called_by_its_id_founds_nothing_and_waits_once_it_has_pee
     };
     call(1);
     for _ in 0..2 {
-        let error = m[0].start(1, &Peers::default()).join().unwrap().unwrap_err().to_string();
+        let error = m[0].start(1, &PeerAddresses::new()).join().unwrap().unwrap_err().to_string();
         assert!(error.starts_with("E136 node 2 of cluster 0505"), "{error}");
     }
     let waiting = m[0].start(1, &peers);
     assert_eq!(who(&m[0]).cluster, ClusterId::NONE.0);
     assert!(matches!(m[0].stop(waiting), Err(BirthError::Stopped)));
     call(3);
-    assert!(m[0].start(1, &Peers::default()).join().unwrap().unwrap().is_born());
+    assert!(m[0].start(1, &PeerAddresses::new()).join().unwrap().unwrap().is_born());
 }
 
 #[test]
@@ -265,7 +267,7 @@ fn a_node_with_more_engines_than_the_cluster_has_shards_is_refused() {
     assert!(announce(&m[2], &Manifest { shards: 1, ..born[0].clone() }, &[]).is_err());
     let refused = third.join().unwrap().unwrap_err().to_string();
     assert!(refused.starts_with("E128 ") && refused.contains("for 2 engines"), "{refused}");
-    let kept = DataDir::take(m[2].temp.path()).unwrap().read(NodeId(3)).unwrap().unwrap();
+    let kept = DataDir::take(m[2].temp.path(), CODEC).unwrap().read(NodeId(3)).unwrap().unwrap();
     assert!(!kept.is_born(), "nothing was kept");
 }
 
@@ -327,7 +329,8 @@ fn a_node_that_was_added_takes_the_birth_from_whom_it_asks_and_starts_again_with
     let born = born_on(&m);
     let fourth = Machine::new();
     let address = fourth.address();
-    let to_join = Peers::new([(NodeId(1), m[0].address()), (NodeId(4), address.clone())]);
+    let to_join =
+        PeerAddresses::from_iter([(NodeId(1), m[0].address()), (NodeId(4), address.clone())]);
     let joiner = fourth.start(4, &to_join);
     let hello = who(&fourth);
     assert_eq!((hello.node, hello.engines, hello.cluster), (4, 2, [0; 16]));
@@ -341,8 +344,8 @@ fn a_node_that_was_added_takes_the_birth_from_whom_it_asks_and_starts_again_with
     assert_eq!(joined.nodes, nodes);
     assert_eq!(joined.known_nodes().unwrap().nodes().count(), 4);
     // It looks for the nodes that it knows, whatever --peers says, and starts without them.
-    assert_eq!(all(vec![fourth.start(4, &Peers::default())])[0], joined);
-    let more = Peers::new([(NodeId(4), address), (NodeId(5), "127.0.0.1:1".into())]);
+    assert_eq!(all(vec![fourth.start(4, &PeerAddresses::new())])[0], joined);
+    let more = PeerAddresses::from_iter([(NodeId(4), address), (NodeId(5), "127.0.0.1:1".into())]);
     assert_eq!(all(vec![fourth.start(4, &more)])[0].cluster, joined.cluster);
 }
 
@@ -392,7 +395,7 @@ fn a_lost_data_directory_is_taken_in_only_once_it_replaces() {
 }
 
 /// Starts node 3 up to so many times, as it does not wait for long, until it is refused.
-fn refused(third: &Machine, peers: &Peers, times: usize) -> Option<String> {
+fn refused(third: &Machine, peers: &PeerAddresses, times: usize) -> Option<String> {
     (0..times).find_map(|_| Some(third.start(3, peers).join().unwrap().err()?.to_string()))
 }
 
@@ -420,8 +423,11 @@ fn one_stranger_keeps_nobody_from_starting() {
 #[test]
 fn peers_that_the_cluster_does_not_have_are_refused() {
     let machine = Machine::new();
-    machine.start(1, &Peers::default()).join().unwrap().unwrap();
-    let peers = Peers::new([(NodeId(1), machine.address()), (NodeId(2), "127.0.0.1:1".into())]);
+    machine.start(1, &PeerAddresses::new()).join().unwrap().unwrap();
+    let peers = PeerAddresses::from_iter([
+        (NodeId(1), machine.address()),
+        (NodeId(2), "127.0.0.1:1".into()),
+    ]);
     let e = machine.start(1, &peers).join().unwrap().unwrap_err().to_string();
     assert!(e.starts_with("E118 ") && e.contains("node 2"), "{e}");
 }

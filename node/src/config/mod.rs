@@ -10,15 +10,16 @@
 //! - An empty environment variable counts as unset.
 //! - After [`Config::load`] nothing is optional that the server needs.
 
+mod collector;
 mod filter;
 mod sources;
 mod values;
 
 use crate::host::interfaces;
+pub use collector::Collector;
 pub use values::{Bytes, LogFormat, Peers, Pin, ReadMode, Wal};
 
-use crate::http::CONNECTIONS_MIN;
-use crate::telemetry::otlp::Collector;
+use crate::descriptors::CONNECTIONS_MIN;
 use clap::{Parser, Subcommand};
 use engine::ids::NodeId;
 use engine::level::Level;

@@ -1,5 +1,6 @@
 //! The values of settings: each is written the same in a flag, in the environment and in the file.
 
+use engine::cluster::PeerAddresses;
 use engine::ids::NodeId;
 use engine::raft;
 use serde::Serialize;
@@ -16,11 +17,6 @@ use wire::text::{self, Address, PORT};
 pub struct Peers(BTreeMap<NodeId, String>);
 
 impl Peers {
-    /// The peers of these rows.
-    pub fn new(rows: impl IntoIterator<Item = (NodeId, String)>) -> Peers {
-        Peers(rows.into_iter().collect())
-    }
-
     /// How many there are.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -36,9 +32,9 @@ impl Peers {
         self.0.get(&node).map(String::as_str)
     }
 
-    /// All of them, by id.
-    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        self.0.iter().map(|(node, address)| (*node, address.as_str()))
+    /// All addresses, by node id.
+    pub fn addresses(&self) -> PeerAddresses {
+        self.0.clone()
     }
 }
 

@@ -22,17 +22,18 @@ mod timings;
 mod writers;
 
 use crate::bootstrap::{RollCalls, Scouts};
-use crate::config::Peers;
 use crate::data_plane::DataPlane;
 use crate::data_plane::counters::Counters;
+use crate::fatal::Fatal;
 use crate::http::{self, Port, Serving, Site};
-use crate::mailbox::{Fatal, Inbox, Post, ToControl, ToCore};
+use crate::io::executor;
+use crate::mailbox::{Inbox, Post, ToControl, ToCore};
 use crate::startup::Startup;
 use crate::storage::data_dir::{DataDir, Manifest};
 use crate::telemetry::otlp::Tally;
 use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
-use engine::cluster::Halt;
+use engine::cluster::{Halt, PeerAddresses};
 use engine::effects::Note;
 use engine::ids::NodeId;
 use engine::machine::meta::{Meta, Node, Standing};
@@ -44,7 +45,6 @@ use queries::Questions;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::{FromRawFd, IntoRawFd};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -120,7 +120,7 @@ pub struct Setup {
     /// The cluster's nodes as they are known at the start.
     pub nodes: Meta,
     /// The configured peers.
-    pub peers: Peers,
+    pub peers: PeerAddresses,
     /// Whether the node is to stop.
     pub stop: Stop,
     /// How long a stop waits for groups to be handed over.
@@ -259,8 +259,7 @@ fn doorbell(inbox: &Inbox<ToControl>) -> Result<BufferedFile, Fatal> {
     let bell = bell.map_err(|e| {
         Fatal::Ring(format!("no file descriptor for the control plane's wake-up event: {e}"))
     })?;
-    // SAFETY: the descriptor was just duplicated, and `into_raw_fd` gave it up: it is owned once.
-    Ok(unsafe { BufferedFile::from_raw_fd(bell.into_raw_fd()) })
+    Ok(executor::file(bell))
 }
 
 /// How far a stop has come that was asked for.

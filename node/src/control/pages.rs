@@ -1,7 +1,8 @@
 //! The two threads that do what engines ask of pages: one writes and removes, in order; one reads, and waits for no sync.
 
 use super::{Cores, FULL_REST};
-use crate::mailbox::{Fatal, ToCore};
+use crate::fatal::Fatal;
+use crate::mailbox::ToCore;
 use crate::storage::pages;
 use crate::storage::wal::segments::engine_dir;
 use crossbeam::channel::{Receiver, Sender};

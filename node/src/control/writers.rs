@@ -1,7 +1,8 @@
 //! What is written to the disk beside the cores: segments, snapshots and the manifest.
 
 use super::{Cores, FULL_REST, State};
-use crate::mailbox::{Fatal, ToCore};
+use crate::fatal::Fatal;
+use crate::mailbox::ToCore;
 use crate::storage::data_dir::{DataDir, Manifest};
 use crate::storage::files;
 use crate::storage::snapshots;

@@ -4,6 +4,7 @@
 //! Each counter has one writer, its thread, so that adding is a load and a store, not a locked
 //! instruction. What only grows is a counter, what also falls is a gauge; both are a [`Count`].
 
+use engine::timing::{Timing, Trace};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use wire::request::Family;
@@ -145,6 +146,11 @@ pub fn family(kind: Kind) -> usize {
         None if kind.0 >= wire::peer::PEER_FIRST.0 => FAMILY_COUNT - 1,
         None => Family::Connection.index(),
     }
+}
+
+/// The number of spans that a request exports: 0 unless it is traced.
+pub fn spans_of(timing: &Timing) -> u64 {
+    if timing.trace == Trace::None { 0 } else { 1 + timing.parts().count() as u64 }
 }
 
 #[cfg(test)]

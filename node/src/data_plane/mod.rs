@@ -6,35 +6,30 @@
 //! in its own ring; glommio places the thread, and gets a turn when a doorbell rang. Engine `e` lives
 //! on thread `e % threads`, so a node with fewer CPUs than engines serves them all.
 
+mod common;
 pub mod counters;
+mod error;
+mod plan;
 pub mod repair;
-pub(crate) mod worker;
 #[cfg(test)]
 mod tests;
+mod worker;
 
-use crate::io::ring::{RingError, require_memlock};
-use crate::mailbox::{
-    CORE_MAILBOX_MAX, Fatal, Latch, Post, TIMINGS_MAX, ToControl, ToCore, mailbox,
-};
-use crate::net::Seats;
+pub use error::StartError;
+pub use plan::{LoadSnapshot, MakeConfig, Plan};
+
+use crate::fatal::{Fatal, Latch};
+use crate::io::ring::require_memlock;
+use crate::mailbox::{CORE_MAILBOX_MAX, TIMINGS_MAX, ToCore, mailbox};
 use crate::net::links::{AddressBook, Identity};
-use crate::storage::snapshots::LoadError;
 use crate::storage::stamps;
-use crate::storage::wal::Writer;
+use common::{Common, thread_of};
 use counters::Counters;
-use crossbeam::channel::Sender;
 use crossbeam::queue::ArrayQueue;
-use engine::engine::{EngineConfig, OpenError};
-use engine::ids::{GroupId, Index, NodeId};
 use engine::timing::Timing;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
-use repair::{DAMAGED_MAX, Repair};
-use std::io;
-use std::net::TcpListener;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use worker::{Core, Outfit, Pause};
@@ -47,146 +42,6 @@ const GLOMMIO_MEMLOCK_KIB: u64 = 512;
 const GLOMMIO_RING_DEPTH: usize = 16;
 /// How often a thread asks glommio whether something is due there, unless it is rung.
 const GLOMMIO_PREEMPT: Duration = Duration::from_secs(1);
-
-/// Makes an engine's configuration.
-pub type MakeConfig = dyn Fn(u32) -> EngineConfig + Send + Sync;
-/// Hands out the pieces of a snapshot that was saved for an engine's group at an index; false if there is none. Called
-/// only while opening.
-pub type LoadSnapshot =
-    dyn Fn(u32, GroupId, Index, &mut dyn FnMut(&[u8])) -> Result<bool, LoadError> + Send + Sync;
-
-/// What a data plane is made of.
-pub struct Plan {
-    /// Where clients and peers connect. Every thread accepts from it.
-    pub listener: TcpListener,
-    /// The node's data directory, locked by the caller.
-    pub data_dir: PathBuf,
-    /// How many engines the data directory has.
-    pub engines: u32,
-    /// How many threads serve them.
-    pub threads: u32,
-    /// The CPU of each thread, or `None` to leave that to the kernel.
-    pub cpus: Option<Vec<usize>>,
-    /// How the journal is written.
-    pub writer: Writer,
-    /// The journal's segment, in bytes.
-    pub segment_bytes: u64,
-    /// Makes the configuration of each engine.
-    pub make_config: Box<MakeConfig>,
-    /// Where other nodes are by this node's configuration, "host:port" each: tried before the addresses that
-    /// the cluster knows.
-    pub peers: Vec<(NodeId, String)>,
-    /// Where the engines' messages for the control plane go.
-    pub to_control: Post<ToControl>,
-    /// How many connections each thread has seats for.
-    pub seats: Seats,
-    /// Reads a snapshot file.
-    pub load_snapshot: Box<LoadSnapshot>,
-    /// What begins a damaged engine anew; without it damage is refused.
-    pub repair: Option<Arc<Repair>>,
-}
-
-/// Why the data plane did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// No ring.
-    #[error(transparent)]
-    Ring(#[from] RingError),
-    /// An engine refused what is on its disk, though it is not damaged.
-    #[error("engine {engine}: {error}")]
-    Open {
-        /// The engine.
-        engine: u32,
-        /// Why.
-        error: OpenError,
-    },
-    /// An engine's data is gone.
-    #[error(
-        "E107 engine {engine} has no WAL in {dir:?}, although this node has served before, so its votes and acknowledged writes are missing. Put the directory back, or move this node's data directory away and replace the node"
-    )]
-    Missing {
-        /// The engine.
-        engine: u32,
-        /// Where it should be.
-        dir: PathBuf,
-    },
-    /// What is on an engine's disk is damaged, and no peers are there to fetch it from.
-    #[error("engine {engine}: {error}. Move this node's data directory away and replace the node")]
-    Damaged {
-        /// The engine.
-        engine: u32,
-        /// What is damaged.
-        error: OpenError,
-    },
-    /// What is on an engine's disk is damaged once more.
-    #[error(
-        "engine {engine}: {error}. The engine was already rebuilt {DAMAGED_MAX} times (see its *.damaged-N directories). Check the disk. If it is healthy, remove those directories and restart the node; if not, move this node's data directory away and replace the node"
-    )]
-    DamagedAgain {
-        /// The engine.
-        engine: u32,
-        /// What is damaged.
-        error: OpenError,
-    },
-    /// A snapshot that the journal names is whole, but not understood.
-    #[error(
-        "E106 engine {engine}: the snapshot of group {group} at index {index} is intact, but this version cannot read it. Start the version that wrote it"
-    )]
-    Unread {
-        /// The engine.
-        engine: u32,
-        /// The group.
-        group: GroupId,
-        /// The index that it stands for.
-        index: Index,
-    },
-    /// A file or a socket.
-    #[error("E306 {what}: {error}")]
-    Io {
-        /// What was being done, and to what.
-        what: String,
-        /// Why it failed.
-        error: io::Error,
-    },
-    /// No executor.
-    #[error(
-        "E307 cannot start an async executor: {0}. Raise the limits on processes and open files"
-    )]
-    Executor(String),
-}
-
-/// What every thread shares, read-only.
-pub(crate) struct Common {
-    pub plan: Plan,
-    pub addresses: AddressBook,
-    pub posts: Vec<Post<ToCore>>,
-    pub counters: Vec<Arc<Counters>>,
-    /// For the control plane, each with its engine.
-    pub timings: ArrayQueue<(u32, Timing)>,
-    /// For the thread that writes stamps.
-    pub stamps: Sender<stamps::Job>,
-    /// Set once, by [`DataPlane::stop`]: a stop is never lost to a full mailbox.
-    pub stopping: AtomicBool,
-    /// Why the node can't go on.
-    pub broken: Latch,
-}
-
-impl Common {
-    /// Asks every thread to end.
-    pub fn stop(&self) {
-        self.stopping.store(true, Ordering::Release);
-        for post in &self.posts {
-            post.ring();
-        }
-    }
-
-    /// The node can't go on: the control plane learns it whatever its mailbox holds.
-    pub fn fail(&self, engine: u32, reason: Fatal) {
-        tracing::error!(engine, "{reason}");
-        self.broken.set(engine, reason);
-        self.plan.to_control.ring();
-    }
-}
 
 /// The running data plane.
 pub struct DataPlane {
@@ -357,9 +212,4 @@ impl DataPlane {
     fn join_all(self) -> Vec<Option<String>> {
         self.threads.into_iter().map(|t| t.join().err().map(|error| error.to_string())).collect()
     }
-}
-
-/// The thread that serves an engine.
-pub(crate) fn thread_of(engine: u32, threads: u32) -> usize {
-    (engine % threads) as usize
 }

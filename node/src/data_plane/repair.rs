@@ -5,8 +5,9 @@
 
 pub use engine::cluster::repair::DAMAGED_MAX;
 
-use super::StartError;
-use crate::storage::data_dir::{DataDir, Manifest, sync_dir};
+use super::error::StartError;
+use crate::storage::data_dir::{DataDir, Manifest};
+use crate::storage::files::sync_dir;
 use crate::storage::snapshots;
 use crate::storage::wal::high_water;
 use crate::storage::wal::segments::engine_dir;

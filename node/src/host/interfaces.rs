@@ -6,7 +6,7 @@ use std::ffi::CStr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The address at which other hosts most likely reach a listener on `wildcard`, which is 0.0.0.0 or `::`.
-pub(crate) fn detect(wildcard: IpAddr) -> IpAddr {
+pub fn detect(wildcard: IpAddr) -> IpAddr {
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     choose(wildcard, &addresses(), default_interface(&routes))
 }

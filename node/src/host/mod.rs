@@ -3,5 +3,5 @@
 pub mod allocator;
 pub mod clock;
 pub mod environment;
-pub(crate) mod interfaces;
-pub(crate) mod process;
+pub mod interfaces;
+pub mod process;

@@ -3,7 +3,9 @@
 /// Resident anonymous memory, and user plus system CPU time.
 #[derive(Default, Debug)]
 pub struct Process {
+    /// Resident anonymous memory, in bytes.
     pub anon_bytes: u64,
+    /// User plus system CPU time, in seconds.
     pub cpu_seconds: f64,
 }
 

@@ -27,29 +27,24 @@ mod socket;
 mod connection;
 
 pub use response::{Answer, Body, nothing, problem, respond};
-pub use slots::{ANSWERS_BYTES_MAX, HEAD_WITHIN, IDLE_MAX, SEATS_RESERVED, WRITE_WITHIN};
+pub use slots::{ANSWERS_BYTES_MAX, HEAD_WITHIN, IDLE_MAX, WRITE_WITHIN};
 
+use crate::io::executor;
 use crate::startup::Startup;
 use crate::telemetry::metrics;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::status::{Facts, Gathered, Report};
-use glommio::net::TcpListener;
 use glommio::sync::Semaphore;
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, ALLOW, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use slots::Seats;
 use std::cell::OnceCell;
-use std::os::fd::{FromRawFd, IntoRawFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 use wire::Code;
 
-/// The fewest connections that a node has seats for.
-pub const CONNECTIONS_MIN: u32 = 64;
-/// How many it has by default, if it may open enough files.
-pub const CONNECTIONS_DEFAULT: u32 = 10_000 + SEATS_RESERVED as u32;
 /// How long what was gathered answers further requests.
 pub const GATHERED_FOR: Duration = Duration::from_millis(20);
 /// What watchers ask.
@@ -140,9 +135,7 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 pub async fn serve(port: Port, site: Rc<Site>) {
     // A crowd that connects at once is not to wait for its SYNs to be repeated. If this fails, it does.
     let _ = rustix::net::listen(&port.listener, i32::try_from(port.connections).unwrap_or(-1));
-    // glommio's own bind would share the port with another process.
-    // SAFETY: the descriptor is a listening socket that `into_raw_fd` gave up, so it is owned once.
-    let listener = unsafe { TcpListener::from_raw_fd(port.listener.into_raw_fd()) };
+    let listener = executor::listener(port.listener);
     let front = Rc::new((port.front)(Rc::clone(&site)));
     let accept = async {
         let mut has_failed = false;

@@ -4,6 +4,7 @@
 //! idle longest makes room. [`SEATS_RESERVED`] are never busy. So neither silent connections nor long polls keep a probe out.
 
 use super::sleep;
+use crate::descriptors::SEATS_RESERVED;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -11,8 +12,6 @@ use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// Seats that the front never has.
-pub const SEATS_RESERVED: usize = 16;
 /// How long a connection may ask nothing. Proxies end theirs after a minute.
 pub const IDLE_MAX: Duration = Duration::from_secs(75);
 /// How long a request's head may take from its first byte on.

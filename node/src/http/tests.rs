@@ -1,6 +1,7 @@
 use super::*;
 use crate::config::{Config, Settings};
 use crate::data_plane::counters::Counters;
+use crate::descriptors::{CONNECTIONS_MIN, SEATS_RESERVED};
 use crate::telemetry::status::{NoteCounts, Phase};
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::machine::meta::{self, Meta};

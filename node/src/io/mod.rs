@@ -1,4 +1,6 @@
 //! Low-level I/O.
 
+pub mod executor;
 pub mod ring;
-pub(crate) mod stderr;
+pub mod stderr;
+pub(crate) mod token;

@@ -36,7 +36,7 @@ enum Job {
 }
 
 /// Takes a whole line with each write, and never blocks or fails.
-pub(crate) struct Queued;
+pub struct Queued;
 
 impl io::Write for Queued {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {

@@ -39,8 +39,8 @@ pub use conn::Role;
 pub use output::{Overflow, code_of, write_error};
 pub use sweep::{Crowd, Overdue};
 
-use crate::data_plane::worker::{Op, token};
 use crate::io::ring::{BufferRing, Completion, Ring};
+use crate::io::token::{Op, token};
 use conn::Conn;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};

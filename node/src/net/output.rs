@@ -3,8 +3,8 @@
 use super::conn::Conn;
 use super::splitter::Splitter;
 use super::{Net, Received, Role};
-use crate::data_plane::worker::{Op, token};
 use crate::io::ring::{Completion, Ring};
+use crate::io::token::{Op, token};
 use engine::limits::CLIENT_OUTBOX_BYTES_MAX;
 use engine::time::Time;
 use io_uring::{opcode, types::Fd};

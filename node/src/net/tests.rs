@@ -49,7 +49,7 @@ impl Echo {
         let mut completions = Vec::new();
         self.ring.drain(&mut completions);
         for completion in &completions {
-            let (op, index) = crate::data_plane::worker::read_token(completion.token);
+            let (op, index) = crate::io::token::read_token(completion.token);
             match op {
                 Op::Accept => {
                     let fd = self.net.on_accept(now, &mut self.ring, completion).unwrap();

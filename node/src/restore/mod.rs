@@ -22,7 +22,8 @@
 
 pub mod recover;
 use crate::host::environment::{random_secret, random_seed};
-use crate::storage::data_dir::{DataDir, DirError, Manifest, new_cluster, sync_dir};
+use crate::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
+use crate::storage::files::sync_dir;
 use crate::storage::wal::{high_water, segments};
 use crate::storage::{pages, snapshots};
 use engine::engine::Founder;

@@ -1,4 +1,5 @@
 use super::*;
+use crate::manifest::CODEC;
 use crate::storage::data_dir::new_incarnation;
 use crate::storage::wal::{Writer, high_water};
 use crate::testing::TempDir;
@@ -69,7 +70,7 @@ fn blank(engines: u32) -> Manifest {
 
 fn restore(file: &Path, data_dir: &Path, engines: u32) -> Result<Manifest, RestoreError> {
     let backup = Backup::open(file)?;
-    let dir = DataDir::take(data_dir)?;
+    let dir = DataDir::take(data_dir, CODEC)?;
     dir.begin_restore()?;
     backup.restore(&dir, blank(engines), "a.example:7400".to_owned())
 }
@@ -125,7 +126,7 @@ fn a_backup_becomes_a_directory_from_which_each_engine_opens_with_its_groups() {
         let made = restore(&whole_backup(from.path()), &path, engines).unwrap();
         assert!(made.is_born() && made.cluster != OLD);
         assert_eq!((made.shards, made.cache_bytes_max), (SHARDS, CACHE));
-        let dir = DataDir::take(&path).unwrap();
+        let dir = DataDir::take(&path, CODEC).unwrap();
         assert_eq!(dir.read(ME).unwrap(), Some(made.clone()), "it is on the disk");
         assert!(!path.join("RESTORING").exists());
         let nodes = made.known_nodes().expect("the cluster's nodes are known");
@@ -154,7 +155,7 @@ fn a_backup_becomes_a_directory_from_which_each_engine_opens_with_its_groups() {
 fn a_restore_that_a_crash_cut_off_is_refused_by_a_node_and_done_anew_by_the_next() {
     let (from, temp) = (TempDir::new(), TempDir::new());
     let file = whole_backup(from.path());
-    let dir = DataDir::take(temp.path()).unwrap();
+    let dir = DataDir::take(temp.path(), CODEC).unwrap();
     dir.begin_restore().unwrap();
     assert!(matches!(dir.read(ME), Err(DirError::Unfinished { .. })), "nothing is there yet");
     let left = temp.path().join("engine-07/snapshots");
@@ -165,11 +166,11 @@ fn a_restore_that_a_crash_cut_off_is_refused_by_a_node_and_done_anew_by_the_next
     drop(dir);
     let made = restore(&file, temp.path(), 2).unwrap();
     assert!(!temp.path().join("engine-07").exists() && !temp.path().join("MANIFEST.new").exists());
-    assert_eq!(DataDir::take(temp.path()).unwrap().read(ME).unwrap(), Some(made.clone()));
+    assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made.clone()));
 
     // Cut off between the manifest and the end: the directory is whole, and nobody's to be cleared.
     fs::write(temp.path().join("RESTORING"), "").unwrap();
-    assert_eq!(DataDir::take(temp.path()).unwrap().read(ME).unwrap(), Some(made));
+    assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made));
     let again = restore(&file, temp.path(), 2).unwrap_err();
     assert!(again.to_string().starts_with("E122 "), "{again}");
 }
@@ -209,7 +210,7 @@ fn each_refusal_of_a_file_has_its_number() {
     let other = machine_config(ClusterId([8; 16]), CACHE, Secret::new([1; 16]));
     assert_eq!(number(&backup_in(from.path(), other, 1)), "E125");
     assert!(matches!(
-        DataDir::take(temp.path()).unwrap().read(ME),
+        DataDir::take(temp.path(), CODEC).unwrap().read(ME),
         Err(DirError::Unfinished { .. })
     ));
 }

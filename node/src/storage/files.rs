@@ -6,6 +6,7 @@
 //! - Only a want of descriptors is waited out. A write or a sync that failed is never tried again.
 
 use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long a want of descriptors is waited out.
@@ -14,6 +15,14 @@ pub const SCARCE_MAX: Duration = Duration::from_secs(60);
 pub const SCARCE_REST: Duration = Duration::from_millis(50);
 /// How often it is told.
 const TELL_EVERY: Duration = Duration::from_secs(10);
+
+/// Makes what was done to a directory's entries durable.
+///
+/// # Errors
+/// What the system says.
+pub fn sync_dir(path: &Path) -> io::Result<()> {
+    std::fs::File::open(path)?.sync_all()
+}
 
 /// Whether nothing was done because no descriptor was free: in this process, or in the system.
 pub fn is_scarce(error: &io::Error) -> bool {

@@ -11,8 +11,8 @@
 //! - A file with a final name is whole and was synced. It is reported once its directory was synced too.
 //! - Nothing of them stays in the system's page cache: the engine has a budget of its own for that.
 
-use super::data_dir::sync_dir;
 use super::files::patiently;
+use super::files::sync_dir;
 use engine::engine::PageFile;
 use engine::ids::GroupId;
 use rustix::fs::{Advice, fadvise};

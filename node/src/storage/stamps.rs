@@ -3,7 +3,7 @@
 //! A stamp is advice: without one a node measures no outage. So a stamp that cannot be read or written is logged, and
 //! stops nothing.
 
-use super::data_dir::sync_dir;
+use super::files::sync_dir;
 use super::wal::segments::engine_dir;
 use crossbeam::channel::{self, Receiver, Sender};
 use engine::outage::BootId;

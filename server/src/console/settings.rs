@@ -2,7 +2,7 @@
 
 use clap::parser::ValueSource;
 use node::config::{Arguments, Bytes, Config, Settings};
-use node::host::environment;
+use node::descriptors;
 use node::telemetry::status::Facts;
 use std::path::PathBuf;
 
@@ -63,7 +63,7 @@ impl Configured {
     pub(super) fn effective(&self, key: &str, facts: &Facts) -> Option<String> {
         let (config, segment) = (&self.config, facts.settings.segment_size?);
         let wal_bytes = u64::from(facts.engines * config.segments_max) * segment.0;
-        let connections = || environment::http_connections(environment::files_max());
+        let connections = || descriptors::http_connections(descriptors::files_max());
         Some(match key {
             "engines" => facts.engines.to_string(),
             "shards" => facts.shards.to_string(),

@@ -1,5 +1,6 @@
 use super::*;
 use crate::storage::wal::Writer;
+use crate::testing::CODEC;
 use crate::testing::TempDir;
 use engine::engine::Founder;
 use engine::ids::{ClusterId, Incarnation, NodeId, Position};
@@ -35,14 +36,14 @@ fn manifest(founders: u32) -> Manifest {
 
 /// As a node that starts: from what is on the disk.
 fn start(path: &Path) -> Repair {
-    let dir = DataDir::take(path).unwrap();
+    let dir = DataDir::take(path, CODEC).unwrap();
     let manifest = dir.read(NodeId(2)).unwrap().unwrap();
     Repair::new(Arc::new(dir), manifest)
 }
 
 fn place(founders: u32) -> TempDir {
     let temp = TempDir::new();
-    DataDir::take(temp.path()).unwrap().write(&manifest(founders)).unwrap();
+    DataDir::take(temp.path(), CODEC).unwrap().write(&manifest(founders)).unwrap();
     temp
 }
 

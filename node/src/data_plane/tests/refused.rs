@@ -4,6 +4,7 @@
 use super::*;
 use crate::storage::data_dir::{DataDir, Manifest};
 use crate::storage::snapshots;
+use crate::testing::CODEC;
 use engine::entry::{self, EntryHeader, kind};
 use engine::ids::Term;
 use engine::time::Elapsed;
@@ -43,7 +44,7 @@ impl Born {
             nodes: vec![],
             renewed: vec![],
         };
-        let dir = DataDir::take(&data_dir).unwrap();
+        let dir = DataDir::take(&data_dir, CODEC).unwrap();
         dir.write(&manifest).unwrap();
         let repair = Arc::new(Repair::new(Arc::new(dir), manifest));
         let founder = Born { place, data_dir, repair };

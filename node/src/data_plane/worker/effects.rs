@@ -1,12 +1,14 @@
 //! How a thread carries out what its engines ask for.
 
 use super::hosted::Seat;
-use super::{Broken, Core, Op, token};
-use crate::data_plane::thread_of;
+use super::{Broken, Core};
+use crate::data_plane::common::thread_of;
+use crate::data_plane::counters::spans_of;
+use crate::fatal::Fatal;
 use crate::host::clock;
-use crate::mailbox::{Fatal, TIMINGS_MAX, ToCore};
+use crate::io::token::{Op, token};
+use crate::mailbox::{TIMINGS_MAX, ToCore};
 use crate::net::{Crowd, Role};
-use crate::telemetry::otlp::spans_of;
 use engine::effects::News;
 use engine::engine::Input;
 use engine::ids::NodeId;

@@ -1,10 +1,12 @@
 //! An engine's place on a thread: the engine, its effects, its journal's files.
 
 use crate::data_plane::counters::Counters;
-use crate::data_plane::{Plan, StartError};
+use crate::data_plane::error::StartError;
+use crate::data_plane::plan::Plan;
+use crate::fatal::Fatal;
 use crate::host::clock;
 use crate::io::ring::Ring;
-use crate::mailbox::{Fatal, Post, ToControl};
+use crate::mailbox::{Post, ToControl};
 use crate::storage::snapshots::LoadError;
 use crate::storage::wal;
 use crate::storage::wal::segments;

@@ -19,11 +19,14 @@ mod peers;
 mod hosted;
 mod sockets;
 
+use super::common::{Common, thread_of};
 use super::counters::Counters;
-use super::{Common, StartError, thread_of};
+use super::error::StartError;
+use crate::fatal::Fatal;
 use crate::host::clock;
 use crate::io::ring::{CORE_SIZES, Completion, Park, Ring};
-use crate::mailbox::{Fatal, Inbox, ToControl, ToCore};
+use crate::io::token::{Op, read_token, token};
+use crate::mailbox::{Inbox, ToControl, ToCore};
 use crate::net::links::{Identity, Links};
 use crate::net::{Group, Net, Overdue};
 use crate::storage::wal::Writer;
@@ -46,7 +49,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const KEPT_RETRY: Duration = Duration::from_millis(5);
 
 /// What a thread is made with.
-pub(crate) struct Outfit {
+pub(super) struct Outfit {
     pub thread: usize,
     pub inbox: Inbox<ToCore>,
     pub common: Arc<Common>,
@@ -54,62 +57,15 @@ pub(crate) struct Outfit {
 
 /// Why [`Core::run`] returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Pause {
+pub(super) enum Pause {
     /// The doorbell rang: whoever schedules this thread may want a turn.
     Rung,
     /// All is finished.
     Stopped,
 }
 
-/// What a submission was for: the top byte of its token.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub(crate) enum Op {
-    /// Nobody waits for it.
-    Ignored,
-    /// The doorbell.
-    Bell,
-    /// The journal of a seat.
-    Write,
-    /// The listening socket.
-    Accept,
-    /// A connection, into a small buffer.
-    Receive,
-    /// A connection, into a large buffer.
-    ReceivePeer,
-    /// A connection.
-    Send,
-    /// A connection.
-    Connect,
-}
-
-impl Op {
-    const ALL: [Op; 8] = [
-        Op::Ignored,
-        Op::Bell,
-        Op::Write,
-        Op::Accept,
-        Op::Receive,
-        Op::ReceivePeer,
-        Op::Send,
-        Op::Connect,
-    ];
-}
-
-/// A token: what for, and for whom.
-pub(crate) fn token(op: Op, low: u64) -> u64 {
-    debug_assert!(low >> 32 == 0);
-    (op as u64) << 56 | low
-}
-
-/// What a token was made from.
-pub(crate) fn read_token(token: u64) -> (Op, u32) {
-    let op = usize::try_from(token >> 56).ok().and_then(|op| Op::ALL.get(op));
-    (*op.expect("tokens are made by `token`"), (token & u64::from(u32::MAX)) as u32)
-}
-
 /// A data thread.
-pub(crate) struct Core {
+pub(super) struct Core {
     // Dropped first: the rest holds memory that it names.
     ring: Ring,
     thread: usize,
@@ -144,7 +100,7 @@ pub(crate) struct Core {
 }
 
 /// An engine that can't go on, and why.
-pub(crate) type Broken = (u32, Fatal);
+pub(super) type Broken = (u32, Fatal);
 
 impl Core {
     /// Opens this thread's ring and engines.

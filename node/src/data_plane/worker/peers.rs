@@ -1,7 +1,7 @@
 //! What a thread does with its peers: dial them, check them, take their links up.
 
 use super::Core;
-use crate::data_plane::thread_of;
+use crate::data_plane::common::thread_of;
 use crate::mailbox::{ToControl, ToCore};
 use crate::net::Role;
 use crate::net::links::{Identity, Verdict};

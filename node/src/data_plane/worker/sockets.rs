@@ -2,8 +2,8 @@
 
 use super::hosted::Seat;
 use super::{Broken, Core};
+use crate::data_plane::common::thread_of;
 use crate::data_plane::counters::family;
-use crate::data_plane::thread_of;
 use crate::io::ring::Completion;
 use crate::mailbox::{Question, ToControl, ToCore};
 use crate::net::splitter::Whole;

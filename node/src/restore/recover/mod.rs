@@ -27,7 +27,9 @@ use crate::bootstrap;
 use crate::config::RecoverArguments;
 use crate::data_plane::MakeConfig;
 use crate::host::environment::random_secret;
-use crate::storage::data_dir::{DataDir, DirError, Manifest, sync_dir};
+use crate::manifest::CODEC;
+use crate::storage::data_dir::{DataDir, DirError, Manifest};
+use crate::storage::files::sync_dir;
 use crate::storage::wal::{high_water, segments};
 use crate::storage::{pages, snapshots};
 use engine::effects::Effects;
@@ -140,7 +142,7 @@ pub fn recover(
     }
     let target = target(&arguments.file)
         .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
-    let dir = DataDir::take(data_dir)?;
+    let dir = DataDir::take(data_dir, CODEC)?;
     let manifest = dir.read_any()?.filter(Manifest::is_born).ok_or_else(nothing)?;
     let config = make_config(&manifest);
     let mut survivor = Survivor::open(dir.path(), manifest, &config)?;

@@ -8,7 +8,8 @@
 //! STOPPED   id-taken CLUSTER CALLER | superseded CLUSTER MEMBER
 //! ```
 
-use super::{DataDir, DirError, Manifest, refuse, sync_dir, unhex};
+use super::{DataDir, DirError, Manifest, refuse, unhex};
+use crate::storage::files::sync_dir;
 use engine::cluster::{Halt, Origin};
 use engine::ids::{ClusterId, NodeId};
 use std::io::{self, ErrorKind};

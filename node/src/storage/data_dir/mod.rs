@@ -31,15 +31,13 @@
 
 mod markers;
 
+use super::files::sync_dir;
 use super::wal::Writer;
-use crate::config::CACHE_BYTES_DEFAULT;
 use engine::cluster::NodeRecord;
 use engine::engine::Founder;
 use engine::ids::{ClusterId, Incarnation, NodeId};
-use engine::level::Level;
 use engine::machine::meta::Meta;
 use rustix::fs::{FlockOperation, flock};
-use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -47,8 +45,6 @@ use std::path::{Path, PathBuf};
 
 /// The newest format of a data directory that is known here.
 pub const FORMAT: u32 = 3;
-/// Written while the cluster is at the oldest feature level.
-const FORMAT_OLDEST: u32 = 2;
 /// The largest manifest that is read, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 const NAME: &str = "MANIFEST";
@@ -59,7 +55,6 @@ const RESTORING: &str = "RESTORING";
 const ENGINE: &str = "engine-";
 /// What a new file system has in its topmost directory.
 const LOST_AND_FOUND: &str = "lost+found";
-const CHECKSUM: &str = "checksum = ";
 
 /// Who a node is, as its data directory remembers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -138,6 +133,24 @@ impl Manifest {
             ..self.clone()
         }
     }
+}
+
+/// The text encoding of a [`Manifest`]. The server supplies it, which keeps TOML out of this crate.
+#[derive(Clone, Copy, Debug)]
+pub struct Codec {
+    /// Returns the whole text of the file.
+    pub encode: fn(&Manifest) -> String,
+    /// Validates and parses the whole text of the file.
+    pub decode: fn(&str) -> Result<Manifest, DecodeError>,
+}
+
+/// The reason that a [`Codec`] refuses a text.
+#[derive(Debug)]
+pub enum DecodeError {
+    /// The text is damaged, for the given reason.
+    Damaged(String),
+    /// The text is intact, but its format number is above [`FORMAT`].
+    NewerFormat(i64),
 }
 
 /// Why a data directory is refused.
@@ -310,6 +323,7 @@ pub enum DirError {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
+    codec: Codec,
     /// Open, hence locked.
     _lock: File,
 }
@@ -319,7 +333,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DirError`] when it is no directory, in use, or not ours to use.
-    pub fn take(path: &Path) -> Result<DataDir, DirError> {
+    pub fn take(path: &Path, codec: Codec) -> Result<DataDir, DirError> {
         let refused = |e: std::io::Error, what: &str| refuse(path, &e, what);
         match std::fs::metadata(path) {
             Ok(meta) if !meta.is_dir() => {
@@ -352,7 +366,7 @@ impl DataDir {
         written.map_err(|e| refused(e, "writing LOCK"))?;
         // glommio opens a directory by an absolute path only.
         let path = path.canonicalize().map_err(|e| refused(e, "resolving its path"))?;
-        Ok(DataDir { path, _lock: lock })
+        Ok(DataDir { path, codec, _lock: lock })
     }
 
     /// Where it is: an absolute path.
@@ -397,7 +411,10 @@ impl DataDir {
             Err(e) => return Err(refuse(&self.path, &e, "reading MANIFEST")),
             Ok(_) => {}
         }
-        let manifest = self.parse(&text)?;
+        let manifest = (self.codec.decode)(&text).map_err(|error| match error {
+            DecodeError::Damaged(why) => self.damaged(&why),
+            DecodeError::NewerFormat(got) => DirError::NewerFormat { path: self.path.clone(), got },
+        })?;
         // Engines come after the birth: this node would belong to a cluster of its own now, with another's data.
         if !manifest.is_born() && self.holds_engines()? {
             return Err(DirError::OldManifest { path: self.path.clone() });
@@ -418,7 +435,7 @@ impl DataDir {
     /// # Errors
     /// As the system says; the old manifest then still stands.
     pub fn replace(&self, manifest: &Manifest) -> std::io::Result<()> {
-        self.replace_file(NAME, &print(manifest))
+        self.replace_file(NAME, &(self.codec.encode)(manifest))
     }
 
     /// Replaces a file atomically and durably.
@@ -494,32 +511,6 @@ impl DataDir {
     fn damaged(&self, why: &str) -> DirError {
         DirError::Damaged { path: self.path.clone(), why: why.to_owned() }
     }
-
-    fn parse(&self, text: &str) -> Result<Manifest, DirError> {
-        let at = text.rfind(CHECKSUM).ok_or_else(|| self.damaged("it has no checksum"))?;
-        let (body, sum) = text.split_at(at);
-        if sum.trim_end() != format!("{CHECKSUM}\"{:08x}\"", crc32c::crc32c(body.as_bytes())) {
-            return Err(self.damaged("its checksum does not match"));
-        }
-        let table: toml::Table = body.parse().map_err(|_| self.damaged("it is not valid TOML"))?;
-        let got = table.get("format").and_then(toml::Value::as_integer).unwrap_or(0);
-        if got > i64::from(FORMAT) {
-            return Err(DirError::NewerFormat { path: self.path.clone(), got });
-        }
-        let form: Form = table
-            .try_into()
-            .map_err(|e: toml::de::Error| self.damaged(&e.message().replace('\n', " ")))?;
-        let manifest = form.manifest();
-        manifest.ok_or_else(|| self.damaged("it has a malformed id, name or node list"))
-    }
-}
-
-/// Makes what was done to a directory's entries durable.
-///
-/// # Errors
-/// What the system says.
-pub fn sync_dir(path: &Path) -> std::io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 /// A random incarnation.
@@ -550,113 +541,15 @@ fn refuse(path: &Path, e: &std::io::Error, what: &str) -> DirError {
     }
 }
 
-/// The manifest as it is written.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Form {
-    format: u32,
-    cluster: String,
-    node: u32,
-    incarnation: String,
-    engines: u32,
-    shards: u32,
-    /// Not written by the first development versions, which all had the default.
-    #[serde(default = "cache_bytes_default")]
-    cache_bytes_max: u64,
-    segment_bytes: u64,
-    writer: String,
-    writer_why: String,
-    /// [`Manifest::nodes`], in hex. Not written before format 2.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    nodes: String,
-    /// Not written while it is empty.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    renewed: Vec<u32>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    founders: Vec<FounderForm>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct FounderForm {
-    node: u32,
-    incarnation: String,
-    address: String,
-}
-
-fn cache_bytes_default() -> u64 {
-    CACHE_BYTES_DEFAULT
-}
-
-impl Form {
-    fn manifest(self) -> Option<Manifest> {
-        let member = |f: FounderForm| {
-            let incarnation = Incarnation(unhex(&f.incarnation)?);
-            Some(Founder { node: NodeId(f.node), incarnation, address: f.address })
-        };
-        let nodes = unhex_all(&self.nodes)?;
-        if !nodes.is_empty() && Meta::restore(&nodes).is_err() {
-            return None;
-        }
-        Some(Manifest {
-            nodes,
-            renewed: self.renewed,
-            cluster: ClusterId(unhex(&self.cluster)?),
-            node: NodeId(self.node),
-            incarnation: Incarnation(unhex(&self.incarnation)?),
-            engines: self.engines,
-            shards: self.shards,
-            cache_bytes_max: self.cache_bytes_max,
-            segment_bytes: self.segment_bytes,
-            writer: Writer::from_name(&self.writer)?,
-            writer_why: self.writer_why,
-            founders: self.founders.into_iter().map(member).collect::<Option<_>>()?,
-        })
-    }
-}
-
-fn print(m: &Manifest) -> String {
-    let founder = |f: &Founder| FounderForm {
-        node: f.node.0,
-        incarnation: f.incarnation.to_string(),
-        address: f.address.clone(),
-    };
-    let says_level = m.known_nodes().is_some_and(|nodes| nodes.level() >= Level::SAID);
-    let form = Form {
-        format: if says_level { FORMAT } else { FORMAT_OLDEST },
-        cluster: m.cluster.to_string(),
-        node: m.node.0,
-        incarnation: m.incarnation.to_string(),
-        engines: m.engines,
-        shards: m.shards,
-        cache_bytes_max: m.cache_bytes_max,
-        segment_bytes: m.segment_bytes,
-        writer: m.writer.name().to_owned(),
-        writer_why: m.writer_why.clone(),
-        nodes: hex(&m.nodes),
-        renewed: m.renewed.clone(),
-        founders: m.founders.iter().map(founder).collect(),
-    };
-    let body = toml::to_string(&form).expect("numbers and texts are all that it holds");
-    let body = format!("# Who this node is. Written by tercetd; never edit or copy it.\n{body}\n");
-    format!("{body}{CHECKSUM}\"{:08x}\"\n", crc32c::crc32c(body.as_bytes()))
-}
-
-fn unhex(text: &str) -> Option<[u8; 16]> {
+/// Parses a cluster id or an incarnation from 32 hexadecimal digits.
+pub fn unhex(text: &str) -> Option<[u8; 16]> {
     unhex_all(text)?.try_into().ok()
 }
 
-fn unhex_all(text: &str) -> Option<Vec<u8>> {
+/// Parses bytes from pairs of hexadecimal digits.
+pub fn unhex_all(text: &str) -> Option<Vec<u8>> {
     let (pairs, rest) = text.as_bytes().as_chunks::<2>();
     let digit = |digit: u8| char::from(digit).to_digit(16);
     let byte = |[high, low]: &[u8; 2]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok();
     if rest.is_empty() { pairs.iter().map(byte).collect() } else { None }
 }
-
-fn hex(bytes: &[u8]) -> String {
-    let digit = |four: u8| char::from_digit(u32::from(four), 16).expect("four bits are a digit");
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}
-
-#[cfg(test)]
-mod tests;

@@ -10,7 +10,7 @@
 //! place, and only while the other one is whole. So a crash leaves at least one.
 
 use super::segments::engine_dir;
-use crate::storage::data_dir::sync_dir;
+use crate::storage::files::sync_dir;
 use engine::ids::Position;
 use engine::wal::witness::{Copies, WITNESSES, Witness, read};
 use std::fs::{self, File, OpenOptions};

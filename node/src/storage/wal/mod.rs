@@ -43,8 +43,8 @@ mod tests;
 pub mod trial;
 pub mod high_water;
 
+use crate::fatal::Fatal;
 use crate::io::ring::Ring;
-use crate::mailbox::Fatal;
 use engine::ids::Position;
 use engine::limits::UNIT_BYTES_MAX;
 use engine::wal::Write;

@@ -19,13 +19,12 @@
 //!
 //! OpenTelemetry Protocol Specification 1.x: OTLP/HTTP, JSON Protobuf Encoding.
 
-mod collector;
+mod post;
 mod spans;
 
-pub use collector::Collector;
-pub use spans::count as spans_of;
-
 use super::status::Facts;
+use crate::config::Collector;
+use crate::data_plane::counters::spans_of;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use engine::timing::Timing;
 use std::io;
@@ -112,7 +111,7 @@ fn export(
         let until = Instant::now() + BATCH_WITHIN;
         let others = std::iter::from_fn(|| timings.recv_deadline(until).ok());
         let batch: Vec<_> = [first].into_iter().chain(others).take(BATCH_MAX).collect();
-        let posted = collector.post(&encoder.json(&batch));
+        let posted = post::post(&collector, &encoder.json(&batch));
         match &posted {
             Err(why) if !was_failing => warn!(
                 "spans are dropped until the collector at {collector} accepts them: {why}. Check the collector and --otlp"

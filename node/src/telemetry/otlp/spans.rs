@@ -19,11 +19,6 @@ const ERROR: u8 = 2;
 /// Refusals that say that the node failed. Others are answers: a lock is held, a key is not there, another node leads.
 const FAILURES: [Code; 3] = [Code::Unavailable, Code::Busy, Code::DeadlineExceeded];
 
-/// How many spans a request has: none unless it is traced.
-pub fn count(timing: &Timing) -> u64 {
-    if timing.trace == Trace::None { 0 } else { 1 + timing.parts().count() as u64 }
-}
-
 /// Makes documents of one node's timings.
 pub struct Encoder {
     node: [Attribute; 4],

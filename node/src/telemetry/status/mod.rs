@@ -7,9 +7,9 @@ mod brief;
 
 use crate::config::Settings;
 use crate::data_plane::counters::{Counters, FAMILIES, Histogram};
+use crate::fatal::Fatal;
 use crate::host::environment::disk_free_bytes;
 use crate::host::process::Process;
-use crate::mailbox::Fatal;
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::level::Level;
 use engine::machine::meta::{self, Meta};

@@ -2,70 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::str::FromStr;
-use std::time::Duration;
 
 /// Where OTLP over HTTP listens, if no port is named.
 const PORT: u16 = 4318;
 /// Where it takes spans, if no path is named.
 const PATH: &str = "/v1/traces";
-/// How long a collector may be silent: to a connect, to a write, or before its answer.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How much of an answer's first line is read, in bytes.
-const STATUS_LINE_BYTES_MAX: u64 = 200;
 
 /// A collector's URL.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Collector {
     /// "host:port".
-    address: String,
-    path: String,
-}
-
-impl Collector {
-    /// Posts a document, on a connection of its own.
-    pub(super) fn post(&self, json: &[u8]) -> io::Result<()> {
-        let Collector { address, path } = self;
-        let mut stream = self.connect()?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        let head = format!(
-            "POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-            json.len()
-        );
-        stream.write_all(&[head.as_bytes(), json].concat()).map_err(as_silence)?;
-        let (mut answer, mut line) = (BufReader::new(stream).take(STATUS_LINE_BYTES_MAX), vec![]);
-        answer.read_until(b'\n', &mut line).map_err(as_silence)?;
-        match line.split(|byte| *byte == b' ').nth(1) {
-            Some([b'2', _, _]) if line.starts_with(b"HTTP/") => Ok(()),
-            _ => {
-                let said = line.trim_ascii().escape_ascii();
-                Err(io::Error::other(format!("it responded with \"{said}\"")))
-            }
-        }
-    }
-
-    /// To the first of its addresses that answers.
-    fn connect(&self) -> io::Result<TcpStream> {
-        let mut connected = Err(io::Error::other("its host name resolves to no address"));
-        for address in self.address.to_socket_addrs()? {
-            connected = connected.or_else(|_| TcpStream::connect_timeout(&address, SILENCE_MAX));
-        }
-        connected
-    }
-}
-
-/// The system's words for a socket's timeout say nothing to people.
-fn as_silence(error: io::Error) -> io::Error {
-    match error.kind() {
-        io::ErrorKind::WouldBlock => {
-            io::Error::other(format!("it did not respond within {SILENCE_MAX:?}"))
-        }
-        _ => error,
-    }
+    pub address: String,
+    /// The path that takes spans.
+    pub path: String,
 }
 
 impl FromStr for Collector {

@@ -1,8 +1,12 @@
 use super::*;
+use crate::storage::data_dir::DataDir;
 use crate::storage::wal::segments::engine_dir;
 use crate::testing::TempDir;
 use engine::machine::meta::{Node, Standing};
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+const NAME: &str = "MANIFEST";
 
 fn manifest() -> Manifest {
     Manifest {
@@ -48,7 +52,7 @@ fn write_text(dir: &Path, body: &str) {
 #[test]
 fn a_manifest_reads_back_as_it_was_written() {
     let temp = TempDir::new();
-    let dir = DataDir::take(&temp.path().join("a/b")).unwrap();
+    let dir = DataDir::take(&temp.path().join("a/b"), CODEC).unwrap();
     assert_eq!(dir.read(NodeId(2)).unwrap(), None);
     dir.write(&manifest()).unwrap();
     assert_eq!(dir.read(NodeId(2)).unwrap(), Some(manifest()));
@@ -66,7 +70,7 @@ fn a_manifest_reads_back_as_it_was_written() {
 #[test]
 fn a_manifest_of_before_nodes_came_and_went_is_read_and_damaged_nodes_are_refused() {
     let temp = TempDir::new();
-    let dir = DataDir::take(temp.path()).unwrap();
+    let dir = DataDir::take(temp.path(), CODEC).unwrap();
     let rewrite = |change: &dyn Fn(&str) -> String| {
         dir.write(&manifest()).unwrap();
         let text = std::fs::read_to_string(temp.path().join(NAME)).unwrap();
@@ -87,7 +91,7 @@ fn a_manifest_of_before_nodes_came_and_went_is_read_and_damaged_nodes_are_refuse
 #[test]
 fn a_new_directory_is_for_its_user_alone() {
     let temp = TempDir::new();
-    let dir = DataDir::take(&temp.path().join("d")).unwrap();
+    let dir = DataDir::take(&temp.path().join("d"), CODEC).unwrap();
     let mode = std::fs::metadata(dir.path()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
 }
@@ -95,11 +99,11 @@ fn a_new_directory_is_for_its_user_alone() {
 #[test]
 fn a_directory_in_use_is_refused_with_the_process() {
     let temp = TempDir::new();
-    let held = DataDir::take(temp.path()).unwrap();
-    let e = DataDir::take(temp.path()).unwrap_err().to_string();
+    let held = DataDir::take(temp.path(), CODEC).unwrap();
+    let e = DataDir::take(temp.path(), CODEC).unwrap_err().to_string();
     assert!(e.starts_with("E112 ") && e.contains(&format!("(pid {})", std::process::id())), "{e}");
     drop(held);
-    DataDir::take(temp.path()).unwrap();
+    DataDir::take(temp.path(), CODEC).unwrap();
 }
 
 #[test]
@@ -107,12 +111,12 @@ fn every_refusal_is_one_line_with_a_number() {
     let temp = TempDir::new();
     let file = temp.path().join("file");
     std::fs::write(&file, "x").unwrap();
-    let e = DataDir::take(&file).unwrap_err().to_string();
+    let e = DataDir::take(&file, CODEC).unwrap_err().to_string();
     assert!(e.starts_with("E110 "), "{e}");
-    let e = DataDir::take(&file.join("below")).unwrap_err().to_string();
+    let e = DataDir::take(&file.join("below"), CODEC).unwrap_err().to_string();
     assert!(e.starts_with("E110 "), "{e}");
 
-    let dir = DataDir::take(&temp.path().join("d")).unwrap();
+    let dir = DataDir::take(&temp.path().join("d"), CODEC).unwrap();
     dir.write(&manifest()).unwrap();
     let e = dir.read(NodeId(3)).unwrap_err().to_string();
     assert!(e.starts_with("E114 ") && e.contains("node 2") && e.contains("as 3"), "{e}");
@@ -129,7 +133,7 @@ fn every_refusal_is_one_line_with_a_number() {
 #[test]
 fn a_manifest_that_lost_a_bit_is_refused() {
     let temp = TempDir::new();
-    let dir = DataDir::take(temp.path()).unwrap();
+    let dir = DataDir::take(temp.path(), CODEC).unwrap();
     dir.write(&manifest()).unwrap();
     let good = std::fs::read(temp.path().join(NAME)).unwrap();
     for at in 0..good.len() - 1 {
@@ -145,7 +149,7 @@ fn a_manifest_that_lost_a_bit_is_refused() {
 fn a_manifest_that_is_gone_empty_zeroed_or_of_before_the_birth_is_no_fresh_start() {
     let temp = TempDir::new();
     let path = temp.path().join(NAME);
-    let dir = DataDir::take(temp.path()).unwrap();
+    let dir = DataDir::take(temp.path(), CODEC).unwrap();
     let unborn =
         Manifest { cluster: ClusterId::NONE, founders: vec![], nodes: vec![], ..manifest() };
     dir.write(&unborn).unwrap();
@@ -170,7 +174,7 @@ fn a_manifest_that_is_gone_empty_zeroed_or_of_before_the_birth_is_no_fresh_start
 fn strangers_files_stay_and_engines_without_a_manifest_are_refused() {
     let temp = TempDir::new();
     std::fs::write(temp.path().join("notes.txt"), "mine").unwrap();
-    let dir = DataDir::take(temp.path()).unwrap();
+    let dir = DataDir::take(temp.path(), CODEC).unwrap();
     assert_eq!(dir.read(NodeId(1)).unwrap(), None);
     dir.write(&manifest()).unwrap();
     assert_eq!(std::fs::read(temp.path().join("notes.txt")).unwrap(), b"mine");

@@ -1,0 +1,51 @@
+//! The state that all data threads share, and the assignment of engines to threads.
+
+use super::counters::Counters;
+use super::plan::Plan;
+use crate::fatal::{Fatal, Latch};
+use crate::mailbox::{Post, ToCore};
+use crate::net::links::AddressBook;
+use crate::storage::stamps;
+use crossbeam::channel::Sender;
+use crossbeam::queue::ArrayQueue;
+use engine::timing::Timing;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// What every thread shares, read-only.
+pub(super) struct Common {
+    pub plan: Plan,
+    pub addresses: AddressBook,
+    pub posts: Vec<Post<ToCore>>,
+    pub counters: Vec<Arc<Counters>>,
+    /// For the control plane, each with its engine.
+    pub timings: ArrayQueue<(u32, Timing)>,
+    /// For the thread that writes stamps.
+    pub stamps: Sender<stamps::Job>,
+    /// Set once, by [`DataPlane::stop`]: a stop is never lost to a full mailbox.
+    pub stopping: AtomicBool,
+    /// Why the node can't go on.
+    pub broken: Latch,
+}
+
+impl Common {
+    /// Asks every thread to end.
+    pub fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+        for post in &self.posts {
+            post.ring();
+        }
+    }
+
+    /// The node can't go on: the control plane learns it whatever its mailbox holds.
+    pub fn fail(&self, engine: u32, reason: Fatal) {
+        tracing::error!(engine, "{reason}");
+        self.broken.set(engine, reason);
+        self.plan.to_control.ring();
+    }
+}
+
+/// The thread that serves an engine.
+pub(super) fn thread_of(engine: u32, threads: u32) -> usize {
+    (engine % threads) as usize
+}
