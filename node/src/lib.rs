@@ -15,29 +15,15 @@
 //! - A bad byte from outside closes the connection that it came from, and touches nothing else.
 //! - A failed write or sync is fatal. It is never tried again.
 
-// The data plane, bottom up.
 pub mod bench;
+pub mod bootstrap;
+pub mod data_plane;
+pub mod fatal;
 pub mod host;
 pub mod io;
 pub mod mailbox;
-
 pub mod net;
-
-pub mod data_plane;
-
-// What measures the world that the planes work with: the harness's floor, its load and its faults.
-
-// The control plane.
-pub mod bootstrap;
-pub mod config;
-pub mod control;
-pub mod descriptors;
-pub mod fatal;
-pub mod http;
-pub mod manifest;
-pub mod restore;
 pub mod startup;
 pub mod storage;
-pub mod telemetry;
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

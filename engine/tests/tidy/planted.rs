@@ -122,14 +122,23 @@ fn only_the_node_crate_is_unsafe() {
     assert_eq!(finds(unsafe_only_in_node, "engine/src/wal/mod.rs", "unsafe { f() }"), 1);
     assert_eq!(finds(unsafe_only_in_node, "client/src/lib.rs", "unsafe impl Send for A {}"), 1);
     assert_eq!(finds(unsafe_only_in_node, "engine/src/lib.rs", "#![forbid(unsafe_code)]"), 0);
-    assert_eq!(finds(unsafe_only_in_node, "node/src/ring.rs", "unsafe { f() }"), 0);
+    assert_eq!(finds(unsafe_only_in_node, "node/src/io/ring/mod.rs", "unsafe { f() }"), 0);
 }
 
 #[test]
 fn few_files_name_the_runtime() {
-    assert_eq!(finds(glommio_only_where_listed, "node/src/wal.rs", "use glommio::io;"), 1);
-    assert_eq!(finds(glommio_only_where_listed, "node/src/core.rs", "use glommio::io;"), 0);
-    assert_eq!(finds(glommio_only_where_listed, "node/src/wal.rs", "// as glommio does"), 0);
+    assert_eq!(
+        finds(glommio_only_where_listed, "node/src/storage/wal/mod.rs", "use glommio::io;"),
+        1
+    );
+    assert_eq!(
+        finds(glommio_only_where_listed, "node/src/data_plane/mod.rs", "use glommio::io;"),
+        0
+    );
+    assert_eq!(
+        finds(glommio_only_where_listed, "node/src/storage/wal/mod.rs", "// as glommio does"),
+        0
+    );
 }
 
 #[test]

@@ -11,7 +11,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const TEST_LINES_MAX: usize = 120;
 /// The functions that are longer, and how long each may be.
 const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
-    ("node/src/control.rs", "run", 80),
+    ("server/src/control/mod.rs", "run", 80),
     ("harness/src/chaos/run.rs", "stage", 72),
     ("harness/src/load/core.rs", "new", 82),
     ("harness/sim/src/nodes.rs", "perform", 80),
@@ -37,15 +37,13 @@ const UNSAFE_MAY: &[&str] = &["node/src/", "harness/tests/common/fork.rs"];
 /// The files that may name glommio, so that the runtime can be replaced.
 const GLOMMIO_MAY: &[&str] = &[
     // The data plane's executors.
-    "node/src/core.rs",
-    "node/src/data.rs",
+    "node/src/data_plane/mod.rs",
     // The control plane's executor, its HTTP server and its files.
-    "node/src/control.rs",
-    "node/src/control/",
-    "node/src/http.rs",
-    "node/src/http/",
-    "node/src/snapshots.rs",
-    "node/src/snapshots/",
+    "node/src/io/executor.rs",
+    "node/src/storage/snapshots.rs",
+    "node/src/storage/snapshots/",
+    "server/src/control/",
+    "server/src/http/",
 ];
 
 /// What a part of the pure core may not import: what stands on it.
@@ -222,7 +220,9 @@ fn split_words(line: &str) -> Vec<String> {
 /// Binary is read and written in one way: by `wire::bytes`.
 pub fn one_codec(source: &Source) -> Vec<String> {
     let path = &source.path;
-    let ours = ["wire/src/", "engine/src/", "node/src/"].iter().any(|it| path.starts_with(it));
+    let ours = ["wire/src/", "engine/src/", "node/src/", "server/src/restore/"]
+        .iter()
+        .any(|it| path.starts_with(it));
     if !ours || CODEC_MAY.iter().any(|p| path.starts_with(p)) {
         return Vec::new();
     }

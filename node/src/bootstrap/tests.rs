@@ -174,8 +174,8 @@ fn announcement(by: &Manifest, nodes: &[u8]) -> Vec<u8> {
     frames
 }
 
-fn announce(to: &Machine, by: &Manifest, nodes: &[u8]) -> Result<(), talk::Silence> {
-    talk::announce(&to.address(), &by.record().hello(), &announcement(by, nodes))
+fn announce(to: &Machine, by: &Manifest, nodes: &[u8]) -> Result<(), exchange::Silence> {
+    exchange::announce(&to.address(), &by.record().hello(), &announcement(by, nodes))
 }
 
 fn all(nodes: Vec<JoinHandle<Outcome>>) -> Vec<Manifest> {
@@ -310,7 +310,7 @@ fn nodes(born: &Manifest, others: &[(u32, Incarnation, String)]) -> Vec<u8> {
 /// Asks a node that waits who it is, as the operator's tool does.
 fn who(at: &Machine) -> PeerHello {
     let hello = PeerHello::decode(&[0; 45]).unwrap();
-    talk::ask_within(&at.address(), &hello, Duration::from_secs(5)).unwrap()
+    exchange::ask_within(&at.address(), &hello, Duration::from_secs(5)).unwrap()
 }
 
 /// A node of the cluster, as one that joins sees it: it answers a hello with its own, and with what it knows.

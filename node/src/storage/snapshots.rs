@@ -114,8 +114,8 @@ pub fn prepare(engine_dir: &Path) -> io::Result<()> {
             fs::remove_file(row.path())?;
         }
     }
-    super::data_dir::sync_dir(engine_dir)?;
-    super::data_dir::sync_dir(&dir)
+    files::sync_dir(engine_dir)?;
+    files::sync_dir(&dir)
 }
 
 /// Removes the snapshots that no journal names.

@@ -3,12 +3,12 @@
 use super::route::{Ask, Document, Plain, RAW, Reply, Route};
 use super::values::{Count, Decimal, Within};
 use super::{Problem, events};
+use crate::http::{Answer, Body, respond, spawn};
 use client::survey::{self, State, View, Vote};
 use client::{admin, backup};
 use futures_lite::{StreamExt, stream};
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use node::http::{Answer, Body, respond, spawn};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

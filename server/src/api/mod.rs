@@ -31,11 +31,11 @@ pub use problem::Problem;
 
 use crate::console;
 use crate::gateway::Gateway;
+use crate::http::{Answer, nothing, respond};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
-use node::http::{Answer, nothing, respond};
 use origins::Origins;
 use route::Route;
 use std::cell::{Cell, OnceCell};

@@ -4,10 +4,10 @@
 //! it comes from a page that is neither the node's own nor named in `--cors-origins`.
 
 use super::Problem;
+use crate::http::Answer;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use node::http::Answer;
 use wire::Code;
 
 const TAKEN: &str = "Content-Type, Idempotency-Key, If-Match, If-None-Match, Prefer, Tercet-Fence, Tercet-Lock, traceparent";

@@ -2,9 +2,9 @@
 
 use super::values::OUT_OF_RANGE;
 use crate::gateway::Gateway;
+use crate::http::{Answer, problem};
 use client::Detail;
 use hyper::StatusCode;
-use node::http::{Answer, problem};
 use serde_json::{Value, json};
 use std::fmt;
 use wire::Code;

@@ -14,10 +14,10 @@ use super::values::{
     self, Bytes, Decimal, Encoding, Label, Name, Prefer, Priority, Span, Within, choice, millis,
     small, textual,
 };
+use crate::http::{Answer, respond};
 use client::core::Numbering;
 use client::topic::{self, Consume, Fate, Letter, Outgoing, Verdict};
 use hyper::StatusCode;
-use node::http::{Answer, respond};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -3,12 +3,12 @@
 use super::Problem;
 use super::params::{Params, placeholder};
 use crate::gateway::Gateway;
+use crate::http::{Answer, Later, nothing, respond, sleep};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use node::http::{Answer, Later, nothing, respond, sleep};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

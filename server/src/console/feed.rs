@@ -2,9 +2,9 @@
 //!
 //! Only the newest value is kept. Whoever reads slowly misses some, and nothing piles up.
 
+use crate::http::spawn;
 use event_listener::Event;
 use futures_lite::{Stream, stream};
-use node::http::spawn;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};

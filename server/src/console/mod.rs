@@ -34,6 +34,7 @@ pub use settings::Configured;
 
 use crate::api::{Problem, events};
 use crate::gateway::Gateway;
+use crate::http::{Answer, nothing, respond, sleep};
 use askama::Template;
 use feed::Feed;
 use futures_lite::{StreamExt, future};
@@ -42,7 +43,6 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use limits::{PAGE_EVERY, PAGE_LINGER, PAGES_MAX, PULSE_LINGER};
-use node::http::{Answer, nothing, respond, sleep};
 use pages::{Page, Painter, SECTIONS};
 use pulse::{Pulse, Taker};
 use std::cell::RefCell;

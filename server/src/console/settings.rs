@@ -1,9 +1,9 @@
 //! The node's settings: the value in effect, the configured one, and its source.
 
+use crate::config::{Arguments, Bytes, Config, Settings};
+use crate::descriptors;
+use crate::telemetry::status::Facts;
 use clap::parser::ValueSource;
-use node::config::{Arguments, Bytes, Config, Settings};
-use node::descriptors;
-use node::telemetry::status::Facts;
 use std::path::PathBuf;
 
 /// The arguments that name files of settings. An earlier one goes before a later one.

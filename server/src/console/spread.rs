@@ -1,7 +1,7 @@
 //! How numbers were spread between two moments, by histograms whose steps are powers of two.
 
+use crate::telemetry::status::Gathered;
 use node::data_plane::counters::{Histogram, STEPS};
-use node::telemetry::status::Gathered;
 use std::collections::BTreeMap;
 use wire::message::{CacheFollow, CacheWatch, LockWatch};
 use wire::request::Family;

@@ -3,7 +3,7 @@
 use super::pages::hold;
 use super::server::help;
 use clap::{Arg, CommandFactory};
-use node::config::Arguments;
+use server::config::Arguments;
 
 /// What compose or the image decides: ports, volumes and the other nodes rely on these.
 const DECIDED: &[&str] =

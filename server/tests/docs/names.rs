@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 const ROOTS: &[&str] = &[
     "wire/",
     "client/",
+    "cli/",
     "engine/",
+    "node/",
     "server/",
     "harness/",
     "fuzz/",
@@ -18,7 +20,8 @@ const ROOTS: &[&str] = &[
     ".ci/",
 ];
 /// Where sources lie.
-const SOURCES: &[&str] = &["wire", "client", "engine", "server", "harness", "fuzz/targets"];
+const SOURCES: &[&str] =
+    &["wire", "client", "cli", "engine", "node", "server", "harness", "fuzz/targets"];
 /// A name with so many words is a test's: a sentence.
 const WORDS_MIN: usize = 5;
 

@@ -18,7 +18,7 @@ fn numbers(text: &str) -> BTreeSet<String> {
 
 /// Those that the engine's code can give: what its tests and comments say does not count.
 fn given() -> BTreeSet<String> {
-    let sources = ["engine/src", "server/src"].into_iter().flat_map(files);
+    let sources = ["engine/src", "node/src", "server/src"].into_iter().flat_map(files);
     let sources = sources.filter(|path| path.ends_with(".rs"));
     let sources = sources.filter(|path| !path.contains("/tests/") && !path.ends_with("tests.rs"));
     let code = |path: String| {

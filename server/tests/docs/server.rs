@@ -5,10 +5,10 @@ use super::pages::{cells, hold, lines, read, table};
 use clap::{Arg, CommandFactory};
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
-use node::config::{Arguments, Config, Settings};
-use node::telemetry::metrics;
-use node::telemetry::metrics::topics::TopicScrape;
-use node::telemetry::status::{Facts, Gathered, NoteCounts, Phase};
+use server::config::{Arguments, Config, Settings};
+use server::telemetry::metrics;
+use server::telemetry::metrics::topics::TopicScrape;
+use server::telemetry::status::{Facts, Gathered, NoteCounts, Phase};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

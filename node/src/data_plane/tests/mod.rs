@@ -3,17 +3,16 @@
 mod lost;
 mod refused;
 
-use super::repair::{DAMAGED_MAX, Repair};
+use super::repair::Repair;
 use super::*;
 use crate::mailbox::{CONTROL_MAILBOX_MAX, Inbox};
 use crate::mailbox::{Post, ToControl};
 use crate::net::Seats;
-use crate::storage::snapshots::LoadError;
 use crate::storage::wal::Writer;
 use crate::storage::wal::segments;
 use crate::testing::TempDir;
+use engine::engine::EngineConfig;
 use engine::engine::Founder;
-use engine::engine::{EngineConfig, OpenError};
 use engine::ids::{ClusterId, Incarnation};
 use engine::ids::{GroupId, Index, NodeId};
 use engine::level::{Kinds, Level};
@@ -22,8 +21,6 @@ use engine::secret::Secret;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Instant;
 use wire::message::{

@@ -105,14 +105,14 @@ fn a_write_with_a_witness_is_reported_once_both_copies_are_in_their_files() {
         let mut wal = Wal::open(&engine_dir, writer, SEGMENT).unwrap();
         let said = |position| Witness { journal: 7, position: Position(position) };
         let first = said(0).to_bytes().to_vec();
-        wal.attest(witness::keep(&dir.0, 0, said(0)).unwrap());
+        wal.attest(high_water::keep(&dir.0, 0, said(0)).unwrap());
         let page = pages(1, 1);
         let write = Write { witness: Some(said(5)), ..write_at(0, &page, 5) };
         // SAFETY: `page` outlives the completions.
         unsafe { wal.start(&mut ring, &write, &page, 9) }.unwrap();
         let mut steps = Vec::new();
         loop {
-            let found = witness::load(&dir.0, 0).unwrap();
+            let found = high_water::load(&dir.0, 0).unwrap();
             steps.push(found.copies().map(|copy| copy != Some(&first[..])));
             assert!(wal.is_busy());
             let completion = complete(&mut ring);
@@ -124,7 +124,7 @@ fn a_write_with_a_witness_is_reported_once_both_copies_are_in_their_files() {
         }
         assert_eq!(steps, [[false, false], [true, false], [true, true]], "{writer}");
         assert!(!wal.is_busy());
-        let found = witness::load(&dir.0, 0).unwrap();
+        let found = high_water::load(&dir.0, 0).unwrap();
         assert_eq!(engine::wal::witness::read(found.copies()), Ok(Some(said(5))));
     }
 }
@@ -137,7 +137,7 @@ fn a_witness_that_can_not_be_written_is_as_final_as_a_unit() {
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
     let mut wal = Wal::open(&engine_dir, Writer::Direct, SEGMENT).unwrap();
     let witness = Witness { journal: 7, position: Position(5) };
-    let [inside, _] = witness::keep(&dir.0, 0, witness).unwrap();
+    let [inside, _] = high_water::keep(&dir.0, 0, witness).unwrap();
     // Opened for reading alone, so that no byte of it can be written.
     let unwritable = File::open(dir.0.join("engine-00.witness")).unwrap();
     wal.attest([unwritable, inside]);

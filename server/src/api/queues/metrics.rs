@@ -3,10 +3,10 @@
 use crate::api::Problem;
 use crate::api::route::{Ask, Reply, Route};
 use crate::api::values::{Name, Prefix};
+use crate::http::{Answer, respond};
+use crate::telemetry::metrics::Exposition;
+use crate::telemetry::metrics::topics::{ScrapedTopic, TopicScrape};
 use hyper::StatusCode;
-use node::http::{Answer, respond};
-use node::telemetry::metrics::Exposition;
-use node::telemetry::metrics::topics::{ScrapedTopic, TopicScrape};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Value, json};

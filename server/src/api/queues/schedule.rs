@@ -1,8 +1,8 @@
 //! The answer to a schedule that was set: no body, with its next tick and its warnings in headers.
 
 use crate::api::route::{self, Reply};
+use crate::http::Answer;
 use client::topic::{Schedule, Topic};
-use node::http::Answer;
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};

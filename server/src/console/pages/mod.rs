@@ -17,7 +17,7 @@ use super::pulse::{self, Pulse};
 use super::sheet::Sheet;
 use super::show;
 use crate::gateway::Gateway;
-use ::node::http::sleep;
+use crate::http::sleep;
 use client::{Client, Error, Pending};
 use futures_lite::future;
 use std::rc::Rc;

@@ -4,8 +4,8 @@ use crate::console::pulse::Pulse;
 use crate::console::settings::{Configured, Setting, Source};
 use crate::console::sheet::{Card, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
-use node::telemetry::logs;
-use node::telemetry::status::Facts;
+use crate::telemetry::logs;
+use crate::telemetry::status::Facts;
 
 pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
     let facts = &pulse.facts;

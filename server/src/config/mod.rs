@@ -1,0 +1,727 @@
+//! What a node is told: flags, then the environment, then a file, then defaults.
+//!
+//! Every setting is declared once, in [`Settings`], which is both the command line (with
+//! `TERCET_*` as its environment) and the TOML file. [`Config`] is the result: complete, checked, and
+//! what the rest of the server reads.
+//!
+//! # Invariants
+//!
+//! - A key that is not known is an error that names it, never ignored.
+//! - An empty environment variable counts as unset.
+//! - After [`Config::load`] nothing is optional that the server needs.
+
+mod collector;
+mod filter;
+mod sources;
+mod values;
+
+pub use collector::Collector;
+use node::host::interfaces;
+pub use values::{Bytes, LogFormat, Peers, Pin, ReadMode, Wal};
+
+use crate::descriptors::CONNECTIONS_MIN;
+use clap::{Parser, Subcommand};
+use engine::ids::NodeId;
+use engine::level::Level;
+use engine::limits::UNIT_BYTES_MAX;
+use engine::raft;
+use engine::timing::{Observed, Traced};
+use serde::Serialize;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+use wire::text::{Address, HTTP_PORT, PORT};
+
+pub use engine::cluster::limits::*;
+
+/// Bytes of a journal segment, if nothing else is said: 12 of them stay under 1 GiB.
+pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
+/// Segments of a journal, if nothing else is said.
+pub const SEGMENTS_MAX_DEFAULT: u32 = 12;
+/// What the cache lines of one shard may take in a new cluster, in bytes.
+pub const CACHE_BYTES_DEFAULT: u64 = 64 << 20;
+/// The least memory for queues, in bytes.
+pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
+/// The most: so a shard has far fewer than 2^32 messages.
+pub const QUEUE_MEMORY_MAX: u64 = 128 << 30;
+/// Least of the disk for queues.
+pub const QUEUE_DISK_MIN: u64 = 1 << 20;
+/// Default number of shards per engine at bootstrap, for up to three initial members: each of their engines then
+/// leads one shard. More shards cost more CPU time per operation.
+pub const SHARDS_PER_ENGINE: u32 = 3;
+/// Replicas of a group, or as many as there are nodes. No setting: all nodes must agree on it.
+pub const REPLICATION: usize = 3;
+/// Smallest segment: a unit and the checkpoint that opens the segment must fit.
+pub const SEGMENT_BYTES_MIN: u64 = (UNIT_BYTES_MAX + (1 << 20)) as u64;
+/// Largest segment.
+pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
+/// Fewest segments with which one can always be freed while another is written.
+pub const SEGMENTS_MIN: u32 = engine::wal::SEGMENTS_MIN;
+/// How long a request takes that is logged as slow, if nothing else is said.
+pub const SLOW_AFTER_DEFAULT: Duration = Duration::from_millis(500);
+/// Of so many requests without a trace id one is traced, if nothing else is said.
+pub const TRACE_ONE_IN_DEFAULT: u32 = 1000;
+
+const HELP_AFTER: &str = "\
+CONFIGURATION:
+  Each setting can be a flag, an environment variable or a key in a TOML file. A flag overrides the
+  environment, the environment overrides --config, and --config overrides --defaults. The key in a
+  file is the flag's name without the leading dashes:
+
+      node     = 1
+      peers    = \"1=a.example:7400,2=b.example:7400,3=c.example:7400\"
+      data-dir = \"/var/lib/tercet\"
+
+  An empty variable counts as unset. Commas separate the items of a list. An address may omit its
+  port. Sizes are written as 4096, 512Mi, 1.5GiB or 1GB (10^9 bytes).
+
+EXAMPLES:
+  Run a single node for development:
+      tercetd --data-dir ./data
+
+  Run the first of three nodes on one host:
+      tercetd --node 1 --data-dir ./data1 --listen 127.0.0.1:7401 --http 127.0.0.1:7481 \\
+              --peers 1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403 --pin none
+
+  Print the effective settings without starting the node:
+      tercetd --config /etc/tercet.toml --check-config
+
+  Restore a backup from `tercet cluster backup` as a new single-node cluster, and start it:
+      tercetd restore tercet.backup --data-dir ./data --advertise a.example:7400
+      tercetd --data-dir ./data --advertise a.example:7400
+
+  Show what a surviving node can recover after the majority is lost (docs/operate/backup.md):
+      tercetd recover tercet.backup --data-dir ./data
+
+SIGNALS:
+  SIGTERM and SIGINT start a graceful shutdown; a second signal exits at once. SIGHUP is ignored.
+
+EXIT CODES:
+   0  success, or graceful shutdown
+   1  --check-ready: the node is not ready; --check-config, man, completions: writing failed
+   2  a flag is unknown, or the value of a flag or environment variable is malformed
+  28  the disk is full (E202; also E127, E153 and E306 when a full disk causes them)
+  65  restore, recover: a backup is damaged or from another version or cluster (E125, E126, E154)
+  66  restore, recover: a backup cannot be read (E124)
+  69  the node cannot listen on an address (E130, E131)
+  71  the host lacks a requirement: kernel version, io_uring, locked memory, threads or open files
+      (E132, E30x except E306)
+  73  the data directory cannot be used (E10x, E11x, E12x, E133, E134, E136, E137, E306)
+      recover: no data was found, a majority is reachable, or --accept-loss is missing (E150-E152)
+  74  a running node had an I/O error or met an unsupported feature level (E20x except E202)
+      restore, recover: an I/O error (E127, E153)
+  75  graceful shutdown timed out
+  78  the configuration is invalid (E14x)
+ 130  a second signal interrupted the shutdown
+
+  docs/reference/errors.md explains each error number.";
+
+/// The Tercet server: distributed locks, durable queues and a coherent cache on one Raft engine.
+///
+/// Run one process per host. To bootstrap a cluster, start all its initial members with empty data directories and the
+/// same --peers. From then on the data directories store the cluster's identity.
+#[derive(Parser, Debug)]
+#[command(name = "tercetd", version, after_long_help = HELP_AFTER, max_term_width = 100)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Arguments {
+    /// The subcommand to run instead of a node.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+    /// Read settings from this TOML file.
+    #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
+    /// image uses this for its settings.
+    #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
+    pub defaults: Option<PathBuf>,
+    /// Validate the configuration, print the effective settings as TOML, and exit.
+    #[arg(long)]
+    pub check_config: bool,
+    /// Ask the running node at the --http address whether it is ready, and exit with 0 if it is. For health checks.
+    #[arg(long, conflicts_with = "check_config")]
+    pub check_ready: bool,
+    /// The settings.
+    #[command(flatten)]
+    pub settings: Settings,
+    #[arg(skip)]
+    sources: sources::Sources,
+}
+
+/// The subcommands of tercetd. None of them runs a node.
+#[derive(Subcommand, Debug)]
+pub enum Command {
+    /// Create the data directory of a new single-node cluster from a backup
+    ///
+    /// The whole backup is validated before anything is written. The new cluster has the same number of shards and the
+    /// same messages and cache entries as the old one. Sessions, held locks and in-flight deliveries are not restored.
+    /// New fencing tokens, versions and message ids are higher than any that the old cluster issued. Add nodes with
+    /// `tercet cluster add-node`.
+    ///
+    /// Pass the same settings as for running the node: --node, --engines, --segment-size, --wal and the advertised
+    /// address (from --advertise or --listen) are stored in the data directory.
+    Restore(RestoreArguments),
+    /// Write a backup from this node's data after the cluster has permanently lost its majority
+    ///
+    /// This is a last resort that can lose acknowledged writes: see docs/operate/backup.md. If the other nodes can
+    /// still be started, start them instead. The command reads the data directory of a stopped node without changing
+    /// it, and reports what it finds for each shard. It writes FILE only with --accept-loss; `tercetd restore FILE`
+    /// then creates a new cluster from it. It refuses to run while enough other nodes answer to form a majority with
+    /// this one.
+    Recover(RecoverArguments),
+    /// Print a shell completion script
+    Completions {
+        /// The shell to print the script for.
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages to a directory
+    Man {
+        /// The output directory; created if missing.
+        dir: PathBuf,
+    },
+}
+
+/// The arguments of `tercetd recover`.
+#[derive(clap::Args, Debug)]
+pub struct RecoverArguments {
+    /// The backup file to write.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Write the backup, accepting the loss of any writes that this node does not have.
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Skip the check for reachable nodes, because the other nodes are permanently lost.
+    #[arg(long)]
+    pub others_are_gone: bool,
+    /// Merge a file recovered from another survivor, taking the more recent copy of each shard. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub with: Vec<PathBuf>,
+    /// Read settings from this TOML file.
+    #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
+    /// image uses this for its settings.
+    #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
+    pub defaults: Option<PathBuf>,
+    /// The settings.
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+/// The arguments of `tercetd restore`.
+#[derive(clap::Args, Debug)]
+pub struct RestoreArguments {
+    /// A backup file written by `tercet cluster backup` or `tercetd recover`.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Read settings from this TOML file.
+    #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
+    /// image uses this for its settings.
+    #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
+    pub defaults: Option<PathBuf>,
+    /// The settings.
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+/// Parses a setting by its own parser, or else by `FromStr`, as clap does.
+macro_rules! parse {
+    ($text:expr, $ty:ty) => {
+        $text.parse::<$ty>().map_err(|why| why.to_string())
+    };
+    ($text:expr, $ty:ty, $parser:expr) => {
+        $parser($text)
+    };
+}
+
+macro_rules! settings {
+    ($($(#[$meta:meta])* $field:ident: $ty:ty $(= $parser:path)?,)*) => {
+        /// The settings as they are given: in flags, in the environment and in the file.
+        #[derive(clap::Args, Serialize, Clone, Default, PartialEq, Debug)]
+        #[serde(rename_all = "kebab-case")]
+        pub struct Settings {
+            $($(#[$meta])* $(#[arg(value_parser = $parser)])? pub $field: Option<$ty>,)*
+        }
+
+        impl Settings {
+            /// These settings, and what they leave open taken from `below`.
+            pub fn over(self, below: Settings) -> Settings {
+                Settings { $($field: self.$field.or(below.$field),)* }
+            }
+
+            /// Takes one key of a file.
+            fn set(&mut self, key: &str, value: &toml::Value) -> Result<(), String> {
+                $(if key == stringify!($field).replace('_', "-") {
+                    let text = sources::as_flag(key, value);
+                    let parsed = text.and_then(|text| parse!(&text, $ty $(, $parser)?));
+                    self.$field = Some(parsed.map_err(|why| format!("{key}: {why}"))?);
+                    return Ok(());
+                })*
+                let keys = [$(stringify!($field)),*].join(", ").replace('_', "-");
+                Err(format!("unknown key `{}`; the keys are {keys}", key.escape_debug()))
+            }
+        }
+    };
+}
+
+settings! {
+    /// This node's id, 1 or higher. It cannot change once the data directory exists [default: 1]
+    #[arg(long, env = "TERCET_NODE", value_name = "ID", help_heading = "Identity")]
+    node: u32 = values::number,
+    /// The cluster's initial members, including this node (at most 9). Leave it empty for a single node. A node that
+    /// joins an existing cluster lists itself and some of that cluster's nodes.
+    ///
+    /// Give each node's advertised address. After bootstrap this setting does not change the membership, but its
+    /// addresses are tried before those that the cluster has stored.
+    #[arg(long, env = "TERCET_PEERS", value_name = "ID=HOST:PORT,...", help_heading = "Identity")]
+    peers: Peers,
+    /// The directory for all of this node's data; created if missing [default: ./tercet-data]
+    #[arg(long, env = "TERCET_DATA_DIR", value_name = "DIR", help_heading = "Identity")]
+    data_dir: PathBuf,
+    /// The number of engines per node. An engine is one write-ahead log (WAL) with its shards, run by one thread. The
+    /// number is the same on all nodes, and is fixed once the node belongs to a cluster [default: the cluster's value;
+    /// at bootstrap, the --cores of the member with the lowest id, or --shards if that is smaller]
+    #[arg(long, env = "TERCET_ENGINES", value_name = "N", help_heading = "Identity")]
+    engines: u32 = values::number,
+    /// The number of shards in the cluster, fixed at bootstrap. To leave room for growth, choose at least --engines
+    /// times the number of nodes that the cluster will have [default: --engines times 3, or times the number of initial
+    /// members if there are more than 3]
+    #[arg(long, env = "TERCET_SHARDS", value_name = "N", help_heading = "Identity")]
+    shards: u32 = values::number,
+    /// The address to listen on for clients and other nodes. With 0.0.0.0, also set --advertise or --peers; otherwise
+    /// the node detects an address to advertise [default: 0.0.0.0:7400 if --advertise or --peers is set, otherwise
+    /// 127.0.0.1:7400]
+    #[arg(long, env = "TERCET_LISTEN", value_name = "ADDR:PORT", help_heading = "Network")]
+    listen: SocketAddr = values::listen::<PORT>,
+    /// The address at which clients and other nodes reach this node [default: this node's entry in --peers, otherwise
+    /// the listen address]
+    #[arg(long, env = "TERCET_ADVERTISE", value_name = "HOST:PORT", help_heading = "Network")]
+    advertise: String,
+    /// The address to listen on for HTTP: the API, the console, metrics and health probes. There is no authentication,
+    /// so anyone who can connect has full access [default: 127.0.0.1:7480]
+    #[arg(long, env = "TERCET_HTTP", value_name = "ADDR:PORT", help_heading = "Network")]
+    http: SocketAddr = values::listen::<HTTP_PORT>,
+    /// The maximum number of HTTP connections, of which 16 are reserved for health probes and metrics [default: 10016,
+    /// or 1/8 of the open-file limit if that is smaller]
+    #[arg(long, env = "TERCET_HTTP_CONNECTIONS", value_name = "N", help_heading = "Network")]
+    http_connections: u32 = values::number,
+    /// The origins whose web pages may call the HTTP API (CORS), such as `https://app.example`
+    #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
+    cors_origins: String,
+    /// The number of data-plane threads. The node uses at most one per engine [default: the number of available CPUs]
+    #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
+    cores: u32 = values::number,
+    /// CPU pinning of the data-plane threads: auto, none, or a list of CPUs such as 0,2,4-7. With auto, threads are
+    /// pinned only if there is a CPU for each [default: auto]
+    #[arg(long, env = "TERCET_PIN", value_name = "auto|none|CPUS", help_heading = "Machine")]
+    pin: Pin,
+    /// The WAL write method: mapped (memory map and fdatasync), direct (direct I/O), or auto, which picks one with a
+    /// short benchmark. It is fixed when the data directory is created [default: auto]
+    #[arg(long, env = "TERCET_WAL", value_name = "auto|mapped|direct", help_heading = "Machine")]
+    wal: Wal,
+    /// The size of a WAL segment, from 17MiB to 4GiB. It is fixed once the node belongs to a cluster [default: 64MiB]
+    #[arg(long, env = "TERCET_SEGMENT_SIZE", value_name = "BYTES", help_heading = "Machine")]
+    segment_size: Bytes,
+    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: 12]
+    #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
+    segments_max: u32 = values::number,
+    /// The memory budget for cache entries, per shard. It is the same on all nodes, and is fixed at bootstrap
+    /// [default: the cluster's value; 64MiB for a new cluster]
+    #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
+    cache_size: Bytes,
+
+    /// The node's memory budget for queues. 75% holds message metadata, at least 48 bytes per message; when that is
+    /// full, pushes are refused. The other 25% holds message bodies; bodies that do not fit are kept on disk
+    /// [default: 1/4 of the host's or container's memory]
+    #[arg(long, env = "TERCET_QUEUE_MEMORY", value_name = "BYTES", help_heading = "Machine")]
+    queue_memory: Bytes,
+    /// The node's disk budget for message bodies; when it is full, pushes are refused. The files can occupy up to twice
+    /// this size [default: 1/3 of the file system's size after subtracting the WALs, and at least 1/12 of its size]
+    #[arg(long, env = "TERCET_QUEUE_DISK", value_name = "BYTES", help_heading = "Machine")]
+    queue_disk: Bytes,
+    /// The lower bound of the random election timeout: how long a follower waits without hearing from the leader before
+    /// it starts an election. It must be at least twice --heartbeat-ms [default: 150]
+    #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MIN_MS", value_name = "MS", help_heading = "Consensus")]
+    election_timeout_min_ms: u32 = values::millis,
+    /// The upper bound of the random election timeout. It must be greater than the lower bound [default: 300]
+    #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MAX_MS", value_name = "MS", help_heading = "Consensus")]
+    election_timeout_max_ms: u32 = values::millis,
+    /// The interval between an idle leader's heartbeats [default: 50]
+    #[arg(long, env = "TERCET_HEARTBEAT_MS", value_name = "MS", help_heading = "Consensus")]
+    heartbeat_ms: u32 = values::millis,
+    /// The highest feature level that the cluster may reach while this node is a member. Set it to the current level
+    /// during an upgrade to keep a rollback possible [default: the highest level that this version supports]
+    #[arg(long, env = "TERCET_LEVEL_MAX", value_name = "N", help_heading = "Consensus")]
+    level_max: u32 = values::number,
+    /// The method that makes reads linearizable: lease (the leader answers locally while its lease is valid) or
+    /// read-index (the leader first confirms its leadership with a majority) [default: lease]
+    #[arg(long, env = "TERCET_READS", value_name = "lease|read-index", help_heading = "Consensus")]
+    reads: ReadMode,
+    /// The log level (off, error, warn, info, debug or trace), or a filter such as info,engine=debug [default: info]
+    #[arg(long, env = "TERCET_LOG", value_name = "LEVEL", help_heading = "Logs")]
+    log: String,
+    /// The format of the log on standard error: human or json [default: human]
+    #[arg(long, env = "TERCET_LOG_FORMAT", value_name = "human|json", help_heading = "Logs")]
+    log_format: LogFormat,
+    /// The threshold for logging a slow request with a breakdown of its time, at most once per second. Time that the
+    /// request asked to wait is not counted. 0 disables this log [default: 500]
+    #[arg(long, env = "TERCET_SLOW_MS", value_name = "MS", help_heading = "Logs")]
+    slow_ms: u32 = values::millis,
+    /// The OpenTelemetry collector to export spans to, using OTLP over HTTP. Tracing is off without it
+    #[arg(long, env = "TERCET_OTLP", value_name = "http://HOST:4318", help_heading = "Tracing")]
+    otlp: Collector,
+    /// Trace a random 1 in N of the requests that have no trace id; 0 traces none of them. Requests with a trace id are
+    /// always traced [default: 1000]
+    #[arg(long, env = "TERCET_TRACE_ONE_IN", value_name = "N", help_heading = "Tracing")]
+    trace_one_in: u32 = values::number,
+}
+
+/// Everything a node needs to know, checked.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Config {
+    /// This node.
+    pub node: NodeId,
+    /// The founders and their addresses, by id; empty for a single node.
+    pub peers: Peers,
+    /// Where everything is kept.
+    pub data_dir: PathBuf,
+    /// Engines, when the data directory is made.
+    pub engines: u32,
+    /// The number of engines that is asked for; `None` takes the cluster's.
+    pub engines_asked: Option<u32>,
+    /// Shards, at the cluster's birth.
+    pub shards: u32,
+    /// Where to listen.
+    pub listen: SocketAddr,
+    /// How others reach this node, if it was said.
+    pub advertise: Option<String>,
+    /// The address to advertise, if the node listens on all interfaces and was given none.
+    pub detected: Option<IpAddr>,
+    /// Where HTTP is served.
+    pub http: SocketAddr,
+    /// Connections that HTTP has seats for; `None` follows the limit of open files.
+    pub http_connections: Option<u32>,
+    /// The origins whose pages may call the API, with commas between them.
+    pub cors_origins: Option<String>,
+    /// Data-plane threads.
+    pub cores: u32,
+    /// Where they run.
+    pub pin: Pin,
+    /// How the journal is written.
+    pub wal: Wal,
+    /// Bytes of a segment, when the data directory is made.
+    pub segment_bytes: u64,
+    /// Segments, at most.
+    pub segments_max: u32,
+    /// Bytes of cache lines in one shard; `None` takes the cluster's.
+    pub cache_bytes_max: Option<u64>,
+    /// Bytes of memory for queues; `None` follows the machine.
+    pub queue_memory: Option<u64>,
+    /// Bytes of the disk for queues; `None` follows the file system.
+    pub queue_disk: Option<u64>,
+    /// Shortest election timeout.
+    pub election_timeout_min: Duration,
+    /// Longest election timeout.
+    pub election_timeout_max: Duration,
+    /// The heartbeat.
+    pub heartbeat: Duration,
+    /// The newest feature level to take part in.
+    pub level_max: Level,
+    /// How reads are made linearizable.
+    pub reads: raft::ReadMode,
+    /// What is logged.
+    pub log: String,
+    /// How it is logged.
+    pub log_format: LogFormat,
+    /// How long a request takes that is logged as slow; zero: none is.
+    pub slow_after: Duration,
+    /// Where spans go.
+    pub otlp: Option<Collector>,
+    /// Of so many requests without a trace id one is traced; 0: none is.
+    pub trace_one_in: u32,
+    /// Notices for the operator about settings that were guessed, ignored or limited.
+    pub warnings: Vec<String>,
+}
+
+/// What is wrong with a configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file can't be read.
+    #[error("E140 the configuration file {path:?} cannot be read: {why}")]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// What the system says.
+        why: std::io::Error,
+    },
+    /// The file is malformed, or holds a key that is not known.
+    #[error("E141 the configuration file {path:?}, line {line}: {why}")]
+    Malformed {
+        /// The file.
+        path: PathBuf,
+        /// The line, from 1.
+        line: usize,
+        /// What is wrong.
+        why: String,
+    },
+    /// A setting is out of its range or contradicts another.
+    #[error("E142 {why}")]
+    Setting {
+        /// The setting's key.
+        key: &'static str,
+        /// What is wrong.
+        why: String,
+    },
+    /// The settings do not fit the backup or the data directory.
+    #[error("E142 {0}")]
+    Invalid(String),
+}
+
+impl Config {
+    /// Fills the defaults in and checks the whole.
+    ///
+    /// # Errors
+    /// [`ConfigError::Setting`].
+    pub fn resolve(s: Settings) -> Result<Config, ConfigError> {
+        let cores = s.cores.unwrap_or_else(cpus);
+        // Each engine keeps at least one shard.
+        let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
+        let peers = s.peers.unwrap_or_default();
+        let founders = u32::try_from(peers.len()).unwrap_or(u32::MAX);
+        let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(founders)).min(SHARDS_MAX);
+        let ms = |set: Option<u32>, default: u32| {
+            Duration::from_millis(u64::from(set.unwrap_or(default)))
+        };
+        // A node that is not told how others reach it is for this machine alone.
+        let is_local = s.advertise.is_none() && peers.is_empty();
+        let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
+        let port = if listen.port() == 0 { PORT } else { listen.port() };
+        let advertise = s.advertise.map(|text| wire::text::address(&text, port)).transpose();
+        let mut warnings = Vec::new();
+        let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
+        let is_unknown = is_local && listen.ip().is_unspecified();
+        let detected = is_unknown.then(|| interfaces::detect(listen.ip()));
+        warnings.extend(detected.map(|ip| format!(
+            "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"
+        )));
+        let config = Config {
+            node: NodeId(s.node.unwrap_or(1)),
+            peers,
+            data_dir: s.data_dir.unwrap_or_else(|| PathBuf::from("tercet-data")),
+            engines,
+            engines_asked: s.engines,
+            shards: s.shards.unwrap_or_else(shards),
+            listen,
+            advertise: advertise
+                .map_err(|why| invalid("advertise", format!("advertise: {why}")))?,
+            detected,
+            http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
+            http_connections: s.http_connections,
+            cors_origins: s.cors_origins,
+            cores,
+            pin: s.pin.unwrap_or_default(),
+            wal: s.wal.unwrap_or_default(),
+            segment_bytes: s.segment_size.map_or(SEGMENT_BYTES_DEFAULT, |b| b.0),
+            segments_max: s.segments_max.unwrap_or(SEGMENTS_MAX_DEFAULT),
+            cache_bytes_max: s.cache_size.map(|b| b.0),
+            queue_memory: s.queue_memory.map(|b| b.0),
+            queue_disk: s.queue_disk.map(|b| b.0),
+            election_timeout_min: ms(s.election_timeout_min_ms, 150),
+            election_timeout_max: ms(s.election_timeout_max_ms, 300),
+            heartbeat: ms(s.heartbeat_ms, 50),
+            level_max: s.level_max.map_or(Level::NEWEST, Level),
+            reads: s.reads.unwrap_or_default().into(),
+            log: log.map_err(|why| invalid("log", why))?,
+            log_format: s.log_format.unwrap_or_default(),
+            slow_after: s.slow_ms.map_or(SLOW_AFTER_DEFAULT, engine::time::millis),
+            otlp: s.otlp,
+            trace_one_in: s.trace_one_in.unwrap_or(TRACE_ONE_IN_DEFAULT),
+            warnings,
+        };
+        config.check()?;
+        Ok(config)
+    }
+
+    /// Which requests the engines tell of.
+    pub fn observed(&self) -> Observed {
+        let traced = match (&self.otlp, self.trace_one_in) {
+            (None, _) => Traced::None,
+            (Some(_), 0) => Traced::Carriers,
+            (Some(_), one_in) => Traced::CarriersAndOneIn(one_in),
+        };
+        Observed { slow_after: Some(self.slow_after).filter(|it| !it.is_zero()), traced }
+    }
+
+    /// What queues may take of memory, in bytes.
+    pub fn queue_bytes(&self) -> u64 {
+        self.queue_memory
+            .unwrap_or_else(|| (node::host::environment::memory_max() / 4).min(QUEUE_MEMORY_MAX))
+    }
+
+    /// What queues may take of the disk, beside journals that may grow to so many bytes.
+    pub fn queue_disk_bytes(&self, journals_bytes: u64) -> u64 {
+        self.queue_disk.unwrap_or_else(|| {
+            let disk = node::host::environment::disk_bytes(&self.data_dir);
+            // Journals that do not fit may never grow so far.
+            disk.saturating_sub(journals_bytes).max(disk / 4) / 3
+        })
+    }
+
+    /// How others reach this node, once it is bound to `bound`.
+    pub fn advertised(&self, bound: SocketAddr) -> String {
+        if let Some(said) = &self.advertise {
+            return said.clone();
+        }
+        if let Some(listed) = self.peers.address(self.node) {
+            return listed.to_owned();
+        }
+        self.detected.map_or(bound, |ip| SocketAddr::new(ip, bound.port())).to_string()
+    }
+
+    /// The whole as settings, to print or to compare.
+    pub fn settings(&self) -> Settings {
+        let ms = |d: Duration| u32::try_from(d.as_millis()).ok();
+        Settings {
+            node: Some(self.node.0),
+            peers: Some(self.peers.clone()),
+            data_dir: Some(self.data_dir.clone()),
+            engines: self.engines_asked,
+            shards: Some(self.shards),
+            listen: Some(self.listen),
+            advertise: self.advertise.clone(),
+            http: Some(self.http),
+            http_connections: self.http_connections,
+            cors_origins: self.cors_origins.clone(),
+            cores: Some(self.cores),
+            pin: Some(self.pin.clone()),
+            wal: Some(self.wal),
+            segment_size: Some(Bytes(self.segment_bytes)),
+            segments_max: Some(self.segments_max),
+            cache_size: self.cache_bytes_max.map(Bytes),
+            queue_memory: self.queue_memory.map(Bytes),
+            queue_disk: self.queue_disk.map(Bytes),
+            level_max: Some(self.level_max.0),
+            election_timeout_min_ms: ms(self.election_timeout_min),
+            election_timeout_max_ms: ms(self.election_timeout_max),
+            heartbeat_ms: ms(self.heartbeat),
+            reads: Some(self.reads.into()),
+            log: Some(self.log.clone()),
+            log_format: Some(self.log_format),
+            slow_ms: ms(self.slow_after),
+            otlp: self.otlp.clone(),
+            trace_one_in: Some(self.trace_one_in),
+        }
+    }
+
+    fn check(&self) -> Result<(), ConfigError> {
+        let within = |name: &'static str, value: u64, min: u64, max: u64| {
+            if (min..=max).contains(&value) {
+                return Ok(());
+            }
+            Err(invalid(name, format!("{name} is {value}; it must be {min} to {max}")))
+        };
+        within("node", u64::from(self.node.0), 1, u64::from(u32::MAX))?;
+        within("engines", u64::from(self.engines), 1, u64::from(ENGINES_MAX))?;
+        within("cores", u64::from(self.cores), 1, u64::from(ENGINES_MAX))?;
+        within("shards", u64::from(self.shards), 1, u64::from(SHARDS_MAX))?;
+        if self.engines > self.shards {
+            return Err(invalid(
+                "engines",
+                format!(
+                    "engines is {}, but shards is {}, and each engine needs at least one shard. Lower --engines or raise --shards",
+                    self.engines, self.shards
+                ),
+            ));
+        }
+        within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
+        within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
+        let cache_bytes = self.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT);
+        let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
+        within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
+        within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
+        within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
+        within("cache-size", cache_bytes, CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
+        let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
+        within("heartbeat-ms", millis(self.heartbeat), 1, 60_000)?;
+        let (min, max) = (millis(self.election_timeout_min), millis(self.election_timeout_max));
+        within("election-timeout-min-ms", min, 2 * millis(self.heartbeat), 600_000)?;
+        within("election-timeout-max-ms", max, min + 1, 1_200_000)?;
+        let newest = u64::from(Level::NEWEST.0);
+        within("level-max", u64::from(self.level_max.0), u64::from(Level::OLDEST.0), newest)?;
+        if !self.segment_bytes.is_multiple_of(4096) {
+            let why = format!(
+                "segment-size is {}; it must be a multiple of 4096, such as any whole number of MiB",
+                self.segment_bytes
+            );
+            return Err(invalid("segment-size", why));
+        }
+        if let Pin::Cpus(cpus) = &self.pin {
+            let threads = self.cores.min(self.engines) as usize;
+            if cpus.len() < threads {
+                let why = format!(
+                    "pin lists {} CPUs for {threads} threads; list one CPU per thread",
+                    cpus.len()
+                );
+                return Err(invalid("pin", why));
+            }
+        }
+        self.check_addresses()
+    }
+
+    fn check_addresses(&self) -> Result<(), ConfigError> {
+        let refuse = |key, why| Err(invalid(key, why));
+        if self.peers.len() > FOUNDERS_MAX {
+            return refuse(
+                "peers",
+                format!(
+                    "peers lists {} nodes, but a cluster has at most {FOUNDERS_MAX} initial members. Bootstrap it with {FOUNDERS_MAX} or fewer. Then start each further node with --peers listing itself and some of the members, and run: tercet cluster add-node HOST:PORT",
+                    self.peers.len()
+                ),
+            );
+        }
+        if !self.peers.is_empty() && self.peers.address(self.node).is_none() {
+            return refuse(
+                "peers",
+                format!(
+                    "peers does not name this node, {}. List this node with all other initial members or, to join an existing cluster, with some of its nodes",
+                    self.node
+                ),
+            );
+        }
+        if self.listen == self.http && self.listen.port() != 0 {
+            return refuse(
+                "http",
+                format!("listen and http are both {}; give them different ports", self.http),
+            );
+        }
+        // Clients are sent to the address that a node advertises, so that must name a host.
+        let advertised = self.advertised(self.listen);
+        if let Ok(address) = Address::parse(&advertised)
+            && address.ip().is_some_and(|ip| ip.is_unspecified())
+        {
+            let key = if self.advertise.is_some() { "advertise" } else { "peers" };
+            let port = address.port().unwrap_or(PORT);
+            return refuse(
+                key,
+                format!(
+                    "{advertised} is a wildcard address, which clients cannot connect to. Set --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all clients and nodes run on this host"
+                ),
+            );
+        }
+        Ok(())
+    }
+}
+
+fn invalid(key: &'static str, why: String) -> ConfigError {
+    ConfigError::Setting { key, why }
+}
+
+/// How many CPUs this process may use.
+pub fn cpus() -> u32 {
+    std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(1))
+}
+
+#[cfg(test)]
+mod tests;

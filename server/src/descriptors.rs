@@ -1,0 +1,106 @@
+//! The budget of file descriptors: how the open-file limit is divided among files, HTTP and wire connections.
+//!
+//! Descriptors for files, peer links and HTTP are reserved first. The data threads share the rest equally.
+
+use node::net::{CLIENTS_MAX, NEWCOMERS_MAX, Seats};
+use rustix::process::{Resource, getrlimit};
+
+/// HTTP connections that are reserved for health probes, metrics and the status document.
+pub const SEATS_RESERVED: usize = 16;
+/// The lowest limit on HTTP connections.
+pub const CONNECTIONS_MIN: u32 = 64;
+/// The default limit on HTTP connections, if the open-file limit allows it.
+const CONNECTIONS_DEFAULT: u32 = 10_000 + SEATS_RESERVED as u32;
+
+/// Descriptors that a node needs whatever it serves: its logs, its lock, its listeners.
+const FILES_OF_NODE: u64 = 32;
+/// Descriptors of one connection that the HTTP API makes, as a client, to an engine.
+const FILES_OF_CLIENT: u64 = 3;
+/// By default HTTP has one in so many descriptors.
+const HTTP_ONE_IN: u64 = 8;
+/// Descriptors that a thread needs: its rings and doorbells.
+const FILES_OF_THREAD: u64 = 24;
+/// Descriptors that an engine needs beside its segments: snapshots, directories, and links that are being made.
+const FILES_OF_ENGINE: u64 = 16;
+/// Links that an engine has at least descriptors for.
+const LINKS_MIN: u64 = 8;
+/// Clients of a thread, below which a node does not start.
+const CLIENTS_MIN: u64 = 8;
+
+/// Too few descriptors.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "E308 the open-file limit is {may}, but with these settings the node needs {needs} files before it can accept a client. Raise the limit with ulimit -n, or LimitNOFILE= in a systemd unit"
+)]
+pub struct TooFewFiles {
+    /// How many it may open.
+    may: u64,
+    /// How many it needs.
+    needs: u64,
+}
+
+/// What descriptors are needed for.
+#[derive(Clone, Copy, Debug)]
+pub struct Needs {
+    /// Engines.
+    pub engines: u32,
+    /// Threads.
+    pub threads: u32,
+    /// Segments of each engine.
+    pub segments_max: u32,
+    /// The cluster's other nodes.
+    pub peers: usize,
+    /// Connections of the HTTP port.
+    pub http: u32,
+}
+
+/// How many files this process may open.
+pub fn files_max() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// How many connections HTTP has seats for by default, when the process may open `files`.
+pub fn http_connections(files: u64) -> u32 {
+    let share = u32::try_from(files / HTTP_ONE_IN).unwrap_or(u32::MAX);
+    share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
+}
+
+/// How many connections each thread has seats for, when the process may open `files` and `needs` is kept back.
+///
+/// # Errors
+/// [`TooFewFiles`] when hardly any would be left.
+pub fn seats(files: u64, needs: Needs) -> Result<Seats, TooFewFiles> {
+    let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
+    let links = LINKS_MIN.max(2 * needs.peers as u64);
+    let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
+    let of_http = u64::from(needs.http) + engines * FILES_OF_CLIENT * (needs.peers as u64 + 1);
+    let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
+    let of_thread = files.saturating_sub(kept) / threads;
+    // A quarter for those who have not said who they are: a peer may be among them.
+    let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
+    let clients = (of_thread - newcomers).min(CLIENTS_MAX as u64);
+    if clients < CLIENTS_MIN {
+        return Err(TooFewFiles { may: files, needs: kept + threads * CLIENTS_MIN * 4 / 3 });
+    }
+    let count = |seats: u64| usize::try_from(seats).expect("seats are few");
+    Ok(Seats { clients: count(clients), newcomers: count(newcomers) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_get_what_files_leave_and_peers_their_share_first() {
+        let needs = Needs { engines: 2, threads: 2, segments_max: 12, peers: 2, http: 64 };
+        assert_eq!(seats(1 << 20, needs), Ok(Seats::MOST));
+        for files in [300, 400, 1024, 4096, 20_000] {
+            let seats = seats(files, needs).unwrap();
+            let taken = 2 * (seats.clients + seats.newcomers) as u64;
+            assert!(taken + 96 + 2 * 24 + 2 * 36 <= files, "{files} files, {taken} taken");
+            assert!(seats.newcomers > 0 && seats.clients > 2 * seats.newcomers);
+        }
+        let refused = seats(128, needs).unwrap_err().to_string();
+        assert!(refused.contains("E308 ") && refused.contains("ulimit -n"), "{refused}");
+    }
+}

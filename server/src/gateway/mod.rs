@@ -1,0 +1,179 @@
+//! The gateway: what lets any node answer for any name.
+//!
+//! It is a client of its own cluster, the same that applications link. Requests are awaited on the control thread, and the client's
+//! threads carry their bytes. So the data plane knows nothing of HTTP: it has one more client.
+//!
+//! # Invariants
+//! - Nothing here blocks the control thread.
+//! - The gateway keeps nothing that a caller needs later. Sessions, tokens and receipts are good at every node.
+
+use crate::api::{self, Api, Problem};
+use crate::console::{Configured, Console};
+use crate::http::{self, Front, Serving, Site};
+use async_lock::{OnceCell, Semaphore};
+use client::core::Numbering;
+use client::guest::Guest;
+use client::topic::Topic;
+use client::{Client, NearCache};
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::mem::ManuallyDrop;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use wire::Code;
+use wire::limits::SESSION_TTL_MS_MAX;
+
+/// Threads that make blocking calls at a time.
+const BLOCKING_MAX: usize = 8;
+/// Topics whose policy is remembered.
+const TOPICS_MAX: usize = 1024;
+/// What the node's copies of lines may take, in bytes.
+const NEAR_BYTES_MAX: usize = 16 << 20;
+/// Sessions that all gateways of a cluster open in a second. A shard remembers 500,000, each for 20 minutes past its end.
+pub const SESSIONS_PER_SECOND: f64 = 200.0;
+/// Those that one gateway opens at once, after a quiet time.
+pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
+
+/// A node's gateway.
+pub struct Gateway {
+    site: Rc<Site>,
+    /// What the API keeps between requests.
+    pub api: Api,
+    /// What those share who look at the console.
+    pub console: Console,
+    link: OnceCell<Link>,
+    near: OnceCell<NearCache>,
+    topics: RefCell<HashMap<Vec<u8>, Topic>>,
+    /// How many sessions it may open, and when that was so.
+    sessions: Cell<(f64, Instant)>,
+    threads: Arc<Semaphore>,
+}
+
+struct Link {
+    /// It is never closed: what it received stays hidden when the node stops, and is acknowledged at another one.
+    client: ManuallyDrop<Client>,
+    guests: client::guest::Gateway,
+}
+
+/// Answers all paths of a node but those of watchers. `origins`: as `--cors-origins`.
+pub fn front(site: Rc<Site>, origins: &str, settings: Configured) -> Front {
+    let gateway = Rc::new(Gateway {
+        site,
+        api: Api::new(origins),
+        console: Console::new(settings),
+        link: OnceCell::new(),
+        near: OnceCell::new(),
+        topics: RefCell::default(),
+        sessions: Cell::new((SESSIONS_AT_ONCE, Instant::now())),
+        threads: Arc::new(Semaphore::new(BLOCKING_MAX)),
+    });
+    Box::new(move |request| {
+        let gateway = Rc::clone(&gateway);
+        Box::pin(async move { api::answer(&gateway, request).await })
+    })
+}
+
+impl Gateway {
+    /// The node, once it has started.
+    pub fn serving(&self) -> Result<&Serving, Problem> {
+        let starts = || Problem::of(Code::NotReady, self.site.startup.why());
+        self.site.serving.get().ok_or_else(starts)
+    }
+
+    /// The node's client. The first request makes it.
+    pub async fn client(&self) -> Result<Client, Problem> {
+        Ok(Client::clone(&self.link().await?.client))
+    }
+
+    /// A caller's session.
+    pub async fn guest(&self, id: [u8; 16], numbering: Numbering) -> Result<Guest, Problem> {
+        Ok(self.link().await?.guests.guest(id, numbering))
+    }
+
+    /// The node's copies of lines.
+    pub async fn near_cache(&self) -> Result<&NearCache, Problem> {
+        let make = async || Ok(self.client().await?.near_cache(NEAR_BYTES_MAX)?);
+        self.near.get_or_try_init(make).await
+    }
+
+    /// A queue or a topic, as it is.
+    pub async fn topic(&self, name: &[u8]) -> Result<Topic, Problem> {
+        let client = self.client().await?;
+        let mut topics = self.topics.borrow_mut();
+        if topics.len() >= TOPICS_MAX {
+            topics.clear();
+        }
+        Ok(topics.entry(name.to_vec()).or_insert_with(|| client.topic(name).as_it_is()).clone())
+    }
+
+    /// Its policy has changed.
+    pub fn forget_topic(&self, name: &[u8]) {
+        self.topics.borrow_mut().remove(name);
+    }
+
+    /// Where clients reach the cluster's nodes.
+    pub async fn addresses(&self) -> Result<Vec<String>, Problem> {
+        let gathered = (self.serving()?.gather)().await;
+        Ok(gathered.nodes.nodes().map(|node| node.address.clone()).collect())
+    }
+
+    /// Counts a session that is about to be opened, unless too many were lately.
+    pub async fn admit_session(&self) -> Result<(), Problem> {
+        let nodes = self.client().await?.topology().0.len().max(1);
+        let (left, at) = self.sessions.get();
+        let earned = at.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
+        let left = SESSIONS_AT_ONCE.min(left + earned);
+        if left < 1.0 {
+            let why = "too many sessions were opened recently: each lock request without a session opens one, as does each cache write with an Idempotency-Key. Open one session and reuse it";
+            return Err(Problem::of(Code::Busy, why));
+        }
+        self.sessions.set((left - 1.0, Instant::now()));
+        Ok(())
+    }
+
+    /// Makes a call that blocks, on a thread of its own.
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Problem> {
+        let turn = self.threads.acquire_arc().await;
+        let (tell, told) = async_channel::bounded(1);
+        let thread = std::thread::Builder::new().name("tercet-call".into()).spawn(move || {
+            let _turn = turn;
+            // Whoever asked may have gone.
+            let _gone = tell.send_blocking(call());
+        });
+        thread.map_err(|why| Problem::of(Code::Busy, format!("cannot start a thread: {why}")))?;
+        Ok(told.recv().await.expect("a panic ends the process"))
+    }
+
+    /// Gives up what may wait for long when the node stops.
+    pub async fn unless_stopping<T>(
+        &self,
+        wait: impl Future<Output = Result<T, Problem>>,
+    ) -> Result<T, Problem> {
+        let stops = async {
+            self.site.stopping().await;
+            Err(Problem::of(Code::Stopping, Code::Stopping.advice()))
+        };
+        futures_lite::future::or(wait, stops).await
+    }
+
+    /// Whether a request may be done whose answer may be large, and can't be refused afterwards.
+    pub fn has_room_for_answers(&self) -> Result<(), Problem> {
+        if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
+    }
+
+    async fn link(&self) -> Result<&Link, Problem> {
+        let connect = async || {
+            let facts = &self.serving()?.facts;
+            let config = client::Config::new([&facts.listen, &facts.advertise])
+                .name(format!("http of node {}", facts.node))
+                .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into()));
+            let client = config.start().await?;
+            Ok(Link { guests: client.gateway(facts.node.0), client: ManuallyDrop::new(client) })
+        };
+        self.link.get_or_try_init(connect).await
+    }
+}

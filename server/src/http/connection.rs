@@ -1,0 +1,162 @@
+//! One connection, from its accept to its close.
+
+use super::slots::{HEAD_WITHIN, Ousted, Seat};
+use super::socket::Socket;
+use super::{Answer, Body, CLOGGED, Front, Site, WATCHED, problem, sleep, watched};
+use futures_lite::future::or;
+use futures_lite::{AsyncReadExt, AsyncWriteExt};
+use glommio::net::TcpStream;
+use hyper::body::{Bytes, Frame, Incoming, SizeHint};
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::service::service_fn;
+use hyper::{Request, StatusCode};
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use wire::Code;
+
+/// A request's head, at most, in bytes.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// An answer of more bytes is large.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+/// How long what still comes is read and thrown away before a close. Unread bytes would reset the connection, and the last answer with it.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// Serves a connection until it ends, or is ousted.
+pub async fn converse(stream: TcpStream, seat: Rc<Seat>, site: Rc<Site>, front: Rc<Front>) {
+    // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
+    let _ = stream.set_nodelay(true);
+    let service = service_fn(|request: Request<Incoming>| {
+        seat.on_request();
+        let (seat, site, front) = (Rc::clone(&seat), Rc::clone(&site), Rc::clone(&front));
+        Box::pin(async move {
+            let answer = answer(&seat, &site, &front, request).await;
+            seat.weigh(answer.body().bytes().map_or(0, <[u8]>::len));
+            Ok::<_, Infallible>(answer.map(|body| Seated { body, seat }))
+        })
+    });
+    let mut http = hyper::server::conn::http1::Builder::new();
+    http.max_buf_size(HEAD_BYTES_MAX);
+    let mut connection = http.serve_connection(Socket::new(stream, Rc::clone(&seat)), service);
+    let ended = or(async { Ok((&mut connection).await) }, async { Err(seat.ousted().await) }).await;
+    let socket = connection.into_parts().io;
+    let last = match (ended, socket.withheld) {
+        (Err(Ousted::Silent), _) => return,
+        (Err(Ousted::Slow), _) => {
+            let detail = format!("the request headers were not complete within {HEAD_WITHIN:?}");
+            Some(problem(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, &detail, []))
+        }
+        (Ok(Err(why)), Some(StatusCode::BAD_REQUEST)) => {
+            let detail = format!("the request is not valid HTTP/1.1: {why}");
+            Some(problem(StatusCode::BAD_REQUEST, Code::BadFrame, &detail, []))
+        }
+        (Ok(_), Some(status)) => {
+            let detail = format!(
+                "the request line and headers are limited to {HEAD_BYTES_MAX} bytes and 100 headers"
+            );
+            Some(problem(status, Code::TooLarge, &detail, []))
+        }
+        (Ok(_), None) => None,
+    };
+    seat.rest();
+    let closed = async { drop(close(socket.stream, last).await) };
+    or(or(closed, sleep(LINGER)), async { _ = seat.ousted().await }).await;
+}
+
+async fn answer(seat: &Seat, site: &Site, front: &Front, request: Request<Incoming>) -> Answer {
+    if WATCHED.contains(&request.uri().path()) {
+        return watched(site, &request).await;
+    }
+    let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
+    if site.seats.is_closed() {
+        let why = Code::Stopping.advice();
+        return closing(problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []));
+    }
+    if !seat.occupy() {
+        return busy(
+            "all HTTP connections have requests in progress. Use another node, or raise --http-connections",
+        );
+    }
+    let is_safe = request.method().is_safe();
+    let answer = front(request).await;
+    let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
+    match () {
+        () if is_large && is_safe && site.is_clogged() => busy(CLOGGED),
+        () if site.seats.is_closed() => closing(answer),
+        () => answer,
+    }
+}
+
+/// The last answer of its connection.
+fn closing(mut answer: Answer) -> Answer {
+    answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    answer
+}
+
+/// Says a last word that hyper does not, and waits for the other side to close.
+async fn close(mut stream: TcpStream, last: Option<Answer>) -> io::Result<()> {
+    if let Some(answer) = last.map(closing) {
+        let body = answer.body().bytes().expect("a problem is whole");
+        let mut head =
+            format!("HTTP/1.1 {}\r\ncontent-length: {}\r\n", answer.status(), body.len());
+        for (name, value) in answer.headers() {
+            head += &format!("{name}: {}\r\n", value.as_bytes().escape_ascii());
+        }
+        stream.write_all(&[head.as_bytes(), b"\r\n", body].concat()).await?;
+    }
+    stream.shutdown(std::net::Shutdown::Write).await?;
+    let mut unread = vec![0; HEAD_BYTES_MAX];
+    while stream.read(&mut unread).await? > 0 {
+        futures_lite::future::yield_now().await;
+    }
+    Ok(())
+}
+
+/// A body that tells its seat when hyper is done with it.
+struct Seated {
+    body: Body,
+    seat: Rc<Seat>,
+}
+
+impl hyper::body::Body for Seated {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let is_stream = self.body.bytes().is_none();
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if !is_stream {
+            return frame;
+        }
+        // hyper asks for a piece when it has written nearly all before.
+        let bytes = match &frame {
+            Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
+            _ => 0,
+        };
+        self.seat.weigh(bytes);
+        match bytes > SMALL_BYTES_MAX && self.seat.is_clogged() {
+            true => Poll::Ready(Some(Err(io::Error::other(CLOGGED)))),
+            false => frame,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Seated {
+    fn drop(&mut self) {
+        self.seat.on_answered();
+    }
+}

@@ -1,0 +1,199 @@
+//! The node's HTTP port: connections and their limits, and what watchers ask. All other paths are the [`Front`]'s.
+//!
+//! hyper over glommio's sockets, on the control plane's thread. However slow or many the watchers are,
+//! a data thread notices at most one short question, and that at most every [`GATHERED_FOR`].
+//!
+//! | path | answer |
+//! |---|---|
+//! | `/status` | the node's state, JSON ([`crate::telemetry::status`]) |
+//! | `/metrics` | Prometheus text, or OpenMetrics where that is accepted ([`crate::telemetry::metrics`]) |
+//! | `/livez` | 200 while the process answers |
+//! | `/readyz` | 200 when every group that the node keeps knows a leader and has caught up, else 503 and why |
+//!
+//! Errors are RFC 9457 problem documents. While the node starts, all but `/livez` is 503, and says what it waits for.
+//!
+//! # Invariants
+//!
+//! - The four paths above are always answered: the front never has all seats, and an idle connection makes room (`seats`).
+//! - What a connection does wrong ends that connection, and nothing else.
+//!
+//! # Left out
+//!
+//! TLS and authentication: so the default address is the machine's own. HTTP/2.
+
+mod response;
+mod slots;
+mod socket;
+mod connection;
+
+pub use response::{Answer, Body, nothing, problem, respond};
+
+use crate::telemetry::metrics;
+use crate::telemetry::metrics::Exposition;
+use crate::telemetry::status::{Facts, Gathered, Report};
+use glommio::sync::Semaphore;
+use hyper::body::Incoming;
+use hyper::header::{ACCEPT, ALLOW, HeaderValue};
+use hyper::{Method, Request, StatusCode};
+use node::io::executor;
+use node::startup::Startup;
+use slots::Seats;
+use std::cell::OnceCell;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+use wire::Code;
+
+/// How long what was gathered answers further requests.
+pub const GATHERED_FOR: Duration = Duration::from_millis(20);
+/// What watchers ask.
+pub const WATCHED: [&str; 4] = ["/status", "/metrics", "/livez", "/readyz"];
+/// What is said while [`Site::is_clogged`].
+pub const CLOGGED: &str =
+    "too many large responses are waiting to be read by their clients. Retry, or use another node";
+/// The rest after an accept that failed, most likely for want of a descriptor.
+const ACCEPT_REST: Duration = Duration::from_millis(100);
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// What is awaited on this thread.
+pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
+/// Asks the engines for their state.
+pub type Gather = Box<dyn Fn() -> Later<Gathered>>;
+/// Answers all other paths. Its future is dropped when the caller goes away.
+pub type Front = Box<dyn Fn(Request<Incoming>) -> Later<Answer>>;
+
+/// The port, before it is served.
+pub struct Port {
+    /// Its socket.
+    pub listener: std::net::TcpListener,
+    /// How many connections it has seats for.
+    pub connections: usize,
+    /// Makes the front, on the thread that serves it.
+    pub front: Box<dyn FnOnce(Rc<Site>) -> Front + Send>,
+}
+
+/// The node, as HTTP sees it.
+pub struct Site {
+    /// What the node waits for.
+    pub startup: Startup,
+    /// Set once it has started.
+    pub serving: OnceCell<Serving>,
+    seats: Rc<Seats>,
+    /// Has no permits, and is closed when the node stops.
+    stop: Semaphore,
+}
+
+/// What there is to see of a node that has started.
+pub struct Serving {
+    /// What does not change.
+    pub facts: Rc<Facts>,
+    /// Where the rest comes from.
+    pub gather: Gather,
+}
+
+impl Site {
+    /// Of a node that starts.
+    pub fn new(startup: Startup, port: &Port) -> Site {
+        let (serving, seats) = (OnceCell::new(), Rc::new(Seats::new(port.connections)));
+        Site { startup, serving, seats, stop: Semaphore::new(0) }
+    }
+
+    /// The node stops: each connection ends after its answer.
+    pub fn stop(&self) {
+        self.seats.close();
+        self.stop.close();
+    }
+
+    /// Waits until the node stops.
+    pub async fn stopping(&self) {
+        let _closed = self.stop.acquire(1).await;
+    }
+
+    /// Whether more than [`slots::ANSWERS_BYTES_MAX`] of answers wait to be written.
+    pub fn is_clogged(&self) -> bool {
+        self.seats.is_clogged()
+    }
+
+    /// Whether the front owes anybody an answer.
+    pub fn is_answering(&self) -> bool {
+        self.seats.busy() > 0
+    }
+}
+
+/// Waits so long, and lets others use the thread.
+pub async fn sleep(time: Duration) {
+    glommio::timer::sleep(time).await;
+}
+
+/// Runs a task beside the others of this thread, to its end.
+pub fn spawn(task: impl Future<Output = ()> + 'static) {
+    glommio::spawn_local(task).detach();
+}
+
+/// Serves until the task is dropped.
+pub async fn serve(port: Port, site: Rc<Site>) {
+    // A crowd that connects at once is not to wait for its SYNs to be repeated. If this fails, it does.
+    let _ = rustix::net::listen(&port.listener, i32::try_from(port.connections).unwrap_or(-1));
+    let listener = executor::listener(port.listener);
+    let front = Rc::new((port.front)(Rc::clone(&site)));
+    let accept = async {
+        let mut has_failed = false;
+        loop {
+            match listener.accept().await {
+                Ok(stream) => {
+                    has_failed = false;
+                    let seat = site.seats.take().await;
+                    spawn(connection::converse(stream, seat, Rc::clone(&site), Rc::clone(&front)));
+                }
+                Err(e) => {
+                    if !std::mem::replace(&mut has_failed, true) {
+                        tracing::warn!(
+                            "cannot accept HTTP connections, which wait in the listen backlog: {e}"
+                        );
+                    }
+                    sleep(ACCEPT_REST).await;
+                }
+            }
+        }
+    };
+    futures_lite::future::or(accept, site.seats.watch()).await;
+}
+
+/// Answers one of [`WATCHED`].
+async fn watched(site: &Site, request: &Request<Incoming>) -> Answer {
+    let (method, path) = (request.method(), request.uri().path());
+    if method != Method::GET && method != Method::HEAD {
+        let detail = format!("{path} is read-only: use GET");
+        let mut answer = match *method {
+            Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
+            _ => problem(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, &detail, []),
+        };
+        answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
+        return answer;
+    }
+    if path == "/livez" {
+        return respond(StatusCode::OK, TEXT, "live\n");
+    }
+    let unready = |why: &str| problem(StatusCode::SERVICE_UNAVAILABLE, Code::NotReady, why, []);
+    let Some(site) = site.serving.get() else { return unready(&site.startup.why()) };
+    let gathered = (site.gather)().await;
+    match path {
+        "/status" => {
+            respond(StatusCode::OK, "application/json", Report::new(&site.facts, &gathered).json())
+        }
+        "/metrics" => {
+            let accepted =
+                request.headers().get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+            let format = Exposition::accepted(accepted);
+            let text = format.of(metrics::text(&site.facts, &gathered));
+            respond(StatusCode::OK, format.media_type(), text)
+        }
+        _ => match gathered.unready(&site.facts) {
+            None => respond(StatusCode::OK, TEXT, "ready\n"),
+            Some(why) => unready(&why),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;

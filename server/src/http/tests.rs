@@ -1,0 +1,345 @@
+use super::*;
+use crate::config::{Config, Settings};
+use crate::descriptors::{CONNECTIONS_MIN, SEATS_RESERVED};
+use crate::telemetry::status::{NoteCounts, Phase};
+use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
+use engine::machine::meta::{self, Meta};
+use engine::raft::ReadMode;
+use engine::raft::{Member, Suffrage};
+use engine::status::{
+    CircleCounts, CopiesStatus, EngineStatus, GroupStatus, JournalStatus, MachineStatus,
+    PeerStatus, TwinStatus,
+};
+use glommio::{LocalExecutorBuilder, Placement};
+use node::data_plane::counters::Counters;
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::time::Instant;
+
+fn facts() -> Facts {
+    Facts {
+        node: NodeId(2),
+        cluster: ClusterId([0xab; 16]),
+        incarnation: Incarnation([1; 16]),
+        engines: 2,
+        renewed: vec![],
+        threads: 1,
+        cpus: None,
+        shards: 1,
+        writer: "direct",
+        writer_why: "a trial".into(),
+        listen: "127.0.0.1:7400".into(),
+        advertise: "b:2".into(),
+        http: "127.0.0.1:7480".into(),
+        started: Instant::now(),
+        startup: Duration::from_millis(42),
+        settings: Config::resolve(Settings::default()).unwrap().settings(),
+    }
+}
+
+fn group(group: u32, leader: Option<u32>) -> GroupStatus {
+    GroupStatus {
+        pages: Default::default(),
+        group: GroupId(group),
+        role: "leader",
+        term: Term(3),
+        leader: leader.map(NodeId),
+        preferred: NodeId(1),
+        confirmed: Some(Duration::from_millis(20)),
+        patience: Duration::from_millis(300),
+        has_caught_up: true,
+        awaits_heir: false,
+        commit: Index(10),
+        applied: Index(9),
+        first_index: Index(1),
+        last_index: Index(11),
+        durable: Index(11),
+        members: vec![Member {
+            node: NodeId(1),
+            incarnation: Incarnation([1; 16]),
+            suffrage: Suffrage::Voter,
+        }],
+        changing: false,
+        wanted: vec![NodeId(1)],
+        peers: vec![PeerStatus {
+            node: NodeId(1),
+            match_index: Index(10),
+            next_index: Index(12),
+            state: "replicate",
+            silent: Some(Duration::from_millis(5)),
+        }],
+        circles: CircleCounts::default(),
+        copies: CopiesStatus::default(),
+        machine: MachineStatus { locks: 4, messages_ready: 6, ..MachineStatus::default() },
+    }
+}
+
+fn node(id: u8) -> meta::Node {
+    let standing = if id == 1 { meta::Standing::In } else { meta::Standing::Drained };
+    let (incarnation, address) = (Incarnation([id; 16]), format!("n{id}:7400"));
+    meta::Node { node: NodeId(id.into()), incarnation, engines: 2, standing, address }
+}
+
+fn gathered(leader: Option<u32>) -> Gathered {
+    let engine = |engine, groups| EngineStatus {
+        engine,
+        groups,
+        lacking: 0,
+        journal: JournalStatus::default(),
+        connections: 0,
+        peers: vec![TwinStatus {
+            node: NodeId(2),
+            linked: true,
+            phi: 0.25,
+            round_trip: None,
+            drift_ppm: Some(-3),
+        }],
+        reads: ReadMode::Lease,
+        latencies: vec![],
+    };
+    let counters = Counters::default();
+    counters.sync_us.record(100);
+    counters.sync_us.record(1 << 40);
+    Gathered {
+        engines: vec![engine(0, vec![group(0, Some(2))]), engine(1, vec![group(1, leader)])],
+        counters: vec![counters.into()],
+        notes: NoteCounts { leader_changes: 2, ..NoteCounts::default() },
+        phase: Phase::Running,
+        fatal: None,
+        lacking: 0,
+        nodes: Meta::founded(ClusterId([0xab; 16]), 1, [1, 2].map(node).into_iter()),
+    }
+}
+
+#[test]
+fn the_status_of_thousands_of_shards_fits_a_frame_and_still_says_who_leads() {
+    for (count, is_brief) in [(2, false), (700, false), (4_097, true)] {
+        let mut gathered = gathered(Some(2));
+        gathered.engines[0].groups = (1..count).map(|it| group(it, Some(2))).collect();
+        let json = Report::new(&facts(), &gathered).json_for_frame();
+        assert!(json.len() < wire::limits::VALUE_BYTES_MAX, "{count} groups: {}", json.len());
+        let status: serde_json::Value = serde_json::from_slice(&json).unwrap();
+        let (rows, last) = (&status["groups"], count as usize - 1);
+        assert_eq!(status["brief"] == true, is_brief, "{count} groups");
+        assert!(rows[last]["role"] == "leader" && rows[last]["serves"] != false);
+        assert_eq!(rows[last]["members"][0]["standing"], "voter");
+    }
+}
+
+const SEATS: usize = CONNECTIONS_MIN as usize;
+
+/// Answers with a stream that says one thing and never ends.
+fn front(_: Request<Incoming>) -> Later<Answer> {
+    use futures_lite::{StreamExt, stream};
+    let pieces = stream::once("begun".into()).chain(stream::pending());
+    Box::pin(async { Answer::new(Body::stream(pieces)) })
+}
+
+/// A connection that has asked for a path, and the status line that came.
+fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
+    let mut stream = std::net::TcpStream::connect(to).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
+    let mut line = [0; 12];
+    stream.read_exact(&mut line).unwrap();
+    (stream, String::from_utf8_lossy(&line).into_owned())
+}
+
+/// A site on an executor of its own, as long as the test runs.
+fn site(leader: Option<u32>) -> SocketAddr {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let serving = LocalExecutorBuilder::new(Placement::Unbound).io_memory(1 << 16).spawn(
+        move || async move {
+            let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
+            let port = Port { listener, connections: SEATS, front: Box::new(|_| Box::new(front)) };
+            let site = Site::new(Startup::default(), &port);
+            site.serving.get_or_init(|| Serving { facts: facts().into(), gather });
+            serve(port, Rc::new(site)).await;
+        },
+    );
+    drop(serving.unwrap());
+    address
+}
+
+/// Sends bytes and reads until the other side closes.
+fn exchange(to: SocketAddr, bytes: &[u8]) -> String {
+    let mut stream = std::net::TcpStream::connect(to).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    stream.write_all(bytes).unwrap();
+    let mut heard = Vec::new();
+    // The close may come as a reset when not all that was sent was read.
+    let _ = stream.read_to_end(&mut heard);
+    String::from_utf8(heard).unwrap()
+}
+
+fn get(to: SocketAddr, path: &str) -> String {
+    let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+    exchange(to, request.as_bytes())
+}
+
+fn body(answer: &str) -> &str {
+    answer.split_once("\r\n\r\n").unwrap().1
+}
+
+#[test]
+fn the_status_is_a_json_document() {
+    let answer = get(site(Some(1)), "/status");
+    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
+    assert!(answer.contains("content-type: application/json\r\n"), "{answer}");
+    let json: serde_json::Value = serde_json::from_str(body(&answer)).unwrap();
+    assert_eq!(json["node"], 2);
+    assert_eq!(json["cluster"], "ab".repeat(16));
+    assert_eq!(json["ready"], true);
+    assert_eq!(json["startup_ms"], 42);
+    assert_eq!(json["groups"][1]["shard"], 0);
+    assert_eq!(json["groups"][1]["engine"], 1);
+    assert_eq!(json["groups"][1]["peers"][0]["silent_ms"], 5);
+    assert_eq!(json["groups"][1]["serves"], true, "a majority was heard 20 ms ago");
+    assert_eq!(json["groups"][1]["peers"][0]["there"], true);
+    assert_eq!(json["groups"][1]["members"][0]["standing"], "voter");
+    assert_eq!(json["members"][1]["address"], "n2:7400");
+    assert_eq!(json["members"][0]["standing"], "in");
+    assert_eq!(json["members"][1]["standing"], "drained");
+    assert_eq!(json["cores"][0]["syncs"], 2);
+    assert_eq!(json["config"]["segment-size"], "64MiB");
+}
+
+#[test]
+fn a_leader_serves_and_a_follower_is_there_only_while_they_are_heard() {
+    let mut group = group(1, Some(2));
+    assert!(group.serves() && group.has(&group.peers[0]));
+    group.confirmed = Some(Duration::from_millis(301));
+    assert!(!group.serves(), "a majority is silent for longer than it may be");
+    group.confirmed = None;
+    assert!(!group.serves(), "it has committed nothing in its term");
+    let silent =
+        |ms| PeerStatus { silent: Some(Duration::from_millis(ms)), ..group.peers[0].clone() };
+    assert!(group.has(&silent(600)) && !group.has(&silent(601)));
+    assert!(
+        !group.has(&PeerStatus { state: "snapshot", ..silent(1) }),
+        "it lacks what others have"
+    );
+    assert!(!group.has(&PeerStatus { silent: None, ..silent(1) }), "it was never heard");
+}
+
+#[test]
+fn a_node_is_not_ready_before_it_has_what_it_is_to_keep() {
+    let mut gathered = gathered(Some(1));
+    assert_eq!(gathered.unready(&facts()), None);
+    gathered.lacking = 2;
+    assert!(gathered.unready(&facts()).unwrap().starts_with("2 groups that belong here"));
+}
+
+#[test]
+fn the_metrics_follow_the_format_and_the_names() {
+    let answer = get(site(Some(1)), "/metrics");
+    let text = body(&answer);
+    assert!(answer.contains("content-type: text/plain; version=0.0.4"), "{answer}");
+    assert!(!text.contains("# EOF"));
+    for line in [
+        "tercet_raft_commit_index{group=\"1\"} 10.0",
+        "tercet_queue_messages{group=\"0\",state=\"ready\"} 6.0",
+        "tercet_raft_peer_silence_seconds{group=\"1\",peer=\"1\"} 0.005",
+        "tercet_journal_sync_seconds_bucket{le=\"0.000127\",core=\"0\"} 1",
+        "tercet_journal_sync_seconds_bucket{le=\"+Inf\",core=\"0\"} 2",
+        "tercet_node_events_total{event=\"leader_changed\"} 2.0",
+        "tercet_node_ready 1.0",
+        "# TYPE tercet_node_events_total counter",
+    ] {
+        assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
+    }
+    for line in text.lines().filter(|l| !l.starts_with('#')) {
+        assert!(line.starts_with("tercet_"), "{line}");
+    }
+}
+
+#[test]
+fn a_node_is_ready_when_every_group_knows_a_leader() {
+    let ready = get(site(Some(1)), "/readyz");
+    assert!(ready.starts_with("HTTP/1.1 200 "), "{ready}");
+    let unready = get(site(None), "/readyz");
+    assert!(unready.starts_with("HTTP/1.1 503 "), "{unready}");
+    assert!(unready.contains("application/problem+json"), "{unready}");
+    assert!(
+        body(&unready).contains("1 groups know no leader; node 1 at n1:7400 is not heard"),
+        "{unready}"
+    );
+    assert!(get(site(None), "/livez").starts_with("HTTP/1.1 200 "));
+}
+
+#[test]
+fn what_watchers_read_can_only_be_read() {
+    let post =
+        b"POST /status HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+    let refused = exchange(site(Some(1)), post);
+    assert!(refused.starts_with("HTTP/1.1 405 "), "{refused}");
+    assert!(refused.contains("allow: GET, HEAD, OPTIONS\r\n"), "{refused}");
+}
+
+#[test]
+fn a_head_that_can_t_be_read_gets_a_problem_behind_the_answers_before_it() {
+    let to = site(Some(1));
+    let good = "GET /livez HTTP/1.1\r\nhost: x\r\n\r\n";
+    let many = "a: b\r\n".repeat(200);
+    for (bad, status) in [
+        ("\x16\x03\x01".repeat(100), 400),
+        ("GET /livez HTTP/1.1\r\ncontent-length: x\r\n\r\n".into(), 400),
+        (format!("GET /{} HTTP/1.1\r\n", "x".repeat(100_000)), 431),
+        (format!("GET /livez HTTP/1.1\r\n{many}\r\n"), 431),
+    ] {
+        let heard = exchange(to, format!("{good}{good}{bad}").as_bytes());
+        assert_eq!(heard.matches("200 OK").count(), 2, "{heard}");
+        let last = heard.rsplit_once("\r\n\r\n").unwrap().1;
+        let problem: serde_json::Value = serde_json::from_str(last).expect(&heard);
+        assert_eq!(problem["status"], status, "{heard}");
+    }
+}
+
+#[test]
+fn connections_that_ask_nothing_make_room_for_one_that_asks() {
+    let to = site(Some(1));
+    let silent: Vec<_> = (0..2 * SEATS).map(|_| std::net::TcpStream::connect(to)).collect();
+    let since = Instant::now();
+    assert!(get(to, "/livez").starts_with("HTTP/1.1 200"));
+    assert!(since.elapsed() < HEAD_WITHIN / 2, "long before idle ones end by themselves");
+    drop(silent);
+}
+
+#[test]
+fn a_front_that_has_all_its_seats_refuses_more_and_probes_are_answered() {
+    let to = site(Some(1));
+    let streams: Vec<_> = (0..SEATS - SEATS_RESERVED).map(|_| held(to, "/events")).collect();
+    assert!(streams.iter().all(|(_, line)| line == "HTTP/1.1 200"));
+    let refused: Vec<_> = (0..SEATS).map(|_| held(to, "/events")).collect();
+    assert!(refused.iter().all(|(_, line)| line == "HTTP/1.1 429"));
+    assert!(WATCHED.iter().all(|path| get(to, path).starts_with("HTTP/1.1 200")));
+    drop(streams);
+    let until = Instant::now() + HEAD_WITHIN;
+    while held(to, "/events").1 != "HTTP/1.1 200" {
+        assert!(Instant::now() < until, "who went away keeps its seat");
+    }
+}
+
+#[test]
+fn open_metrics_are_for_who_likes_them_best() {
+    let to = site(Some(1));
+    for (accept, is_open) in [
+        ("*/*", false),
+        ("application/openmetrics-text;version=1.0.0;q=0.6,text/plain;q=0.4", true),
+        ("text/plain, application/openmetrics-text; q=0.5", false),
+        ("application/openmetrics-text;q=0", false),
+    ] {
+        let request = format!(
+            "GET /metrics HTTP/1.1\r\nhost: x\r\naccept: {accept}\r\nconnection: close\r\n\r\n"
+        );
+        let answer = exchange(to, request.as_bytes());
+        assert_eq!(
+            [
+                answer.contains("content-type: application/openmetrics-text"),
+                answer.ends_with("# EOF\n")
+            ],
+            [is_open; 2],
+            "{accept}"
+        );
+    }
+}

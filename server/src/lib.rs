@@ -1,0 +1,30 @@
+//! The Tercet server: everything in `tercetd` above the data plane of the `node` crate.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`daemon`] | the process: subcommands, startup, shutdown and exit codes |
+//! | [`config`] | settings from flags, the environment and files |
+//! | `control` | the control plane's thread: background writes, status queries, signals |
+//! | `http` | the HTTP transport: connections, their limits, health probes |
+//! | `router` | dispatch of all other HTTP requests to `api` or `console` |
+//! | `api` | the HTTP API and its OpenAPI document |
+//! | `console` | the web console |
+//! | `gateway` | the node's client of its own cluster, used by both |
+//! | [`telemetry`] | logs, metrics, spans and the status document |
+//! | `restore` | `tercetd restore` and `tercetd recover` |
+//! | `manifest` | the encoding of the `MANIFEST` file |
+//! | `descriptors` | the budget of file descriptors |
+
+#![forbid(unsafe_code)]
+
+mod api;
+pub mod config;
+mod console;
+mod control;
+pub mod daemon;
+mod descriptors;
+mod gateway;
+mod http;
+mod manifest;
+mod restore;
+pub mod telemetry;

@@ -1,0 +1,141 @@
+//! The encoding of a data directory's `MANIFEST`: TOML, followed by a line with the CRC-32C of the text before it.
+//!
+//! # Invariants
+//!
+//! - The checksum is verified before the text is parsed, and the format number before any other key.
+//! - An unknown key is damage.
+//! - Format 2 is written while the cluster is at the oldest feature level, so that a rollback stays possible.
+
+use crate::config::CACHE_BYTES_DEFAULT;
+use engine::engine::Founder;
+use engine::ids::{ClusterId, Incarnation, NodeId};
+use engine::level::Level;
+use engine::machine::meta::Meta;
+use node::storage::data_dir::{Codec, DecodeError, FORMAT, Manifest, unhex, unhex_all};
+use node::storage::wal::Writer;
+use serde::{Deserialize, Serialize};
+
+/// The codec with which the server opens every data directory.
+pub const CODEC: Codec = Codec { encode: print, decode: parse };
+
+/// Written while the cluster is at the oldest feature level.
+const FORMAT_OLDEST: u32 = 2;
+const CHECKSUM: &str = "checksum = ";
+
+/// The manifest as it is written.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Form {
+    format: u32,
+    cluster: String,
+    node: u32,
+    incarnation: String,
+    engines: u32,
+    shards: u32,
+    /// Not written by the first development versions, which all had the default.
+    #[serde(default = "cache_bytes_default")]
+    cache_bytes_max: u64,
+    segment_bytes: u64,
+    writer: String,
+    writer_why: String,
+    /// [`Manifest::nodes`], in hex. Not written before format 2.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    nodes: String,
+    /// Not written while it is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    renewed: Vec<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    founders: Vec<FounderForm>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FounderForm {
+    node: u32,
+    incarnation: String,
+    address: String,
+}
+
+fn cache_bytes_default() -> u64 {
+    CACHE_BYTES_DEFAULT
+}
+
+impl Form {
+    fn manifest(self) -> Option<Manifest> {
+        let member = |f: FounderForm| {
+            let incarnation = Incarnation(unhex(&f.incarnation)?);
+            Some(Founder { node: NodeId(f.node), incarnation, address: f.address })
+        };
+        let nodes = unhex_all(&self.nodes)?;
+        if !nodes.is_empty() && Meta::restore(&nodes).is_err() {
+            return None;
+        }
+        Some(Manifest {
+            nodes,
+            renewed: self.renewed,
+            cluster: ClusterId(unhex(&self.cluster)?),
+            node: NodeId(self.node),
+            incarnation: Incarnation(unhex(&self.incarnation)?),
+            engines: self.engines,
+            shards: self.shards,
+            cache_bytes_max: self.cache_bytes_max,
+            segment_bytes: self.segment_bytes,
+            writer: Writer::from_name(&self.writer)?,
+            writer_why: self.writer_why,
+            founders: self.founders.into_iter().map(member).collect::<Option<_>>()?,
+        })
+    }
+}
+
+fn print(m: &Manifest) -> String {
+    let founder = |f: &Founder| FounderForm {
+        node: f.node.0,
+        incarnation: f.incarnation.to_string(),
+        address: f.address.clone(),
+    };
+    let says_level = m.known_nodes().is_some_and(|nodes| nodes.level() >= Level::SAID);
+    let form = Form {
+        format: if says_level { FORMAT } else { FORMAT_OLDEST },
+        cluster: m.cluster.to_string(),
+        node: m.node.0,
+        incarnation: m.incarnation.to_string(),
+        engines: m.engines,
+        shards: m.shards,
+        cache_bytes_max: m.cache_bytes_max,
+        segment_bytes: m.segment_bytes,
+        writer: m.writer.name().to_owned(),
+        writer_why: m.writer_why.clone(),
+        nodes: hex(&m.nodes),
+        renewed: m.renewed.clone(),
+        founders: m.founders.iter().map(founder).collect(),
+    };
+    let body = toml::to_string(&form).expect("numbers and texts are all that it holds");
+    let body = format!("# Who this node is. Written by tercetd; never edit or copy it.\n{body}\n");
+    format!("{body}{CHECKSUM}\"{:08x}\"\n", crc32c::crc32c(body.as_bytes()))
+}
+
+fn parse(text: &str) -> Result<Manifest, DecodeError> {
+    let damaged = |why: &str| DecodeError::Damaged(why.to_owned());
+    let at = text.rfind(CHECKSUM).ok_or_else(|| damaged("it has no checksum"))?;
+    let (body, sum) = text.split_at(at);
+    if sum.trim_end() != format!("{CHECKSUM}\"{:08x}\"", crc32c::crc32c(body.as_bytes())) {
+        return Err(damaged("its checksum does not match"));
+    }
+    let table: toml::Table = body.parse().map_err(|_| damaged("it is not valid TOML"))?;
+    let got = table.get("format").and_then(toml::Value::as_integer).unwrap_or(0);
+    if got > i64::from(FORMAT) {
+        return Err(DecodeError::NewerFormat(got));
+    }
+    let form: Form =
+        table.try_into().map_err(|e: toml::de::Error| damaged(&e.message().replace('\n', " ")))?;
+    let manifest = form.manifest();
+    manifest.ok_or_else(|| damaged("it has a malformed id, name or node list"))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digit = |four: u8| char::from_digit(u32::from(four), 16).expect("four bits are a digit");
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,522 @@
+//! What is left of a cluster that lost its majority for good: a survivor's data directory becomes a backup.
+//!
+//! There is one way to begin anew, and that is [`restore`](crate::restore): a new cluster with an id of its own. Recovering
+//! only makes the backup for it, of what one node has. So the nodes that are gone can't come back and vote, the fences
+//! rise above all that was ever issued, and what was there stays as it was, to be looked at or tried again.
+//!
+//! # How it works
+//!
+//! 1. The directory is locked, and read as at a start; nothing in it is changed.
+//! 2. The other nodes that it knows are asked. Where those that answer are a majority of some group with this node, the
+//!    cluster is not lost: this is refused.
+//! 3. What there is of each group is shown. Without the word that what is missing may be lost, nothing is written.
+//! 4. All entries are applied, also those that are not known to be committed
+//!    ([`salvage`](engine::shard::salvage)), and the states are written as a backup. Where a file that was recovered
+//!    from another survivor has more of a group, its state is taken. The bodies of messages come from whoever has them
+//!    ([`merge`](engine::restore::merge)), and step 3 names those that nobody has.
+//!
+//! # Invariants
+//!
+//! - Nobody's data directory is changed.
+//! - The file has its name only once it is whole and on the disk.
+
+mod survivor;
+
+use super::RestoreError;
+use crate::config::RecoverArguments;
+use crate::manifest::CODEC;
+use engine::effects::Effects;
+use engine::engine::machine_config;
+use engine::engine::{Disk, Engine, OpenError};
+use engine::ids::{ClusterId, GroupId, Index, NodeId};
+use engine::raft::Suffrage;
+use engine::restore::merge::{Merged, Remnant, merge};
+use engine::shard::salvage::Salvaged;
+use engine::time::Time;
+use node::bootstrap;
+use node::data_plane::MakeConfig;
+use node::host::environment::random_secret;
+use node::storage::data_dir::{DataDir, DirError, Manifest};
+use node::storage::files::sync_dir;
+use node::storage::wal::{high_water, segments};
+use node::storage::{pages, snapshots};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use survivor::OtherSurvivor;
+use wire::backup::{Head, Section, Writer, version_of_level};
+use wire::topology::engine_of_group;
+
+/// How long another node may take to say that it is there.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// Why nothing is recovered.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// The data directory is refused.
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    /// There is no node's data in it.
+    #[error(
+        "E150 {path:?} has no data of a cluster member, so there is nothing to recover. Correct --data-dir"
+    )]
+    Nothing {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// Enough nodes are there.
+    #[error(
+        "E151 recovery refused: {groups} still have a majority, because {answer}. Start this node instead, or skip this check with --others-are-gone"
+    )]
+    NotLost {
+        /// The groups.
+        groups: String,
+        /// Who answers.
+        answer: String,
+    },
+    /// Nobody said that something may be lost.
+    #[error(
+        "E152 no file was written, because recovery may lose data. Read the report, then run the command again with --accept-loss"
+    )]
+    Unconfirmed,
+    /// What a node's engine has can't be read.
+    #[error("engine {engine}: {error}. Recover from another node")]
+    Open {
+        /// The engine.
+        engine: u32,
+        /// Why.
+        error: OpenError,
+    },
+    /// A file.
+    #[error("E153 {what}: {why}")]
+    Io {
+        /// What was being done.
+        what: String,
+        /// What the system says.
+        why: io::Error,
+    },
+    /// A file that was recovered from another node is refused.
+    #[error(transparent)]
+    With(#[from] RestoreError),
+    /// It is of another cluster.
+    #[error("E154 {file:?} is from a different cluster, {cluster}. Omit it from --with")]
+    OtherCluster {
+        /// The file.
+        file: PathBuf,
+        /// Its cluster.
+        cluster: ClusterId,
+    },
+}
+
+/// What one node has, and perhaps some others.
+pub struct Survivor {
+    data_dir: PathBuf,
+    manifest: Manifest,
+    groups: BTreeMap<GroupId, Salvaged>,
+    /// In a merge this node has position 0, and these follow.
+    others: Vec<OtherSurvivor>,
+    /// When anything of it was written last: Unix time in microseconds.
+    written_us: u64,
+}
+
+/// The outcome of each group's merge, with the size of its page files in bytes.
+pub struct Plan(BTreeMap<GroupId, (Merged, u64)>);
+
+/// Recovers what the arguments say; `say` tells people what it comes to.
+///
+/// # Errors
+/// [`RecoverError`]; then nothing was written.
+pub fn recover(
+    data_dir: &Path,
+    arguments: &RecoverArguments,
+    make_config: impl FnOnce(&Manifest) -> Box<MakeConfig>,
+    say: &mut dyn FnMut(&str),
+) -> Result<(), RecoverError> {
+    let nothing = || RecoverError::Nothing { path: data_dir.to_owned() };
+    if !data_dir.is_dir() {
+        return Err(nothing());
+    }
+    let target = target(&arguments.file)
+        .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
+    let dir = DataDir::take(data_dir, CODEC)?;
+    let manifest = dir.read_any()?.filter(Manifest::is_born).ok_or_else(nothing)?;
+    let config = make_config(&manifest);
+    let mut survivor = Survivor::open(dir.path(), manifest, &config)?;
+    if !arguments.others_are_gone {
+        survivor.check_lost(&survivor.ask())?;
+    }
+    for file in &arguments.with {
+        survivor.add(file)?;
+    }
+    let plan = survivor.plan()?;
+    say(&survivor.table(&plan));
+    if !arguments.accept_loss {
+        return Err(RecoverError::Unconfirmed);
+    }
+    let bytes = survivor.write(&plan, &target)?;
+    let file = arguments.file.display();
+    say(&format!(
+        "\nwrote {file} ({bytes} bytes). Next, restore it into an empty data directory: tercetd restore {file}\n"
+    ));
+    Ok(())
+}
+
+impl Survivor {
+    /// Reads all that a data directory has.
+    ///
+    /// # Errors
+    /// [`RecoverError::Open`] and [`RecoverError::Io`].
+    pub fn open(
+        data_dir: &Path,
+        manifest: Manifest,
+        config: &MakeConfig,
+    ) -> Result<Survivor, RecoverError> {
+        let mut survivor = Survivor {
+            data_dir: data_dir.to_owned(),
+            manifest,
+            groups: BTreeMap::new(),
+            others: Vec::new(),
+            written_us: 0,
+        };
+        for index in 0..survivor.manifest.engines {
+            let engine_dir = segments::engine_dir(data_dir, index);
+            let failed = |why| RecoverError::Io { what: format!("{engine_dir:?}"), why };
+            survivor.written_us = survivor.written_us.max(written_us(&engine_dir).map_err(failed)?);
+            let mut engine = open_engine(data_dir, &engine_dir, &survivor.manifest, config, index)?;
+            engine.salvage(&mut |kept| _ = survivor.groups.insert(kept.group, kept));
+        }
+        Ok(survivor)
+    }
+
+    /// The other nodes that answer as nodes of this cluster.
+    fn ask(&self) -> BTreeSet<NodeId> {
+        let manifest = &self.manifest;
+        let others: Vec<(NodeId, String)> = match manifest.known_nodes() {
+            Some(nodes) => nodes.nodes().map(|node| (node.node, node.address.clone())).collect(),
+            None => manifest.founders.iter().map(|f| (f.node, f.address.clone())).collect(),
+        };
+        std::thread::scope(|scope| {
+            let others = others.iter().filter(|(node, _)| *node != manifest.node);
+            let asked = others.map(|(node, address)| {
+                let ask = || bootstrap::is_there(manifest, address, ANSWER_WITHIN);
+                (*node, scope.spawn(ask))
+            });
+            // All are asked before the first answer is waited for.
+            let asked: Vec<_> = asked.collect();
+            asked.into_iter().filter_map(|(node, it)| it.join().ok()?.then_some(node)).collect()
+        })
+    }
+
+    /// Refuses what is not lost.
+    fn check_lost(&self, answer: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
+        let goes_on = |kept: &&Salvaged| {
+            let voters = kept.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
+            let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+            let here = |node: &&NodeId| **node == self.manifest.node || answer.contains(node);
+            !voters.is_empty() && voters.iter().filter(here).count() > voters.len() / 2
+        };
+        let groups = self.groups.values().filter(goes_on);
+        let groups: Vec<u32> = groups.map(|kept| kept.group.0).collect();
+        if groups.is_empty() {
+            return Ok(());
+        }
+        let answer: Vec<u32> = answer.iter().map(|node| node.0).collect();
+        let answer = if answer.is_empty() {
+            String::from("this node is their only voter")
+        } else {
+            format!("nodes {} answer (to abandon those nodes, stop them first)", list(&answer))
+        };
+        Err(RecoverError::NotLost { groups: format!("groups {}", list(&groups)), answer })
+    }
+
+    /// Adds a file that was recovered from another survivor, or a backup of the same cluster.
+    ///
+    /// # Errors
+    /// [`RecoverError::With`] and [`RecoverError::OtherCluster`].
+    pub fn add(&mut self, file: &Path) -> Result<(), RecoverError> {
+        let other = OtherSurvivor::open(file)?;
+        let (head, cluster) = (other.head, ClusterId(other.head.cluster));
+        let ours = (self.manifest.cluster, self.manifest.shards, self.manifest.cache_bytes_max);
+        if (cluster, head.shards, head.cache_bytes_max) != ours {
+            return Err(RecoverError::OtherCluster { file: file.to_owned(), cluster });
+        }
+        self.written_us = self.written_us.min(head.taken_us);
+        self.others.push(other);
+        Ok(())
+    }
+
+    /// Merges every group, and writes nothing.
+    ///
+    /// # Errors
+    /// [`RecoverError::With`] and [`RecoverError::Io`].
+    pub fn plan(&self) -> Result<Plan, RecoverError> {
+        let plan = |kept: &Salvaged| {
+            let mut bytes = 0;
+            let merged = self.merge(kept, &mut |file| bytes += file.len() as u64)?;
+            Ok((kept.group, (merged, bytes)))
+        };
+        self.groups.values().map(plan).collect::<Result<_, _>>().map(Plan)
+    }
+
+    /// Merges a group, and hands the files of its pages to `each`.
+    fn merge(&self, kept: &Salvaged, each: &mut dyn FnMut(&[u8])) -> Result<Merged, RecoverError> {
+        let (group, manifest) = (kept.group, &self.manifest);
+        let snapshots = self.others.iter().map(|other| other.snapshot(group));
+        let snapshots = snapshots.collect::<Result<Vec<_>, _>>()?;
+        let mut all =
+            vec![Remnant { last: (kept.index_term, kept.index), snapshot: &kept.snapshot }];
+        let others = self.others.iter().zip(&snapshots);
+        all.extend(others.map(|(other, snapshot)| Remnant { last: other.last(group), snapshot }));
+        let mut failure = None;
+        let mut load = |from: usize, page| {
+            let file = match from.checked_sub(1) {
+                None => self.page(kept, page),
+                Some(other) => self.others[other].page(group, page).map_err(RecoverError::With),
+            };
+            file.map_err(|error| failure = Some(error)).ok()?
+        };
+        let config = machine_config(manifest.cluster, manifest.cache_bytes_max, random_secret());
+        let merged = merge((group, config), &all, &mut load, each).map_err(|why| {
+            let what = format!("reading the survivors' states of group {group}");
+            RecoverError::Io { what, why: io::Error::other(why) }
+        });
+        failure.map_or(merged, Err)
+    }
+
+    /// This node's file of a page. None: it is gone.
+    fn page(&self, kept: &Salvaged, page: u64) -> Result<Option<Vec<u8>>, RecoverError> {
+        if let Some(file) = kept.sealed.get(&page) {
+            return Ok(Some(file.clone()));
+        }
+        let engine = engine_of_group(kept.group.0, self.manifest.engines);
+        let dir = segments::engine_dir(&self.data_dir, engine);
+        match pages::load(&dir, kept.group, page) {
+            Ok(file) => Ok(Some(file)),
+            Err(why) if pages::is_damage(&why) => Ok(None),
+            Err(why) => {
+                let what = format!("reading page {page} of group {} in {dir:?}", kept.group);
+                Err(RecoverError::Io { what, why })
+            }
+        }
+    }
+
+    /// The survivor whose state of a group is taken, unless it is this node.
+    fn source(&self, merged: &Merged) -> Option<&OtherSurvivor> {
+        self.others.get(merged.newest.checked_sub(1)?)
+    }
+
+    /// What there is, and what may be missing, for people.
+    pub fn table(&self, plan: &Plan) -> String {
+        let Manifest { node, cluster, .. } = &self.manifest;
+        let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
+        out.push_str("group  shard  term      index     of term   known committed  voters\n");
+        let mut gone = Vec::new();
+        for (group, kept) in &self.groups {
+            let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
+            let from = self.source(&plan.0[group].0);
+            if kept.members.is_empty() && from.is_none() {
+                gone.push(group.0);
+                let _ = writeln!(out, "{group:<5}  {shard:<5}  no replica on this node");
+                continue;
+            }
+            let voters = kept.members.iter().filter(|m| m.suffrage == Suffrage::Voter);
+            let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
+            let commit = match from {
+                Some(other) => format!("from {}", other.path.display()),
+                None => format!("{:<15}  {}", kept.commit, voters.join(", ")),
+            };
+            let (of, index) = from.map_or((kept.index_term, kept.index), |it| it.last(*group));
+            let term = kept.term.max(of);
+            let _ =
+                writeln!(out, "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {of:<8}  {commit}");
+        }
+        out.push_str(
+            "\nWrites that other nodes acknowledged after `index` are lost. Entries after `known committed` are kept, although\n\
+             they may never have been acknowledged. If several nodes survive, prefer the one with the higher `of term`, then\n\
+             the higher `index`; --with makes this choice for each group.\n",
+        );
+        if gone.contains(&0) {
+            out.push_str(
+                "Group 0 is the meta shard. It stores the list of nodes, which a restore resets anyway.\n",
+            );
+        }
+        gone.retain(|group| *group > 0);
+        if !gone.is_empty() {
+            let _ = writeln!(
+                out,
+                "GONE: groups {} have no replica on this node. Their shards start empty, unless another survivor has them: run\n`tercetd recover` there too, and pass its file with --with.",
+                list(&gone)
+            );
+        }
+        out + &plan.of_messages()
+    }
+
+    /// Writes the backup. Gives its size in bytes.
+    ///
+    /// # Errors
+    /// [`RecoverError::Io`] and [`RecoverError::With`]; then there is no such file, or the one that was there before.
+    pub fn write(&self, plan: &Plan, file: &Path) -> Result<u64, RecoverError> {
+        let failed = |why| RecoverError::Io { what: format!("writing {file:?}"), why };
+        let mut new = file.as_os_str().to_owned();
+        new.push(".tmp");
+        let new = PathBuf::from(new);
+        // An earlier run may have left one. If it can't be removed, opening fails.
+        let _ = std::fs::remove_file(&new);
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true).mode(0o600);
+        let mut out = options.open(&new).map_err(failed)?;
+        let bytes = self.write_to(plan, &mut out, &failed)?;
+        out.sync_all().map_err(failed)?;
+        std::fs::rename(&new, file).map_err(failed)?;
+        let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
+        sync_dir(parent.unwrap_or(".".as_ref())).map_err(failed)?;
+        Ok(bytes)
+    }
+
+    /// Each group is merged a second time here, so that only one of its pages is in memory at once.
+    fn write_to(
+        &self,
+        plan: &Plan,
+        file: &mut File,
+        failed: &dyn Fn(io::Error) -> RecoverError,
+    ) -> Result<u64, RecoverError> {
+        let head = Head {
+            cluster: self.manifest.cluster.0,
+            shards: self.manifest.shards,
+            cache_bytes_max: self.manifest.cache_bytes_max,
+            taken_us: self.written_us,
+        };
+        let level = plan.0.values().map(|(merged, _)| merged.level).max().unwrap_or_default();
+        let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
+        let mut out = Vec::new();
+        let mut writer = Writer::begin_version(&head, version_of_level(level.0), &mut out);
+        for (group, kept) in &self.groups {
+            let (planned, page_bytes) = &plan.0[group];
+            let from = self.source(planned);
+            let (term, index) = from.map_or((kept.index_term, kept.index), |it| it.last(*group));
+            let theirs = from.map(|other| other.snapshot(*group)).transpose()?;
+            let snapshot = theirs.as_ref().unwrap_or(&kept.snapshot);
+            let length = page_bytes + snapshot.len() as u64;
+            let section = Section { group: group.0, index: index.0, term: term.0, length };
+            writer.section(&section, &mut out);
+            let mut written = Ok(());
+            let merged = self.merge(kept, &mut |page| {
+                if written.is_ok() {
+                    writer.bytes(page, &mut out);
+                    written = flush(&mut out);
+                }
+            })?;
+            written.map_err(failed)?;
+            if merged != *planned {
+                let why = format!(
+                    "a page of group {group} changed between two reads. Run the command again"
+                );
+                return Err(failed(io::Error::other(why)));
+            }
+            writer.bytes(snapshot, &mut out);
+            writer.end_section(&mut out);
+            flush(&mut out).map_err(failed)?;
+        }
+        let before = writer.at();
+        writer.finish(&mut out);
+        let bytes = before + out.len() as u64;
+        flush(&mut out).map_err(failed)?;
+        Ok(bytes)
+    }
+}
+
+impl Plan {
+    /// Which messages came from other survivors, and which are lost.
+    fn of_messages(&self) -> String {
+        let mut out = String::new();
+        for (group, (Merged { borrowed, incomplete, lost, .. }, _)) in &self.0 {
+            if *borrowed > 0 {
+                let _ = writeln!(
+                    out,
+                    "Group {group}: {borrowed} messages in missing or damaged pages are taken from another survivor."
+                );
+            }
+            if !lost.is_empty() {
+                let pages: Vec<String> = incomplete.iter().map(u64::to_string).collect();
+                let pages = pages.join(", ");
+                let _ = writeln!(
+                    out,
+                    "LOST: group {group} has no intact copy of pages {pages}. A restore omits:"
+                );
+                lost.iter().for_each(|messages| _ = writeln!(out, "  {messages}"));
+                out.push_str(
+                    "Another survivor's file or a backup may have them: pass it with --with.\n",
+                );
+            }
+        }
+        out
+    }
+}
+
+/// The regular file that the backup becomes. A symbolic link is followed, and anything else is refused rather than replaced.
+fn target(file: &Path) -> io::Result<PathBuf> {
+    let refused = || io::Error::other("it is not a regular file. Give the path of a file on disk");
+    match std::fs::metadata(file) {
+        _ if file == Path::new("-") => Err(refused()),
+        Ok(found) if found.is_file() => file.canonicalize(),
+        Ok(_) => Err(refused()),
+        Err(why) if why.kind() == io::ErrorKind::NotFound && !file.is_symlink() => {
+            Ok(file.to_owned())
+        }
+        Err(why) => Err(why),
+    }
+}
+
+/// Opens an engine as at a start, and writes nothing.
+fn open_engine(
+    data_dir: &Path,
+    engine_dir: &Path,
+    manifest: &Manifest,
+    make_config: &MakeConfig,
+    index: u32,
+) -> Result<Engine, RecoverError> {
+    let failed = |why| RecoverError::Io { what: format!("reading {engine_dir:?}"), why };
+    let witnesses = high_water::load(data_dir, index).map_err(failed)?;
+    let mut maps = Vec::new();
+    for (slot, path) in segments::list(engine_dir).map_err(failed)? {
+        let map = segments::map(&path, manifest.segment_bytes, manifest.writer);
+        maps.push((slot, map.map_err(|why| failed(io::Error::other(why)))?));
+    }
+    if maps.is_empty() {
+        let why = io::Error::new(io::ErrorKind::NotFound, "it has no WAL");
+        return Err(failed(why));
+    }
+    let slices: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
+    let mut snapshot = |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| {
+        let loaded = snapshots::load(engine_dir, group, at, each);
+        loaded.unwrap_or_else(|error| {
+            tracing::error!("{error}");
+            false
+        })
+    };
+    let witness = witnesses.copies();
+    let disk = Disk { segments: &slices, pages: &[], witness, snapshot: &mut snapshot };
+    let opened = Engine::open(make_config(index), Time::ZERO, disk, &mut Effects::default());
+    opened.map_err(|error| RecoverError::Open { engine: index, error })
+}
+
+/// When any of an engine's segments was written last.
+fn written_us(engine_dir: &Path) -> io::Result<u64> {
+    let mut newest = UNIX_EPOCH;
+    for (_, path) in segments::list(engine_dir)? {
+        newest = newest.max(std::fs::metadata(path)?.modified()?);
+    }
+    let since: Duration = newest.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Ok(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+}
+
+fn list(numbers: &[u32]) -> String {
+    numbers.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,136 @@
+use super::*;
+use engine::entry::kind;
+use engine::ids::{Incarnation, Term};
+use engine::level::Level;
+use engine::machine::Machine;
+use engine::machine::meta::Meta;
+use engine::raft::{Configuration, Member};
+use engine::time::Elapsed;
+use node::storage::wal::Writer as Wal;
+use node::testing::TempDir;
+use wire::backup::version_of_snapshot;
+
+const CLUSTER: ClusterId = ClusterId([7; 16]);
+
+/// An empty state of a group, whose clock says the index of its last entry.
+fn snapshot(group: u32, index: u64, level: Level) -> Vec<u8> {
+    let mut out = Vec::new();
+    Configuration::of_voters([(NodeId(3), Incarnation([3; 16]))].into_iter()).encode(&mut out);
+    if group == 0 {
+        Meta::founded(CLUSTER, 3, std::iter::empty()).snapshot(&mut out);
+    } else {
+        let mut machine = Machine::new(machine_config(CLUSTER, 64 << 20, random_secret()));
+        machine.apply(Elapsed(index), kind::LEVEL, &level.encode(), &mut Vec::new());
+        machine.snapshot_whole(&mut out);
+    }
+    out
+}
+
+fn write(survivor: &Survivor, file: &Path) -> u64 {
+    survivor.write(&survivor.plan().unwrap(), file).unwrap()
+}
+
+/// What node 3 of a cluster of five has: groups with their last entry's term and index, and their voters.
+fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
+    let manifest = Manifest {
+        cluster: CLUSTER,
+        node: NodeId(3),
+        incarnation: Incarnation([3; 16]),
+        engines: 1,
+        shards: groups.len() as u32 - 1,
+        cache_bytes_max: 64 << 20,
+        segment_bytes: 64 << 20,
+        writer: Wal::Mapped,
+        writer_why: String::new(),
+        founders: vec![],
+        nodes: vec![],
+        renewed: vec![],
+    };
+    let row = |(group, (term, index, voters)): (u32, &(u64, u64, &[u32]))| {
+        let voter = |node: &u32| {
+            let (node, incarnation) = (NodeId(*node), Incarnation([*node as u8; 16]));
+            Member { node, incarnation, suffrage: Suffrage::Voter }
+        };
+        let salvaged = Salvaged {
+            sealed: BTreeMap::new(),
+            group: GroupId(group),
+            term: Term(term + 1),
+            index: Index(*index),
+            index_term: Term(*term),
+            commit: Index(index / 2),
+            members: voters.iter().map(voter).collect(),
+            snapshot: snapshot(group, *index, Level::BACKLOGS),
+        };
+        (GroupId(group), salvaged)
+    };
+    let groups = (0..).zip(groups).map(row).collect();
+    Survivor { data_dir: PathBuf::new(), manifest, groups, others: Vec::new(), written_us: 1_000 }
+}
+
+fn answer(nodes: &[u32]) -> BTreeSet<NodeId> {
+    nodes.iter().copied().map(NodeId).collect()
+}
+
+#[test]
+fn a_cluster_is_lost_only_where_those_that_answer_are_no_majority_with_this_node() {
+    let five = survivor(&[(2, 9, &[1, 2, 3, 4, 5]), (2, 7, &[1, 2, 3])]);
+    assert!(five.check_lost(&answer(&[])).is_ok());
+    assert!(five.check_lost(&answer(&[4])).is_ok());
+    let refused = five.check_lost(&answer(&[1, 4])).unwrap_err().to_string();
+    assert!(refused.starts_with("E151 ") && refused.contains("groups 0, 1 "), "{refused}");
+    let refused = five.check_lost(&answer(&[2])).unwrap_err().to_string();
+    assert!(refused.contains("groups 1 ") && refused.contains("nodes 2 answer"), "{refused}");
+    let alone = survivor(&[(2, 9, &[3]), (2, 7, &[3])]);
+    assert!(alone.check_lost(&answer(&[])).is_err(), "it is a majority by itself");
+}
+
+#[test]
+fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
+    let temp = TempDir::new();
+    let file = temp.path().join("other");
+    let voters: &[u32] = &[1, 2, 3];
+    let other = survivor(&[(2, 9, voters), (3, 5, voters), (2, 8, voters), (1, 4, voters)]);
+    let bytes = write(&Survivor { written_us: 500, ..other }, &file);
+    assert_eq!(std::fs::metadata(&file).unwrap().len(), bytes);
+    let mut ours = survivor(&[(2, 9, voters), (2, 50, voters), (2, 7, voters), (1, 1, &[])]);
+    let table = ours.table(&ours.plan().unwrap());
+    assert!(table.contains("GONE: groups 3 "), "{table}");
+    ours.add(&file).unwrap();
+    write(&ours, &temp.path().join("both"));
+    let both = OtherSurvivor::open(&temp.path().join("both")).unwrap();
+    for (group, (term, index)) in (0..).zip([(2, 9), (3, 5), (2, 8), (1, 4)]) {
+        assert_eq!(both.last(GroupId(group)), (Term(term), Index(index)));
+        assert_eq!(both.snapshot(GroupId(group)).unwrap(), snapshot(group, index, Level::BACKLOGS));
+    }
+    assert_eq!(ours.written_us, 500, "numbers go on from the older one");
+    let table = ours.table(&ours.plan().unwrap());
+    assert!(!table.contains("GONE") && table.matches("from ").count() == 3, "{table}");
+    ours.manifest.cluster = ClusterId([8; 16]);
+    assert!(ours.add(&file).unwrap_err().to_string().starts_with("E154 "));
+}
+
+#[test]
+fn the_file_has_the_version_of_its_highest_feature_level() {
+    let temp = TempDir::new();
+    let (file, mut ours) = (temp.path().join("left"), survivor(&[(2, 9, &[3]), (2, 7, &[3])]));
+    for (level, version) in [(Level::BACKLOGS, 1), (Level::SALVAGE, 2)] {
+        ours.groups.get_mut(&GroupId(1)).unwrap().snapshot = snapshot(1, 7, level);
+        write(&ours, &file);
+        assert_eq!(std::fs::read(&file).unwrap()[12], version);
+    }
+    assert_eq!(version_of_snapshot(&snapshot(0, 9, Level::OLDEST)), 1);
+}
+
+#[test]
+fn the_file_is_written_through_a_link_and_replaces_nothing_but_a_regular_file() {
+    let temp = TempDir::new();
+    let (file, link) = (temp.path().join("file"), temp.path().join("link"));
+    std::os::unix::fs::symlink(&file, &link).unwrap();
+    assert!(target(&link).is_err(), "it leads nowhere");
+    assert_eq!(target(&file).unwrap(), file);
+    std::fs::write(&file, b"old").unwrap();
+    assert_eq!(target(&link).unwrap(), file.canonicalize().unwrap());
+    for refused in [Path::new("-"), Path::new("/dev/null"), temp.path()] {
+        assert!(target(refused).is_err(), "{refused:?}");
+    }
+}

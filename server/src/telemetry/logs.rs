@@ -1,0 +1,85 @@
+//! Logs: on standard error, for people or as JSON. Nothing is logged per request: of the slow ones, one in a second.
+//!
+//! The last lines are also kept in memory, for the console.
+
+use node::io::stderr;
+pub use node::io::stderr::{abort_after, dropped, last_line};
+
+use crate::config::{Config, LogFormat};
+use std::collections::VecDeque;
+use std::io::{self, IsTerminal};
+use std::sync::{Mutex, PoisonError};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
+
+/// Lines that are kept in memory.
+pub const TAIL_LINES_MAX: usize = 200;
+/// What is kept of each, in bytes.
+pub const TAIL_LINE_BYTES_MAX: usize = 1 << 10;
+
+/// The last lines, the oldest first. A process has one log.
+static TAIL: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
+
+/// Starts logging as the configuration says, and logs the configuration's warnings.
+pub fn start(config: &Config) {
+    let filter = EnvFilter::builder().parse(&config.log).expect("the configuration checked it");
+    let logs = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| stderr::Queued)
+        .with_ansi(std::io::stderr().is_terminal());
+    match config.log_format {
+        LogFormat::Human => logs.with_target(false).finish().with(kept()).init(),
+        LogFormat::Json => logs.json().flatten_event(true).finish().with(kept()).init(),
+    }
+    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+}
+
+/// The last lines, the oldest first: each a time, a level and what happened.
+pub fn tail() -> Vec<String> {
+    TAIL.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+}
+
+/// Writes each line into the tail too, for people whatever the log's format is.
+fn kept<S>() -> impl tracing_subscriber::Layer<S>
+where
+    S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
+{
+    tracing_subscriber::fmt::layer().with_ansi(false).with_target(false).with_writer(|| Tail)
+}
+
+/// Takes a whole line with each write.
+struct Tail;
+
+impl io::Write for Tail {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let kept = line[..line.len().min(TAIL_LINE_BYTES_MAX)].trim_ascii_end();
+        let kept = String::from_utf8_lossy(kept).into_owned();
+        let mut tail = TAIL.lock().unwrap_or_else(PoisonError::into_inner);
+        if tail.len() == TAIL_LINES_MAX {
+            tail.pop_front();
+        }
+        tail.push_back(kept);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+
+    #[test]
+    fn the_tail_keeps_the_beginnings_of_the_last_lines() {
+        for number in 0..=TAIL_LINES_MAX {
+            let line = format!("{number} {}\n", "x".repeat(TAIL_LINE_BYTES_MAX));
+            Tail.write_all(line.as_bytes()).unwrap();
+        }
+        let tail = tail();
+        assert_eq!((tail.len(), tail[0].len()), (TAIL_LINES_MAX, TAIL_LINE_BYTES_MAX));
+        assert!(tail[0].starts_with("1 x"));
+    }
+}

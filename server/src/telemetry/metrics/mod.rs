@@ -1,0 +1,517 @@
+//! `GET /metrics`: what a node counts, as Prometheus reads it.
+//!
+//! Names are `tercet_<area>_<what>_<unit>`. Labels are numbers of the node's own parts (`core`,
+//! `engine`, `group`, `peer`) and words of a fixed set; a user's name is never one, since that would
+//! make a time series for each. Who wants that asks for [`topics`].
+
+mod exposition;
+pub mod topics;
+
+pub use exposition::Exposition;
+
+use super::status::{Facts, Gathered, Phase};
+use engine::status::{EngineStatus, GroupStatus};
+use node::data_plane::counters::{Count, Counters, FAMILIES, Histogram, STEPS};
+use node::host::process::Process;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use std::fmt;
+
+/// All metrics, as OpenMetrics.
+pub fn text(facts: &Facts, gathered: &Gathered) -> String {
+    written(Scrape { facts: facts.clone(), gathered: gathered.clone(), process: Process::now() })
+}
+
+fn written(metrics: impl Collector) -> String {
+    let mut registry = Registry::with_prefix("tercet");
+    registry.register_collector(Box::new(metrics));
+    let mut out = String::with_capacity(32 << 10);
+    encode(&mut out, &registry).expect("a String takes all that is written");
+    out
+}
+
+#[derive(Debug)]
+struct Scrape {
+    facts: Facts,
+    gathered: Gathered,
+    process: Process,
+}
+
+impl Collector for Scrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut families = Families(encoder);
+        self.node(&mut families)?;
+        self.cores(&mut families)?;
+        self.requests(&mut families)?;
+        self.journals(&mut families)?;
+        self.groups(&mut families)
+    }
+}
+
+/// Where metric families are written.
+struct Families<'a>(DescriptorEncoder<'a>);
+
+impl Families<'_> {
+    /// A family of counters; `rows` gives labels and numbers. The format adds `_total`.
+    fn counter<L: EncodeLabelSet>(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: impl IntoIterator<Item = (L, f64)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (labels, number) in rows {
+            family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, f64>(&number, None)?;
+        }
+        Ok(())
+    }
+
+    /// A family of gauges.
+    fn gauge<L: EncodeLabelSet>(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: impl IntoIterator<Item = (L, f64)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (labels, number) in rows {
+            family.encode_family(&labels)?.encode_gauge(&number)?;
+        }
+        Ok(())
+    }
+
+    /// One gauge without labels.
+    fn number(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
+        self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&number)
+    }
+
+    /// One counter without labels.
+    fn total(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
+        let mut counter = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+        counter.encode_counter::<NoLabelSet, _, f64>(&number, None)
+    }
+
+    /// A family of histograms, whose numbers are divided by `per`.
+    fn histogram<'h, L: EncodeLabelSet>(
+        &mut self,
+        name: &str,
+        help: &str,
+        per: f64,
+        rows: impl IntoIterator<Item = (L, &'h Histogram)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        for (labels, histogram) in rows {
+            // Step s holds the whole numbers up to 2^s - 1, the last one all that are left.
+            let bound = |step: usize| {
+                let open = step + 1 == STEPS;
+                if open { f64::INFINITY } else { ((1u64 << step) - 1) as f64 / per }
+            };
+            let counts = histogram.steps.iter().map(Count::get);
+            let buckets: Vec<_> = counts.enumerate().map(|(s, n)| (bound(s), n)).collect();
+            let count = buckets.iter().map(|(_, n)| n).sum();
+            let sum = histogram.sum.get() as f64 / per;
+            let mut row = family.encode_family(&labels)?;
+            row.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
+        }
+        Ok(())
+    }
+}
+
+type CoreCount = (&'static str, &'static str, fn(&Counters) -> &Count);
+
+const CORE_COUNTERS: [CoreCount; 17] = [
+    ("core_turns", "Event loop iterations", |c| &c.turns),
+    ("core_completions", "Completions received from io_uring", |c| &c.completions),
+    ("core_enters", "System calls made to io_uring", |c| &c.enters),
+    ("core_sleeps", "System calls to io_uring that were allowed to block", |c| &c.sleeps),
+    ("core_received_bytes", "Bytes received from the network", |c| &c.bytes_in),
+    ("core_sent_bytes", "Bytes sent to the network", |c| &c.bytes_out),
+    ("core_sends", "Socket sends submitted", |c| &c.sends),
+    ("core_buffers_exhausted", "Times that no receive buffer was free", |c| &c.buffers_exhausted),
+    ("core_connections_opened", "Client connections opened", |c| &c.connections_opened),
+    ("core_connections_refused", "Connections refused at the connection limit", |c| {
+        &c.connections_refused
+    }),
+    ("core_accepts_failed", "Failed accepts, usually for lack of file descriptors", |c| {
+        &c.accepts_failed
+    }),
+    ("core_connections_idle", "Client connections closed by the idle timeout", |c| {
+        &c.connections_idle
+    }),
+    ("core_links_silent", "Peer connections reopened because the peer was silent", |c| {
+        &c.links_silent
+    }),
+    ("core_connections_bad", "Connections closed for bad or incomplete input", |c| {
+        &c.connections_bad
+    }),
+    ("core_connections_slow", "Connections closed because the other end was too slow", |c| {
+        &c.connections_slow
+    }),
+    (
+        "core_notes_dropped",
+        "Events dropped because the control plane could not keep up with logging them",
+        |c| &c.notes_dropped,
+    ),
+    ("core_slow_requests", "Requests that took at least --slow-ms", |c| &c.requests_slow),
+];
+
+type GroupNumber = (&'static str, &'static str, fn(&GroupStatus) -> u64);
+
+const GROUP_GAUGES: [GroupNumber; 26] = [
+    ("raft_leader", "1 if this node leads the shard", |g| u64::from(g.role == "leader")),
+    ("raft_serves", "1 if this node leads the shard and a majority confirms it", |g| {
+        u64::from(g.serves())
+    }),
+    ("raft_leader_known", "1 if this replica knows the shard's leader", |g| {
+        u64::from(g.leader.is_some())
+    }),
+    ("raft_term", "Current Raft term", |g| g.term.0),
+    ("raft_commit_index", "Highest log index known to be committed", |g| g.commit.0),
+    ("raft_applied_index", "Highest log index applied to the state machine", |g| g.applied.0),
+    ("raft_first_index", "First index in the Raft log", |g| g.first_index.0),
+    ("raft_last_index", "Last index in the Raft log", |g| g.last_index.0),
+    ("raft_durable_index", "Highest log index that is durable on this node", |g| g.durable.0),
+    ("session_live", "Open sessions", |g| g.machine.sessions),
+    ("lock_live", "Locks that are held, or that retain a value or a timer", |g| g.machine.locks),
+    ("lock_grants", "Current lock grants, one per holder", |g| g.machine.lock_grants),
+    ("lock_waiters", "Callers waiting for a lock", |g| g.machine.lock_waiters),
+    ("queue_live", "Queues in the shard", |g| g.machine.queues),
+    ("cache_lines", "Cache entries", |g| g.machine.lines),
+    ("cache_lines_bytes", "Size of the cache entries, in bytes", |g| g.machine.line_bytes),
+    ("cache_agents", "Near caches subscribed to invalidations; leader only", |g| g.copies.agents),
+    ("cache_copies", "Entries held by near caches; leader only", |g| g.copies.copies),
+    ("cache_lines_owned", "Cache entries owned by a near cache for writing", |g| {
+        g.machine.lines_owned
+    }),
+    ("queue_message_bytes", "Size of all message bodies, in bytes", |g| g.machine.message_bytes),
+    ("queue_memory_bytes", "Queue metadata counted against --queue-memory, in bytes", |g| {
+        g.machine.queue_memory
+    }),
+    (
+        "queue_halted",
+        "Partitions halted by an open circuit breaker or a full dead-letter queue",
+        |g| g.machine.queues_halted,
+    ),
+    (
+        "queue_page_memory_bytes",
+        "Size of the sealed pages of message bodies in memory, in bytes",
+        |g| g.pages.memory_bytes,
+    ),
+    ("queue_page_file_bytes", "Size of the pages of message bodies on disk, in bytes", |g| {
+        g.pages.file_bytes
+    }),
+    (
+        "queue_pages_lacking",
+        "Pages of message bodies that are missing here and requested from other nodes",
+        |g| g.pages.lacking,
+    ),
+    (
+        "queue_messages_lost",
+        "Messages removed because no replica could read their page, over the shard's lifetime",
+        |g| g.pages.messages_lost,
+    ),
+];
+
+type GroupCount = (&'static str, &'static str, fn(&GroupStatus) -> f64);
+
+/// What every replica counts, whoever leads.
+const GROUP_COUNTERS: [GroupCount; 30] = [
+    ("lock_leases_expired", "Lock grants ended by lease expiry; counted on every replica", |g| {
+        g.machine.lock_leases_expired as f64
+    }),
+    ("lock_probes", "Probes sent to detect cross-shard deadlocks", |g| g.circles.probes as f64),
+    (
+        "lock_deadlocks",
+        "Lock requests refused to break a deadlock; counted on every replica",
+        |g| g.machine.lock_deadlocks as f64,
+    ),
+    ("cache_evictions", "Cache entries evicted; counted on every replica", |g| {
+        g.machine.evictions as f64
+    }),
+    ("lock_holds", "Lock grants that have ended; counted on every replica", |g| {
+        g.machine.lock_holds.count as f64
+    }),
+    (
+        "lock_held_seconds",
+        "Total duration of the lock grants that have ended; counted on every replica",
+        |g| g.machine.lock_holds.lasted.as_secs_f64(),
+    ),
+    ("lock_waits", "Lock waits that have ended; counted on every replica", |g| {
+        g.machine.lock_waits.count as f64
+    }),
+    (
+        "lock_waited_seconds",
+        "Total duration of the lock waits that have ended; counted on every replica",
+        |g| g.machine.lock_waits.lasted.as_secs_f64(),
+    ),
+    ("cache_hits", "Cache reads on this replica that found the key", |g| {
+        g.machine.line_hits as f64
+    }),
+    ("cache_misses", "Cache reads on this replica that did not find the key", |g| {
+        g.machine.line_misses as f64
+    }),
+    (
+        "cache_copies_dropped",
+        "Writes that first waited for near caches to invalidate the key",
+        |g| g.copies.drops as f64,
+    ),
+    ("cache_copies_waited_seconds", "Total time that writes waited for invalidations", |g| {
+        g.copies.waited.as_secs_f64()
+    }),
+    ("cache_copies_granted", "Entries granted to near caches", |g| g.copies.granted as f64),
+    (
+        "cache_copies_withheld",
+        "Entries not granted to near caches because the key was write-hot",
+        |g| g.copies.withheld as f64,
+    ),
+    ("cache_invalidations", "Invalidations issued to near caches", |g| {
+        g.copies.invalidations as f64
+    }),
+    ("cache_invalidations_acknowledged", "Invalidations acknowledged by near caches", |g| {
+        g.copies.acknowledged as f64
+    }),
+    (
+        "cache_invalidations_timed_out",
+        "Invalidations not acknowledged before the near cache's lease expired",
+        |g| g.copies.timed_out as f64,
+    ),
+    ("cache_recalls", "Requests to a near cache to give up ownership of an entry", |g| {
+        g.copies.recalls as f64
+    }),
+    (
+        "cache_closed_seconds",
+        "Total time that a new leader delayed writes for near caches of earlier leaders",
+        |g| g.copies.closed.as_secs_f64(),
+    ),
+    ("cache_write_backs", "Write-backs of owned entries; counted on every replica", |g| {
+        g.machine.write_backs as f64
+    }),
+    (
+        "cache_lines_lost",
+        "Owned entries lost because the owner did not return them in time; counted on every replica",
+        |g| g.machine.lines_lost as f64,
+    ),
+    ("queue_pushed", "Messages pushed; counted on every replica", |g| {
+        g.machine.message_totals.pushed as f64
+    }),
+    ("queue_delivered", "Deliveries, including redeliveries; counted on every replica", |g| {
+        g.machine.message_totals.delivered as f64
+    }),
+    ("queue_redelivered", "Deliveries after a message's first; counted on every replica", |g| {
+        g.machine.message_totals.redelivered as f64
+    }),
+    ("queue_acked", "Messages acknowledged; counted on every replica", |g| {
+        g.machine.message_totals.acked as f64
+    }),
+    ("queue_buried", "Messages dead-lettered; counted on every replica", |g| {
+        g.machine.message_totals.buried as f64
+    }),
+    ("queue_expired", "Messages whose TTL expired; counted on every replica", |g| {
+        g.machine.message_totals.expired as f64
+    }),
+    ("queue_duplicates", "Messages dropped as duplicates; counted on every replica", |g| {
+        g.machine.message_totals.duplicates as f64
+    }),
+    (
+        "queue_dwell_seconds",
+        "Total time from push to first delivery; counted on every replica",
+        |g| g.machine.message_totals.dwell_us as f64 / 1e6,
+    ),
+    ("queue_page_loads", "Pages of message bodies read from disk", |g| g.pages.loads as f64),
+];
+
+type JournalNumber = (&'static str, &'static str, fn(&EngineStatus) -> u64);
+
+const JOURNAL_GAUGES: [JournalNumber; 5] = [
+    ("journal_synced_position", "Sequence number of the last durable WAL batch", |e| {
+        e.journal.synced
+    }),
+    ("journal_appended_position", "Sequence number of the WAL batch being filled", |e| {
+        e.journal.appended
+    }),
+    ("journal_live_segments", "WAL segments in use", |e| e.journal.segments_live.into()),
+    ("journal_free_segments", "WAL segments ready for use", |e| e.journal.segments_free.into()),
+    ("journal_segment_bytes", "Size of a WAL segment, in bytes", |e| e.journal.segment_bytes),
+];
+
+impl Scrape {
+    fn node(&self, out: &mut Families<'_>) -> fmt::Result {
+        let (facts, gathered) = (&self.facts, &self.gathered);
+        let info = [
+            ("node", facts.node.to_string()),
+            ("cluster", facts.cluster.to_string()),
+            ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("writer", facts.writer.to_owned()),
+        ];
+        out.gauge(
+            "node_info",
+            "Node id, cluster id, version and WAL write method, as labels; always 1",
+            [(info, 1.0)],
+        )?;
+        let uptime = facts.started.elapsed().as_secs_f64();
+        out.number("node_uptime_seconds", "Time since the process started", uptime)?;
+        let startup = facts.startup.as_secs_f64();
+        out.number(
+            "node_startup_seconds",
+            "Time from process start until the node began serving",
+            startup,
+        )?;
+        let ready = gathered.unready(facts).is_none();
+        out.number(
+            "node_ready",
+            "1 if the node is ready, as reported by /readyz",
+            f64::from(u8::from(ready)),
+        )?;
+        let stopping = gathered.phase == Phase::Stopping;
+        out.number(
+            "node_stopping",
+            "1 while the node is shutting down",
+            f64::from(u8::from(stopping)),
+        )?;
+        let anon = self.process.anon_bytes as f64;
+        out.number(
+            "process_resident_anon_bytes",
+            "Resident anonymous memory of the process, in bytes",
+            anon,
+        )?;
+        out.total(
+            "process_cpu_seconds",
+            "User and system CPU time of the process",
+            self.process.cpu_seconds,
+        )?;
+        let what = "Log lines dropped because standard error was blocked or failed";
+        out.total("node_log_lines_dropped", what, super::logs::dropped() as f64)?;
+        let n = &gathered.notes;
+        let notes = [
+            ("leader_changed", n.leader_changes),
+            ("campaign_begun", n.campaigns),
+            ("snapshot_made", n.snapshots_made),
+            ("snapshot_installed", n.snapshots_installed),
+            ("snapshot_sent", n.snapshots_sent),
+            ("snapshot_backed_up", n.snapshots_backed_up),
+            ("session_expired", n.sessions_expired),
+            ("journal_full", n.journal_full),
+            ("segment_made", n.segments_made),
+        ];
+        let rows = notes.into_iter().map(|(what, n)| ([("event", what)], n as f64));
+        out.counter(
+            "node_events",
+            "Events by kind, such as leader changes, snapshots and expired sessions",
+            rows,
+        )?;
+        let spans = [("exported", n.spans_exported), ("dropped", n.spans_dropped)];
+        let rows = spans.map(|(state, n)| ([("state", state)], n as f64));
+        out.counter("node_spans", "Trace spans by state: exported or dropped", rows)
+    }
+
+    fn cores(&self, out: &mut Families<'_>) -> fmt::Result {
+        let cores = || self.gathered.counters.iter().enumerate();
+        let label = |core: usize| [("core", core.to_string())];
+        for (name, help, read) in CORE_COUNTERS {
+            out.counter(name, help, cores().map(|(n, c)| (label(n), read(c).get() as f64)))?;
+        }
+        let frames = cores().flat_map(|(core, c)| {
+            FAMILIES.into_iter().zip(&c.frames_in).map(move |(family, count)| {
+                ([("core", core.to_string()), ("family", family.to_owned())], count.get() as f64)
+            })
+        });
+        out.counter("core_received_frames", "Frames received, by request family", frames)?;
+        let open = cores().map(|(n, c)| (label(n), c.connections.get() as f64));
+        out.gauge("core_connections", "Open client connections", open)?;
+        let links = cores().map(|(n, c)| (label(n), c.links_up.get() as f64));
+        out.gauge("peer_links", "Established peer connections", links)?;
+        let dropped = cores().map(|(n, c)| (label(n), c.peer_bytes_dropped.get() as f64));
+        out.counter(
+            "peer_dropped_bytes",
+            "Bytes for peers dropped because the connection was down or too slow",
+            dropped,
+        )?;
+        let syncs = cores().map(|(n, c)| (label(n), &c.sync_us));
+        out.histogram("journal_sync_seconds", "Duration of WAL syncs", 1e6, syncs)?;
+        let writes = cores().map(|(n, c)| (label(n), &c.write_bytes));
+        out.histogram("journal_write_bytes", "Size of WAL writes", 1.0, writes)?;
+        let slices = cores().map(|(n, c)| (label(n), &c.snapshot_us));
+        let what = "CPU time of each step of creating, installing or freeing a snapshot";
+        out.histogram("core_snapshot_slice_seconds", what, 1e6, slices)?;
+        let batches = cores().map(|(n, c)| (label(n), &c.batch_frames));
+        out.histogram(
+            "core_batch_frames",
+            "Frames received per event loop iteration, for iterations that received any",
+            1.0,
+            batches,
+        )
+    }
+
+    fn requests(&self, out: &mut Families<'_>) -> fmt::Result {
+        let kinds = self.gathered.latencies();
+        let what = "Time from receiving a request to answering or refusing it, including any wait that it asked for";
+        out.histogram(
+            "request_duration_seconds",
+            what,
+            1e6,
+            kinds.iter().map(|(&(family, kind), it)| ([("family", family), ("kind", kind)], it)),
+        )
+    }
+
+    fn journals(&self, out: &mut Families<'_>) -> fmt::Result {
+        for (name, help, read) in JOURNAL_GAUGES {
+            let rows = self.gathered.engines.iter();
+            let rows = rows.map(|e| ([("engine", e.engine.to_string())], read(e) as f64));
+            out.gauge(name, help, rows)?;
+        }
+        let twins = self.gathered.engines.iter().flat_map(|e| e.peers.iter().map(move |t| (e, t)));
+        let suspicion = twins.map(|(e, twin)| {
+            let peer = ("peer", twin.node.to_string());
+            ([("engine", e.engine.to_string()), peer], twin.phi)
+        });
+        out.gauge(
+            "peer_suspicion_phi",
+            "The failure detector's suspicion level for a peer; at 8 the peer counts as down",
+            suspicion,
+        )
+    }
+
+    fn groups(&self, out: &mut Families<'_>) -> fmt::Result {
+        let groups = || self.gathered.engines.iter().flat_map(|e| &e.groups);
+        let label = |g: &GroupStatus| ("group", g.group.to_string());
+        for (name, help, read) in GROUP_GAUGES {
+            out.gauge(name, help, groups().map(|g| ([label(g)], read(g) as f64)))?;
+        }
+        for (name, help, read) in GROUP_COUNTERS {
+            out.counter(name, help, groups().map(|g| ([label(g)], read(g))))?;
+        }
+        let evictions = groups().map(|g| ([label(g)], g.machine.evictions as f64));
+        let what = "Older name of tercet_cache_evictions_total";
+        out.gauge("cache_evictions_since_start", what, evictions)?;
+        let messages = groups().flat_map(|g| {
+            let m = &g.machine;
+            let rows = [
+                ("ready", m.messages_ready),
+                ("in_flight", m.messages_in_flight),
+                ("delayed", m.messages_delayed),
+                ("dead", m.messages_dead),
+                ("kept", m.messages_kept),
+            ];
+            rows.map(|(state, n)| ([label(g), ("state", state.to_owned())], n as f64))
+        });
+        out.gauge("queue_messages", "Messages by state: ready, in_flight, delayed, dead (dead-lettered) or kept (retained after an ack)", messages)?;
+        let peers = || groups().flat_map(move |g| g.peers.iter().map(move |p| (g, p)));
+        let labels = |g: &GroupStatus, node: u32| [label(g), ("peer", node.to_string())];
+        let matched = peers().map(|(g, p)| (labels(g, p.node.0), p.match_index.0 as f64));
+        out.gauge(
+            "raft_peer_match_index",
+            "Highest log index known to be durable on a follower; leader only",
+            matched,
+        )?;
+        let silent =
+            peers().filter_map(|(g, p)| Some((labels(g, p.node.0), p.silent?.as_secs_f64())));
+        out.gauge(
+            "raft_peer_silence_seconds",
+            "Time since the last message from a follower; leader only",
+            silent,
+        )
+    }
+}

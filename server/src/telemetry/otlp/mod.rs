@@ -1,0 +1,127 @@
+//! Spans for a collector: OTLP over HTTP, encoded as JSON.
+//!
+//! # How it works
+//!
+//! The control plane hands the timings of traced requests to a thread of its own. That one gathers a batch, makes spans of it
+//! ([`spans`]) and posts them ([`Collector`]). It may block, on a name or on a socket: nobody waits for it.
+//!
+//! # Invariants
+//!
+//! - Each span of a traced request is counted once, as exported or as dropped.
+//! - An outage of the collector is logged when it begins and when it ends.
+//!
+//! # Left out
+//!
+//! A batch that fails is not sent again: the next one tries anew. There is no TLS, no compression and no header for
+//! credentials, so the collector is to be near. Spans that a collector takes and then rejects count as exported.
+//!
+//! # Sources
+//!
+//! OpenTelemetry Protocol Specification 1.x: OTLP/HTTP, JSON Protobuf Encoding.
+
+mod post;
+mod spans;
+
+use super::status::Facts;
+use crate::config::Collector;
+use crossbeam::channel::{Receiver, Sender, bounded};
+use engine::timing::Timing;
+use node::data_plane::counters::spans_of;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tracing::{info, warn};
+
+/// Traced requests that wait for the exporter, at most; past that they are dropped.
+const WAITING_MAX: usize = 8192;
+/// Requests in one post, at most: about 1 MiB.
+const BATCH_MAX: usize = 512;
+/// How long the first request of a batch waits for others.
+const BATCH_WITHIN: Duration = Duration::from_millis(500);
+/// How long a node that stops waits for its last spans to leave.
+const FINISH_WITHIN: Duration = Duration::from_millis(200);
+
+/// What became of the spans that the exporter was given.
+#[derive(Default, Debug)]
+pub struct Tally {
+    exported: AtomicU64,
+    dropped: AtomicU64,
+}
+
+impl Tally {
+    /// Those that the collector took.
+    pub fn exported(&self) -> u64 {
+        self.exported.load(Ordering::Relaxed)
+    }
+
+    /// Those that it did not take, or that found no room to wait.
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
+    }
+}
+
+/// The way to the exporting thread.
+pub struct Exporter {
+    waiting: Sender<(u32, Timing)>,
+    /// Nothing is sent on it: it is closed when the thread ends.
+    ended: Receiver<()>,
+    tally: Arc<Tally>,
+}
+
+impl Exporter {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// When the system refuses it.
+    pub fn start(collector: Collector, facts: &Facts, tally: Arc<Tally>) -> io::Result<Exporter> {
+        let ((waiting, timings), (ending, ended)) = (bounded(WAITING_MAX), bounded(0));
+        let (encoder, counted) = (spans::Encoder::new(facts), Arc::clone(&tally));
+        std::thread::Builder::new().name("tercet-spans".into()).spawn(move || {
+            export(&collector, encoder, &timings, &counted);
+            drop(ending);
+        })?;
+        Ok(Exporter { waiting, ended, tally })
+    }
+
+    /// Exports the spans of an engine's request, if it is traced. Never waits.
+    pub fn send(&self, engine: u32, timing: Timing) {
+        let spans = spans_of(&timing);
+        if spans > 0 && self.waiting.try_send((engine, timing)).is_err() {
+            self.tally.dropped.fetch_add(spans, Ordering::Relaxed);
+        }
+    }
+
+    /// Gives what still waits a moment to leave.
+    pub fn finish(self) {
+        drop(self.waiting);
+        // Either way the node goes on to its end.
+        let _ = self.ended.recv_timeout(FINISH_WITHIN);
+    }
+}
+
+fn export(
+    collector: &Collector,
+    mut encoder: spans::Encoder,
+    timings: &Receiver<(u32, Timing)>,
+    tally: &Tally,
+) {
+    let mut was_failing = false;
+    while let Ok(first) = timings.recv() {
+        let until = Instant::now() + BATCH_WITHIN;
+        let others = std::iter::from_fn(|| timings.recv_deadline(until).ok());
+        let batch: Vec<_> = [first].into_iter().chain(others).take(BATCH_MAX).collect();
+        let posted = post::post(collector, &encoder.json(&batch));
+        match &posted {
+            Err(why) if !was_failing => warn!(
+                "spans are dropped until the collector at {collector} accepts them: {why}. Check the collector and --otlp"
+            ),
+            Ok(()) if was_failing => info!("the collector at {collector} takes spans again"),
+            Ok(()) | Err(_) => {}
+        }
+        was_failing = posted.is_err();
+        let spans = batch.iter().map(|(_, timing)| spans_of(timing)).sum();
+        let count = if was_failing { &tally.dropped } else { &tally.exported };
+        count.fetch_add(spans, Ordering::Relaxed);
+    }
+}

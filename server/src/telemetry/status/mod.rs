@@ -1,0 +1,646 @@
+//! `GET /status`: a node's state as one JSON document, for people and scripts.
+//!
+//! What is in it is declared here, as plain data; `docs` and the `tercet` tool follow this file. A field
+//! that was released keeps its name and meaning.
+
+mod brief;
+
+use crate::config::Settings;
+use engine::ids::{ClusterId, Incarnation, NodeId};
+use engine::level::Level;
+use engine::machine::meta::{self, Meta};
+use engine::raft::ReadMode;
+use engine::raft::{Member, Suffrage};
+use engine::status::{EngineStatus, GroupStatus, JournalStatus, MachineStatus, TwinStatus};
+use node::data_plane::counters::{Counters, FAMILIES, Histogram};
+use node::fatal::Fatal;
+use node::host::environment::disk_free_bytes;
+use node::host::process::Process;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// What does not change while a node runs.
+#[derive(Clone, Debug)]
+pub struct Facts {
+    /// The node.
+    pub node: NodeId,
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// Its data directory's incarnation.
+    pub incarnation: Incarnation,
+    /// Engines.
+    pub engines: u32,
+    /// Data-plane threads.
+    pub threads: u32,
+    /// The CPU of each thread, when they are pinned.
+    pub cpus: Option<Vec<usize>>,
+    /// The engines that were damaged and begun anew.
+    pub renewed: Vec<u32>,
+    /// Shards of the cluster.
+    pub shards: u32,
+    /// How the journal is written.
+    pub writer: &'static str,
+    /// What chose the writer.
+    pub writer_why: String,
+    /// Where clients and nodes connect.
+    pub listen: String,
+    /// How others reach this node.
+    pub advertise: String,
+    /// Where HTTP is served.
+    pub http: String,
+    /// When the process began.
+    pub started: Instant,
+    /// How long it took until the node served.
+    pub startup: Duration,
+    /// The configuration.
+    pub settings: Settings,
+}
+
+/// What a node is doing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// It serves.
+    Running,
+    /// It finishes what is under way and ends.
+    Stopping,
+}
+
+/// What was gathered at one moment.
+#[derive(Clone, Debug)]
+pub struct Gathered {
+    /// The engines that answered, in order.
+    pub engines: Vec<EngineStatus>,
+    /// What each data thread counts.
+    pub counters: Vec<Arc<Counters>>,
+    /// What the control plane was told since the start.
+    pub notes: NoteCounts,
+    /// What the node is doing.
+    pub phase: Phase,
+    /// Why the node stops by itself, if it does.
+    pub fatal: Option<Fatal>,
+    /// The cluster's nodes, as this one knows them.
+    pub nodes: Meta,
+    /// How many groups the node is to keep and does not yet, or not all of; none once it has had all of them since its start.
+    pub lacking: usize,
+}
+
+/// How often the control plane was told what.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
+pub struct NoteCounts {
+    /// A group's leader changed.
+    pub leader_changes: u64,
+    /// This node began to campaign.
+    pub campaigns: u64,
+    /// Snapshots that were made here.
+    pub snapshots_made: u64,
+    /// Snapshots that came from a leader.
+    pub snapshots_installed: u64,
+    /// Snapshots that went to a follower.
+    pub snapshots_sent: u64,
+    /// Snapshots that were made for a backup.
+    pub snapshots_backed_up: u64,
+    /// Sessions that ended without being closed, counted by each replica.
+    pub sessions_expired: u64,
+    /// Times that the journal had no free segment.
+    pub journal_full: u64,
+    /// Journal segments that were made.
+    pub segments_made: u64,
+    /// Spans that the collector took.
+    pub spans_exported: u64,
+    /// Spans that it did not take, or that found no room on their way.
+    pub spans_dropped: u64,
+}
+
+impl Gathered {
+    /// Why the node is not ready, or `None` when it is: each engine answered, each group that the node keeps knows its
+    /// leader, and since its start it has once kept all groups that it is to keep, with all that they had committed.
+    pub fn unready(&self, facts: &Facts) -> Option<String> {
+        if self.phase == Phase::Stopping {
+            return Some("the node is stopping".into());
+        }
+        if self.engines.len() < facts.engines as usize {
+            let silent = facts.engines as usize - self.engines.len();
+            return Some(format!("{silent} of {} engines did not answer", facts.engines));
+        }
+        let groups = self.engines.iter().flat_map(|e| &e.groups);
+        let leaderless = groups.filter(|g| g.leader.is_none()).count();
+        if leaderless > 0 {
+            return Some(format!("{leaderless} groups know no leader{}", self.unheard(facts.node)));
+        }
+        // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
+        let lacking = self.lacking;
+        (lacking > 0).then(|| {
+            format!("{lacking} groups that belong here are still being copied or catching up")
+        })
+    }
+
+    /// How long requests took on all engines together, in microseconds, by the names of their family and their kind.
+    pub fn latencies(&self) -> BTreeMap<(&'static str, &'static str), Histogram> {
+        let mut kinds = BTreeMap::<_, Histogram>::new();
+        for (kind, latency) in self.engines.iter().flat_map(|engine| &engine.latencies) {
+            let Some(facts) = wire::Request::facts_of(*kind) else { continue };
+            let all = kinds.entry((facts.family.slug(), facts.message.name)).or_default();
+            all.steps.iter().zip(latency.steps).for_each(|(step, count)| step.add(count));
+            all.sum.add(latency.sum);
+        }
+        kinds
+    }
+
+    /// Whether some engine has a link to another node, and does not take it for dead.
+    pub fn hears(&self, node: NodeId) -> bool {
+        let mut twins = self.engines.iter().flat_map(|engine| &engine.peers);
+        twins.any(|it| it.node == node && it.linked && it.phi < engine::SUSPECTED)
+    }
+
+    /// The other nodes that are not heard, in words.
+    fn unheard(&self, own: NodeId) -> String {
+        let unheard = self.nodes.nodes().filter(|it| it.node != own && !self.hears(it.node));
+        unheard.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
+    }
+}
+
+/// The whole document.
+#[derive(Serialize, Debug)]
+pub struct Report<'a> {
+    node: u32,
+    version: &'static str,
+    cluster: String,
+    incarnation: String,
+    pid: u32,
+    phase: Phase,
+    ready: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_ready_because: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fatal: Option<String>,
+    uptime_ms: u64,
+    startup_ms: u64,
+    listen: &'a str,
+    advertise: &'a str,
+    http: &'a str,
+    engines: u32,
+    /// Those that were damaged and begun anew, whenever that was.
+    renewed_engines: &'a [u32],
+    threads: u32,
+    cpus: Option<&'a [usize]>,
+    shards: u32,
+    writer: &'a str,
+    writer_why: &'a str,
+    /// What is left of the data directory's file system.
+    disk_free_bytes: Option<u64>,
+    resident_anon_bytes: u64,
+    /// User and system CPU time since the start.
+    cpu_ms: u64,
+    /// The cluster's nodes.
+    members: Vec<MemberRow>,
+    /// How many changes of the nodes are known here.
+    nodes_epoch: u64,
+    level: u32,
+    level_max: u32,
+    /// The other nodes, as each engine sees its twin there.
+    twins: Vec<TwinRow>,
+    groups: Vec<GroupRow>,
+    journals: Vec<JournalRow>,
+    cores: Vec<CoreRow>,
+    /// Each kind of request that was answered since the start.
+    requests: Vec<RequestRow>,
+    notes: NoteCounts,
+    config: Settings,
+}
+
+#[derive(Serialize, Debug)]
+struct MemberRow {
+    node: u32,
+    address: String,
+    incarnation: String,
+    standing: &'static str,
+}
+
+#[derive(Serialize, Debug)]
+struct TwinRow {
+    engine: u32,
+    node: u32,
+    linked: bool,
+    phi: f64,
+    round_trip_us: Option<f64>,
+    drift_ppm: Option<i64>,
+}
+
+#[derive(Serialize, Debug)]
+struct GroupRow {
+    group: u32,
+    shard: Option<u32>,
+    engine: u32,
+    role: &'static str,
+    leader: Option<u32>,
+    preferred: u32,
+    /// It leads, has committed in its term, and a majority followed it just now.
+    serves: bool,
+    /// How long ago one did.
+    confirmed_ms: Option<u64>,
+    term: u64,
+    commit: u64,
+    applied: u64,
+    first_index: u64,
+    last_index: u64,
+    durable_index: u64,
+    members: Vec<GroupMemberRow>,
+    changing: bool,
+    wanted: Vec<u32>,
+    peers: Vec<PeerRow>,
+    copies: CopiesRow,
+    pages: PagesRow,
+    machine: MachineRow,
+}
+
+#[derive(Serialize, Debug)]
+struct PagesRow {
+    memory_bytes: u64,
+    file_bytes: u64,
+    lacking: u64,
+    messages_lost: u64,
+    loads: u64,
+}
+
+#[derive(Serialize, Debug)]
+struct GroupMemberRow {
+    node: u32,
+    /// The life of its replica.
+    incarnation: String,
+    standing: &'static str,
+}
+
+#[derive(Serialize, Debug)]
+struct PeerRow {
+    node: u32,
+    match_index: u64,
+    next_index: u64,
+    state: &'static str,
+    silent_ms: Option<u64>,
+    /// It is heard, and takes the entries as they come.
+    there: bool,
+}
+
+#[derive(Serialize, Debug)]
+struct MachineRow {
+    sessions: u64,
+    locks: u64,
+    lock_grants: u64,
+    lock_waiters: u64,
+    lock_leases_expired: u64,
+    lock_deadlocks: u64,
+    lock_holds: u64,
+    lock_held_ms: u64,
+    lock_waits: u64,
+    lock_waited_ms: u64,
+    queues: u64,
+    messages_ready: u64,
+    messages_in_flight: u64,
+    messages_delayed: u64,
+    messages_dead: u64,
+    messages_kept: u64,
+    message_bytes: u64,
+    queue_memory: u64,
+    queues_halted: u64,
+    lines: u64,
+    line_bytes: u64,
+    evictions: u64,
+    line_hits: u64,
+    line_misses: u64,
+    lines_owned: u64,
+    write_backs: u64,
+    lines_lost: u64,
+    shadow_reads: u64,
+    shadow_hits: u64,
+    shadow_other_hits: u64,
+}
+
+/// Copies of lines that near caches have.
+#[derive(Serialize, Debug)]
+struct CopiesRow {
+    agents: u64,
+    copies: u64,
+    drops: u64,
+    waited_ms: u64,
+    waited_ms_max: u64,
+    granted: u64,
+    withheld: u64,
+    invalidations: u64,
+    acknowledged: u64,
+    timed_out: u64,
+    late_agent: Option<String>,
+    recalls: u64,
+    closed_ms: u64,
+}
+
+#[derive(Serialize, Debug)]
+struct JournalRow {
+    engine: u32,
+    connections: u32,
+    /// "lease" or "read-index": how reads are made just now.
+    reads: &'static str,
+    synced: u64,
+    appended: u64,
+    segments_live: u32,
+    segments_free: u32,
+    segment_bytes: u64,
+}
+
+#[derive(Serialize, Debug)]
+struct CoreRow {
+    core: usize,
+    turns: u64,
+    completions: u64,
+    enters: u64,
+    sleeps: u64,
+    frames_in: BTreeMap<&'static str, u64>,
+    bytes_in: u64,
+    bytes_out: u64,
+    sends: u64,
+    buffers_exhausted: u64,
+    connections: u64,
+    connections_opened: u64,
+    connections_refused: u64,
+    connections_bad: u64,
+    connections_slow: u64,
+    links_up: u64,
+    peer_bytes_dropped: u64,
+    notes_dropped: u64,
+    syncs: u64,
+    sync_us_mean: u64,
+    write_bytes: u64,
+    batch_frames_mean: u64,
+    snapshot_us_max: u64,
+    requests_slow: u64,
+    sync_us: HistogramRow,
+    batch_frames: HistogramRow,
+}
+
+#[derive(Serialize, Debug)]
+struct RequestRow {
+    family: &'static str,
+    kind: &'static str,
+    duration_us: HistogramRow,
+}
+
+/// Counted since the start. The difference of two gives the percentiles of the time between them.
+#[derive(Serialize, Debug)]
+struct HistogramRow {
+    /// Step `i` counts the numbers below `2^i` and not below `2^(i-1)`. Empty steps at the end are left out.
+    steps: Vec<u64>,
+    sum: u64,
+}
+
+impl<'a> Report<'a> {
+    /// The document of what was gathered.
+    pub fn new(facts: &'a Facts, gathered: &Gathered) -> Report<'a> {
+        let because = gathered.unready(facts);
+        let (engines, process) = (&gathered.engines, Process::now());
+        Report {
+            node: facts.node.0,
+            version: env!("CARGO_PKG_VERSION"),
+            cluster: facts.cluster.to_string(),
+            incarnation: facts.incarnation.to_string(),
+            pid: std::process::id(),
+            phase: gathered.phase,
+            ready: because.is_none(),
+            not_ready_because: because,
+            fatal: gathered.fatal.as_ref().map(Fatal::to_string),
+            uptime_ms: millis(facts.started.elapsed()),
+            startup_ms: millis(facts.startup),
+            listen: &facts.listen,
+            advertise: &facts.advertise,
+            http: &facts.http,
+            engines: facts.engines,
+            renewed_engines: &facts.renewed,
+            threads: facts.threads,
+            cpus: facts.cpus.as_deref(),
+            shards: facts.shards,
+            writer: facts.writer,
+            writer_why: &facts.writer_why,
+            disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),
+            resident_anon_bytes: process.anon_bytes,
+            cpu_ms: (process.cpu_seconds * 1e3).round() as u64,
+            members: gathered.nodes.nodes().map(member_row).collect(),
+            nodes_epoch: gathered.nodes.epoch(),
+            level: gathered.nodes.level().0,
+            level_max: facts.settings.level_max.unwrap_or(Level::NEWEST.0),
+            twins: engines
+                .iter()
+                .flat_map(|e| e.peers.iter().map(|twin| twin_row(e.engine, twin)))
+                .collect(),
+            groups: engines
+                .iter()
+                .flat_map(|e| e.groups.iter().map(|g| group_row(e.engine, g)))
+                .collect(),
+            journals: engines.iter().map(journal_row).collect(),
+            cores: gathered
+                .counters
+                .iter()
+                .enumerate()
+                .map(|(core, c)| core_row(core, c))
+                .collect(),
+            requests: (gathered.latencies().iter())
+                .map(|(&(family, kind), it)| RequestRow {
+                    family,
+                    kind,
+                    duration_us: histogram_row(it),
+                })
+                .collect(),
+            notes: gathered.notes,
+            config: Settings {
+                engines: facts.settings.engines.or(Some(facts.engines)),
+                ..facts.settings.clone()
+            },
+        }
+    }
+
+    /// As JSON, indented for people.
+    pub fn json(&self) -> Vec<u8> {
+        serde_json::to_vec_pretty(self).expect("numbers, texts and lists are all that it holds")
+    }
+}
+
+fn member_row(node: &meta::Node) -> MemberRow {
+    MemberRow {
+        node: node.node.0,
+        address: node.address.clone(),
+        incarnation: node.incarnation.to_string(),
+        standing: match node.standing {
+            meta::Standing::In => "in",
+            meta::Standing::Drained => "drained",
+        },
+    }
+}
+
+fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
+    let peer = |p: &engine::status::PeerStatus| PeerRow {
+        node: p.node.0,
+        match_index: p.match_index.0,
+        next_index: p.next_index.0,
+        state: p.state,
+        silent_ms: p.silent.map(millis),
+        there: g.has(p),
+    };
+    let member = |m: &Member| GroupMemberRow {
+        node: m.node.0,
+        incarnation: m.incarnation.to_string(),
+        standing: match m.suffrage {
+            Suffrage::Voter => "voter",
+            Suffrage::Learner => "learner",
+        },
+    };
+    GroupRow {
+        group: g.group.0,
+        shard: g.group.shard(),
+        engine,
+        role: g.role,
+        leader: g.leader.map(|n| n.0),
+        preferred: g.preferred.0,
+        serves: g.serves(),
+        confirmed_ms: g.confirmed.map(millis),
+        term: g.term.0,
+        commit: g.commit.0,
+        applied: g.applied.0,
+        first_index: g.first_index.0,
+        last_index: g.last_index.0,
+        durable_index: g.durable.0,
+        members: g.members.iter().map(member).collect(),
+        changing: g.changing,
+        wanted: g.wanted.iter().map(|node| node.0).collect(),
+        peers: g.peers.iter().map(peer).collect(),
+        copies: CopiesRow {
+            agents: g.copies.agents,
+            copies: g.copies.copies,
+            drops: g.copies.drops,
+            waited_ms: millis(g.copies.waited),
+            waited_ms_max: millis(g.copies.waited_max),
+            granted: g.copies.granted,
+            withheld: g.copies.withheld,
+            invalidations: g.copies.invalidations,
+            acknowledged: g.copies.acknowledged,
+            timed_out: g.copies.timed_out,
+            late_agent: g.copies.late_agent.map(|agent| format!("{agent:016x}")),
+            recalls: g.copies.recalls,
+            closed_ms: millis(g.copies.closed),
+        },
+        pages: PagesRow {
+            memory_bytes: g.pages.memory_bytes,
+            file_bytes: g.pages.file_bytes,
+            lacking: g.pages.lacking,
+            messages_lost: g.pages.messages_lost,
+            loads: g.pages.loads,
+        },
+        machine: machine_row(&g.machine),
+    }
+}
+
+fn machine_row(m: &MachineStatus) -> MachineRow {
+    MachineRow {
+        sessions: m.sessions,
+        locks: m.locks,
+        lock_grants: m.lock_grants,
+        lock_waiters: m.lock_waiters,
+        lock_leases_expired: m.lock_leases_expired,
+        lock_deadlocks: m.lock_deadlocks,
+        lock_holds: m.lock_holds.count,
+        lock_held_ms: millis(m.lock_holds.lasted),
+        lock_waits: m.lock_waits.count,
+        lock_waited_ms: millis(m.lock_waits.lasted),
+        queues: m.queues,
+        messages_ready: m.messages_ready,
+        messages_in_flight: m.messages_in_flight,
+        messages_delayed: m.messages_delayed,
+        messages_dead: m.messages_dead,
+        messages_kept: m.messages_kept,
+        message_bytes: m.message_bytes,
+        queue_memory: m.queue_memory,
+        queues_halted: m.queues_halted,
+        lines: m.lines,
+        line_bytes: m.line_bytes,
+        evictions: m.evictions,
+        line_hits: m.line_hits,
+        line_misses: m.line_misses,
+        lines_owned: m.lines_owned,
+        write_backs: m.write_backs,
+        lines_lost: m.lines_lost,
+        shadow_reads: m.shadow.reads,
+        shadow_hits: m.shadow.hits,
+        shadow_other_hits: m.shadow.other_hits,
+    }
+}
+
+fn journal_row(e: &EngineStatus) -> JournalRow {
+    let JournalStatus { synced, appended, segments_live, segments_free, segment_bytes } = e.journal;
+    let (engine, connections) = (e.engine, e.connections);
+    JournalRow {
+        engine,
+        connections,
+        reads: match e.reads {
+            ReadMode::Lease => "lease",
+            ReadMode::ReadIndex => "read-index",
+        },
+        synced,
+        appended,
+        segments_live,
+        segments_free,
+        segment_bytes,
+    }
+}
+
+fn twin_row(engine: u32, twin: &TwinStatus) -> TwinRow {
+    TwinRow {
+        engine,
+        node: twin.node.0,
+        linked: twin.linked,
+        // A thousandth is enough for anybody.
+        phi: (twin.phi * 1e3).round() / 1e3,
+        round_trip_us: twin.round_trip.map(|trip| trip.as_secs_f64() * 1e6),
+        drift_ppm: twin.drift_ppm,
+    }
+}
+
+fn core_row(core: usize, c: &Counters) -> CoreRow {
+    let mean = |h: &Histogram| h.sum.get().checked_div(h.count()).unwrap_or(0);
+    CoreRow {
+        core,
+        turns: c.turns.get(),
+        completions: c.completions.get(),
+        enters: c.enters.get(),
+        sleeps: c.sleeps.get(),
+        frames_in: FAMILIES.into_iter().zip(c.frames_in.iter().map(|f| f.get())).collect(),
+        bytes_in: c.bytes_in.get(),
+        bytes_out: c.bytes_out.get(),
+        sends: c.sends.get(),
+        buffers_exhausted: c.buffers_exhausted.get(),
+        connections: c.connections.get(),
+        connections_opened: c.connections_opened.get(),
+        connections_refused: c.connections_refused.get(),
+        connections_bad: c.connections_bad.get(),
+        connections_slow: c.connections_slow.get(),
+        links_up: c.links_up.get(),
+        peer_bytes_dropped: c.peer_bytes_dropped.get(),
+        notes_dropped: c.notes_dropped.get(),
+        syncs: c.sync_us.count(),
+        sync_us_mean: mean(&c.sync_us),
+        write_bytes: c.write_bytes.sum.get(),
+        batch_frames_mean: mean(&c.batch_frames),
+        snapshot_us_max: c.snapshot_us_max.get(),
+        requests_slow: c.requests_slow.get(),
+        sync_us: histogram_row(&c.sync_us),
+        batch_frames: histogram_row(&c.batch_frames),
+    }
+}
+
+fn histogram_row(histogram: &Histogram) -> HistogramRow {
+    let mut steps: Vec<u64> = histogram.steps.iter().map(|step| step.get()).collect();
+    steps.truncate(steps.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1));
+    HistogramRow { steps, sum: histogram.sum.get() }
+}
+
+fn millis(d: Duration) -> u64 {
+    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
+}
