@@ -19,7 +19,7 @@ pub use collector::Collector;
 use node::host::interfaces;
 pub use values::{Bytes, LogFormat, Peers, Pin, ReadMode, Wal};
 
-use crate::descriptors::CONNECTIONS_MIN;
+use crate::descriptors::{self, CONNECTIONS_MIN};
 use clap::{Parser, Subcommand};
 use engine::ids::NodeId;
 use engine::level::Level;
@@ -552,6 +552,12 @@ impl Config {
             (Some(_), one_in) => Traced::CarriersAndOneIn(one_in),
         };
         Observed { slow_after: Some(self.slow_after).filter(|it| !it.is_zero()), traced }
+    }
+
+    /// The limit on HTTP connections. By default it follows the open-file limit.
+    pub fn http_connections_max(&self) -> u32 {
+        let default = || descriptors::http_connections(descriptors::files_max());
+        self.http_connections.unwrap_or_else(default)
     }
 
     /// What queues may take of memory, in bytes.

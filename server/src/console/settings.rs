@@ -1,7 +1,6 @@
 //! The node's settings: the value in effect, the configured one, and its source.
 
 use crate::config::{Arguments, Bytes, Config, Settings};
-use crate::descriptors;
 use crate::telemetry::status::Facts;
 use clap::parser::ValueSource;
 use std::path::PathBuf;
@@ -63,7 +62,6 @@ impl Configured {
     pub(super) fn effective(&self, key: &str, facts: &Facts) -> Option<String> {
         let (config, segment) = (&self.config, facts.settings.segment_size?);
         let wal_bytes = u64::from(facts.engines * config.segments_max) * segment.0;
-        let connections = || descriptors::http_connections(descriptors::files_max());
         Some(match key {
             "engines" => facts.engines.to_string(),
             "shards" => facts.shards.to_string(),
@@ -74,7 +72,7 @@ impl Configured {
             "listen" => facts.listen.clone(),
             "advertise" => facts.advertise.clone(),
             "http" => facts.http.clone(),
-            "http-connections" => config.http_connections.unwrap_or_else(connections).to_string(),
+            "http-connections" => config.http_connections_max().to_string(),
             "wal" => facts.writer.into(),
             "segment-size" => segment.to_string(),
             "cache-size" => facts.settings.cache_size?.to_string(),

@@ -1,0 +1,112 @@
+//! The manifest that the configuration asks for, and its reconciliation with an existing data directory.
+//!
+//! Until the node belongs to a cluster, the configuration decides. After that the manifest decides, and a setting that
+//! differs from it is logged and ignored.
+
+use super::LOG_TARGET;
+use super::failure::Failure;
+use crate::config::{CACHE_BYTES_DEFAULT, Config, Wal};
+use engine::ids::ClusterId;
+use node::storage::data_dir::{DataDir, DirError, Manifest, new_incarnation};
+use node::storage::wal::{Writer, trial};
+use std::path::Path;
+use tracing::info;
+
+/// Why a journal's writer was taken that the configuration names.
+const CONFIGURED: &str = "configured";
+
+/// Makes the manifest of a node that has none: nobody's yet, but with an incarnation of its own.
+pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
+    let manifest = blank(dir, config)?;
+    dir.write(&manifest)?;
+    info!(
+        target: LOG_TARGET, dir = %dir.path().display(),
+        engines = manifest.engines,
+        writer = manifest.writer.name(),
+        why = manifest.writer_why,
+        "created the data directory"
+    );
+    Ok(manifest)
+}
+
+/// A data directory that belongs to no cluster yet has nothing in it: it becomes what the configuration wants now.
+pub(super) fn adjust(
+    dir: &DataDir,
+    config: &Config,
+    manifest: Manifest,
+) -> Result<Manifest, Failure> {
+    let wanted = Manifest {
+        engines: config.engines,
+        shards: config.shards,
+        cache_bytes_max: config.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT),
+        segment_bytes: config.segment_bytes,
+        ..manifest.clone()
+    };
+    if wanted != manifest {
+        dir.write(&wanted)?;
+    }
+    Ok(wanted)
+}
+
+/// A manifest of nobody, as the configuration wants it.
+pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
+    let (writer, writer_why) = match config.wal {
+        Wal::Mapped => (Writer::Mapped, CONFIGURED.to_owned()),
+        Wal::Direct => (Writer::Direct, CONFIGURED.to_owned()),
+        Wal::Auto => {
+            let (writer, report) = trial::trial(dir.path()).map_err(|e| DirError::Io {
+                path: dir.path().to_owned(),
+                what: format!("measuring the WAL writers: {e}"),
+            })?;
+            (writer, report.to_string())
+        }
+    };
+    Ok(Manifest {
+        cluster: ClusterId::NONE,
+        node: config.node,
+        incarnation: new_incarnation(),
+        engines: config.engines,
+        shards: config.shards,
+        cache_bytes_max: config.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT),
+        segment_bytes: config.segment_bytes,
+        writer,
+        writer_why,
+        founders: vec![],
+        nodes: vec![],
+        renewed: vec![],
+    })
+}
+
+/// A writer that a trial chose where it is not known to sync gives way.
+pub(super) fn keep_durable(manifest: &mut Manifest, dir: &Path) {
+    let writer = trial::still(dir, manifest.writer, manifest.writer_why == CONFIGURED);
+    if writer != manifest.writer {
+        manifest.writer = writer;
+        "this file system is not known to sync direct writes".clone_into(&mut manifest.writer_why);
+    }
+}
+
+/// Says which settings count no more, because the data directory was made with others.
+pub(super) fn tell_what_is_kept(config: &Config, manifest: &Manifest) {
+    let kept = [
+        ("engines", u64::from(config.engines), u64::from(manifest.engines)),
+        ("shards", u64::from(config.shards), u64::from(manifest.shards)),
+        ("segment-size", config.segment_bytes, manifest.segment_bytes),
+    ];
+    for (name, asked, kept) in kept {
+        if asked != kept {
+            info!(target: LOG_TARGET, "ignoring {name} = {asked}: the data directory was created with {kept}");
+        }
+    }
+    let asked = match config.wal {
+        Wal::Auto => None,
+        Wal::Mapped => Some(Writer::Mapped),
+        Wal::Direct => Some(Writer::Direct),
+    };
+    if let Some(asked) = asked
+        && asked != manifest.writer
+    {
+        let kept = manifest.writer;
+        info!(target: LOG_TARGET, "ignoring wal = {asked}: the data directory uses {kept}");
+    }
+}

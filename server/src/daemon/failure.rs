@@ -1,0 +1,84 @@
+//! The errors with which `tercetd` exits, and their exit codes. `tercetd --help` lists the codes.
+
+use super::{health, manual};
+use crate::config::ConfigError;
+use crate::descriptors;
+use crate::restore::RestoreError;
+use crate::restore::recover::RecoverError;
+use node::bootstrap::BirthError;
+use node::data_plane::StartError;
+use node::fatal::Fatal;
+use node::io::ring::RingError;
+use node::storage::data_dir::DirError;
+use std::io;
+use std::net::SocketAddr;
+
+/// What a node ends with whose disk is full: ENOSPC's own number.
+const EXIT_DISK_FULL: u8 = 28;
+
+/// Why the server ends other than in order.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Machine(#[from] RingError),
+    #[error(transparent)]
+    Files(#[from] descriptors::TooFewFiles),
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error(
+        "E130 {what} cannot listen on {address}: {why}. Stop the process that uses the address, or change --{flag}"
+    )]
+    Bind { what: &'static str, flag: &'static str, address: SocketAddr, why: io::Error },
+    #[error(transparent)]
+    Birth(BirthError),
+    #[error(transparent)]
+    Start(StartError),
+    #[error("E132 {0}. Check the limits on processes and open files")]
+    System(String),
+    #[error(transparent)]
+    Fatal(Fatal),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    #[error(transparent)]
+    Recover(#[from] RecoverError),
+    #[error(transparent)]
+    Unready(#[from] health::Unready),
+    #[error(transparent)]
+    Unwritten(#[from] manual::Unwritten),
+}
+
+impl Failure {
+    pub(super) fn exit_code(&self) -> u8 {
+        match self {
+            Failure::Bind { .. } | Failure::Birth(BirthError::Listen(_)) => 69,
+            Failure::Machine(_) | Failure::Files(_) | Failure::System(_) => 71,
+            Failure::Start(StartError::Ring(_) | StartError::Executor(_)) => 71,
+            Failure::Start(StartError::Io { error, .. }) if is_disk_full(error) => EXIT_DISK_FULL,
+            Failure::Restore(RestoreError::Write { why, .. }) if is_disk_full(why) => {
+                EXIT_DISK_FULL
+            }
+            Failure::Restore(RestoreError::Damaged { .. } | RestoreError::OtherVersion { .. }) => {
+                65
+            }
+            Failure::Restore(RestoreError::Unreadable { .. }) => 66,
+            Failure::Restore(RestoreError::Dir(_)) => 73,
+            Failure::Restore(RestoreError::Write { .. }) => 74,
+            Failure::Recover(RecoverError::Io { why, .. }) if is_disk_full(why) => EXIT_DISK_FULL,
+            Failure::Recover(RecoverError::Io { .. }) => 74,
+            Failure::Recover(RecoverError::With(RestoreError::Unreadable { .. })) => 66,
+            Failure::Recover(RecoverError::With(_) | RecoverError::OtherCluster { .. }) => 65,
+            Failure::Recover(_) => 73,
+            Failure::Dir(_) | Failure::Birth(_) | Failure::Start(_) => 73,
+            Failure::Fatal(Fatal::DiskFull(_)) => EXIT_DISK_FULL,
+            Failure::Fatal(_) => 74,
+            Failure::Config(_) => 78,
+            Failure::Unready(_) | Failure::Unwritten(_) => 1,
+        }
+    }
+}
+
+fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

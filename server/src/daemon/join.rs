@@ -1,0 +1,140 @@
+//! The first phase of startup: lock the data directory, bind the ports, start the control plane and join a cluster.
+//!
+//! HTTP answers from this phase on, so that probes can report what the node is waiting for.
+
+use super::LOG_TARGET;
+use super::data_dir::{adjust, make, tell_what_is_kept};
+use super::failure::Failure;
+use crate::config::Config;
+use crate::control::{self, ControlPlane, Stop};
+use crate::http::Port;
+use crate::manifest::CODEC;
+use crate::{console, gateway};
+use node::bootstrap::{self, BirthError, Newborn};
+use node::host::environment;
+use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
+use node::startup::Startup;
+use node::storage::data_dir::{DataDir, Manifest};
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tracing::warn;
+
+/// How long an address that is in use is tried.
+const BIND_WITHIN: Duration = Duration::from_secs(2);
+/// How often.
+const BIND_AGAIN: Duration = Duration::from_millis(20);
+/// What a second signal ends with.
+const EXIT_SECOND_SIGNAL: i32 = 130;
+
+/// A node that belongs to a cluster and does not serve yet.
+pub(super) struct Node {
+    pub config: Config,
+    pub started: Instant,
+    /// Locked as long as the node runs.
+    pub dir: Arc<DataDir>,
+    pub manifest: Manifest,
+    pub listener: TcpListener,
+    pub control: ControlPlane,
+    pub http: SocketAddr,
+    pub bound: SocketAddr,
+    pub advertised: String,
+    pub post: Post<ToControl>,
+    pub inbox: Inbox<ToControl>,
+    pub stop: Stop,
+}
+
+/// Takes the data directory and the addresses, and waits until the node belongs to a cluster; `None`
+/// when it is told to stop before.
+pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
+    let dir = Arc::new(DataDir::take(&config.data_dir, CODEC)?);
+    let manifest = match dir.read(config.node)? {
+        Some(manifest) if manifest.is_born() => manifest,
+        Some(manifest) => adjust(&dir, &config, manifest)?,
+        None => make(&dir, &config)?,
+    };
+    tell_what_is_kept(&config, &manifest);
+    let listener = bind("the data plane", "listen", config.listen)?;
+    let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
+    let http = asked.local_addr().unwrap_or(config.http);
+    startup.say("it is contacting its peers to find its cluster");
+    let origins = config.cors_origins.clone().unwrap_or_default();
+    let settings = console::Configured::of(&config);
+    let port = Port {
+        listener: asked,
+        connections: config.http_connections_max() as usize,
+        front: Box::new(move |site| gateway::front(site, &origins, settings)),
+    };
+    let control = control::start(port, startup.clone()).map_err(Failure::System)?;
+    let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
+        .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
+    let stop = Stop::new(post.clone());
+    control::watch_signals(stop.clone(), EXIT_SECOND_SIGNAL)
+        .map_err(|e| Failure::System(format!("cannot install the signal handlers: {e}")))?;
+    let bound = listener.local_addr().map_err(|e| Failure::Birth(BirthError::Listen(e)))?;
+    let advertised = config.advertised(bound);
+    tell_if_moved(&manifest, &advertised);
+    let founder = Newborn {
+        listener: &listener,
+        dir: Arc::clone(&dir),
+        manifest,
+        peers: config.peers.addresses(),
+        advertised: advertised.clone(),
+        cache_bytes_asked: config.cache_bytes_max,
+        engines_asked: config.engines_asked,
+        level_max: config.level_max,
+        stop: stop.flag(),
+        startup: startup.clone(),
+    };
+    let manifest = match bootstrap::join_cluster(founder) {
+        Err(BirthError::Stopped) => return Ok(None),
+        joined => joined.map_err(Failure::Birth)?,
+    };
+    startup.say("it reads its journals and snapshots");
+    Ok(Some(Node {
+        config,
+        started,
+        dir,
+        manifest,
+        listener,
+        control,
+        http,
+        bound,
+        advertised,
+        post,
+        inbox,
+        stop,
+    }))
+}
+
+/// Says what to do when the cluster sends clients elsewhere than where this node is.
+fn tell_if_moved(manifest: &Manifest, advertised: &str) {
+    let (node, nodes) = (manifest.node, manifest.known_nodes());
+    let known = nodes.as_ref().and_then(|nodes| nodes.node(node)).map(|known| &known.address);
+    if let Some(known) = known.filter(|known| *known != advertised) {
+        warn!(
+            target: LOG_TARGET, "this node is at {advertised}, but the cluster directs clients and peers to {known}. If the node has moved, run `tercet cluster move-node {node} {advertised}`. Otherwise start it with --advertise {known}"
+        );
+    }
+}
+
+/// Binds an address. One that is in use is tried again for a while: the kernel lets go of a killed
+/// process's io_uring, and with it of its listening sockets, a moment after the process is gone.
+fn bind(
+    what: &'static str,
+    flag: &'static str,
+    address: SocketAddr,
+) -> Result<TcpListener, Failure> {
+    let until = Instant::now() + BIND_WITHIN;
+    loop {
+        match environment::listen(address) {
+            Err(e) if e.kind() == io::ErrorKind::AddrInUse && Instant::now() < until => {
+                std::thread::sleep(BIND_AGAIN);
+            }
+            bound => {
+                return bound.map_err(|why| Failure::Bind { what, flag, address, why });
+            }
+        }
+    }
+}

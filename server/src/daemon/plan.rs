@@ -1,0 +1,100 @@
+//! The data plane's parameters that follow from the configuration, the manifest and the host.
+
+use super::LOG_TARGET;
+use super::failure::Failure;
+use crate::config::{Config, Pin, REPLICATION};
+use crate::descriptors;
+use engine::engine::EngineConfig;
+use engine::level::Kinds;
+use engine::shard::balance::BALANCE_AFTER;
+use node::data_plane;
+use node::host::environment;
+use node::net::Seats;
+use node::storage::data_dir::Manifest;
+use tracing::{info, warn};
+
+/// The CPU of each thread, or `None` where the kernel shall choose.
+pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
+    let threads = threads as usize;
+    match pin {
+        Pin::None => None,
+        Pin::Cpus(cpus) => Some(cpus.iter().take(threads).map(|cpu| *cpu as usize).collect()),
+        Pin::Auto => {
+            let usable = environment::usable_cpus();
+            if usable.len() < threads {
+                info!(
+                    target: LOG_TARGET, threads,
+                    cpus = usable.len(),
+                    "there are fewer CPUs than threads, so no thread is pinned"
+                );
+                return None;
+            }
+            Some(usable.into_iter().take(threads).collect())
+        }
+    }
+}
+
+/// How many connections each thread has seats for: what the files leave that this process may open.
+pub(super) fn seats(
+    config: &Config,
+    manifest: &Manifest,
+    threads: u32,
+    nodes: usize,
+) -> Result<Seats, Failure> {
+    let needs = descriptors::Needs {
+        engines: manifest.engines,
+        threads,
+        segments_max: config.segments_max,
+        peers: nodes.saturating_sub(1),
+        http: config.http_connections_max(),
+    };
+    let files = descriptors::files_max();
+    let seats = descriptors::seats(files, needs)?;
+    let (clients, newcomers) = (seats.clients, seats.newcomers);
+    if seats == Seats::MOST {
+        info!(target: LOG_TARGET, files, clients, newcomers, "connection limits per thread");
+    } else {
+        warn!(
+            target: LOG_TARGET, files,
+            clients,
+            newcomers,
+            "connection limits per thread are reduced by the open-file limit. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
+        );
+    }
+    Ok(seats)
+}
+
+pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plane::MakeConfig> {
+    let (config, manifest) = (config.clone(), manifest.clone());
+    let journals_bytes =
+        u64::from(manifest.engines) * u64::from(config.segments_max) * manifest.segment_bytes;
+    let queues = engine::engine::QueueBudget::of(
+        config.queue_bytes(),
+        config.queue_disk_bytes(journals_bytes),
+    );
+    Box::new(move |engine| EngineConfig {
+        cluster: manifest.cluster,
+        node: manifest.node,
+        engine,
+        engines: manifest.engines,
+        shards: manifest.shards,
+        replication: REPLICATION,
+        founders: manifest.founders.clone(),
+        nodes: manifest.nodes.clone(),
+        incarnation: manifest.incarnation,
+        seed: environment::random_seed(),
+        secret: environment::random_secret(),
+        election_timeout_min: config.election_timeout_min,
+        election_timeout_max: config.election_timeout_max,
+        heartbeat: config.heartbeat,
+        level_max: config.level_max,
+        kinds: Kinds::REAL,
+        balance_after: BALANCE_AFTER,
+        reads: config.reads,
+        segment_bytes: manifest.segment_bytes,
+        segments_max: config.segments_max,
+        cache_bytes_max: manifest.cache_bytes_max,
+        queue_budget: queues.among(manifest.engines as usize),
+        observed: config.observed(),
+    })
+}

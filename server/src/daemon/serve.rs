@@ -1,0 +1,179 @@
+//! The second phase of startup, and shutdown: open the engines, run both planes, and wait for them to end.
+
+use super::LOG_TARGET;
+use super::data_dir::keep_durable;
+use super::failure::Failure;
+use super::join::Node;
+use super::plan::{make_config, place, seats};
+use crate::config::Config;
+use crate::control::Setup;
+use crate::telemetry::status::Facts;
+use engine::ids::{GroupId, Index};
+use node::data_plane::repair::Repair;
+use node::data_plane::{self, DataPlane, Plan};
+use node::fatal::Fatal;
+use node::storage::data_dir::{DirError, Manifest};
+use node::storage::snapshots;
+use node::storage::wal::segments;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tracing::{error, info, warn};
+
+/// How long the data plane may take to end, once it was asked to.
+const STOP_WITHIN: Duration = Duration::from_secs(10);
+/// What a node that does not stop in time ends with.
+const EXIT_NOT_STOPPED: i32 = 75;
+
+/// Starts both planes and waits until the node is to stop, or can't go on.
+pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
+    keep_durable(&mut node.manifest, node.dir.path());
+    let threads = node.config.cores.min(node.manifest.engines);
+    if threads < node.config.cores {
+        info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {}", node.config.cores);
+    }
+    let cpus = place(&node.config.pin, threads);
+    let mut facts = facts(&node, threads, cpus.clone());
+    let named = Named::default();
+    let data_dir = node.dir.path().to_owned();
+    let engine_dirs: Vec<_> =
+        (0..node.manifest.engines).map(|e| segments::engine_dir(&data_dir, e)).collect();
+    for engine_dir in &engine_dirs {
+        snapshots::prepare(engine_dir).map_err(|e| snapshots_failed(engine_dir, &e))?;
+    }
+    let make_config = make_config(&node.config, &node.manifest);
+    let nodes = make_config(0).known_nodes();
+    let Manifest { writer, segment_bytes, .. } = node.manifest;
+    let seats = seats(&node.config, &node.manifest, threads, nodes.nodes().count())?;
+    let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
+    let plan = Plan {
+        listener: node.listener,
+        data_dir: data_dir.clone(),
+        engines: facts.engines,
+        threads,
+        cpus,
+        writer,
+        segment_bytes,
+        make_config,
+        peers: node.config.peers.addresses().into_iter().collect(),
+        to_control: node.post.clone(),
+        seats,
+        load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
+        repair: Some(Arc::clone(&repair)),
+    };
+    let plane = Arc::new(data_plane::start(plan).map_err(Failure::Start)?);
+    for (engine, engine_dir) in (0..).zip(&engine_dirs) {
+        let named = named.lock().expect("nobody panics while holding it");
+        let of_engine = named.iter().filter(|(e, _, _)| *e == engine);
+        let of_engine = of_engine.map(|(_, group, index)| (*group, *index)).collect();
+        snapshots::keep_only(engine_dir, &of_engine)
+            .map_err(|e| snapshots_failed(engine_dir, &e))?;
+    }
+    let manifest = repair.manifest();
+    facts.renewed = manifest.renewed.clone();
+    facts.startup = node.started.elapsed();
+    tell_ready(&facts);
+    let ended = node.control.run(Setup {
+        inbox: node.inbox,
+        facts,
+        plane: Arc::downgrade(&plane),
+        dir: Arc::clone(&node.dir),
+        manifest: manifest.clone(),
+        segments_max: node.config.segments_max,
+        nodes,
+        peers: node.config.peers.addresses(),
+        stop: node.stop,
+        // One for the hand-over, and one for an election if that fails.
+        resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
+    });
+    plane.stop();
+    finish(ended, plane)?;
+    if let Some(halt) = node.dir.halt()? {
+        return Err(node.dir.explain_halt(halt, &manifest).into());
+    }
+    info!(target: LOG_TARGET, "stopped");
+    Ok(())
+}
+
+/// Snapshots that were asked for: the engine, the group and the index.
+type Named = Arc<Mutex<BTreeSet<(u32, GroupId, Index)>>>;
+
+fn load_snapshot(data_dir: &Path, named: Named) -> Box<data_plane::LoadSnapshot> {
+    let data_dir = data_dir.to_owned();
+    Box::new(move |engine, group, index, each| {
+        named.lock().expect("nobody panics while holding it").insert((engine, group, index));
+        snapshots::load(&segments::engine_dir(&data_dir, engine), group, index, each)
+    })
+}
+
+fn snapshots_failed(engine_dir: &Path, e: &io::Error) -> Failure {
+    let path = engine_dir.to_owned();
+    Failure::Dir(DirError::Io { path, what: format!("its snapshots: {e}") })
+}
+
+fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>) -> Facts {
+    let (config, manifest) = (&node.config, &node.manifest);
+    Facts {
+        node: manifest.node,
+        cluster: manifest.cluster,
+        incarnation: manifest.incarnation,
+        engines: manifest.engines,
+        renewed: manifest.renewed.clone(),
+        threads,
+        cpus,
+        shards: manifest.shards,
+        writer: manifest.writer.name(),
+        writer_why: manifest.writer_why.clone(),
+        listen: node.bound.to_string(),
+        advertise: node.advertised.clone(),
+        http: node.http.to_string(),
+        started: node.started,
+        startup: node.started.elapsed(),
+        settings: Config {
+            cache_bytes_max: Some(manifest.cache_bytes_max),
+            shards: manifest.shards,
+            segment_bytes: manifest.segment_bytes,
+            ..config.clone()
+        }
+        .settings(),
+    }
+}
+
+fn tell_ready(facts: &Facts) {
+    info!(
+        target: LOG_TARGET, node = facts.node.0,
+        cluster = %facts.cluster,
+        listen = facts.listen,
+        advertise = facts.advertise,
+        http = facts.http,
+        engines = facts.engines,
+        threads = facts.threads,
+        cpus = ?facts.cpus,
+        writer = facts.writer,
+        startup_ms = facts.startup.as_millis(),
+        "serving"
+    );
+}
+
+/// Waits for the data plane to end, but not for ever.
+fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result<(), Failure> {
+    let watchdog = std::thread::Builder::new().name("tercet-stop".into()).spawn(|| {
+        std::thread::sleep(STOP_WITHIN);
+        error!(
+            target: LOG_TARGET, "the data plane did not stop within {} s; exiting immediately",
+            STOP_WITHIN.as_secs()
+        );
+        std::process::exit(EXIT_NOT_STOPPED);
+    });
+    if let Err(e) = watchdog {
+        warn!(target: LOG_TARGET, "cannot start the shutdown watchdog thread: {e}");
+    }
+    let plane = Arc::into_inner(plane).expect("the control plane has ended and held it weakly");
+    let joined = plane.join();
+    match ended.map_err(Failure::System)? {
+        Some(fatal) => Err(Failure::Fatal(fatal)),
+        None => joined.map_err(Failure::Fatal),
+    }
+}
