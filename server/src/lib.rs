@@ -27,4 +27,5 @@ mod gateway;
 mod http;
 mod manifest;
 mod restore;
+mod router;
 pub mod telemetry;

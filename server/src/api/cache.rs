@@ -1,10 +1,12 @@
 //! The cache: a line's version is its `ETag`, and compare-and-set is `If-Match`.
 
+use super::PAGE_ROWS;
 use super::events::{self, Stream};
 use super::route::{self, Ask, Document, JSON, RAW, RawOr, Reply, Route};
 use super::sessions::{self, Key};
 use super::values::{Cursor, Decimal, Encoding, Name, Prefix, Span, millis, textual};
-use super::{PAGE_ROWS, Problem};
+use crate::gateway::Problem;
+use crate::gateway::events::event;
 use crate::http::{Answer, nothing, respond};
 use client::Cache;
 use client::lines::Change;
@@ -431,12 +433,12 @@ async fn watch(ask: Ask, it: Watch, (): ()) -> Result<Stream, Problem> {
             Err(error) => (events::problem(&error.into()), None),
         })
     });
-    Stream::new(&ask.gateway, stream::once(events::event("ready", "{}")).chain(changes), it.within)
+    Stream::new(&ask.gateway, stream::once(event("ready", "{}")).chain(changes), it.within)
 }
 
 fn told(Change { key, became, number, value }: &Change) -> hyper::body::Bytes {
     let (value, encoding) = Encoding::write(value);
     let (key, became, version) = (Name::of(key), client::words::word(became), Decimal(*number));
     let change = json!({ "key": key, "became": became, "version": version, "value": value, "encoding": encoding });
-    events::event("change", &change.to_string())
+    event("change", &change.to_string())
 }

@@ -1,8 +1,9 @@
 //! The cluster: how it is, as all its nodes tell it, who leads, and its backup.
 
+use super::events;
 use super::route::{Ask, Document, Plain, RAW, Reply, Route};
 use super::values::{Count, Decimal, Within};
-use super::{Problem, events};
+use crate::gateway::Problem;
 use crate::http::{Answer, Body, respond, spawn};
 use client::survey::{self, State, View, Vote};
 use client::{admin, backup};
@@ -216,7 +217,7 @@ async fn back_up(ask: Ask, _: Plain, (): ()) -> Result<Backup, Problem> {
     let addresses = gateway.addresses().await?;
     let taken =
         || Problem::of(Code::Busy, "this node is already streaming a backup. Use another node");
-    let turn = gateway.api.backups.try_lock_arc().ok_or_else(taken)?;
+    let turn = ask.api.backups.try_lock_arc().ok_or_else(taken)?;
     // The leaders are read as fast as the caller reads.
     let (put, pieces) = async_channel::bounded(1);
     let failed = put.clone();

@@ -3,37 +3,27 @@
 //! One task looks at the node for all streams, while there are any. A stream is sent the newest state when it can take one. So a
 //! slow reader skips states, and nothing piles up for it.
 
-use super::Problem;
 use super::route::{Ask, Reply};
 use super::values::Span;
-use crate::gateway::Gateway;
-use crate::http::{Answer, Body, Serving, respond, sleep, spawn};
+use crate::gateway::events::{self, MEDIA_TYPE, event};
+use crate::gateway::{Gateway, Problem};
+use crate::http::{Answer, Serving, sleep, spawn};
 use event_listener::Event;
-use futures_lite::future::or;
-use futures_lite::{StreamExt, stream};
-use hyper::StatusCode;
+use futures_lite::stream;
 use hyper::body::Bytes;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
-use std::time::{Duration, Instant};
-use wire::Code;
+use std::time::Duration;
 
-/// Streams of one node. Those that watch lines have a call open in each shard.
-pub const STREAMS_MAX: usize = 2_048;
-/// How long a stream is silent at most: a proxy would end it, and a reader that is gone is noticed.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How often the node is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-const MEDIA_TYPE: &str = "text/event-stream";
 
-/// What all streams share.
+/// The state that all streams of cluster events share.
 #[derive(Default)]
 pub struct Events {
-    /// Each stream has a clone.
-    streams: Rc<()>,
     news: RefCell<Weak<News>>,
 }
 
@@ -47,25 +37,11 @@ struct News {
 /// An answer that goes on.
 pub struct Stream(Answer);
 
-/// One event.
-pub fn event(name: &str, data: &str) -> Bytes {
-    let lines: String = data.split(['\r', '\n']).map(|line| format!("data: {line}\n")).collect();
-    format!("event: {name}\n{lines}\n").into()
-}
-
 /// The last event of a stream that fails.
 pub(super) fn problem(why: &Problem) -> Bytes {
     let document =
         json!({ "title": why.code.slug(), "code": why.code.number(), "detail": why.to_string() });
     event("problem", &document.to_string())
-}
-
-/// Answers with events, until they end or the node stops.
-pub fn stream(
-    gateway: &Rc<Gateway>,
-    events: impl stream::Stream<Item = Bytes> + 'static,
-) -> Result<Answer, Problem> {
-    Stream::new(gateway, events, None).map(Reply::answer)
 }
 
 impl Stream {
@@ -74,30 +50,7 @@ impl Stream {
         events: impl stream::Stream<Item = Bytes> + 'static,
         within: Option<Span>,
     ) -> Result<Stream, Problem> {
-        let seat = Rc::clone(&gateway.api.events.streams);
-        if Rc::strong_count(&seat) > STREAMS_MAX + 1 {
-            let why = format!(
-                "this node is at its limit of {STREAMS_MAX} event streams. Use another node"
-            );
-            return Err(Problem::of(Code::Busy, why));
-        }
-        let until = within.and_then(|span| Instant::now().checked_add(span.0));
-        let state = (Box::pin(events), Rc::clone(gateway), seat);
-        let pieces = stream::unfold(state, move |mut state| async move {
-            let left = until.map_or(SILENCE_MAX, |it| it.saturating_duration_since(Instant::now()));
-            let silence = async {
-                sleep(left.min(SILENCE_MAX)).await;
-                Ok((left >= SILENCE_MAX).then_some(Bytes::from_static(b":\n\n")))
-            };
-            let (events, gateway, _seat) = &mut state;
-            let next = or(async { Ok(events.next().await) }, silence);
-            let piece = gateway.unless_stopping(next).await.ok()??;
-            (!left.is_zero()).then_some((piece, state))
-        });
-        let mut answer = respond(StatusCode::OK, MEDIA_TYPE, "").map(|_| Body::stream(pieces));
-        // nginx would gather them.
-        super::route::set(&mut answer, "X-Accel-Buffering", "no".into());
-        Ok(Stream(answer))
+        events::stream(gateway, events, within.map(|span| span.0)).map(Stream)
     }
 }
 
@@ -119,10 +72,10 @@ pub(super) struct Follow {
 
 pub(super) async fn follow(ask: Ask, follow: Follow, (): ()) -> Result<Stream, Problem> {
     ask.gateway.serving()?;
-    let known = ask.gateway.api.events.news.borrow().upgrade();
+    let known = ask.api.events.news.borrow().upgrade();
     let news = known.unwrap_or_else(|| {
         let news = Rc::<News>::default();
-        ask.gateway.api.events.news.replace(Rc::downgrade(&news));
+        ask.api.events.news.replace(Rc::downgrade(&news));
         spawn(look(Rc::clone(&ask.gateway), Rc::downgrade(&news)));
         news
     });

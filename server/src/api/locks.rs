@@ -2,10 +2,10 @@
 
 mod looks;
 
-use super::Problem;
 use super::route::{Ask, Document, Route};
 use super::sessions::{self, Key, SessionId};
 use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis, textual};
+use crate::gateway::Problem;
 use crate::http::{sleep, spawn};
 use client::guest::Guest;
 use client::{Lock, LockGuard};

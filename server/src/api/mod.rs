@@ -7,17 +7,14 @@
 //!
 //! # Invariants
 //! - Every error is a problem document with a code of the wire.
-//! - A page of another origin changes nothing, unless `--cors-origins` names it.
 //!
 //! # Left out
 //! Upgrades of locks, batches over several services, and changes of the cluster's nodes. The library and the tool have those.
 
-mod problem;
 mod values;
 mod params;
 mod route;
 mod openapi;
-mod origins;
 
 mod sessions;
 mod locks;
@@ -25,18 +22,16 @@ mod queues;
 mod cache;
 mod namespaces;
 mod cluster;
-pub mod events;
+mod events;
 
-pub use problem::Problem;
+pub use values::wait_applied;
 
-use crate::console;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Problem};
 use crate::http::{Answer, nothing, respond};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, Request, StatusCode};
-use origins::Origins;
+use hyper::{Method, StatusCode};
 use route::Route;
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -48,8 +43,8 @@ const PAGE_ROWS: usize = 1_000;
 
 /// What the API keeps between requests.
 pub struct Api {
+    gateway: Rc<Gateway>,
     routes: Vec<Route>,
-    origins: Origins,
     reference: OnceCell<openapi::Reference>,
     /// Bytes of the bodies of all requests that are not answered yet.
     bodies_bytes: Rc<Cell<usize>>,
@@ -59,8 +54,8 @@ pub struct Api {
 }
 
 impl Api {
-    /// `origins`: as `--cors-origins`.
-    pub fn new(origins: &str) -> Api {
+    /// Builds the table of routes.
+    pub fn new(gateway: Rc<Gateway>) -> Api {
         let routes = [
             locks::routes(),
             sessions::routes(),
@@ -70,32 +65,14 @@ impl Api {
             cluster::routes(),
         ];
         let (reference, bodies_bytes, events, backups) = Default::default();
-        let (routes, origins) = (routes.into_iter().flatten().collect(), Origins::new(origins));
-        Api { routes, origins, reference, bodies_bytes, events, backups }
+        let routes = routes.into_iter().flatten().collect();
+        Api { gateway, routes, reference, bodies_bytes, events, backups }
     }
 }
 
-/// Answers a request.
-pub async fn answer(gateway: &Rc<Gateway>, request: Request<Incoming>) -> Answer {
-    let (head, body) = request.into_parts();
-    let origins = &gateway.api.origins;
-    let allowed = origins.allowed(&head);
-    let wait_applied = values::wait_applied(&head);
-    let answered = match origins.vet(&head) {
-        Ok(()) => dispatch(gateway, head, body).await,
-        Err(foreign) => Err(foreign),
-    };
-    let mut answer = match answered {
-        Ok(answer) => answer,
-        Err(problem) => problem.with_what_is_known(gateway).await.answer(),
-    };
-    origins::grant(allowed, &mut answer);
-    answer.headers_mut().extend(wait_applied);
-    answer
-}
-
-async fn dispatch(gateway: &Rc<Gateway>, head: Parts, body: Incoming) -> Result<Answer, Problem> {
-    let (api, path) = (&gateway.api, head.uri.path());
+/// Answers a request for any path that is not the console's.
+pub async fn answer(api: &Rc<Api>, head: Parts, body: Incoming) -> Result<Answer, Problem> {
+    let path = head.uri.path();
     let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
     if path == "/openapi.json" || path == "/docs" {
         return Ok(match *method {
@@ -103,15 +80,9 @@ async fn dispatch(gateway: &Rc<Gateway>, head: Parts, body: Incoming) -> Result<
             _ => other_method(&head, [&Method::GET]),
         });
     }
-    if path == "/" || path == "/console" || path.starts_with("/console/") {
-        return match *method {
-            Method::GET => console::answer(gateway, &head).await,
-            _ => Ok(other_method(&head, [&Method::GET])),
-        };
-    }
     let here = || api.routes.iter().filter(|route| route.matches(path));
     if let Some(route) = here().find(|route| route.method == method) {
-        return route.serve(gateway, head, body).await;
+        return route.serve(api, head, body).await;
     }
     if here().next().is_some() {
         return Ok(other_method(&head, here().map(|route| &route.method)));
@@ -132,7 +103,7 @@ fn reference(api: &Api, path: &str) -> Answer {
 }
 
 /// Answers `OPTIONS`, or a method that the path does not have.
-fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Method>) -> Answer {
+pub fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Method>) -> Answer {
     let word =
         |method: &'a Method| if method == Method::GET { "GET, HEAD" } else { method.as_str() };
     let all = methods.into_iter().map(word).chain(["OPTIONS"]).collect::<Vec<_>>().join(", ");

@@ -1,8 +1,8 @@
 //! The policies of the cache's namespaces.
 
-use super::Problem;
 use super::route::{Ask, Document, Json, Plain, Route};
 use super::values::{Decimal, Name, Prefix, Span, choice, millis};
+use crate::gateway::Problem;
 use client::namespaces::{self, OnFull};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
 //! The OpenAPI 3.1 document, written from the routes' types, and the page that shows it.
 
-use super::Problem;
 use super::params::{Place, placeholder};
-use super::problem::status_of;
 use super::route::Route;
+use crate::gateway::Problem;
+use crate::gateway::problem::status_of;
 use askama::Template;
 use hyper::body::Bytes;
 use schemars::SchemaGenerator;

@@ -7,13 +7,13 @@ mod metrics;
 mod schedule;
 mod steer;
 
-use super::Problem;
 use super::route::{self, Ask, Document, RAW, RawOr, Reply, Route};
 use super::sessions::{Key, SessionId};
 use super::values::{
     self, Bytes, Decimal, Encoding, Label, Name, Prefer, Priority, Span, Within, choice, millis,
     small, textual,
 };
+use crate::gateway::Problem;
 use crate::http::{Answer, respond};
 use client::core::Numbering;
 use client::topic::{self, Consume, Fate, Letter, Outgoing, Verdict};

@@ -1,8 +1,8 @@
 //! A route: what its function takes is read from the request, what it gives becomes the answer, and both say what they are.
 
-use super::Problem;
 use super::params::{Params, placeholder};
-use crate::gateway::Gateway;
+use super::{Api, values};
+use crate::gateway::{Gateway, Problem};
 use crate::http::{Answer, Later, nothing, respond, sleep};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
@@ -56,6 +56,7 @@ pub type Member = (&'static str, &'static str);
 /// A request that is being answered.
 pub struct Ask {
     pub gateway: Rc<Gateway>,
+    pub api: Rc<Api>,
     pub head: Parts,
     /// Stands for the request under its `Idempotency-Key`, if it has one.
     pub fingerprint: Option<[u8; 16]>,
@@ -117,7 +118,7 @@ impl Route {
         let run = move |ask: Ask, body| -> Answering {
             Box::pin(async move {
                 let params = P::deserialize(Params { head: &ask.head, path });
-                let params = params.map_err(|why| Problem::unread(why.to_string()))?;
+                let params = params.map_err(|why| values::unread(why.to_string()))?;
                 let content = C::read(&ask.head, body)?;
                 function(ask, params, content).await.map(R::answer)
             })
@@ -151,14 +152,15 @@ impl Route {
     /// Answers a request.
     pub async fn serve(
         &self,
-        gateway: &Rc<Gateway>,
+        api: &Rc<Api>,
         head: Parts,
         body: Incoming,
     ) -> Result<Answer, Problem> {
-        let mut share = Share { all: Rc::clone(&gateway.api.bodies_bytes), bytes: 0 };
+        let mut share = Share { all: Rc::clone(&api.bodies_bytes), bytes: 0 };
         let body = share.read(body).await?;
         let (trace, fingerprint) = (trace_id(&head), fingerprint(&head, &body));
-        let mut run = (self.run)(Ask { gateway: Rc::clone(gateway), head, fingerprint }, body);
+        let ask = Ask { gateway: Rc::clone(&api.gateway), api: Rc::clone(api), head, fingerprint };
+        let mut run = (self.run)(ask, body);
         poll_fn(|context| client::traced(trace, || run.as_mut().poll(context))).await
     }
 }
@@ -288,7 +290,7 @@ impl<T: DeserializeOwned + JsonSchema> Content for Json<T> {
         if !body.trim_ascii_start().starts_with(b"{") {
             return Err(Problem::malformed("the request body must be a JSON object"));
         }
-        let unfit = |why| Problem::unread(format!("invalid JSON request body: {why}"));
+        let unfit = |why| values::unread(format!("invalid JSON request body: {why}"));
         serde_json::from_slice(&body).map(Json).map_err(unfit)
     }
 }

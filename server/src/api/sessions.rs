@@ -1,8 +1,8 @@
 //! Sessions: what a caller holds locks and messages by. It renews its session, at any node; if it dies, all of that is free.
 
-use super::Problem;
 use super::route::{Ask, Document, Route};
 use super::values::{Bytes, Span, textual};
+use crate::gateway::Problem;
 use client::core::Numbering;
 use client::guest::Guest;
 use hyper::StatusCode;

@@ -1,6 +1,6 @@
 //! The values that requests and answers are made of. Each knows how it is read, how it is written, and its schema.
 
-use super::Problem;
+use crate::gateway::Problem;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::{HeaderName, HeaderValue};
@@ -18,7 +18,12 @@ use std::time::Duration;
 pub const WAIT_MAX: Duration = Duration::from_secs(55);
 
 /// How a value is refused that fits its schema. serde's errors are words, and nothing else.
-pub const OUT_OF_RANGE: &str = "the length must be";
+const OUT_OF_RANGE: &str = "the length must be";
+
+/// The problem for a request that serde refused with this message.
+pub fn unread(detail: String) -> Problem {
+    if detail.contains(OUT_OF_RANGE) { Problem::unfit(detail) } else { Problem::malformed(detail) }
+}
 
 /// Gives a type that is written as text, by `Display` and `FromStr`, its JSON and its schema.
 macro_rules! textual {

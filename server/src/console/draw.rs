@@ -1,7 +1,7 @@
 //! Where things stand in the pictures. The templates draw them as SVG.
 
 use super::limits::HISTORY_MAX;
-use super::pages::Page;
+use super::routes::Page;
 use super::show;
 use super::spread::Spread;
 use client::locks::{Graph, Party};

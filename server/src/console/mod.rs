@@ -25,6 +25,7 @@ mod feed;
 mod pulse;
 mod spread;
 mod show;
+mod routes;
 mod sheet;
 mod draw;
 mod pages;
@@ -32,8 +33,7 @@ mod settings;
 
 pub use settings::Configured;
 
-use crate::api::{Problem, events};
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Problem, events};
 use crate::http::{Answer, nothing, respond, sleep};
 use askama::Template;
 use feed::Feed;
@@ -43,8 +43,9 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use limits::{PAGE_EVERY, PAGE_LINGER, PAGES_MAX, PULSE_LINGER};
-use pages::{Page, Painter, SECTIONS};
+use pages::Painter;
 use pulse::{Pulse, Taker};
+use routes::{Page, SECTIONS};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -63,7 +64,8 @@ const ASSETS: [(&str, &str, &str); 3] = [
 
 /// What those share who look.
 pub struct Console {
-    settings: Configured,
+    gateway: Rc<Gateway>,
+    settings: Rc<Configured>,
     pulse: RefCell<Weak<Feed<Pulse>>>,
     pages: RefCell<BTreeMap<Page, Weak<Feed<Painted>>>>,
 }
@@ -85,20 +87,25 @@ struct Frame<'a> {
 
 impl Console {
     /// One at which nobody looks yet.
-    pub fn new(settings: Configured) -> Console {
-        Console { settings, pulse: RefCell::default(), pages: RefCell::default() }
+    pub fn new(gateway: Rc<Gateway>, settings: Configured) -> Console {
+        Console {
+            gateway,
+            settings: Rc::new(settings),
+            pulse: RefCell::default(),
+            pages: RefCell::default(),
+        }
     }
 }
 
 /// Answers a GET of `/`, or of what begins with `/console`.
-pub async fn answer(gateway: &Rc<Gateway>, head: &Parts) -> Result<Answer, Problem> {
+pub async fn answer(console: &Console, head: &Parts) -> Result<Answer, Problem> {
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
     let path = path.strip_prefix("/console").unwrap_or(path).trim_start_matches('/');
     let mut answer = match path.split_once('/') {
         _ if path.is_empty() => Ok(to_first_page(head.uri.path())),
         Some(("assets", name)) => asset(name),
-        Some(("live", page)) => live(gateway, page, query),
-        _ => whole(gateway, path, query).await,
+        Some(("live", page)) => live(console, page, query),
+        _ => whole(console, path, query).await,
     }?;
     answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     Ok(answer)
@@ -117,31 +124,31 @@ fn asset(name: &str) -> Result<Answer, Problem> {
     Ok(respond(StatusCode::OK, kind, *text))
 }
 
-async fn whole(gateway: &Rc<Gateway>, page: &str, query: &str) -> Result<Answer, Problem> {
+async fn whole(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
-    let (pulse, sheet) = (pulse(gateway)?, sheet(gateway, &page)?);
+    let (pulse, sheet) = (pulse(console)?, sheet(console, &page)?);
     let sheet = sheet.newest().await;
     let frame = Frame { page: &page, pulse: &*pulse.newest().await, sheet: &sheet.html };
     Ok(respond(StatusCode::OK, HTML, frame.to_string()))
 }
 
 /// The cluster's health with each pulse, and the sheet whenever it has changed.
-fn live(gateway: &Rc<Gateway>, page: &str, query: &str) -> Result<Answer, Problem> {
+fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
-    let health = pulse(gateway)?.follow().map(|pulse| pulse.event.clone());
+    let health = pulse(console)?.follow().map(|pulse| pulse.event.clone());
     let mut told = Bytes::new();
-    let sheets = sheet(gateway, &page)?.follow().filter_map(move |sheet| {
+    let sheets = sheet(console, &page)?.follow().filter_map(move |sheet| {
         (std::mem::replace(&mut told, sheet.event.clone()) != told).then(|| told.clone())
     });
-    events::stream(gateway, health.or(sheets))
+    events::stream(&console.gateway, health.or(sheets), None)
 }
 
 /// The pulse, which begins now if nobody looked.
-fn pulse(gateway: &Rc<Gateway>) -> Result<Rc<Feed<Pulse>>, Problem> {
-    let facts = Rc::clone(&gateway.serving()?.facts);
-    let mut pulse = gateway.console.pulse.borrow_mut();
+fn pulse(console: &Console) -> Result<Rc<Feed<Pulse>>, Problem> {
+    let facts = Rc::clone(&console.gateway.serving()?.facts);
+    let mut pulse = console.pulse.borrow_mut();
     Ok(pulse.upgrade().unwrap_or_else(|| {
-        let mut taker = Taker::new(Rc::clone(gateway), facts);
+        let mut taker = Taker::new(Rc::clone(&console.gateway), facts);
         let feed = Feed::start(PULSE_LINGER, async move || taker.take().await);
         *pulse = Rc::downgrade(&feed);
         feed
@@ -149,8 +156,8 @@ fn pulse(gateway: &Rc<Gateway>) -> Result<Rc<Feed<Pulse>>, Problem> {
 }
 
 /// A page's sheet, which is painted from now on if nobody looked at it.
-fn sheet(gateway: &Rc<Gateway>, page: &Page) -> Result<Rc<Feed<Painted>>, Problem> {
-    let mut pages = gateway.console.pages.borrow_mut();
+fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Painted>>, Problem> {
+    let mut pages = console.pages.borrow_mut();
     if let Some(feed) = pages.get(page).and_then(Weak::upgrade) {
         return Ok(feed);
     }
@@ -158,7 +165,9 @@ fn sheet(gateway: &Rc<Gateway>, page: &Page) -> Result<Rc<Feed<Painted>>, Proble
     if pages.len() >= PAGES_MAX {
         return Err(too_many());
     }
-    let (pulses, mut painter) = (pulse(gateway)?, Painter::new(Rc::clone(gateway), page.clone()));
+    let pulses = pulse(console)?;
+    let (gateway, settings) = (Rc::clone(&console.gateway), Rc::clone(&console.settings));
+    let mut painter = Painter::new(gateway, settings, page.clone());
     let (asks, mut seen) = (page.asks_shards(), 0);
     let feed = Feed::start(PAGE_LINGER, async move || {
         let rest = if asks && seen > 0 { PAGE_EVERY } else { Default::default() };

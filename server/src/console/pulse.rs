@@ -4,8 +4,7 @@
 
 use super::limits::{CHANGES_MAX, HISTORY_MAX, PULSE_EVERY, RATE_OVER};
 use super::spread::Spreads;
-use crate::api::events;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, events};
 use crate::http::sleep;
 use crate::telemetry::status::{Facts, Gathered};
 use askama::Template;

@@ -4,7 +4,7 @@
 
 use super::draw::{Bars, Chart, Picture};
 use super::limits::ROWS_MAX;
-use super::pages::Page;
+use super::routes::Page;
 use super::show;
 use askama::Template;
 

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::control::{self, ControlPlane, Stop};
 use crate::http::Port;
 use crate::manifest::CODEC;
-use crate::{console, gateway};
+use crate::{console, router};
 use node::bootstrap::{self, BirthError, Newborn};
 use node::host::environment;
 use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
@@ -64,7 +64,7 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
     let port = Port {
         listener: asked,
         connections: config.http_connections_max() as usize,
-        front: Box::new(move |site| gateway::front(site, &origins, settings)),
+        front: Box::new(move |site| router::front(site, &origins, settings)),
     };
     let control = control::start(port, startup.clone()).map_err(Failure::System)?;
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)

@@ -7,9 +7,12 @@
 //! - Nothing here blocks the control thread.
 //! - The gateway keeps nothing that a caller needs later. Sessions, tokens and receipts are good at every node.
 
-use crate::api::{self, Api, Problem};
-use crate::console::{Configured, Console};
-use crate::http::{self, Front, Serving, Site};
+pub mod events;
+pub mod problem;
+
+pub use problem::Problem;
+
+use crate::http::{self, Serving, Site};
 use async_lock::{OnceCell, Semaphore};
 use client::core::Numbering;
 use client::guest::Guest;
@@ -38,10 +41,8 @@ pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
 /// A node's gateway.
 pub struct Gateway {
     site: Rc<Site>,
-    /// What the API keeps between requests.
-    pub api: Api,
-    /// What those share who look at the console.
-    pub console: Console,
+    /// Each open event stream holds a clone.
+    streams: Rc<()>,
     link: OnceCell<Link>,
     near: OnceCell<NearCache>,
     topics: RefCell<HashMap<Vec<u8>, Topic>>,
@@ -56,25 +57,20 @@ struct Link {
     guests: client::guest::Gateway,
 }
 
-/// Answers all paths of a node but those of watchers. `origins`: as `--cors-origins`.
-pub fn front(site: Rc<Site>, origins: &str, settings: Configured) -> Front {
-    let gateway = Rc::new(Gateway {
-        site,
-        api: Api::new(origins),
-        console: Console::new(settings),
-        link: OnceCell::new(),
-        near: OnceCell::new(),
-        topics: RefCell::default(),
-        sessions: Cell::new((SESSIONS_AT_ONCE, Instant::now())),
-        threads: Arc::new(Semaphore::new(BLOCKING_MAX)),
-    });
-    Box::new(move |request| {
-        let gateway = Rc::clone(&gateway);
-        Box::pin(async move { api::answer(&gateway, request).await })
-    })
-}
-
 impl Gateway {
+    /// A gateway that connects to its cluster on the first request.
+    pub fn new(site: Rc<Site>) -> Gateway {
+        Gateway {
+            site,
+            streams: Rc::default(),
+            link: OnceCell::new(),
+            near: OnceCell::new(),
+            topics: RefCell::default(),
+            sessions: Cell::new((SESSIONS_AT_ONCE, Instant::now())),
+            threads: Arc::new(Semaphore::new(BLOCKING_MAX)),
+        }
+    }
+
     /// The node, once it has started.
     pub fn serving(&self) -> Result<&Serving, Problem> {
         let starts = || Problem::of(Code::NotReady, self.site.startup.why());

@@ -1,8 +1,9 @@
 //! Looking at locks: who holds one, who waits, and for whom.
 
+use crate::api::PAGE_ROWS;
 use crate::api::route::{Ask, Document, Plain, Route};
 use crate::api::values::{Cursor, Decimal, Label, Name, Prefix, choice, millis};
-use crate::api::{PAGE_ROWS, Problem};
+use crate::gateway::Problem;
 use client::locks::{self, Hop, Seen};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

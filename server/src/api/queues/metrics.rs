@@ -1,8 +1,8 @@
 //! Metrics of each queue and topic. A node tells of the shards that it leads, so all nodes together tell of each once.
 
-use crate::api::Problem;
 use crate::api::route::{Ask, Reply, Route};
 use crate::api::values::{Name, Prefix};
+use crate::gateway::Problem;
 use crate::http::{Answer, respond};
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::metrics::topics::{ScrapedTopic, TopicScrape};

@@ -1,11 +1,12 @@
 //! Looking at queues, and steering them: policies, dead letters, schedules.
 
 use super::{Message, MessageId, Messages, Stage};
+use crate::api::PAGE_ROWS;
 use crate::api::route::{Ask, Document, Json, Route};
 use crate::api::values::{
     Bytes, Count, Decimal, Encoding, Label, Name, Prefix, Priority, Span, Within, choice, millis,
 };
-use crate::api::{PAGE_ROWS, Problem};
+use crate::gateway::Problem;
 use client::topic::{self, Halt, Selection, Side, Standing};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,9 @@
 //! The cache: its lines, which near caches have them, and what keeping those fresh costs.
 
-use super::{Look, Page, in_api, with_prefix};
+use super::{Look, in_api, with_prefix};
 use crate::console::limits::{KEY_VALUE_BYTES_MAX, ROWS_MAX};
 use crate::console::pulse::{Counted, Pulse};
+use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Square, Tile, Tone};
 use crate::console::show;
 use client::lines::{List, Listed};

@@ -1,6 +1,7 @@
 //! One lock: its holders, its line, why it is not to be had, and its journal.
 
-use super::{Look, Page, in_api};
+use super::{Look, in_api};
+use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Link, Sheet, Tile, Tone};
 use crate::console::show;
 use client::locks::{Ended, Found, Journal, Party, Seen, Stay, Why};

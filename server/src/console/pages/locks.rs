@@ -1,10 +1,11 @@
 //! All locks: which are held, which are busy, and who waits for whom.
 
+use super::Look;
 use super::lock::client;
-use super::{Look, Page};
 use crate::console::draw::Picture;
 use crate::console::limits::{ASIDE_ROWS_MAX, DRAWN_MAX, WAITS_MAX};
 use crate::console::pulse::{Counted, Pulse};
+use crate::console::routes::Page;
 use crate::console::sheet::{Card, Cell, Content, Link, Search, Sheet, Tile, Tone};
 use crate::console::show;
 use client::Detail;

@@ -1,4 +1,4 @@
-//! The pages: which there are, and how they ask the cluster.
+//! The contents of each page, and the queries to the cluster that they need.
 //!
 //! A page is never refused because a shard is silent. It asks the shards that the pulse knows to be led, waits a short time,
 //! shows what came, and says what is missing.
@@ -14,6 +14,8 @@ mod node;
 
 use super::limits::{ASK_WITHIN, LIST_PAGES_MAX, LIST_ROWS_MAX};
 use super::pulse::{self, Pulse};
+use super::routes::Page;
+use super::settings::Configured;
 use super::sheet::Sheet;
 use super::show;
 use crate::gateway::Gateway;
@@ -21,36 +23,11 @@ use crate::http::sleep;
 use client::{Client, Error, Pending};
 use futures_lite::future;
 use std::rc::Rc;
-use wire::limits::NAME_BYTES_MAX;
-
-/// What the navigation has: each section's title and its first page.
-pub const SECTIONS: [(&str, &str); 6] = [
-    ("Cluster", "cluster"),
-    ("Locks", "locks"),
-    ("Queues", "queues"),
-    ("Cache", "cache"),
-    ("Performance", "performance"),
-    ("Node", "node"),
-];
-
-/// A page, with the name or the beginning of names that it is about.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Page {
-    Cluster,
-    Locks(Vec<u8>),
-    Lock(Vec<u8>),
-    Graph,
-    Queues(Vec<u8>),
-    Queue(Vec<u8>),
-    Cache(Vec<u8>),
-    Line(Vec<u8>),
-    Performance,
-    Node,
-}
 
 /// Paints one page again and again.
 pub struct Painter {
     gateway: Rc<Gateway>,
+    settings: Rc<Configured>,
     page: Page,
     rates: queues::Rates,
     depths: queue::Depths,
@@ -69,82 +46,10 @@ struct Found<T> {
     missing: Vec<String>,
 }
 
-impl Page {
-    /// Names stand in the query: in a path a browser would take `..` for a step.
-    pub fn read(path: &str, query: &str) -> Option<Page> {
-        let given = |key: &str| {
-            let value = query.split('&').find_map(|it| it.strip_prefix(key)?.strip_prefix('='));
-            let value = value.unwrap_or_default().replace('+', " ");
-            let value: Vec<u8> = percent_encoding::percent_decode_str(&value).collect();
-            (value.len() <= NAME_BYTES_MAX).then_some(value)
-        };
-        let name = || given("name").filter(|name| !name.is_empty());
-        Some(match path {
-            "cluster" => Page::Cluster,
-            "locks" => Page::Locks(given("prefix")?),
-            "lock" => Page::Lock(name()?),
-            "graph" => Page::Graph,
-            "queues" => Page::Queues(given("prefix")?),
-            "queue" => Page::Queue(name()?),
-            "cache" => Page::Cache(given("prefix")?),
-            "line" => Page::Line(name()?),
-            "performance" => Page::Performance,
-            "node" => Page::Node,
-            _ => return None,
-        })
-    }
-
-    /// Its address, relative to any other page.
-    pub fn href(&self) -> String {
-        let (path, key, value): (_, _, &[u8]) = match self {
-            Page::Cluster => ("cluster", "", &[]),
-            Page::Locks(prefix) => ("locks", "prefix", prefix),
-            Page::Lock(name) => ("lock", "name", name),
-            Page::Graph => ("graph", "", &[]),
-            Page::Queues(prefix) => ("queues", "prefix", prefix),
-            Page::Queue(name) => ("queue", "name", name),
-            Page::Cache(prefix) => ("cache", "prefix", prefix),
-            Page::Line(name) => ("line", "name", name),
-            Page::Performance => ("performance", "", &[]),
-            Page::Node => ("node", "", &[]),
-        };
-        match value {
-            [] => String::from(path),
-            _ => format!("{path}?{key}={}", show::encoded(value)),
-        }
-    }
-
-    /// The title of its section.
-    pub fn section(&self) -> &'static str {
-        match self {
-            Page::Cluster => "Cluster",
-            Page::Locks(_) | Page::Lock(_) | Page::Graph => "Locks",
-            Page::Queues(_) | Page::Queue(_) => "Queues",
-            Page::Cache(_) | Page::Line(_) => "Cache",
-            Page::Performance => "Performance",
-            Page::Node => "Node",
-        }
-    }
-
-    /// For the browser's tab.
-    pub fn title(&self) -> String {
-        match self {
-            Page::Lock(name) | Page::Queue(name) | Page::Line(name) => show::name(name),
-            Page::Graph => String::from("Wait-for graph"),
-            _ => String::from(self.section()),
-        }
-    }
-
-    /// Whether it needs more than the pulse.
-    pub fn asks_shards(&self) -> bool {
-        !matches!(self, Page::Cluster | Page::Performance | Page::Node)
-    }
-}
-
 impl Painter {
-    pub fn new(gateway: Rc<Gateway>, page: Page) -> Painter {
+    pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>, page: Page) -> Painter {
         let (rates, depths, value) = Default::default();
-        Painter { gateway, page, rates, depths, value }
+        Painter { gateway, settings, page, rates, depths, value }
     }
 
     pub async fn paint(&mut self, pulse: &Pulse) -> Sheet {
@@ -159,7 +64,7 @@ impl Painter {
             Page::Cache(prefix) => cache::list(&look, prefix).await,
             Page::Line(key) => cache::one(&look, key, &mut self.value).await,
             Page::Performance => performance::sheet(pulse),
-            Page::Node => node::sheet(pulse, &self.gateway.console.settings),
+            Page::Node => node::sheet(pulse, &self.settings),
         };
         Sheet { title: self.page.title(), ..sheet }
     }
@@ -247,22 +152,5 @@ fn with_prefix(command: &str, prefix: &[u8]) -> String {
     match prefix {
         [] => String::from(command),
         _ => format!("{command} {}", show::argument(prefix)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_page_is_found_again_by_its_address_whatever_the_name() {
-        let name: Vec<u8> = (0..=255).step_by(2).chain(*b"+%&=#?").collect();
-        for page in [Page::Lock(name.clone()), Page::Cache(name), Page::Queue(b"..".into())] {
-            let href = page.href();
-            let (path, query) = href.split_once('?').unwrap();
-            assert_eq!(Page::read(path, query), Some(page));
-        }
-        assert_eq!(Page::read("locks", "prefix=a+b"), Some(Page::Locks(b"a b".into())));
-        assert_eq!(Page::read("lock", ""), None);
     }
 }

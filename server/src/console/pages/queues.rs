@@ -1,8 +1,9 @@
 //! All queues and topics, with their depths and rates.
 
-use super::{Look, Page, in_api, with_prefix};
+use super::{Look, in_api, with_prefix};
 use crate::console::limits::{LIST_PAGES_MAX, LIST_ROWS_MAX};
 use crate::console::pulse::Counted;
+use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Search, Sheet, Tile, Tone};
 use crate::console::show;
 use client::topic::{Halt, Standing, Stats, Totals};

@@ -3,7 +3,7 @@
 //! A browser sends a simple POST to any address without asking first, and only hides the answer. So a write is refused that says
 //! it comes from a page that is neither the node's own nor named in `--cors-origins`.
 
-use super::Problem;
+use crate::gateway::Problem;
 use crate::http::Answer;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
@@ -55,5 +55,16 @@ pub fn grant(origin: Option<HeaderValue>, answer: &mut Answer) {
     if let Some(methods) = headers.get(header::ALLOW).cloned() {
         headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(TAKEN));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origins_may_have_spaces_around_their_commas() {
+        let origins = Origins::new(" https://a.example , https://b.example/, https://c.example,");
+        assert_eq!(origins.0, ["https://a.example", "https://b.example", "https://c.example"]);
     }
 }

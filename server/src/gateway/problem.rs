@@ -1,7 +1,6 @@
 //! Why a request has no result: a problem document (RFC 9457), under the status that makes a proxy do the right thing.
 
-use super::values::OUT_OF_RANGE;
-use crate::gateway::Gateway;
+use super::Gateway;
 use crate::http::{Answer, problem};
 use client::Detail;
 use hyper::StatusCode;
@@ -39,15 +38,6 @@ impl Problem {
     /// The request fits its schema, and makes no sense.
     pub fn unfit(detail: impl Into<String>) -> Problem {
         Problem::of(Code::BadMessage, detail)
-    }
-
-    /// serde did not read the request.
-    pub fn unread(detail: String) -> Problem {
-        if detail.contains(OUT_OF_RANGE) {
-            Problem::unfit(detail)
-        } else {
-            Problem::malformed(detail)
-        }
     }
 
     /// With one more member.
