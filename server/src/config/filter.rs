@@ -7,7 +7,9 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// The crates that log.
-const CRATES: [&str; 3] = ["engine", "tercetd", "glommio"];
+const CRATES: [&str; 2] = ["node", "server"];
+/// Further roots of targets, which a directive may abbreviate. `engine` stands for both [`CRATES`].
+const ROOTS: [&str; 3] = ["engine", "tercetd", "glommio"];
 
 /// The filter to use for `text`. A directive that can match nothing is left out, with a warning.
 pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, String> {
@@ -17,11 +19,11 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, St
     };
     let (mut kept, mut unknown, mut has_level) = (Vec::new(), Vec::new(), false);
     for directive in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
-        let target = directive.split([':', '=', '[']).next().unwrap_or_default();
+        let target = directive.split([':', '=', '[']).next().unwrap_or_default().trim();
         if let Some(level) = level(directive) {
             kept.push(level);
             has_level = true;
-        } else if CRATES.iter().any(|name| name.starts_with(target.trim())) {
+        } else if CRATES.contains(&target) || ROOTS.iter().any(|name| name.starts_with(target)) {
             let parts = directive.rsplit_once('=').and_then(|(of, word)| Some((of, level(word)?)));
             let respelt = parts.map(|(of, level)| format!("{}={level}", of.trim()));
             kept.push(respelt.unwrap_or_else(|| directive.to_owned()));
@@ -33,7 +35,7 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, St
         kept.insert(0, String::from("info"));
     }
     let filter = kept.join(",");
-    let advice = "The levels are off, error, warn, info, debug and trace; the modules begin with engine or tercetd";
+    let advice = "The levels are off, error, warn, info, debug and trace; the modules begin with node, server, tercetd or engine";
     EnvFilter::builder().parse(&filter).map_err(|e| format!("log is {text:?}: {e}. {advice}"))?;
     warnings.extend(unknown.iter().map(|directive| {
         format!(
@@ -55,6 +57,8 @@ mod tests {
             ("info, engine=warning", "info,engine=warn", 0),
             ("engine::edge=debug", "engine::edge=debug", 0),
             ("tercetd", "tercetd", 0),
+            ("node::net=debug,server=warn", "node::net=debug,server=warn", 0),
+            ("no", "info", 1),
             ("", "info", 0),
             ("dbug", "info", 1),
             ("inof,engine=debug", "info,engine=debug", 1),

@@ -1,3 +1,4 @@
+use super::slots::HEAD_WITHIN;
 use super::*;
 use crate::config::{Config, Settings};
 use crate::descriptors::{CONNECTIONS_MIN, SEATS_RESERVED};

@@ -3,6 +3,8 @@
 //! The last lines are also kept in memory, for the console.
 
 use node::io::stderr;
+mod released;
+
 pub use node::io::stderr::{abort_after, dropped, last_line};
 
 use crate::config::{Config, LogFormat};
@@ -22,7 +24,8 @@ static TAIL: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
 /// Starts logging as the configuration says, and logs the configuration's warnings.
 pub fn start(config: &Config) {
-    let filter = EnvFilter::builder().parse(&config.log).expect("the configuration checked it");
+    let filter = EnvFilter::builder().parse(released::extend(&config.log));
+    let filter = filter.expect("the configuration checked it");
     let logs = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(|| stderr::Queued)

@@ -1,0 +1,102 @@
+//! Support for log filters that name the modules of the releases, such as `engine=debug` or `engine::edge::birth=debug`.
+//!
+//! A directive selects every log target that starts with its text, and the longest directive that matches decides. In the
+//! releases all targets but `tercetd` started with `engine::edge::`. A directive for those is repeated for the modules
+//! that have that code now.
+
+/// The common prefix of the released targets.
+const EDGE: &str = "engine::edge::";
+
+/// Each released target after [`EDGE`], with the present target of its log lines.
+const TARGETS: &[(&str, &str)] = &[
+    ("birth", "node::bootstrap"),
+    ("birth::scouts", "node::bootstrap::probe"),
+    ("control", "server::control"),
+    ("control::pages", "server::control::pages"),
+    ("control::systemd", "server::control::systemd"),
+    ("control::timings", "server::control::timings"),
+    ("control::works", "server::control::writers"),
+    ("core", "node::data_plane::worker"),
+    ("core::effects", "node::data_plane::worker::effects"),
+    ("core::peers", "node::data_plane::worker::peers"),
+    ("core::seat", "node::data_plane::worker::hosted"),
+    ("core::sockets", "node::data_plane::worker::sockets"),
+    ("data", "node::data_plane::common"),
+    ("files", "node::storage::files"),
+    ("http", "server::http"),
+    ("otlp", "server::telemetry::otlp"),
+    ("recover", "server::restore::recover"),
+    ("repair", "node::data_plane::repair"),
+    ("restore", "server::restore"),
+    ("wal", "node::storage::wal"),
+    ("wal::trial", "node::storage::wal::trial"),
+];
+
+/// Returns the filter with its directives for released targets repeated for the present ones.
+pub(super) fn extend(filter: &str) -> String {
+    let split = |directive| str::split_at(directive, target_len(directive));
+    let mut directives: Vec<(&str, &str)> = filter.split(',').map(split).collect();
+    // Of two directives for one target the later counts, so the more specific source has to come later.
+    directives.sort_by_key(|(target, _)| target.len());
+    let mut extended = String::new();
+    for (target, rest) in directives {
+        for present in present_targets(target) {
+            extended += &format!("{present}{rest},");
+        }
+    }
+    extended + filter
+}
+
+fn target_len(directive: &str) -> usize {
+    directive.find(['=', '[']).unwrap_or(directive.len())
+}
+
+fn present_targets(target: &str) -> Vec<&'static str> {
+    if !target.is_empty() && EDGE.starts_with(target) {
+        return vec!["node", "server"];
+    }
+    let Some(module) = target.strip_prefix(EDGE) else { return Vec::new() };
+    TARGETS.iter().filter(|(released, _)| released.starts_with(module)).map(|it| it.1).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    #[test]
+    fn a_released_filter_selects_the_same_log_lines() {
+        let (probe, peers) = ("node::bootstrap::probe", "node::data_plane::worker::peers");
+        for (filter, target, is_selected) in [
+            ("info,engine=debug", peers, true),
+            ("info,engine=debug", "server::control", true),
+            ("info,engine=debug", "tercetd", false),
+            ("engine", probe, true),
+            ("engine::edge=debug", probe, true),
+            ("engine::edge::birth=debug", probe, true),
+            ("engine::edge::birth=debug", peers, false),
+            ("engine::edge::core::peers=debug", peers, true),
+            ("engine::edge::data=debug", peers, false),
+            ("engine::edge=off,engine=debug", peers, false),
+            ("engine::edge::core::peers=off,engine::edge::core=debug", peers, false),
+            ("node=off,engine=debug", peers, false),
+            ("engine::raft=debug", peers, false),
+            ("tercetd=debug", peers, false),
+            ("debug", peers, true),
+        ] {
+            let targets: Targets = extend(filter).parse().unwrap();
+            assert_eq!(targets.would_enable(target, &Level::DEBUG), is_selected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn every_present_target_is_a_module() {
+        for (_, target) in TARGETS {
+            let path = target.replacen("::", "/src/", 1).replace("::", "/");
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{target}");
+        }
+    }
+}
