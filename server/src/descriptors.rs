@@ -2,15 +2,15 @@
 //!
 //! Descriptors for files, peer links and HTTP are reserved first. The data threads share the rest equally.
 
-use node::net::{CLIENTS_MAX, NEWCOMERS_MAX, Seats};
+use node::net::{CLIENTS_MAX, ConnectionLimits, NEWCOMERS_MAX};
 use rustix::process::{Resource, getrlimit};
 
 /// HTTP connections that are reserved for health probes, metrics and the status document.
-pub const SEATS_RESERVED: usize = 16;
+pub const SLOTS_RESERVED: usize = 16;
 /// The lowest limit on HTTP connections.
 pub const CONNECTIONS_MIN: u32 = 64;
 /// The default limit on HTTP connections, if the open-file limit allows it.
-const CONNECTIONS_DEFAULT: u32 = 10_000 + SEATS_RESERVED as u32;
+const CONNECTIONS_DEFAULT: u32 = 10_000 + SLOTS_RESERVED as u32;
 
 /// Descriptors that a node needs whatever it serves: its logs, its lock, its listeners.
 const FILES_OF_NODE: u64 = 32;
@@ -69,7 +69,7 @@ pub fn http_connections(files: u64) -> u32 {
 ///
 /// # Errors
 /// [`TooFewFiles`] when hardly any would be left.
-pub fn seats(files: u64, needs: Needs) -> Result<Seats, TooFewFiles> {
+pub fn seats(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> {
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
     let links = LINKS_MIN.max(2 * needs.peers as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
@@ -83,7 +83,7 @@ pub fn seats(files: u64, needs: Needs) -> Result<Seats, TooFewFiles> {
         return Err(TooFewFiles { may: files, needs: kept + threads * CLIENTS_MIN * 4 / 3 });
     }
     let count = |seats: u64| usize::try_from(seats).expect("seats are few");
-    Ok(Seats { clients: count(clients), newcomers: count(newcomers) })
+    Ok(ConnectionLimits { clients: count(clients), newcomers: count(newcomers) })
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn connections_get_what_files_leave_and_peers_their_share_first() {
         let needs = Needs { engines: 2, threads: 2, segments_max: 12, peers: 2, http: 64 };
-        assert_eq!(seats(1 << 20, needs), Ok(Seats::MOST));
+        assert_eq!(seats(1 << 20, needs), Ok(ConnectionLimits::MOST));
         for files in [300, 400, 1024, 4096, 20_000] {
             let seats = seats(files, needs).unwrap();
             let taken = 2 * (seats.clients + seats.newcomers) as u64;

@@ -53,7 +53,7 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
     let has_cluster = hello.cluster != ClusterId::NONE.0;
     let time = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
     let greet = || {
-        let mut talk = Talk::open(address, time)?;
+        let mut talk = Exchange::open(address, time)?;
         let answer = talk.hello(hello)?;
         if !has_cluster && answer.cluster != ClusterId::NONE.0 {
             talk.engines = answer.engines;
@@ -79,14 +79,14 @@ pub fn call(
     call: &RollCall,
     time: Duration,
 ) -> Result<RollCallReply, Silence> {
-    let mut talk = Talk::open(address, time)?;
+    let mut talk = Exchange::open(address, time)?;
     talk.say(RollCall::KIND, |b| call.encode(b))?;
     RollCallReply::view(talk.hear_answer(RollCallReply::KIND)?).map_err(malformed)
 }
 
 /// Asks the node at `address` who it is, and waits for at most `time`.
 pub fn ask_within(address: &str, hello: &PeerHello, time: Duration) -> Result<PeerHello, Silence> {
-    Talk::open(address, time)?.hello(hello)
+    Exchange::open(address, time)?.hello(hello)
 }
 
 /// Asks the node at `address` who it is, and does not say who asks.
@@ -113,14 +113,14 @@ fn ask_as_client(address: &str, time: Duration) -> Result<Welcome, Silence> {
         name: b"scout",
         credentials: b"",
     };
-    let mut talk = Talk::open(address, time)?;
+    let mut talk = Exchange::open(address, time)?;
     talk.say(Hello::KIND, |b| hello.encode(b))?;
     Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)
 }
 
 /// Sends an announcement, and returns once the node at `address` says that it belongs to the sender's cluster.
 pub fn announce(address: &str, hello: &PeerHello, frames: &[u8]) -> Result<(), Silence> {
-    let mut talk = Talk::open(address, ANSWER_WITHIN)?;
+    let mut talk = Exchange::open(address, ANSWER_WITHIN)?;
     talk.hello(hello)?;
     talk.stream.write_all(frames)?;
     match talk.hear_hello()?.cluster == hello.cluster {
@@ -131,7 +131,7 @@ pub fn announce(address: &str, hello: &PeerHello, frames: &[u8]) -> Result<(), S
 
 /// Answers a connection that somebody opened.
 pub fn answer(driver: &Arc<Driver>, stream: TcpStream) {
-    let Ok(mut talk) = Talk::over(stream, SPEAK_WITHIN) else { return };
+    let Ok(mut talk) = Exchange::over(stream, SPEAK_WITHIN) else { return };
     for _ in 0..FRAMES_MAX {
         // Whatever goes wrong with a connection ends that connection, and no more.
         if !talk.answer_one(driver).unwrap_or(false) {
@@ -145,7 +145,7 @@ fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Silenc
 }
 
 /// A conversation.
-pub struct Talk {
+pub struct Exchange {
     stream: TcpStream,
     /// Bytes read; the first `used` belong to the frame that was heard last.
     bytes: Vec<u8>,
@@ -157,8 +157,8 @@ pub struct Talk {
     engines: u32,
 }
 
-impl Talk {
-    fn open(address: impl ToSocketAddrs, time: Duration) -> io::Result<Talk> {
+impl Exchange {
+    fn open(address: impl ToSocketAddrs, time: Duration) -> io::Result<Exchange> {
         let until = Instant::now() + time;
         let mut last = io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
         let addresses = Vec::from_iter(address.to_socket_addrs()?);
@@ -169,7 +169,7 @@ impl Talk {
                 break;
             }
             match TcpStream::connect_timeout(&address, left) {
-                Ok(stream) => return Talk::over(stream, time),
+                Ok(stream) => return Exchange::over(stream, time),
                 Err(e) => last = e,
             }
         }
@@ -177,12 +177,12 @@ impl Talk {
     }
 
     /// Over a connection that stands; all that is heard comes within `time`.
-    pub fn over(stream: TcpStream, time: Duration) -> io::Result<Talk> {
+    pub fn over(stream: TcpStream, time: Duration) -> io::Result<Exchange> {
         stream.set_nodelay(true)?;
         stream.set_nonblocking(false)?;
         stream.set_write_timeout(Some(time))?;
         let until = Instant::now() + time;
-        Ok(Talk { stream, bytes: Vec::new(), used: 0, until, nodes: Vec::new(), engines: 0 })
+        Ok(Exchange { stream, bytes: Vec::new(), used: 0, until, nodes: Vec::new(), engines: 0 })
     }
 
     fn hello(&mut self, hello: &PeerHello) -> Result<PeerHello, Silence> {

@@ -15,7 +15,7 @@ mod exchange;
 #[cfg(test)]
 mod tests;
 
-pub use probe::Scouts;
+pub use probe::Prober;
 pub use roll_call::{RollCalls, is_there};
 
 use crate::host::clock;
@@ -40,7 +40,7 @@ const TALKS_MAX: usize = 64;
 
 /// Why a node did not come to belong to a cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum BirthError {
+pub enum JoinError {
     /// The data directory is refused.
     #[error(transparent)]
     Dir(#[from] DirError),
@@ -55,8 +55,8 @@ pub enum BirthError {
     Stopped,
 }
 
-/// What a node brings to its birth.
-pub struct Newborn<'a> {
+/// The parameters with which a node joins a cluster.
+pub struct JoinPlan<'a> {
     /// Where others reach it; it stays the caller's, and blocking.
     pub listener: &'a TcpListener,
     /// Its data directory.
@@ -83,10 +83,10 @@ pub struct Newborn<'a> {
 /// addresses. A node that does already only makes sure that its peers belong to the same.
 ///
 /// # Errors
-/// [`BirthError`].
-pub fn join_cluster(newborn: Newborn<'_>) -> Result<Manifest, BirthError> {
-    let Newborn { listener, dir, manifest, peers, advertised, level_max, stop, .. } = newborn;
-    let Newborn { cache_bytes_asked, engines_asked, startup, .. } = newborn;
+/// [`JoinError`].
+pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
+    let JoinPlan { listener, dir, manifest, peers, advertised, level_max, stop, .. } = plan;
+    let JoinPlan { cache_bytes_asked, engines_asked, startup, .. } = plan;
     let config = BootstrapConfig {
         peers,
         advertised,
@@ -124,7 +124,7 @@ struct Driver {
 struct State {
     /// `None` after a failure, and once the listening socket is handed on.
     running: Option<Running>,
-    outcome: Option<Result<Manifest, BirthError>>,
+    outcome: Option<Result<Manifest, JoinError>>,
     announcers: Vec<JoinHandle<()>>,
 }
 
@@ -145,21 +145,21 @@ impl Driver {
         self: &Arc<Self>,
         listener: &TcpListener,
         stop: &AtomicBool,
-    ) -> Result<Manifest, BirthError> {
-        listener.set_nonblocking(true).map_err(BirthError::Listen)?;
+    ) -> Result<Manifest, JoinError> {
+        listener.set_nonblocking(true).map_err(JoinError::Listen)?;
         loop {
             self.feed(|bootstrap, now| bootstrap.tick(now));
             if let Some(outcome) = self.lock().outcome.take() {
-                listener.set_nonblocking(false).map_err(BirthError::Listen)?;
+                listener.set_nonblocking(false).map_err(JoinError::Listen)?;
                 return outcome;
             }
             if stop.load(Ordering::Acquire) {
-                return Err(BirthError::Stopped);
+                return Err(JoinError::Stopped);
             }
             match poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&TICK)) {
                 Ok(0) | Err(rustix::io::Errno::INTR) => continue,
                 Ok(_) => {}
-                Err(error) => return Err(BirthError::Listen(error.into())),
+                Err(error) => return Err(JoinError::Listen(error.into())),
             }
             // The other side retries a connection that is gone again, or that finds no descriptor.
             if let Ok((stream, _)) = listener.accept()
@@ -194,7 +194,7 @@ impl Driver {
         action: BootstrapAction,
         Running { bootstrap, dir, manifest }: &Running,
         state: &mut State,
-    ) -> Result<(), BirthError> {
+    ) -> Result<(), JoinError> {
         match action {
             BootstrapAction::SaveRecord(record) => dir.write(&manifest.with_record(record))?,
             BootstrapAction::SaveOrigin(origin) => dir.write_origin(origin)?,
@@ -231,18 +231,18 @@ impl Driver {
     fn spawn(
         self: &Arc<Self>,
         talk: impl FnOnce(&Arc<Driver>) + Send + 'static,
-    ) -> Result<JoinHandle<()>, BirthError> {
+    ) -> Result<JoinHandle<()>, JoinError> {
         let driver = Arc::clone(self);
         let thread = Builder::new().name("tercet-bootstrap".into());
-        thread.spawn(move || talk(&driver)).map_err(BirthError::Listen)
+        thread.spawn(move || talk(&driver)).map_err(JoinError::Listen)
     }
 }
 
 /// The numbered error for a refusal to start. `engines` is the node's engine count by now.
-fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u32) -> BirthError {
+fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u32) -> JoinError {
     let (path, Manifest { node, cluster, .. }) = (dir.path().to_owned(), manifest);
-    BirthError::Dir(match error {
-        BootstrapError::Outdated(outdated) => return BirthError::Outdated(outdated),
+    JoinError::Dir(match error {
+        BootstrapError::Outdated(outdated) => return JoinError::Outdated(outdated),
         BootstrapError::Halted(halt) => dir.explain_halt(halt, manifest),
         BootstrapError::OtherCluster { why } => {
             DirError::OtherCluster { path, kept: *cluster, why }

@@ -4,7 +4,7 @@
 //! node's name would take the place of a link that stands.
 
 use super::exchange;
-use super::exchange::Talk;
+use super::exchange::Exchange;
 use crate::mailbox::Question;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use std::time::Duration;
 use wire::Code;
 
 /// Questions that are answered at a time.
-const SCOUTS_MAX: usize = 4;
+const PROBES_MAX: usize = 4;
 /// How long the address may take to accept a connection, and again to say who is there.
 const MET_WITHIN: Duration = Duration::from_secs(2);
 
 /// The threads that look.
 #[derive(Default)]
-pub struct Scouts {
+pub struct Prober {
     /// Each of them holds it, and so is counted.
     out: Arc<()>,
 }
 
-impl Scouts {
+impl Prober {
     /// Has the question answered, and does not wait for that.
     pub fn send(&self, asker: TcpStream, question: Question) {
         let Question { request, address } = question;
         // Whatever goes wrong with the asker's connection ends that connection, and no more.
-        let Ok(mut asker) = Talk::over(asker, MET_WITHIN) else { return };
-        if Arc::strong_count(&self.out) > SCOUTS_MAX {
+        let Ok(mut asker) = Exchange::over(asker, MET_WITHIN) else { return };
+        if Arc::strong_count(&self.out) > PROBES_MAX {
             let _ = asker.refuse(request, Code::Busy);
             return;
         }

@@ -3,7 +3,7 @@
 //! A name server or a dead host can block a call for long, and must not delay the calls to other peers.
 
 use super::exchange;
-use super::exchange::Talk;
+use super::exchange::Exchange;
 use crate::storage::data_dir::{DataDir, Manifest};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use engine::cluster::Halt;
@@ -55,7 +55,7 @@ impl RollCalls {
     pub fn on_call(&self, caller: TcpStream, call: &RollCall) -> Result<(), Halt> {
         let reply = self.roll.on_call(call)?;
         // A caller that gets no reply calls again.
-        let _ = Talk::over(caller, CALL_TIMEOUT)
+        let _ = Exchange::over(caller, CALL_TIMEOUT)
             .and_then(|mut talk| talk.say(RollCallReply::KIND, |body| reply.encode(body)));
         Ok(())
     }

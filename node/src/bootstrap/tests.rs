@@ -25,7 +25,7 @@ struct Machine {
     engines_asked: Option<u32>,
 }
 
-type Outcome = Result<Manifest, BirthError>;
+type Outcome = Result<Manifest, JoinError>;
 
 impl Machine {
     fn new() -> Machine {
@@ -79,7 +79,7 @@ impl Machine {
         let (cache_bytes_asked, engines_asked) = (self.cache_bytes_asked, self.engines_asked);
         std::thread::spawn(move || {
             let (listener, stop) = (&*listener, &*stop);
-            let newborn = Newborn {
+            let plan = JoinPlan {
                 listener,
                 dir,
                 manifest,
@@ -91,7 +91,7 @@ impl Machine {
                 stop,
                 startup: Startup::default(),
             };
-            join_cluster(newborn)
+            join_cluster(plan)
         })
     }
 
@@ -214,7 +214,7 @@ fn a_lone_node_that_is_called_by_its_id_founds_nothing_and_waits_once_it_has_pee
     }
     let waiting = m[0].start(1, &peers);
     assert_eq!(who(&m[0]).cluster, ClusterId::NONE.0);
-    assert!(matches!(m[0].stop(waiting), Err(BirthError::Stopped)));
+    assert!(matches!(m[0].stop(waiting), Err(JoinError::Stopped)));
     call(3);
     assert!(m[0].start(1, &PeerAddresses::new()).join().unwrap().unwrap().is_born());
 }
@@ -283,7 +283,7 @@ fn a_wiped_node_waits_and_takes_no_birth_even_with_the_lowest_id() {
     assert_eq!(all(others)[0].cluster, born[0].cluster);
     pause();
     assert!(!wiped.is_finished());
-    assert!(matches!(m[0].stop(wiped), Err(BirthError::Stopped)));
+    assert!(matches!(m[0].stop(wiped), Err(JoinError::Stopped)));
 }
 
 /// The nodes of a cluster at some epoch: its founders, and others.
@@ -471,7 +471,7 @@ fn clients_that_come_too_early_are_told_and_closed() {
         let (to, number, _) = told(&m[0], bytes);
         assert_eq!((to, number), (request, code.number()));
     }
-    assert!(matches!(m[0].stop(waiting), Err(BirthError::Stopped)));
+    assert!(matches!(m[0].stop(waiting), Err(JoinError::Stopped)));
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn founders_that_were_told_other_engines_say_so_with_both_numbers() {
     };
     assert!(text.contains("node 2 (it has 4 engines, this node 2)"), "{text}");
     for (machine, node) in m.iter().zip(nodes) {
-        assert!(matches!(machine.stop(node), Err(BirthError::Stopped)));
+        assert!(matches!(machine.stop(node), Err(JoinError::Stopped)));
     }
     // What the text says to do.
     m[1].engines_asked = None;

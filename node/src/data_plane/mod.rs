@@ -32,7 +32,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use worker::{Core, Outfit, Pause};
+use worker::{Pause, Worker, WorkerSetup};
 
 /// Memory that glommio registers for files of its own, in bytes: its least. Ours go through our ring.
 const GLOMMIO_IO_BYTES: usize = 64 << 10;
@@ -87,7 +87,9 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let mut plane =
         DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count), stamper };
     for (thread, inbox) in inboxes.into_iter().enumerate() {
-        plane.threads.push(spawn(Outfit { thread, inbox, common: Arc::clone(&common) }, &ready)?);
+        plane
+            .threads
+            .push(spawn(WorkerSetup { thread, inbox, common: Arc::clone(&common) }, &ready)?);
     }
     drop(ready);
     // Ends when every thread has said how it went, or could not even begin.
@@ -106,25 +108,28 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
 
 /// Starts one thread, which reports to `ready` once its engines are open.
 fn spawn(
-    outfit: Outfit,
+    setup: WorkerSetup,
     ready: &mpsc::Sender<Result<(), StartError>>,
 ) -> Result<ExecutorJoinHandle<Result<(), Fatal>>, StartError> {
-    let cpus = outfit.common.plan.cpus.as_ref();
-    let placement = cpus.map_or(Placement::Unbound, |cpus| Placement::Fixed(cpus[outfit.thread]));
+    let cpus = setup.common.plan.cpus.as_ref();
+    let placement = cpus.map_or(Placement::Unbound, |cpus| Placement::Fixed(cpus[setup.thread]));
     let ready = ready.clone();
     LocalExecutorBuilder::new(placement)
-        .name(&format!("tercet-core-{}", outfit.thread))
+        .name(&format!("tercet-core-{}", setup.thread))
         .io_memory(GLOMMIO_IO_BYTES)
         .ring_depth(GLOMMIO_RING_DEPTH)
         .preempt_timer(GLOMMIO_PREEMPT)
-        .spawn(move || thread(outfit, ready))
+        .spawn(move || thread(setup, ready))
         .map_err(|error| StartError::Executor(error.to_string()))
 }
 
 /// What a thread does: open, then loop until it is told to stop or can't go on.
-async fn thread(outfit: Outfit, ready: mpsc::Sender<Result<(), StartError>>) -> Result<(), Fatal> {
-    let common = Arc::clone(&outfit.common);
-    let opened = Core::open(outfit);
+async fn thread(
+    setup: WorkerSetup,
+    ready: mpsc::Sender<Result<(), StartError>>,
+) -> Result<(), Fatal> {
+    let common = Arc::clone(&setup.common);
+    let opened = Worker::open(setup);
     let (report, core) = match opened {
         Ok(core) => (Ok(()), Some(core)),
         Err(error) => (Err(error), None),

@@ -2,7 +2,7 @@
 
 use super::repair::Repair;
 use crate::mailbox::{Post, ToControl};
-use crate::net::Seats;
+use crate::net::ConnectionLimits;
 use crate::storage::snapshots::LoadError;
 use crate::storage::wal::Writer;
 use engine::engine::EngineConfig;
@@ -43,7 +43,7 @@ pub struct Plan {
     /// Where the engines' messages for the control plane go.
     pub to_control: Post<ToControl>,
     /// How many connections each thread has seats for.
-    pub seats: Seats,
+    pub seats: ConnectionLimits,
     /// Reads a snapshot file.
     pub load_snapshot: Box<LoadSnapshot>,
     /// What begins a damaged engine anew; without it damage is refused.

@@ -10,7 +10,7 @@ pub(crate) enum Op {
     Ignored,
     /// The doorbell.
     Bell,
-    /// The journal of a seat.
+    /// An engine's WAL write.
     Write,
     /// The listening socket.
     Accept,

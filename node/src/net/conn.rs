@@ -25,7 +25,7 @@ pub enum Role {
     /// A client of the engine at this seat of the thread.
     Client {
         /// The seat.
-        seat: usize,
+        local: usize,
     },
     /// We are connecting to a peer.
     Dialing {
@@ -42,7 +42,7 @@ pub enum Role {
         /// The link.
         link: usize,
         /// The seat.
-        seat: usize,
+        local: usize,
         /// The node.
         peer: NodeId,
     },

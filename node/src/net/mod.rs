@@ -122,16 +122,17 @@ pub enum Group {
 
 /// How many connections a thread has seats for. Peers always have one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seats {
+pub struct ConnectionLimits {
     /// For clients.
     pub clients: usize,
     /// For those that have not said hello.
     pub newcomers: usize,
 }
 
-impl Seats {
+impl ConnectionLimits {
     /// As many as there may be.
-    pub const MOST: Seats = Seats { clients: CLIENTS_MAX, newcomers: NEWCOMERS_MAX };
+    pub const MOST: ConnectionLimits =
+        ConnectionLimits { clients: CLIENTS_MAX, newcomers: NEWCOMERS_MAX };
 }
 
 /// The connections of one thread.
@@ -140,7 +141,7 @@ pub struct Net {
     peer_buffers: BufferRing,
     listener: RawFd,
     accept_at: Time,
-    seats: Seats,
+    seats: ConnectionLimits,
     clients: usize,
     newcomers: usize,
     /// Newcomers in the order in which they became that, and some that are none any more.
@@ -170,7 +171,7 @@ impl Net {
     ///
     /// # Errors
     /// When there is no memory for the buffers, or the ring is broken.
-    pub fn new(ring: &mut Ring, listener: RawFd, seats: Seats) -> io::Result<Net> {
+    pub fn new(ring: &mut Ring, listener: RawFd, seats: ConnectionLimits) -> io::Result<Net> {
         let (count, size) = CLIENT_BUFFERS;
         let client_buffers = BufferRing::new(ring, 0, count, size)?;
         let (count, size) = PEER_BUFFERS;

@@ -17,10 +17,10 @@ struct Echo {
 
 impl Echo {
     fn new() -> Echo {
-        Echo::with(Seats::MOST)
+        Echo::with(ConnectionLimits::MOST)
     }
 
-    fn with(seats: Seats) -> Echo {
+    fn with(seats: ConnectionLimits) -> Echo {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
         let net = Net::new(&mut ring, listener.as_raw_fd(), seats).unwrap();
@@ -54,7 +54,7 @@ impl Echo {
                 Op::Accept => {
                     let fd = self.net.on_accept(now, &mut self.ring, completion).unwrap();
                     let index = self.net.insert(now, fd.unwrap(), Role::Greeting);
-                    self.net.set_role(now, index, Role::Client { seat: 0 });
+                    self.net.set_role(now, index, Role::Client { local: 0 });
                 }
                 Op::Receive => {
                     let mut out = Vec::new();
@@ -223,11 +223,11 @@ fn look(net: &mut Net, from: Time, to: Duration) -> Option<(Duration, Vec<(ConnI
 
 #[test]
 fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
-    let mut echo = Echo::with(Seats { clients: 2, newcomers: 2 });
+    let mut echo = Echo::with(ConnectionLimits { clients: 2, newcomers: 2 });
     let (net, now) = (&mut echo.net, clock::now());
     let mut kept = Vec::new();
     for _ in 0..2 {
-        kept.push(put(net, now, Role::Client { seat: 0 }));
+        kept.push(put(net, now, Role::Client { local: 0 }));
         assert_eq!(net.displaced(), None);
     }
     assert!(net.is_full(), "a third client is refused");
@@ -240,7 +240,7 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
     net.part(now, third.0);
     assert_eq!(net.displaced(), Some(second.0));
     // A peer needs no seat.
-    put(net, now, Role::Peer { link: 0, seat: 0, peer: engine::ids::NodeId(2) });
+    put(net, now, Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) });
     net.part(now, second.0);
     assert_eq!(net.displaced(), Some(third.0));
 }
@@ -249,7 +249,7 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
 fn a_peer_that_told_something_and_tells_nothing_more_is_given_up_within_three_seconds() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
-    let role = Role::Peer { link: 0, seat: 0, peer: engine::ids::NodeId(2) };
+    let role = Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) };
     let (index, _far) = put(net, now, role);
     assert_eq!(look(net, now, Duration::from_secs(60)), None, "an older build tells nothing");
     let now = now + Duration::from_secs(60);
@@ -265,7 +265,7 @@ fn a_thread_that_stood_still_listens_before_it_gives_anybody_up() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
     let (index, _far) =
-        put(net, now, Role::Peer { link: 0, seat: 0, peer: engine::ids::NodeId(2) });
+        put(net, now, Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) });
     net.on_pulse(index);
     let mut overdue = Vec::new();
     let later = now + Duration::from_secs(100);
@@ -278,7 +278,7 @@ fn a_thread_that_stood_still_listens_before_it_gives_anybody_up() {
 fn a_client_that_is_silent_for_longer_than_any_wait_is_let_go() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
-    let (index, _far) = put(net, now, Role::Client { seat: 0 });
+    let (index, _far) = put(net, now, Role::Client { local: 0 });
     let (after, overdue) = look(net, now, CLIENT_IDLE_MAX * 2).unwrap();
     assert_eq!(overdue, [(net.id(index), Overdue::Idle)]);
     assert!(after > CLIENT_IDLE_MAX && after < CLIENT_IDLE_MAX + Duration::from_secs(2));
@@ -295,7 +295,7 @@ fn feed(net: &mut Net, now: Time, index: u32, bytes: &[u8]) {
 fn a_frame_that_does_not_end_is_given_up_after_its_time() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
-    let (index, _far) = put(net, now, Role::Client { seat: 0 });
+    let (index, _far) = put(net, now, Role::Client { local: 0 });
     let bytes = frame(1, 1000);
     feed(net, now, index, &bytes[..500]);
     let (after, overdue) = look(net, now, FRAME_MAX * 2).unwrap();
@@ -315,7 +315,7 @@ fn unfinished_frames_take_no_more_than_their_share_and_the_youngest_stay() {
     let mut gone = 0;
     for at in 0..begun {
         let now = now + Duration::from_micros(at as u64);
-        let (index, far) = put(net, now, Role::Client { seat: 0 });
+        let (index, far) = put(net, now, Role::Client { local: 0 });
         kept.push(far);
         for piece in bytes[..bytes.len() - 1].chunks(4096) {
             feed(net, now, index, piece);
@@ -339,7 +339,7 @@ fn whoever_does_not_read_is_told_of_once_and_given_up_only_when_all_wait_for_too
     let mut kept = Vec::new();
     let mut told = 0;
     while net.crowd() != Some(Crowd::Begins) {
-        let (index, far) = put(net, now, Role::Client { seat: 0 });
+        let (index, far) = put(net, now, Role::Client { local: 0 });
         kept.push(far);
         for _ in 0..5 {
             net.queue(now, index, &mut vec![7; 1 << 20], usize::MAX).unwrap();

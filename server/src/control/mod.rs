@@ -32,7 +32,7 @@ use engine::machine::meta::{Meta, Node, Standing};
 use engine::status::EngineStatus;
 use glommio::io::BufferedFile;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
-use node::bootstrap::{RollCalls, Scouts};
+use node::bootstrap::{Prober, RollCalls};
 use node::data_plane::DataPlane;
 use node::data_plane::counters::Counters;
 use node::fatal::Fatal;
@@ -41,7 +41,7 @@ use node::mailbox::{Inbox, Post, ToControl, ToCore};
 use node::startup::Startup;
 use node::storage::data_dir::{DataDir, Manifest};
 use pages::Pagers;
-use queries::Questions;
+use queries::Queries;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
@@ -50,7 +50,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tracing::{debug, error, info, warn};
-use writers::{Job, Works};
+use writers::{Job, Writers};
 
 /// Memory that glommio registers for direct I/O here, in bytes.
 const IO_BYTES: usize = 1 << 20;
@@ -185,15 +185,15 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
     let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes));
     let Manifest { writer, segment_bytes, .. } = manifest;
-    let works = Works { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
-    let (segments, maker) = works
+    let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
+    let (segments, maker) = writers
         .start_segments(cores.clone())
         .map_err(|e| Fatal::JournalWrite(format!("cannot start the segment thread: {e}")))?;
     let (manifests, keeper) = writers::start_manifest(Arc::clone(&dir), manifest, cores.clone())
         .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
-    let pagers = Pagers::start(&works.data_dir, &cores)
+    let pagers = Pagers::start(&writers.data_dir, &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-    let (jobs, snapshots) = works.start_snapshots(Rc::clone(&state));
+    let (jobs, snapshots) = writers.start_snapshots(Rc::clone(&state));
     site.serving.get_or_init(|| Serving { facts: Rc::clone(&state.facts), gather: gather(&state) });
     let observer = timings::observe(&state);
 
@@ -222,14 +222,14 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
                     }
                 }
                 ToControl::Reach { asker, question, .. } => {
-                    state.scouts.send(asker.into(), question)
+                    state.prober.send(asker.into(), question)
                 }
                 ToControl::RollCall { caller, call, .. } => {
                     roll.on_call(caller.into(), &call).unwrap_or_else(|it| state.halt(&dir, it))
                 }
                 ToControl::Linked(peers) => roll.on_links(peers),
                 ToControl::Report { engine } => report(&state, engine),
-                ToControl::Status { ticket, status } => state.questions.answer(ticket, status),
+                ToControl::Status { ticket, status } => state.queries.answer(ticket, status),
             }
         }
         tell_leaders(node, &mut leaders);
@@ -282,7 +282,7 @@ async fn resign(state: Rc<State>, site: Rc<Site>, stop: Stop, within: Duration) 
         }
         loop {
             // What was gathered before says nothing.
-            let engines = state.questions.ask_anew(&state.cores, state.facts.engines).await;
+            let engines = state.queries.ask_anew(&state.cores, state.facts.engines).await;
             let is_done = |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_heir);
             if engines.iter().filter(is_done).count() == state.facts.engines as usize
                 && Instant::now() >= stays_until
@@ -390,8 +390,8 @@ struct State {
     notes: Cell<NoteCounts>,
     spans: Arc<Tally>,
     fatal: RefCell<Option<Fatal>>,
-    questions: Questions,
-    scouts: Scouts,
+    queries: Queries,
+    prober: Prober,
     /// When people were told that the way to a node is too long.
     long_way_told: Cell<Option<Instant>>,
     /// Whether all groups that are to be here were here once.
@@ -409,8 +409,8 @@ impl State {
             notes: Cell::default(),
             spans: Arc::default(),
             fatal: RefCell::default(),
-            questions: Questions::default(),
-            scouts: Scouts::default(),
+            queries: Queries::default(),
+            prober: Prober::default(),
             long_way_told: Cell::default(),
             was_whole: Cell::default(),
             leave: Cell::new(Leave::Stays),
@@ -548,7 +548,7 @@ impl State {
     }
 
     async fn gathered(&self) -> Gathered {
-        let engines = self.questions.ask(&self.cores, self.facts.engines).await;
+        let engines = self.queries.ask(&self.cores, self.facts.engines).await;
         let fatal = self.fatal.borrow().clone();
         let behind =
             |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The questions that are open, and the last answers.
-pub struct Questions {
+pub struct Queries {
     next_ticket: Cell<u64>,
     open: RefCell<BTreeMap<u64, LocalSender<EngineStatus>>>,
     last: RefCell<Option<(Instant, Vec<EngineStatus>)>>,
@@ -21,9 +21,9 @@ pub struct Questions {
     turn: Semaphore,
 }
 
-impl Default for Questions {
+impl Default for Queries {
     fn default() -> Self {
-        Questions {
+        Queries {
             next_ticket: Cell::new(1),
             open: RefCell::default(),
             last: RefCell::default(),
@@ -32,7 +32,7 @@ impl Default for Questions {
     }
 }
 
-impl Questions {
+impl Queries {
     /// The state of the engines that answer in time, in order.
     pub async fn ask(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let _turn = self.turn.acquire_permit(1).await;

@@ -46,20 +46,20 @@ pub enum Job {
 
 /// Where and how it is written.
 #[derive(Clone)]
-pub struct Works {
+pub struct Writers {
     pub data_dir: PathBuf,
     pub writer: Writer,
     pub segment_bytes: u64,
     pub segments_max: u32,
 }
 
-impl Works {
+impl Writers {
     /// Starts the thread that makes segments. It ends when the sender is dropped.
     pub fn start_segments(&self, cores: Cores) -> io::Result<(Sender<Slot>, JoinHandle<()>)> {
         let (sender, receiver) = crossbeam::channel::bounded(SEGMENTS_WAITING_MAX);
-        let works = self.clone();
+        let writers = self.clone();
         let thread = std::thread::Builder::new().name("tercet-segments".into());
-        let thread = thread.spawn(move || works.make_segments(&receiver, &cores))?;
+        let thread = thread.spawn(move || writers.make_segments(&receiver, &cores))?;
         Ok((sender, thread))
     }
 
@@ -92,9 +92,9 @@ impl Works {
     /// Starts the task that writes and removes snapshots, in the order in which it is told.
     pub fn start_snapshots(&self, state: Rc<State>) -> (LocalSender<Job>, Task<()>) {
         let (sender, receiver) = local_channel::new_bounded(JOBS_WAITING_MAX);
-        let works = self.clone();
+        let writers = self.clone();
         let task =
-            glommio::spawn_local(async move { works.write_snapshots(receiver, &state).await });
+            glommio::spawn_local(async move { writers.write_snapshots(receiver, &state).await });
         (sender, task)
     }
 
@@ -194,14 +194,14 @@ mod tests {
     #[test]
     fn a_segment_is_urgent_as_the_last_one_before_another_and_at_a_stop() {
         let (data_dir, writer) = (PathBuf::new(), Writer::Direct);
-        let works = Works { data_dir, writer, segment_bytes: 1 << 20, segments_max: 12 };
+        let writers = Writers { data_dir, writer, segment_bytes: 1 << 20, segments_max: 12 };
         let (wants, wanted) = crossbeam::channel::bounded(1);
-        assert_eq!([10, 11].map(|slot| works.is_urgent(slot, &wanted)), [false, true]);
+        assert_eq!([10, 11].map(|slot| writers.is_urgent(slot, &wanted)), [false, true]);
         wants.send((0, 3)).unwrap();
-        assert!(works.is_urgent(2, &wanted));
+        assert!(writers.is_urgent(2, &wanted));
         wanted.recv().unwrap();
-        assert!(!works.is_urgent(3, &wanted));
+        assert!(!writers.is_urgent(3, &wanted));
         drop(wants);
-        assert!(works.is_urgent(3, &wanted));
+        assert!(writers.is_urgent(3, &wanted));
     }
 }

@@ -5,7 +5,7 @@ use crate::config::ConfigError;
 use crate::descriptors;
 use crate::restore::RestoreError;
 use crate::restore::recover::RecoverError;
-use node::bootstrap::BirthError;
+use node::bootstrap::JoinError;
 use node::data_plane::StartError;
 use node::fatal::Fatal;
 use node::io::ring::RingError;
@@ -32,7 +32,7 @@ pub(super) enum Failure {
     )]
     Bind { what: &'static str, flag: &'static str, address: SocketAddr, why: io::Error },
     #[error(transparent)]
-    Birth(BirthError),
+    Join(JoinError),
     #[error(transparent)]
     Start(StartError),
     #[error("E132 {0}. Check the limits on processes and open files")]
@@ -52,7 +52,7 @@ pub(super) enum Failure {
 impl Failure {
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            Failure::Bind { .. } | Failure::Birth(BirthError::Listen(_)) => 69,
+            Failure::Bind { .. } | Failure::Join(JoinError::Listen(_)) => 69,
             Failure::Machine(_) | Failure::Files(_) | Failure::System(_) => 71,
             Failure::Start(StartError::Ring(_) | StartError::Executor(_)) => 71,
             Failure::Start(StartError::Io { error, .. }) if is_disk_full(error) => EXIT_DISK_FULL,
@@ -70,7 +70,7 @@ impl Failure {
             Failure::Recover(RecoverError::With(RestoreError::Unreadable { .. })) => 66,
             Failure::Recover(RecoverError::With(_) | RecoverError::OtherCluster { .. }) => 65,
             Failure::Recover(_) => 73,
-            Failure::Dir(_) | Failure::Birth(_) | Failure::Start(_) => 73,
+            Failure::Dir(_) | Failure::Join(_) | Failure::Start(_) => 73,
             Failure::Fatal(Fatal::DiskFull(_)) => EXIT_DISK_FULL,
             Failure::Fatal(_) => 74,
             Failure::Config(_) => 78,

@@ -10,7 +10,7 @@ use crate::control::{self, ControlPlane, Stop};
 use crate::http::Port;
 use crate::manifest::CODEC;
 use crate::{console, router};
-use node::bootstrap::{self, BirthError, Newborn};
+use node::bootstrap::{self, JoinError, JoinPlan};
 use node::host::environment;
 use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
 use node::startup::Startup;
@@ -72,10 +72,10 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
     let stop = Stop::new(post.clone());
     control::watch_signals(stop.clone(), EXIT_SECOND_SIGNAL)
         .map_err(|e| Failure::System(format!("cannot install the signal handlers: {e}")))?;
-    let bound = listener.local_addr().map_err(|e| Failure::Birth(BirthError::Listen(e)))?;
+    let bound = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
     let advertised = config.advertised(bound);
     tell_if_moved(&manifest, &advertised);
-    let founder = Newborn {
+    let plan = JoinPlan {
         listener: &listener,
         dir: Arc::clone(&dir),
         manifest,
@@ -87,9 +87,9 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
         stop: stop.flag(),
         startup: startup.clone(),
     };
-    let manifest = match bootstrap::join_cluster(founder) {
-        Err(BirthError::Stopped) => return Ok(None),
-        joined => joined.map_err(Failure::Birth)?,
+    let manifest = match bootstrap::join_cluster(plan) {
+        Err(JoinError::Stopped) => return Ok(None),
+        joined => joined.map_err(Failure::Join)?,
     };
     startup.say("it reads its journals and snapshots");
     Ok(Some(Node {

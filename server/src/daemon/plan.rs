@@ -9,7 +9,7 @@ use engine::level::Kinds;
 use engine::shard::balance::BALANCE_AFTER;
 use node::data_plane;
 use node::host::environment;
-use node::net::Seats;
+use node::net::ConnectionLimits;
 use node::storage::data_dir::Manifest;
 use tracing::{info, warn};
 
@@ -40,7 +40,7 @@ pub(super) fn seats(
     manifest: &Manifest,
     threads: u32,
     nodes: usize,
-) -> Result<Seats, Failure> {
+) -> Result<ConnectionLimits, Failure> {
     let needs = descriptors::Needs {
         engines: manifest.engines,
         threads,
@@ -51,7 +51,7 @@ pub(super) fn seats(
     let files = descriptors::files_max();
     let seats = descriptors::seats(files, needs)?;
     let (clients, newcomers) = (seats.clients, seats.newcomers);
-    if seats == Seats::MOST {
+    if seats == ConnectionLimits::MOST {
         info!(target: LOG_TARGET, files, clients, newcomers, "connection limits per thread");
     } else {
         warn!(

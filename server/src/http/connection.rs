@@ -1,6 +1,6 @@
 //! One connection, from its accept to its close.
 
-use super::slots::{HEAD_WITHIN, Ousted, Seat};
+use super::slots::{HEAD_WITHIN, Ousted, Slot};
 use super::socket::Socket;
 use super::{Answer, Body, CLOGGED, Front, Site, WATCHED, problem, sleep, watched};
 use futures_lite::future::or;
@@ -26,22 +26,22 @@ const SMALL_BYTES_MAX: usize = 32 << 10;
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or is ousted.
-pub async fn converse(stream: TcpStream, seat: Rc<Seat>, site: Rc<Site>, front: Rc<Front>) {
+pub async fn converse(stream: TcpStream, slot: Rc<Slot>, site: Rc<Site>, front: Rc<Front>) {
     // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
     let _ = stream.set_nodelay(true);
     let service = service_fn(|request: Request<Incoming>| {
-        seat.on_request();
-        let (seat, site, front) = (Rc::clone(&seat), Rc::clone(&site), Rc::clone(&front));
+        slot.on_request();
+        let (slot, site, front) = (Rc::clone(&slot), Rc::clone(&site), Rc::clone(&front));
         Box::pin(async move {
-            let answer = answer(&seat, &site, &front, request).await;
-            seat.weigh(answer.body().bytes().map_or(0, <[u8]>::len));
-            Ok::<_, Infallible>(answer.map(|body| Seated { body, seat }))
+            let answer = answer(&slot, &site, &front, request).await;
+            slot.weigh(answer.body().bytes().map_or(0, <[u8]>::len));
+            Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot }))
         })
     });
     let mut http = hyper::server::conn::http1::Builder::new();
     http.max_buf_size(HEAD_BYTES_MAX);
-    let mut connection = http.serve_connection(Socket::new(stream, Rc::clone(&seat)), service);
-    let ended = or(async { Ok((&mut connection).await) }, async { Err(seat.ousted().await) }).await;
+    let mut connection = http.serve_connection(Socket::new(stream, Rc::clone(&slot)), service);
+    let ended = or(async { Ok((&mut connection).await) }, async { Err(slot.ousted().await) }).await;
     let socket = connection.into_parts().io;
     let last = match (ended, socket.withheld) {
         (Err(Ousted::Silent), _) => return,
@@ -61,21 +61,21 @@ pub async fn converse(stream: TcpStream, seat: Rc<Seat>, site: Rc<Site>, front: 
         }
         (Ok(_), None) => None,
     };
-    seat.rest();
+    slot.rest();
     let closed = async { drop(close(socket.stream, last).await) };
-    or(or(closed, sleep(LINGER)), async { _ = seat.ousted().await }).await;
+    or(or(closed, sleep(LINGER)), async { _ = slot.ousted().await }).await;
 }
 
-async fn answer(seat: &Seat, site: &Site, front: &Front, request: Request<Incoming>) -> Answer {
+async fn answer(slot: &Slot, site: &Site, front: &Front, request: Request<Incoming>) -> Answer {
     if WATCHED.contains(&request.uri().path()) {
         return watched(site, &request).await;
     }
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
-    if site.seats.is_closed() {
+    if site.slots.is_closed() {
         let why = Code::Stopping.advice();
         return closing(problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []));
     }
-    if !seat.occupy() {
+    if !slot.occupy() {
         return busy(
             "all HTTP connections have requests in progress. Use another node, or raise --http-connections",
         );
@@ -85,7 +85,7 @@ async fn answer(seat: &Seat, site: &Site, front: &Front, request: Request<Incomi
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
     match () {
         () if is_large && is_safe && site.is_clogged() => busy(CLOGGED),
-        () if site.seats.is_closed() => closing(answer),
+        () if site.slots.is_closed() => closing(answer),
         () => answer,
     }
 }
@@ -115,13 +115,13 @@ async fn close(mut stream: TcpStream, last: Option<Answer>) -> io::Result<()> {
     Ok(())
 }
 
-/// A body that tells its seat when hyper is done with it.
-struct Seated {
+/// A body that tells its slot when hyper is done with it.
+struct Tracked {
     body: Body,
-    seat: Rc<Seat>,
+    slot: Rc<Slot>,
 }
 
-impl hyper::body::Body for Seated {
+impl hyper::body::Body for Tracked {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -139,8 +139,8 @@ impl hyper::body::Body for Seated {
             Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
             _ => 0,
         };
-        self.seat.weigh(bytes);
-        match bytes > SMALL_BYTES_MAX && self.seat.is_clogged() {
+        self.slot.weigh(bytes);
+        match bytes > SMALL_BYTES_MAX && self.slot.is_clogged() {
             true => Poll::Ready(Some(Err(io::Error::other(CLOGGED)))),
             false => frame,
         }
@@ -155,8 +155,8 @@ impl hyper::body::Body for Seated {
     }
 }
 
-impl Drop for Seated {
+impl Drop for Tracked {
     fn drop(&mut self) {
-        self.seat.on_answered();
+        self.slot.on_answered();
     }
 }

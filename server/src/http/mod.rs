@@ -14,7 +14,7 @@
 //!
 //! # Invariants
 //!
-//! - The four paths above are always answered: the front never has all seats, and an idle connection makes room (`seats`).
+//! - The four paths above are always answered: the front never has all slots, and an idle connection makes room (`slots`).
 //! - What a connection does wrong ends that connection, and nothing else.
 //!
 //! # Left out
@@ -37,7 +37,7 @@ use hyper::header::{ACCEPT, ALLOW, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use node::io::executor;
 use node::startup::Startup;
-use slots::Seats;
+use slots::Slots;
 use std::cell::OnceCell;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -66,7 +66,7 @@ pub type Front = Box<dyn Fn(Request<Incoming>) -> Later<Answer>>;
 pub struct Port {
     /// Its socket.
     pub listener: std::net::TcpListener,
-    /// How many connections it has seats for.
+    /// How many connections it has slots for.
     pub connections: usize,
     /// Makes the front, on the thread that serves it.
     pub front: Box<dyn FnOnce(Rc<Site>) -> Front + Send>,
@@ -78,7 +78,7 @@ pub struct Site {
     pub startup: Startup,
     /// Set once it has started.
     pub serving: OnceCell<Serving>,
-    seats: Rc<Seats>,
+    slots: Rc<Slots>,
     /// Has no permits, and is closed when the node stops.
     stop: Semaphore,
 }
@@ -94,13 +94,13 @@ pub struct Serving {
 impl Site {
     /// Of a node that starts.
     pub fn new(startup: Startup, port: &Port) -> Site {
-        let (serving, seats) = (OnceCell::new(), Rc::new(Seats::new(port.connections)));
-        Site { startup, serving, seats, stop: Semaphore::new(0) }
+        let (serving, slots) = (OnceCell::new(), Rc::new(Slots::new(port.connections)));
+        Site { startup, serving, slots, stop: Semaphore::new(0) }
     }
 
     /// The node stops: each connection ends after its answer.
     pub fn stop(&self) {
-        self.seats.close();
+        self.slots.close();
         self.stop.close();
     }
 
@@ -111,12 +111,12 @@ impl Site {
 
     /// Whether more than [`slots::ANSWERS_BYTES_MAX`] of answers wait to be written.
     pub fn is_clogged(&self) -> bool {
-        self.seats.is_clogged()
+        self.slots.is_clogged()
     }
 
     /// Whether the front owes anybody an answer.
     pub fn is_answering(&self) -> bool {
-        self.seats.busy() > 0
+        self.slots.busy() > 0
     }
 }
 
@@ -142,8 +142,8 @@ pub async fn serve(port: Port, site: Rc<Site>) {
             match listener.accept().await {
                 Ok(stream) => {
                     has_failed = false;
-                    let seat = site.seats.take().await;
-                    spawn(connection::converse(stream, seat, Rc::clone(&site), Rc::clone(&front)));
+                    let slot = site.slots.take().await;
+                    spawn(connection::converse(stream, slot, Rc::clone(&site), Rc::clone(&front)));
                 }
                 Err(e) => {
                     if !std::mem::replace(&mut has_failed, true) {
@@ -156,7 +156,7 @@ pub async fn serve(port: Port, site: Rc<Site>) {
             }
         }
     };
-    futures_lite::future::or(accept, site.seats.watch()).await;
+    futures_lite::future::or(accept, site.slots.watch()).await;
 }
 
 /// Answers one of [`WATCHED`].

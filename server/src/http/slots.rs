@@ -1,10 +1,10 @@
 //! Who may stay connected, and for how long.
 //!
-//! A connection is *busy* while the front owes it an answer, and *idle* otherwise. When all seats are taken, the one that is
-//! idle longest makes room. [`SEATS_RESERVED`] are never busy. So neither silent connections nor long polls keep a probe out.
+//! A connection is *busy* while the front owes it an answer, and *idle* otherwise. When all slots are taken, the one that is
+//! idle longest makes room. [`SLOTS_RESERVED`] are never busy. So neither silent connections nor long polls keep a probe out.
 
 use super::sleep;
-use crate::descriptors::SEATS_RESERVED;
+use crate::descriptors::SLOTS_RESERVED;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -22,26 +22,26 @@ pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
 pub const ANSWERS_BYTES_MAX: usize = 256 << 20;
 /// How long a connection is idle at least before it makes room: its request may not have been read yet.
 const GRACE: Duration = Duration::from_millis(100);
-/// How often a connection that has no seat looks for one.
+/// How often a connection that has no slot looks for one.
 const FULL_REST: Duration = Duration::from_millis(1);
 /// How often the times of all connections are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// All seats.
-pub struct Seats {
+/// All slots.
+pub struct Slots {
     most: usize,
     /// Numbers connections, and the times that one becomes idle.
     count: Cell<u64>,
-    all: RefCell<BTreeMap<u64, Weak<Seat>>>,
+    all: RefCell<BTreeMap<u64, Weak<Slot>>>,
     /// Who is idle longest comes first.
-    idle: RefCell<BTreeMap<u64, Weak<Seat>>>,
+    idle: RefCell<BTreeMap<u64, Weak<Slot>>>,
     answers_bytes: Cell<usize>,
     is_closed: Cell<bool>,
 }
 
 /// One connection's.
-pub struct Seat {
-    seats: Rc<Seats>,
+pub struct Slot {
+    slots: Rc<Slots>,
     number: u64,
     /// Its place among the idle, and since when it has that. None: it is busy.
     idle: Cell<Option<(u64, Instant)>>,
@@ -73,28 +73,28 @@ pub enum Ousted {
     Slow,
 }
 
-impl Seats {
-    pub fn new(most: usize) -> Seats {
-        assert!(most > SEATS_RESERVED, "the front has a seat");
+impl Slots {
+    pub fn new(most: usize) -> Slots {
+        assert!(most > SLOTS_RESERVED, "the front has a slot");
         let (count, all, idle, answers_bytes, is_closed) = Default::default();
-        Seats { most, count, all, idle, answers_bytes, is_closed }
+        Slots { most, count, all, idle, answers_bytes, is_closed }
     }
 
-    /// A seat, once there is one.
-    pub async fn take(self: &Rc<Seats>) -> Rc<Seat> {
+    /// A slot, once there is one.
+    pub async fn take(self: &Rc<Slots>) -> Rc<Slot> {
         while self.all.borrow().len() >= self.most {
             let longest = self.idle.borrow().values().next().and_then(Weak::upgrade);
-            match longest.filter(|seat| seat.idle_for() >= GRACE) {
-                Some(seat) => {
-                    seat.oust(Ousted::Silent);
-                    drop(seat);
+            match longest.filter(|slot| slot.idle_for() >= GRACE) {
+                Some(slot) => {
+                    slot.oust(Ousted::Silent);
+                    drop(slot);
                     futures_lite::future::yield_now().await;
                 }
                 None => sleep(FULL_REST).await,
             }
         }
-        let seat = Rc::new(Seat {
-            seats: Rc::clone(self),
+        let slot = Rc::new(Slot {
+            slots: Rc::clone(self),
             number: self.next_number(),
             idle: Cell::default(),
             exchange: Cell::new(Exchange::None),
@@ -103,9 +103,9 @@ impl Seats {
             ousted: Cell::default(),
             waker: Cell::default(),
         });
-        self.all.borrow_mut().insert(seat.number, Rc::downgrade(&seat));
-        seat.rest();
-        seat
+        self.all.borrow_mut().insert(slot.number, Rc::downgrade(&slot));
+        slot.rest();
+        slot
     }
 
     /// Ends the connections whose time is over, for ever.
@@ -113,9 +113,9 @@ impl Seats {
         loop {
             sleep(LOOK_EVERY).await;
             let now = Instant::now();
-            for seat in self.all.borrow().values().filter_map(Weak::upgrade) {
-                if let Some(why) = seat.overdue(now) {
-                    seat.oust(why);
+            for slot in self.all.borrow().values().filter_map(Weak::upgrade) {
+                if let Some(why) = slot.overdue(now) {
+                    slot.oust(why);
                 }
             }
         }
@@ -145,7 +145,7 @@ impl Seats {
     }
 }
 
-impl Seat {
+impl Slot {
     /// Bytes came.
     pub fn on_read(&self) {
         if self.exchange.get() == Exchange::None {
@@ -154,14 +154,14 @@ impl Seat {
     }
 
     /// A head is whole.
-    pub fn on_request(self: &Rc<Seat>) {
+    pub fn on_request(self: &Rc<Slot>) {
         self.exchange.set(Exchange::Answering);
         self.rest();
     }
 
-    /// The request is for the front. False: that has all its seats.
+    /// The request is for the front. False: that has all its slots.
     pub fn occupy(&self) -> bool {
-        let has_room = self.seats.busy() < self.seats.most - SEATS_RESERVED;
+        let has_room = self.slots.busy() < self.slots.most - SLOTS_RESERVED;
         if has_room {
             self.leave_idle();
         }
@@ -170,12 +170,12 @@ impl Seat {
 
     /// Its answer takes so much memory until it is written.
     pub fn weigh(&self, bytes: usize) {
-        let all = &self.seats.answers_bytes;
+        let all = &self.slots.answers_bytes;
         all.set(all.get() + bytes - self.answer_bytes.replace(bytes));
     }
 
     pub fn is_clogged(&self) -> bool {
-        self.seats.is_clogged()
+        self.slots.is_clogged()
     }
 
     /// hyper has all of the answer.
@@ -190,7 +190,7 @@ impl Seat {
     }
 
     /// hyper has written all that it has.
-    pub fn on_flushed(self: &Rc<Seat>) {
+    pub fn on_flushed(self: &Rc<Slot>) {
         if self.exchange.get() == Exchange::Answered {
             self.exchange.set(Exchange::None);
             self.weigh(0);
@@ -213,16 +213,16 @@ impl Seat {
     }
 
     /// It is idle from now on.
-    pub fn rest(self: &Rc<Seat>) {
+    pub fn rest(self: &Rc<Slot>) {
         self.leave_idle();
-        let place = self.seats.next_number();
-        self.seats.idle.borrow_mut().insert(place, Rc::downgrade(self));
+        let place = self.slots.next_number();
+        self.slots.idle.borrow_mut().insert(place, Rc::downgrade(self));
         self.idle.set(Some((place, Instant::now())));
     }
 
     fn leave_idle(&self) {
         if let Some((place, _)) = self.idle.take() {
-            self.seats.idle.borrow_mut().remove(&place);
+            self.slots.idle.borrow_mut().remove(&place);
         }
     }
 
@@ -247,10 +247,10 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.weigh(0);
         self.leave_idle();
-        self.seats.all.borrow_mut().remove(&self.number);
+        self.slots.all.borrow_mut().remove(&self.number);
     }
 }

@@ -1,6 +1,6 @@
-//! glommio's socket as hyper wants one. It tells the connection's seat what passes.
+//! glommio's socket as hyper wants one. It tells the connection's slot what passes.
 
-use super::slots::Seat;
+use super::slots::Slot;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use glommio::net::TcpStream;
 use hyper::StatusCode;
@@ -20,15 +20,15 @@ pub struct Socket {
     pub stream: TcpStream,
     /// hyper answers a head that it can't read by itself, and without a body. That answer is not sent: this is its status.
     pub withheld: Option<StatusCode>,
-    seat: Rc<Seat>,
+    slot: Rc<Slot>,
     /// Where glommio reads to, since hyper's own buffer is not initialized.
     buffer: Box<[u8; READ_BYTES]>,
 }
 
 impl Socket {
     /// Takes a stream over.
-    pub fn new(stream: TcpStream, seat: Rc<Seat>) -> Socket {
-        Socket { stream, withheld: None, seat, buffer: Box::new([0; READ_BYTES]) }
+    pub fn new(stream: TcpStream, slot: Rc<Slot>) -> Socket {
+        Socket { stream, withheld: None, slot, buffer: Box::new([0; READ_BYTES]) }
     }
 }
 
@@ -38,11 +38,11 @@ impl Read for Socket {
         cx: &mut Context<'_>,
         mut out: ReadBufCursor<'_>,
     ) -> Poll<Result<()>> {
-        let Socket { stream, buffer, seat, .. } = &mut *self;
+        let Socket { stream, buffer, slot, .. } = &mut *self;
         let room = out.remaining().min(READ_BYTES);
         let count = ready!(Pin::new(stream).poll_read(cx, &mut buffer[..room]))?;
         out.put_slice(&buffer[..count]);
-        seat.on_read();
+        slot.on_read();
         Poll::Ready(Ok(()))
     }
 }
@@ -53,18 +53,18 @@ impl Write for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
-        if !self.seat.is_answering() {
+        if !self.slot.is_answering() {
             let status = bytes.get(STATUS_AT).and_then(|it| StatusCode::from_bytes(it).ok());
             self.withheld = self.withheld.or(status);
             return Poll::Ready(Ok(bytes.len()));
         }
         let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.seat.on_write(&wrote);
+        self.slot.on_write(&wrote);
         wrote
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
-        self.seat.on_flushed();
+        self.slot.on_flushed();
         Poll::Ready(Ok(()))
     }
 

@@ -1,7 +1,7 @@
 use super::slots::HEAD_WITHIN;
 use super::*;
 use crate::config::{Config, Settings};
-use crate::descriptors::{CONNECTIONS_MIN, SEATS_RESERVED};
+use crate::descriptors::{CONNECTIONS_MIN, SLOTS_RESERVED};
 use crate::telemetry::status::{NoteCounts, Phase};
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::machine::meta::{self, Meta};
@@ -127,7 +127,7 @@ fn the_status_of_thousands_of_shards_fits_a_frame_and_still_says_who_leads() {
     }
 }
 
-const SEATS: usize = CONNECTIONS_MIN as usize;
+const SLOTS: usize = CONNECTIONS_MIN as usize;
 
 /// Answers with a stream that says one thing and never ends.
 fn front(_: Request<Incoming>) -> Later<Answer> {
@@ -152,7 +152,7 @@ fn site(leader: Option<u32>) -> SocketAddr {
     let serving = LocalExecutorBuilder::new(Placement::Unbound).io_memory(1 << 16).spawn(
         move || async move {
             let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
-            let port = Port { listener, connections: SEATS, front: Box::new(|_| Box::new(front)) };
+            let port = Port { listener, connections: SLOTS, front: Box::new(|_| Box::new(front)) };
             let site = Site::new(Startup::default(), &port);
             site.serving.get_or_init(|| Serving { facts: facts().into(), gather });
             serve(port, Rc::new(site)).await;
@@ -299,7 +299,7 @@ fn a_head_that_can_t_be_read_gets_a_problem_behind_the_answers_before_it() {
 #[test]
 fn connections_that_ask_nothing_make_room_for_one_that_asks() {
     let to = site(Some(1));
-    let silent: Vec<_> = (0..2 * SEATS).map(|_| std::net::TcpStream::connect(to)).collect();
+    let silent: Vec<_> = (0..2 * SLOTS).map(|_| std::net::TcpStream::connect(to)).collect();
     let since = Instant::now();
     assert!(get(to, "/livez").starts_with("HTTP/1.1 200"));
     assert!(since.elapsed() < HEAD_WITHIN / 2, "long before idle ones end by themselves");
@@ -307,17 +307,17 @@ fn connections_that_ask_nothing_make_room_for_one_that_asks() {
 }
 
 #[test]
-fn a_front_that_has_all_its_seats_refuses_more_and_probes_are_answered() {
+fn a_front_that_has_all_its_slots_refuses_more_and_probes_are_answered() {
     let to = site(Some(1));
-    let streams: Vec<_> = (0..SEATS - SEATS_RESERVED).map(|_| held(to, "/events")).collect();
+    let streams: Vec<_> = (0..SLOTS - SLOTS_RESERVED).map(|_| held(to, "/events")).collect();
     assert!(streams.iter().all(|(_, line)| line == "HTTP/1.1 200"));
-    let refused: Vec<_> = (0..SEATS).map(|_| held(to, "/events")).collect();
+    let refused: Vec<_> = (0..SLOTS).map(|_| held(to, "/events")).collect();
     assert!(refused.iter().all(|(_, line)| line == "HTTP/1.1 429"));
     assert!(WATCHED.iter().all(|path| get(to, path).starts_with("HTTP/1.1 200")));
     drop(streams);
     let until = Instant::now() + HEAD_WITHIN;
     while held(to, "/events").1 != "HTTP/1.1 200" {
-        assert!(Instant::now() < until, "who went away keeps its seat");
+        assert!(Instant::now() < until, "who went away keeps its slot");
     }
 }
 

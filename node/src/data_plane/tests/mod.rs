@@ -7,7 +7,7 @@ use super::repair::Repair;
 use super::*;
 use crate::mailbox::{CONTROL_MAILBOX_MAX, Inbox};
 use crate::mailbox::{Post, ToControl};
-use crate::net::Seats;
+use crate::net::ConnectionLimits;
 use crate::storage::wal::Writer;
 use crate::storage::wal::segments;
 use crate::testing::TempDir;
@@ -42,7 +42,7 @@ struct Place {
     /// How many of them found the cluster.
     founders: usize,
     engines: u32,
-    seats: Seats,
+    seats: ConnectionLimits,
     /// What the nodes that start from now on remember of the cluster's nodes.
     nodes: Vec<u8>,
 }
@@ -62,7 +62,7 @@ impl Place {
             listeners,
             founders: nodes,
             engines,
-            seats: Seats::MOST,
+            seats: ConnectionLimits::MOST,
             nodes: vec![],
         }
     }
@@ -701,7 +701,7 @@ fn a_peer_whose_address_answered_something_odd_once_is_dialed_again() {
 #[test]
 fn a_peer_finds_its_way_in_however_many_clients_there_are() {
     let mut place = Place::new(2, 1);
-    place.seats = Seats { clients: 4, newcomers: 4 };
+    place.seats = ConnectionLimits { clients: 4, newcomers: 4 };
     let one = place.start(0, 1);
     let clients: Vec<Client> = (0..4).map(|_| place.client(0, 0)).collect();
     let mut refused = Client::connect(place.address(0));

@@ -1,7 +1,7 @@
 //! How a thread carries out what its engines ask for.
 
-use super::hosted::Seat;
-use super::{Broken, Core};
+use super::hosted::Hosted;
+use super::{Broken, Worker};
 use crate::data_plane::common::thread_of;
 use crate::data_plane::counters::spans_of;
 use crate::fatal::Fatal;
@@ -19,21 +19,21 @@ use engine::machine::Slice;
 use engine::time::Time;
 use wire::limits::PEER_FRAME_BYTES_MAX;
 
-impl Core {
+impl Worker {
     /// Ends the engines' turns and carries their effects out, in the order that `Effects` demands.
     pub(super) fn end_turn(&mut self, now: Time) -> Result<(), Broken> {
-        for at in 0..self.seats.len() {
-            let seat = &mut self.seats[at];
-            seat.engine.end_turn(now, &mut seat.effects);
-            if let Some(outdated) = seat.effects.outdated {
-                return Err((seat.index, Fatal::Outdated(outdated)));
+        for at in 0..self.engines.len() {
+            let hosted = &mut self.engines[at];
+            hosted.engine.end_turn(now, &mut hosted.effects);
+            if let Some(outdated) = hosted.effects.outdated {
+                return Err((hosted.index, Fatal::Outdated(outdated)));
             }
             let token = token(Op::Write, at as u64);
-            let started = seat.start_write(now, &mut self.ring, token, &self.counters);
-            started.map_err(|fatal| (seat.index, fatal))?;
+            let started = hosted.start_write(now, &mut self.ring, token, &self.counters);
+            started.map_err(|fatal| (hosted.index, fatal))?;
             self.queue_peers(now, at);
             self.queue_clients(now, at).map_err(|error| self.ring_failed(error))?;
-            if !self.seats[at].effects.timings.is_empty() {
+            if !self.engines[at].effects.timings.is_empty() {
                 self.hand_over_timings(at);
             }
             self.hand_over(now, at).map_err(|error| self.ring_failed(error))?;
@@ -49,8 +49,8 @@ impl Core {
         let counters = &self.counters;
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
         self.halted = false;
-        for seat in &mut self.seats {
-            if !seat.engine.has_work() {
+        for hosted in &mut self.engines {
+            if !hosted.engine.has_work() {
                 continue;
             }
             if unwritten > SNAPSHOT_UNWRITTEN_BYTES_MAX {
@@ -58,7 +58,7 @@ impl Core {
                 return;
             }
             let began = clock::thread_cpu();
-            seat.engine.work(now, Slice::SHORT, &mut seat.effects);
+            hosted.engine.work(now, Slice::SHORT, &mut hosted.effects);
             let spent = clock::thread_cpu().saturating_sub(began);
             counters.snapshot_us.record_us(spent);
             let us = u64::try_from(spent.as_micros()).unwrap_or(u64::MAX);
@@ -69,10 +69,10 @@ impl Core {
     /// Tells the engines when more waits for all clients together than may, and when that is over.
     fn tell_crowd(&mut self, now: Time) {
         let Some(crowd) = self.net.crowd() else { return };
-        for seat in &mut self.seats {
+        for hosted in &mut self.engines {
             match crowd {
-                Crowd::Begins => seat.on(now, Input::Crowded),
-                Crowd::Ends => seat.on(now, Input::Eased),
+                Crowd::Begins => hosted.on(now, Input::Crowded),
+                Crowd::Ends => hosted.on(now, Input::Eased),
             }
         }
         self.again = true;
@@ -80,7 +80,7 @@ impl Core {
 
     fn queue_peers(&mut self, now: Time, at: usize) {
         let (net, links, counters) = (&mut self.net, &self.links, &self.counters);
-        self.seats[at].effects.peers.drain(|node, bytes| {
+        self.engines[at].effects.peers.drain(|node, bytes| {
             let queued = match links.route(at, NodeId(node)) {
                 Some(conn) if net.is(conn) => {
                     net.queue(now, conn.index, bytes, PEER_OUTBOX_BYTES_MAX).is_ok()
@@ -96,10 +96,10 @@ impl Core {
     fn queue_clients(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut slow = std::mem::take(&mut self.indices);
         let net = &mut self.net;
-        let Seat { engine, effects, .. } = &mut self.seats[at];
+        let Hosted { engine, effects, .. } = &mut self.engines[at];
         let mut clients = std::mem::take(&mut effects.clients);
         clients.drain(|index, bytes| {
-            if net.role(index) != (Role::Client { seat: at }) {
+            if net.role(index) != (Role::Client { local: at }) {
                 return;
             }
             if net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX).is_err() {
@@ -123,14 +123,14 @@ impl Core {
     /// Hands the control plane the timings of the answers that were just queued. The clock is read once more for them: so
     /// their last part holds the work of this turn.
     fn hand_over_timings(&mut self, at: usize) {
-        let (seat, waiting, now) = (&mut self.seats[at], &self.common.timings, clock::now());
-        for mut timing in seat.effects.timings.drain(..) {
+        let (hosted, waiting, now) = (&mut self.engines[at], &self.common.timings, clock::now());
+        for mut timing in hosted.effects.timings.drain(..) {
             timing.ended = now;
             self.counters.requests_slow.add(timing.is_slow.into());
             let spans = spans_of(&timing);
             // After a stall all are slow. They are counted, and leave room for those that are traced.
             let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
-            if may_wait && waiting.push((seat.index, timing)).is_err() {
+            if may_wait && waiting.push((hosted.index, timing)).is_err() {
                 self.counters.spans_dropped.add(spans);
             }
         }
@@ -139,21 +139,21 @@ impl Core {
     /// Hands the rest over to the control plane, and leaders and nodes on to the other engines.
     fn hand_over(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut learned = std::mem::take(&mut self.learned);
-        let seat = &mut self.seats[at];
-        seat.hand_over(&mut self.control, &self.counters, |news| learned.push(news));
-        if let Some(stamp) = seat.effects.stamp.take()
-            && let Err(full) = self.common.stamps.try_send(Some((seat.index, stamp)))
+        let hosted = &mut self.engines[at];
+        hosted.hand_over(&mut self.control, &self.counters, |news| learned.push(news));
+        if let Some(stamp) = hosted.effects.stamp.take()
+            && let Err(full) = self.common.stamps.try_send(Some((hosted.index, stamp)))
         {
-            seat.effects.stamp = full.into_inner().map(|(_, stamp)| stamp);
+            hosted.effects.stamp = full.into_inner().map(|(_, stamp)| stamp);
         }
         for news in learned.drain(..) {
             self.pass_on(now, at, &news);
         }
         self.learned = learned;
-        for (engine, frame) in std::mem::take(&mut self.seats[at].effects.across) {
+        for (engine, frame) in std::mem::take(&mut self.engines[at].effects.across) {
             self.pass_across(now, engine, frame);
         }
-        match self.seats[at].effects.nodes.take() {
+        match self.engines[at].effects.nodes.take() {
             Some(nodes) => self.learn(now, Some(at), &nodes.into()),
             None => Ok(()),
         }
@@ -161,9 +161,9 @@ impl Core {
 
     /// Tells every other engine of this node what one of them learned.
     fn pass_on(&mut self, now: Time, from: usize, news: &News) {
-        for (at, seat) in self.seats.iter_mut().enumerate() {
+        for (at, hosted) in self.engines.iter_mut().enumerate() {
             if at != from {
-                seat.on(now, Input::of(news));
+                hosted.on(now, Input::of(news));
                 self.again = true;
             }
         }
@@ -190,7 +190,7 @@ impl Core {
         let split = wire::split(&frame, PEER_FRAME_BYTES_MAX);
         let split = split.expect("an engine sends frames").expect("whole ones");
         let (header, body) = (split.header, split.body);
-        self.seat(engine).on(now, Input::Across { header, body });
+        self.hosted(engine).on(now, Input::Across { header, body });
         self.again = true;
     }
 }

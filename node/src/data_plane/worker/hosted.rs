@@ -26,7 +26,7 @@ use std::sync::Arc;
 const KEPT_NOTES_MAX: usize = 1024;
 
 /// An engine and what belongs to it alone.
-pub(super) struct Seat {
+pub(super) struct Hosted {
     pub index: u32,
     pub engine: Engine,
     pub effects: Effects,
@@ -38,11 +38,11 @@ pub(super) struct Seat {
     unopened: Vec<(u32, Time)>,
 }
 
-impl Seat {
+impl Hosted {
     /// Opens an engine from what is on its disk, or anew if that is damaged and may be.
-    pub fn open(plan: &Plan, index: u32) -> Result<Seat, StartError> {
+    pub fn open(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
         loop {
-            match (Seat::open_as_is(plan, index), &plan.repair) {
+            match (Hosted::open_as_is(plan, index), &plan.repair) {
                 (Err(StartError::Damaged { error, .. }), Some(repair)) => {
                     repair.renew(index, error)?;
                 }
@@ -51,7 +51,7 @@ impl Seat {
         }
     }
 
-    fn open_as_is(plan: &Plan, index: u32) -> Result<Seat, StartError> {
+    fn open_as_is(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
         let dir = segments::engine_dir(&plan.data_dir, index);
         let failed = |what: &str| {
             let what = format!("{what} in {}", dir.display());
@@ -110,7 +110,7 @@ impl Seat {
         // All that was found was synced before it was read.
         let kept = high_water::keep(&plan.data_dir, index, engine.witness());
         wal.attest(kept.map_err(failed("writing the WAL's high-water mark"))?);
-        Ok(Seat {
+        Ok(Hosted {
             index,
             engine,
             effects,

@@ -34,7 +34,7 @@ use engine::effects::News;
 use engine::engine::Input;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
-use hosted::{Control, Seat};
+use hosted::{Control, Hosted};
 use io_uring::{opcode, types::Fd};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -49,13 +49,13 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const KEPT_RETRY: Duration = Duration::from_millis(5);
 
 /// What a thread is made with.
-pub(super) struct Outfit {
+pub(super) struct WorkerSetup {
     pub thread: usize,
     pub inbox: Inbox<ToCore>,
     pub common: Arc<Common>,
 }
 
-/// Why [`Core::run`] returned.
+/// Why [`Worker::run`] returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pause {
     /// The doorbell rang: whoever schedules this thread may want a turn.
@@ -65,7 +65,7 @@ pub(super) enum Pause {
 }
 
 /// A data thread.
-pub(super) struct Core {
+pub(super) struct Worker {
     // Dropped first: the rest holds memory that it names.
     ring: Ring,
     thread: usize,
@@ -73,7 +73,7 @@ pub(super) struct Core {
     inbox: Inbox<ToCore>,
     control: Control,
     counters: Arc<Counters>,
-    seats: Vec<Seat>,
+    engines: Vec<Hosted>,
     net: Net,
     links: Links,
     identity: Identity,
@@ -102,18 +102,18 @@ pub(super) struct Core {
 /// An engine that can't go on, and why.
 pub(super) type Broken = (u32, Fatal);
 
-impl Core {
+impl Worker {
     /// Opens this thread's ring and engines.
-    pub fn open(outfit: Outfit) -> Result<Core, StartError> {
-        let Outfit { thread, inbox, common } = outfit;
+    pub fn open(setup: WorkerSetup) -> Result<Worker, StartError> {
+        let WorkerSetup { thread, inbox, common } = setup;
         let plan = &common.plan;
         let ring_failed = |error| StartError::Io { what: "using io_uring".to_owned(), error };
         let engines: Vec<u32> =
             (0..plan.engines).filter(|e| thread_of(*e, plan.threads) == thread).collect();
         let identity = Identity::of(&(plan.make_config)(engines[0]));
         let links = Links::new(identity.node, &engines, identity.peers());
-        let seats = engines.iter().map(|engine| Seat::open(plan, *engine));
-        let seats = seats.collect::<Result<Vec<Seat>, StartError>>()?;
+        let engines = engines.iter().map(|engine| Hosted::open(plan, *engine));
+        let engines = engines.collect::<Result<Vec<Hosted>, StartError>>()?;
         let mut ring = Ring::new(CORE_SIZES)?;
         if let (Some(cpus), Writer::Mapped) = (&plan.cpus, plan.writer) {
             // A sync's worker on another CPU than its loop costs a third of the throughput.
@@ -121,13 +121,13 @@ impl Core {
         }
         let net =
             Net::new(&mut ring, plan.listener.as_raw_fd(), plan.seats).map_err(ring_failed)?;
-        let mut core = Core {
+        let mut core = Worker {
             ring,
             thread,
             inbox,
             control: Control::new(plan.to_control.clone()),
             counters: Arc::clone(&common.counters[thread]),
-            seats,
+            engines,
             net,
             links,
             identity,
@@ -203,10 +203,10 @@ impl Core {
                 self.arm_bell()
             }
             Op::Write => {
-                let seat = &mut self.seats[index as usize];
+                let hosted = &mut self.engines[index as usize];
                 let written =
-                    seat.on_written(now, &mut self.ring, completion.result, &self.counters);
-                return written.map_err(|fatal| (seat.index, fatal));
+                    hosted.on_written(now, &mut self.ring, completion.result, &self.counters);
+                return written.map_err(|fatal| (hosted.index, fatal));
             }
             Op::Accept => self.on_accept(now, completion),
             Op::Receive => self.on_receive(now, completion, index, Group::Clients),
@@ -226,33 +226,33 @@ impl Core {
         while let Some(message) = self.inbox.take() {
             match message {
                 ToCore::SegmentReady { engine, slot } => {
-                    let seat = self.seat(engine);
-                    seat.on_segment(now, slot).map_err(|fatal| (engine, fatal))?;
+                    let hosted = self.hosted(engine);
+                    hosted.on_segment(now, slot).map_err(|fatal| (engine, fatal))?;
                 }
                 ToCore::SnapshotSaved { engine, group, index } => {
-                    self.seat(engine).on(now, Input::SnapshotSaved { group, index });
+                    self.hosted(engine).on(now, Input::SnapshotSaved { group, index });
                 }
                 ToCore::PageSaved { engine, group, page } => {
-                    self.seat(engine).on(now, Input::PageSaved { group, page })
+                    self.hosted(engine).on(now, Input::PageSaved { group, page })
                 }
                 ToCore::PageLoaded { engine, group, page, file } => self
-                    .seat(engine)
+                    .hosted(engine)
                     .on(now, Input::PageLoaded { group, page, file: file.as_deref() }),
                 ToCore::News(News::Nodes(nodes)) => {
                     let learned = self.learn(now, None, &nodes);
                     learned.map_err(|error| self.ring_failed(error))?;
                 }
                 ToCore::News(news) => {
-                    self.seats.iter_mut().for_each(|seat| seat.on(now, Input::of(&news)));
+                    self.engines.iter_mut().for_each(|hosted| hosted.on(now, Input::of(&news)));
                 }
                 ToCore::Across { engine, frame } => self.pass_across(now, engine, frame),
                 ToCore::Report { engine, json } => {
-                    self.seat(engine).on(now, Input::Report { json: &json });
+                    self.hosted(engine).on(now, Input::Report { json: &json });
                 }
-                ToCore::Resign { engine } => self.seat(engine).on(now, Input::Resign),
+                ToCore::Resign { engine } => self.hosted(engine).on(now, Input::Resign),
                 ToCore::Status { ticket } => {
-                    for seat in &self.seats {
-                        let status = seat.engine.status(now);
+                    for hosted in &self.engines {
+                        let status = hosted.engine.status(now);
                         self.control.send(ToControl::Status { ticket, status });
                     }
                 }
@@ -269,13 +269,13 @@ impl Core {
     }
 
     fn tick(&mut self, now: Time) -> Result<(), Broken> {
-        for seat in &mut self.seats {
-            seat.tell_calendar(now);
-            seat.engine.set_clients_full(self.net.is_nearly_full());
-            if seat.engine.wake_at() <= now {
-                seat.on(now, Input::Tick);
+        for hosted in &mut self.engines {
+            hosted.tell_calendar(now);
+            hosted.engine.set_clients_full(self.net.is_nearly_full());
+            if hosted.engine.wake_at() <= now {
+                hosted.on(now, Input::Tick);
             }
-            seat.open_later(now).map_err(|fatal| (seat.index, fatal))?;
+            hosted.open_later(now).map_err(|fatal| (hosted.index, fatal))?;
         }
         Ok(())
     }
@@ -285,7 +285,7 @@ impl Core {
         if std::mem::take(&mut self.again) {
             return Duration::ZERO;
         }
-        let engines = self.seats.iter().map(Seat::wake_at);
+        let engines = self.engines.iter().map(Hosted::wake_at);
         let others = [self.net.wake_at(), self.links.wake_at(), self.stop_by.unwrap_or(Time::MAX)];
         let wake_at = engines.chain(others).min().unwrap_or(Time::MAX);
         let untold = self.untold.iter().any(Option::is_some);
@@ -296,7 +296,7 @@ impl Core {
 
     fn is_finished(&self) -> bool {
         let Some(stop_by) = self.stop_by else { return false };
-        let syncing = self.seats.iter().any(|seat| seat.wal.is_busy());
+        let syncing = self.engines.iter().any(|hosted| hosted.wal.is_busy());
         (!syncing && self.net.is_quiet()) || clock::now() >= stop_by
     }
 
@@ -322,24 +322,24 @@ impl Core {
         unsafe { self.ring.push(&entry.user_data(token(Op::Bell, 0))) }
     }
 
-    fn seat(&mut self, engine: u32) -> &mut Seat {
-        let at = self.seat_of(engine);
-        &mut self.seats[at]
+    fn hosted(&mut self, engine: u32) -> &mut Hosted {
+        let at = self.local_index(engine);
+        &mut self.engines[at]
     }
 
-    /// The seat of an engine of this thread.
-    fn seat_of(&self, engine: u32) -> usize {
-        let at = self.seats.iter().position(|seat| seat.index == engine);
+    /// The index of an engine among this thread's engines.
+    fn local_index(&self, engine: u32) -> usize {
+        let at = self.engines.iter().position(|hosted| hosted.index == engine);
         at.expect("whoever names an engine found the thread that serves it")
     }
 
     /// The ring is broken: no engine of this thread can go on.
     fn ring_failed(&self, error: io::Error) -> Broken {
-        (self.seats[0].index, Fatal::Ring(error.to_string()))
+        (self.engines[0].index, Fatal::Ring(error.to_string()))
     }
 }
 
-impl Drop for Core {
+impl Drop for Worker {
     fn drop(&mut self) {
         // The engines' and connections' memory goes next: nothing may still refer to it.
         self.ring.cancel_all(STOP_MAX);

@@ -1,6 +1,6 @@
 //! What a thread does with its peers: dial them, check them, take their links up.
 
-use super::Core;
+use super::Worker;
 use crate::data_plane::common::thread_of;
 use crate::mailbox::{ToControl, ToCore};
 use crate::net::Role;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use wire::Code;
 use wire::peer::{PeerHello, RollCall};
 
-impl Core {
+impl Worker {
     /// Begins the connections that are due.
     pub(super) fn dial(&mut self, now: Time) -> io::Result<()> {
         if let Some(linked) = self.links.take_linked() {
@@ -99,7 +99,7 @@ impl Core {
                 (self.links.find(hello.engine, NodeId(hello.node)), false)
             }
             // Any link to it remembers what was told.
-            _ => (self.links.find(self.seats[0].index, NodeId(hello.node)), false),
+            _ => (self.links.find(self.engines[0].index, NodeId(hello.node)), false),
         };
         match (verdict, link) {
             (Verdict::Welcome(node), Some(link)) => {
@@ -155,24 +155,24 @@ impl Core {
 
     /// A connection becomes the link, in place of an older one.
     fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
-        let (seat, peer, engine) = {
+        let (local, peer, engine) = {
             let link = self.links.get(link);
-            (link.seat, link.peer, link.engine)
+            (link.local, link.peer, link.engine)
         };
         let conn = self.net.id(index);
         if let Some(old) = self.links.on_up(link, conn) {
-            self.seats[seat].on(now, Input::PeerDown { peer });
+            self.engines[local].on(now, Input::PeerDown { peer });
             if self.net.is(old) {
                 self.net.close(now, &mut self.ring, old.index)?;
             }
         }
-        self.net.set_role(now, index, Role::Peer { link, seat, peer });
+        self.net.set_role(now, index, Role::Peer { link, local, peer });
         tracing::info!(node = %peer, engine, "link up");
-        self.seats[seat].on(now, Input::PeerUp { peer });
+        self.engines[local].on(now, Input::PeerUp { peer });
         Ok(())
     }
 
-    /// Who the cluster's nodes are, as the engine at a seat of this thread (`from`) or an engine of another thread
+    /// Who the cluster's nodes are, as the engine at a local index of this thread (`from`) or an engine of another thread
     /// knows it. If that is news, everybody here acts on it.
     pub(super) fn learn(
         &mut self,
@@ -185,9 +185,9 @@ impl Core {
         if !self.identity.follow(newer) {
             return Ok(());
         }
-        for (at, seat) in self.seats.iter_mut().enumerate() {
+        for (at, hosted) in self.engines.iter_mut().enumerate() {
             if Some(at) != from {
-                seat.on(now, Input::Nodes { nodes });
+                hosted.on(now, Input::Nodes { nodes });
             }
         }
         self.again = true;
@@ -207,7 +207,7 @@ impl Core {
         for gone in self.links.follow(self.identity.peers()) {
             if gone.was_up {
                 tracing::info!(node = %gone.peer, "link closed: the peer was removed from the cluster or replaced");
-                self.seats[gone.seat].on(now, Input::PeerDown { peer: gone.peer });
+                self.engines[gone.local].on(now, Input::PeerDown { peer: gone.peer });
             }
             if !self.net.is(gone.conn) {
                 continue;

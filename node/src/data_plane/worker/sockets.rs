@@ -1,7 +1,7 @@
 //! What a thread does with its sockets: accept, greet, hand over, feed, lose.
 
-use super::hosted::Seat;
-use super::{Broken, Core};
+use super::hosted::Hosted;
+use super::{Broken, Worker};
 use crate::data_plane::common::thread_of;
 use crate::data_plane::counters::family;
 use crate::io::ring::Completion;
@@ -64,7 +64,7 @@ enum Greeting {
     Refused(Code, String),
 }
 
-impl Core {
+impl Worker {
     pub(super) fn on_accept(&mut self, now: Time, completion: &Completion) -> io::Result<()> {
         let Some(fd) = self.net.on_accept(now, &mut self.ring, completion)? else {
             self.counters.accepts_failed.add(1);
@@ -111,13 +111,13 @@ impl Core {
         let conn = self.net.id(index);
         let mut frames = 0;
         let mut pulsed = false;
-        let (seats, counters, deaf) = (&mut self.seats, &self.counters, self.stop_by.is_some());
+        let (engines, counters, deaf) = (&mut self.engines, &self.counters, self.stop_by.is_some());
         let received = self.net.on_receive(now, completion, index, group, |frame| {
             frames += 1;
             pulsed |= frame.header.kind == Pulse::KIND;
             counters.frames_in[family(frame.header.kind)].add(1);
             if !(deaf && matches!(role, Role::Client { .. })) {
-                feed(seats, now, role, conn, frame);
+                feed(engines, now, role, conn, frame);
             }
         });
         self.frames += frames;
@@ -180,10 +180,10 @@ impl Core {
                     self.net.refuse(now, index, Code::Busy, FULL);
                     return Ok(());
                 }
-                let seat = self.seat_of(engine);
-                self.net.set_role(now, index, Role::Client { seat });
+                let local = self.local_index(engine);
+                self.net.set_role(now, index, Role::Client { local });
                 let conn = self.net.id(index);
-                self.seats[seat].on(now, Input::Opened { conn, request, version });
+                self.engines[local].on(now, Input::Opened { conn, request, version });
                 self.resume(now, index, used)
             }
             Greeting::Peer(hello) => self.on_hello(now, index, &hello, used),
@@ -286,8 +286,8 @@ impl Core {
     pub(super) fn resume(&mut self, now: Time, index: u32, used: usize) -> io::Result<()> {
         let role = self.net.role(index);
         let conn = self.net.id(index);
-        let seats = &mut self.seats;
-        let each = |frame: Whole<'_>| feed(seats, now, role, conn, frame);
+        let engines = &mut self.engines;
+        let each = |frame: Whole<'_>| feed(engines, now, role, conn, frame);
         let received = self.net.resume(now, index, used, each);
         self.after(now, index, received)
     }
@@ -302,16 +302,16 @@ impl Core {
     pub(super) fn leave(&mut self, now: Time, index: u32) {
         let conn = self.net.id(index);
         match self.net.role(index) {
-            Role::Client { seat } => self.seats[seat].on(now, Input::Closed { conn }),
+            Role::Client { local } => self.engines[local].on(now, Input::Closed { conn }),
             Role::Dialing { link } | Role::Dialed { link } => {
                 // However an attempt ends without a link: the next goes to the peer's next address.
                 self.miss(link);
                 self.links.on_down(now, link, conn);
             }
-            Role::Peer { link, seat, peer } => {
+            Role::Peer { link, local, peer } => {
                 if self.links.on_down(now, link, conn) {
                     tracing::info!(node = %peer, "link down");
-                    self.seats[seat].on(now, Input::PeerDown { peer });
+                    self.engines[local].on(now, Input::PeerDown { peer });
                 }
             }
             Role::Free | Role::Greeting | Role::Parting | Role::Closing => {}
@@ -362,27 +362,27 @@ impl Core {
 
     /// What was sent to a client may have made room for more.
     pub(super) fn on_room(&mut self, now: Time, index: u32) {
-        if let Role::Client { seat } = self.net.role(index)
+        if let Role::Client { local } = self.net.role(index)
             && self.net.has_room(index)
         {
             let conn = self.net.id(index);
-            self.seats[seat].on(now, Input::Drained { conn });
+            self.engines[local].on(now, Input::Drained { conn });
         }
     }
 }
 
 /// Gives a frame to the engine of its connection.
-fn feed(seats: &mut [Seat], now: Time, role: Role, conn: ConnId, frame: Whole<'_>) {
+fn feed(engines: &mut [Hosted], now: Time, role: Role, conn: ConnId, frame: Whole<'_>) {
     let Whole { since, header, body } = frame;
     match role {
-        Role::Client { seat } if since == now => {
-            seats[seat].on(now, Input::Frame { conn, header, body });
+        Role::Client { local } if since == now => {
+            engines[local].on(now, Input::Frame { conn, header, body });
         }
-        Role::Client { seat } => {
-            seats[seat].on(now, Input::SlowFrame { conn, since, header, body });
+        Role::Client { local } => {
+            engines[local].on(now, Input::SlowFrame { conn, since, header, body });
         }
-        Role::Peer { seat, peer, .. } => {
-            seats[seat].on(now, Input::Peer { peer, header, body });
+        Role::Peer { local, peer, .. } => {
+            engines[local].on(now, Input::Peer { peer, header, body });
         }
         // It is on its way out: nobody hears it.
         _ => {}

@@ -46,7 +46,7 @@ pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// One link: an engine of this thread, and its twin on a peer.
 pub struct Link {
     /// The engine's seat.
-    pub seat: usize,
+    pub local: usize,
     /// The engine.
     pub engine: u32,
     /// The peer.
@@ -83,7 +83,7 @@ pub struct Gone {
     /// The connection.
     pub conn: ConnId,
     /// The engine's seat.
-    pub seat: usize,
+    pub local: usize,
     /// The node that it led to.
     pub peer: NodeId,
     /// Whether the link stood.
@@ -131,22 +131,22 @@ impl Links {
                 continue;
             }
             let was_up = std::mem::take(&mut link.is_up);
-            let (seat, peer) = (link.seat, link.peer);
-            gone.extend(link.conn.take().map(|conn| Gone { conn, seat, peer, was_up }));
+            let (local, peer) = (link.local, link.peer);
+            gone.extend(link.conn.take().map(|conn| Gone { conn, local, peer, was_up }));
             link.is_live = false;
             self.changed = true;
         }
-        for (seat, engine) in self.engines.clone().into_iter().enumerate() {
+        for (local, engine) in self.engines.clone().into_iter().enumerate() {
             for (peer, incarnation) in &peers {
                 if self.find(engine, *peer).is_none() {
-                    self.add(seat, engine, *peer, *incarnation);
+                    self.add(local, engine, *peer, *incarnation);
                 }
             }
         }
         gone
     }
 
-    fn add(&mut self, seat: usize, engine: u32, peer: NodeId, incarnation: Incarnation) {
+    fn add(&mut self, local: usize, engine: u32, peer: NodeId, incarnation: Incarnation) {
         let at = self.links.iter().position(|link| !link.is_live);
         if let Some(at) = at {
             // The kernel may still read an address from there: it stays as it is.
@@ -154,7 +154,7 @@ impl Links {
         }
         let address = Box::default();
         let link = Link {
-            seat,
+            local,
             engine,
             peer,
             incarnation,
@@ -190,8 +190,8 @@ impl Links {
     }
 
     /// The connection over which a seat reaches a peer now.
-    pub fn route(&self, seat: usize, peer: NodeId) -> Option<ConnId> {
-        let link = self.live().find(|link| link.seat == seat && link.peer == peer)?;
+    pub fn route(&self, local: usize, peer: NodeId) -> Option<ConnId> {
+        let link = self.live().find(|link| link.local == local && link.peer == peer)?;
         link.conn.filter(|_| link.is_up)
     }
 

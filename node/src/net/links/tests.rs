@@ -148,7 +148,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
 
     // Node 1 is forgotten, node 4 is new.
     let gone = links.follow(peers(&[(2, 2), (4, 4)]));
-    let one = Gone { conn: conn(8), seat: 0, peer: NodeId(1), was_up: false };
+    let one = Gone { conn: conn(8), local: 0, peer: NodeId(1), was_up: false };
     assert_eq!(gone, [one]);
     assert_eq!(links.find(0, NodeId(1)), None);
     assert_eq!(
@@ -162,7 +162,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
 
     // Node 2 comes with another data directory: the old one's link ends, and is dialed at once.
     let gone = links.follow(peers(&[(2, 9), (4, 4)]));
-    assert_eq!(gone, [Gone { conn: conn(7), seat: 1, peer: NodeId(2), was_up: true }]);
+    assert_eq!(gone, [Gone { conn: conn(7), local: 1, peer: NodeId(2), was_up: true }]);
     assert_eq!((links.route(1, NodeId(2)), links.up()), (None, 0));
     let mut dialed = Vec::new();
     while let Some(due) = links.due(Time::ZERO) {

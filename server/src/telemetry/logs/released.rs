@@ -10,7 +10,7 @@ const EDGE: &str = "engine::edge::";
 /// Each released target after [`EDGE`], with the present target of its log lines.
 const TARGETS: &[(&str, &str)] = &[
     ("birth", "node::bootstrap"),
-    ("birth::scouts", "node::bootstrap::probe"),
+    ("birth::prober", "node::bootstrap::probe"),
     ("control", "server::control"),
     ("control::pages", "server::control::pages"),
     ("control::systemd", "server::control::systemd"),
