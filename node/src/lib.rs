@@ -1,19 +1,23 @@
-//! The world: executors, rings, files, sockets, clocks, and every `unsafe`. It decides nothing.
+//! The I/O that runs the engine: rings, sockets, files and threads. This is the only crate with `unsafe` code. Protocol
+//! decisions are made in `engine`; configuration, HTTP and telemetry are in `server`.
 //!
-//! # How it works
-//!
-//! Two planes. The **data plane** ([`data`]) is one thread per core, each a glommio executor whose
-//! one long task is a loop over a ring of its own ([`ring`]): it gathers what arrived, feeds the
-//! engines of the thread, carries their effects out, and parks. The **control plane** (HTTP,
-//! metrics, segments, snapshots, the manifest) has a thread of its own. They talk through the
-//! bounded mailboxes of [`bridge`], never through a lock.
+//! | module | job |
+//! |---|---|
+//! | [`data_plane`] | one thread per core, which feeds its engines and performs their effects |
+//! | [`bootstrap`] | the driver that joins a cluster before any engine runs |
+//! | [`net`] | connections, framing and peer links |
+//! | [`storage`] | the files of a data directory |
+//! | [`io`] | io_uring, and other low-level I/O |
+//! | [`host`] | clocks, resource limits and other facts of the host |
+//! | [`mailbox`], [`fatal`], [`startup`] | communication with the server's control plane |
+//! | [`mod@bench`] | helpers that only the harness uses |
 //!
 //! # Invariants
 //!
-//! - No lock, no allocation per request, no blocking sync on a data thread. (The one lock that it takes, to
-//!   connect to a peer and when the cluster's nodes change, is that of the peers' addresses.)
-//! - A bad byte from outside closes the connection that it came from, and touches nothing else.
-//! - A failed write or sync is fatal. It is never tried again.
+//! - A data thread takes no lock, allocates nothing per request, and makes no blocking sync. The one exception is the lock
+//!   on the peers' addresses, which it takes to connect to a peer and when the membership changes.
+//! - Malformed input closes the connection that sent it, and affects nothing else.
+//! - A failed write or sync is fatal, and is never retried.
 
 pub mod bench;
 pub mod bootstrap;

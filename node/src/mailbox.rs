@@ -1,9 +1,8 @@
-//! What the data plane's threads and the control plane say to each other: bounded mailboxes and
-//! doorbells, never a lock on a core.
+//! Bounded mailboxes between the data threads and the control plane, and the messages that they carry.
 //!
-//! A [`mailbox`] has any number of [`Post`]s and one [`Inbox`]. A post never blocks: a full mailbox
-//! gives the message back. The inbox's doorbell is an eventfd: a data thread reads it through its
-//! ring, the control plane through glommio.
+//! A [`mailbox`] has any number of senders ([`Post`]) and one receiver ([`Inbox`]). Sending takes no lock and never blocks:
+//! a full mailbox returns the message. An eventfd, the doorbell, wakes the receiver. A data thread reads it through its
+//! ring, and the control plane through glommio.
 
 use crossbeam::queue::ArrayQueue;
 use engine::effects::{News, Note, PageJob, SnapshotPart};

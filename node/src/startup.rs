@@ -1,4 +1,4 @@
-//! What a node that does not serve yet is waiting for: whoever starts it says so here, and HTTP tells who asks.
+//! The reason that a starting node is not ready. The startup code sets it, and the HTTP probes report it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

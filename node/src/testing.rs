@@ -1,4 +1,4 @@
-//! What the edge's own tests share.
+//! Test fixtures: temporary directories, and a codec for manifests.
 
 use crate::storage::data_dir::{Codec, Manifest};
 use std::path::{Path, PathBuf};

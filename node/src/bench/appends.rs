@@ -1,7 +1,7 @@
-//! How fast this disk makes appends durable, by the journal's own writer: a floor to measure against.
+//! Measures durable appends with the WAL's own writers, as a lower bound for the latency of a write.
 //!
-//! One appender is one thread with a ring and a journal's segment; it writes the same number of bytes
-//! again and again, each write on fresh pages, one under way at a time, as an engine does.
+//! An appender is one thread with a ring and a WAL segment. Like an engine, it writes to fresh pages and has one write in
+//! flight at a time. All its writes have the same size.
 
 use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};
 use crate::storage::wal::{PAGE_BYTES, Wal, Writer, segments};

@@ -1,4 +1,6 @@
-//! I/O helpers for the benchmark and the chaos runs.
+//! I/O for the harness's benchmarks and chaos runs. The server uses none of it.
+//!
+//! It is in this crate because it needs `unsafe`, and because it measures the server's own ring and WAL writers.
 
 pub mod appends;
 pub mod prefetch;

@@ -1,4 +1,4 @@
-//! Memory that is needed soon.
+//! A CPU prefetch hint for memory that the load generator is about to read.
 
 /// Has the processor fetch where something begins and ends, without waiting for it.
 #[inline]

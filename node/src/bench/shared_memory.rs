@@ -1,4 +1,4 @@
-//! Numbers that several processes share in memory: whoever checks them together needs no message for each look.
+//! Atomic counters in memory that several processes map, so that a checker can read them without exchanging messages.
 
 use memmap2::MmapRaw;
 use rustix::fs::{MemfdFlags, SealFlags};

@@ -1,20 +1,19 @@
-//! Connections on one ring, behind a safe face: what a load generator or an echo needs of the data
-//! plane, through the same [`Ring`] and [`BufferRing`] that the server uses.
+//! A safe interface to many connections on one ring, for load generators and echo servers. It uses the same [`Ring`] and
+//! [`BufferRing`] as the server.
 //!
 //! # How it works
 //!
-//! Sockets are attached to numbered slots. [`Streams::send`] swaps the caller's full vector against
-//! the empty one of the last send, so nothing is copied or allocated; while a send is under way
-//! the caller keeps gathering in its own. [`Streams::turn`] submits, waits, and tells what
-//! happened: [`Event::Received`] in the provided buffer itself, [`Event::Sent`] when the next send
-//! may go, [`Event::Closed`] when nothing of the socket is left in the kernel and its slot is free.
+//! Sockets are attached to numbered slots. [`Streams::send`] swaps the caller's full buffer for the empty buffer of the
+//! previous send, so it neither copies nor allocates, and the caller can fill its buffer while a send is in flight.
+//! [`Streams::turn`] submits, waits and reports events: [`Event::Received`] with the bytes still in the provided buffer,
+//! [`Event::Sent`] when the next send may start, and [`Event::Closed`] when the kernel has released the socket and its slot
+//! is free.
 //!
 //! # Invariants
 //!
-//! - The bytes of a send stay where they are until its completion: their vector is in `flying` and is
-//!   touched only when `sending` is false.
-//! - A slot is free only when no submission of its socket is under way, so a late completion never
-//!   speaks of a new socket.
+//! - The bytes of a send do not move until it completes: their buffer is in `flying`, which is touched only while `sending`
+//!   is false.
+//! - A slot is free only when its socket has no submission in flight, so a late completion never refers to a new socket.
 
 use crate::io::ring::{BufferRing, Completion, Park, Ring, RingError, RingStats, Sizes};
 use io_uring::{opcode, types};

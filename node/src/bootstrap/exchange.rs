@@ -1,5 +1,5 @@
-//! One conversation between nodes that have no link: whole frames over a blocking socket, with a limit
-//! on every wait.
+//! A request-response exchange between nodes that have no link: whole frames over a blocking socket, with a timeout on every
+//! operation.
 
 use super::Driver;
 use engine::cluster::bootstrap::{PeerAnswer, PeerQuestion};

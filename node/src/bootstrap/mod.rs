@@ -1,13 +1,14 @@
-//! The driver of [`Bootstrap`]: blocking sockets, threads and files around the state machine.
+//! The driver of the [`Bootstrap`] state machine: its blocking sockets, threads and files.
 //!
-//! It runs before any engine, and then hands the listening socket on. The calling thread accepts connections and keeps the
-//! time. Each conversation has a thread of its own.
+//! It runs before any engine, and then leaves the listening socket to the data plane. The calling thread accepts connections
+//! and advances the time. Each exchange with a peer has its own thread. [`RollCalls`] and [`Prober`] use the same kind of
+//! exchange in a running node.
 //!
 //! # Invariants
 //!
-//! - The state machine is fed and its saves are made under one lock, so no answer shows state that is not durable.
-//! - After a failed save the node answers nobody.
-//! - Clients that come too early are told [`wire::Code::NotReady`], and are never kept waiting.
+//! - The state machine is fed and its state is saved under one lock, so no response reveals state that is not durable.
+//! - After a failed save the node sends no further responses.
+//! - A client that connects during bootstrap gets [`wire::Code::NotReady`] at once.
 
 mod roll_call;
 mod probe;

@@ -1,7 +1,7 @@
-//! Whom this node meets at an address: asked before the cluster is told that a node is there ([`wire::peer::Reach`]).
+//! Finds out which node listens at an address, before the cluster records that address ([`wire::peer::Reach`]).
 //!
-//! A name server or a connection may take seconds, so each question has a thread. It speaks as nobody: a hello in this
-//! node's name would take the place of a link that stands.
+//! Resolving and connecting can take seconds, so each probe has its own thread. A probe is anonymous: a hello with this
+//! node's id would replace an established link.
 
 use super::exchange;
 use super::exchange::Exchange;

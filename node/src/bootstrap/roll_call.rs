@@ -1,6 +1,6 @@
-//! The driver of [`Attendance`] in a running node: it answers roll calls, and keeps one thread for each address to call.
+//! The driver of [`Attendance`] in a running node: it answers roll calls, and calls each peer address from its own thread.
 //!
-//! A name server or a dead host can block a call for long, and must not delay the calls to other peers.
+//! A name server or a dead host can block a call for a long time, and must not delay the calls to other peers.
 
 use super::exchange;
 use super::exchange::Exchange;

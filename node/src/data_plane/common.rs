@@ -22,7 +22,7 @@ pub(super) struct Common {
     pub timings: ArrayQueue<(u32, Timing)>,
     /// For the thread that writes stamps.
     pub stamps: Sender<stamps::Job>,
-    /// Set once, by [`DataPlane::stop`]: a stop is never lost to a full mailbox.
+    /// Set once, by [`Common::stop`]: a stop is never lost to a full mailbox.
     pub stopping: AtomicBool,
     /// Why the node can't go on.
     pub broken: Latch,

@@ -1,8 +1,6 @@
-//! What a data thread counts: relaxed atomics that the control plane reads whenever it likes, without
-//! the thread noticing.
+//! The counters, gauges and histograms of a data thread: relaxed atomics that the control plane can read at any time.
 //!
-//! Each counter has one writer, its thread, so that adding is a load and a store, not a locked
-//! instruction. What only grows is a counter, what also falls is a gauge; both are a [`Count`].
+//! Each [`Count`] has a single writer, so an increment is a load and a store, not a locked instruction.
 
 use engine::timing::{Timing, Trace};
 use std::sync::atomic::{AtomicU64, Ordering};

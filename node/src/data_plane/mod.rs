@@ -1,10 +1,8 @@
-//! The data plane: the threads, how they are started, told things and stopped.
+//! The data plane: starting its threads, sending them messages and stopping them.
 //!
-//! # How it works
-//!
-//! [`start`] makes one glommio executor per thread. Its one long task is the loop of `core`, which parks
-//! in its own ring; glommio places the thread, and gets a turn when a doorbell rang. Engine `e` lives
-//! on thread `e % threads`, so a node with fewer CPUs than engines serves them all.
+//! [`start`] creates one glommio executor per thread. glommio pins the thread and runs a single task, the event loop of
+//! `worker`. That loop blocks in its own ring, and yields to glommio only after its doorbell has rung. Engine `e` runs on
+//! thread `e % threads`, so a node can have fewer CPUs than engines.
 
 mod common;
 pub mod counters;

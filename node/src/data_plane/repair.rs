@@ -1,7 +1,8 @@
-//! The driver of [`repair`]: it performs the steps on the data directory.
+//! The driver of [`repair`]: it moves a damaged engine's data aside, so that the engine can be rebuilt from its peers.
 //!
-//! Only damage is repaired. Data of another version is refused, and so is a file that cannot be opened or has another
-//! length. So is an intact WAL that contradicts itself (`E104`): that may be a bug of this version, on every node at once.
+//! Only damage is repaired. Data of another version is refused, and so is a file that cannot be opened or has an unexpected
+//! length. An intact WAL that contradicts itself (`E104`) is refused too: that may be a bug of this version, which would hit
+//! every node at once.
 
 pub use engine::cluster::repair::DAMAGED_MAX;
 

@@ -1,8 +1,8 @@
-//! Gives freed memory back to the system, on a thread of its own.
+//! A background thread that returns freed memory to the operating system.
 //!
-//! mimalloc keeps what was freed for a while, and then gives all of it back at once, on whichever thread frees
-//! or needs a page next. After a state of 1 GB was replaced, that stopped a core for as long as 90 ms. So no
-//! thread does it by itself any more: this one does it, every ten seconds, whether there is much or little.
+//! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever thread next frees or allocates
+//! a page. After a state of 1 GB is replaced, that can stall a data thread for 90 ms. Automatic purging is therefore
+//! disabled, and this thread purges every 10 seconds.
 
 use std::ffi::{c_int, c_long};
 use std::io;

@@ -1,5 +1,5 @@
-//! This node's clocks. [`now`]: `CLOCK_BOOTTIME`, which never steps and goes on while the machine sleeps, so
-//! that a lease cannot outlive a suspend.
+//! The node's clocks. [`now`] reads `CLOCK_BOOTTIME`, which never steps and keeps running while the host is suspended, so a
+//! lease cannot outlive a suspend.
 
 use engine::time::{Duration, Time};
 

@@ -1,5 +1,6 @@
-//! What the machine must have: a kernel, io_uring, and memory that may be locked. Each that is missing is
-//! one line that says what to do.
+//! The host's requirements and resources: kernel version, io_uring, locked memory, CPUs, memory, disk space and randomness.
+//!
+//! A missing requirement is reported as a one-line error that names the remedy.
 
 use crate::io::ring::{Ring, RingError, SMALL_SIZES};
 use engine::secret::Secret;

@@ -1,4 +1,4 @@
-//! The host and the operating system.
+//! The host and the operating system: requirements, limits, clocks, network interfaces and memory.
 
 pub mod allocator;
 pub mod clock;

@@ -1,7 +1,7 @@
-//! The standard error, written by a thread of its own.
+//! Standard error, written by a dedicated thread.
 //!
-//! A thread that logs only puts its line into a bounded queue. A reader that is slow or gone, or a full disk, therefore
-//! neither stalls nor stops the node. Lines that do not fit or cannot be written are dropped and counted.
+//! A thread that logs only puts its line into a bounded queue. A slow or closed reader, or a full disk, therefore neither
+//! stalls nor stops the node. Lines that do not fit or cannot be written are dropped and counted.
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use rustix::event::{PollFd, PollFlags, poll};

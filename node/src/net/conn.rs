@@ -1,4 +1,4 @@
-//! One connection: its descriptor, what it is for, what is on its way out.
+//! The state of one connection: its descriptor, its role and its pending output.
 
 use super::Received;
 use super::splitter::{FrameLimits, Splitter, Whole};
@@ -22,9 +22,9 @@ pub enum Role {
     Free,
     /// Accepted or handed over: the first frame will say.
     Greeting,
-    /// A client of the engine at this seat of the thread.
+    /// A client of the engine at this local index of the thread.
     Client {
-        /// The seat.
+        /// The engine's index among those of its thread.
         local: usize,
     },
     /// We are connecting to a peer.
@@ -41,7 +41,7 @@ pub enum Role {
     Peer {
         /// The link.
         link: usize,
-        /// The seat.
+        /// The engine's index among those of its thread.
         local: usize,
         /// The node.
         peer: NodeId,

@@ -1,30 +1,27 @@
-//! Connections: bytes in, frames out, bytes out. It knows sockets and frames, and no engine.
+//! A thread's connections: receiving bytes, splitting them into frames, and sending. This module knows no engine.
 //!
 //! # How it works
 //!
-//! Every connection of a thread stands in one slab; its index is also the index of its outbox. What
-//! arrives is received by a multishot receive into provided buffers and split there, in place
-//! ([`splitter`]). What goes out is queued by swapping buffers and sent once a turn. Before its first frame
-//! is known a connection has only a one-shot receive armed, so that it can be handed over to another
-//! thread with nothing of it left in this one's ring.
+//! A thread's connections are in one slab, and a connection's index is also the index of its outbox. A multishot receive
+//! fills provided buffers, where [`splitter`] splits the frames in place. Output is queued by swapping buffers, and is sent
+//! once per loop iteration. Until its first frame has arrived a connection uses one-shot receives, so that it can move to
+//! another thread with no submission left in this ring.
 //!
-//! A connection is closed in two ways. [`Net::part`] sends what is queued, says that nothing more comes,
-//! and lets the other side read that for a moment: closing a socket with unread bytes would reset it,
-//! and the error frame would be lost. [`Net::close`] is at once.
+//! [`Net::close`] closes at once. [`Net::part`] closes gracefully: it sends what is queued, shuts down writing, and gives the
+//! other side a moment to read. Closing a socket with unread input would reset it, and the error frame would be lost.
 //!
-//! **Seats**: who has not said hello, or has been refused, is a newcomer. Newcomers have seats of their own, and the
-//! oldest makes room for the next. So however many clients there are, a peer gets in far enough to say who it is.
+//! **Connection limits.** A connection that has not sent its hello, or was refused, is a *newcomer*. Newcomers have a
+//! separate limit, at which the oldest is closed. A peer can therefore identify itself however many clients are connected.
 //!
-//! **Looks**: now and then all connections are looked at ([`Net::look`]): who is silent, who does not finish a frame,
-//! who does not read.
+//! **Sweeps.** [`Net::look`] periodically finds connections that are silent, have an unfinished frame, or do not read.
 //!
 //! # Invariants
 //!
-//! - A connection is named by index and generation wherever the name is kept longer than a call.
-//! - A slot is used again only after every submission on its descriptor has completed, and not in the turn
-//!   in which it was freed: an engine's last words to the old connection never reach a new one.
-//! - A buffer that is being sent is not touched.
-//! - Connections, the bytes that wait for each, and those that wait for all are bounded by named limits.
+//! - A reference to a connection that outlives a call consists of its index and its generation.
+//! - A slot is reused only after all submissions on its descriptor have completed, and never in the iteration that freed it.
+//!   An engine's last replies to the old connection therefore cannot reach a new one.
+//! - A buffer is not touched while it is being sent.
+//! - Named limits bound the number of connections, the bytes queued for each, and the bytes queued in total.
 
 mod conn;
 pub mod links;

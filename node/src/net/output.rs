@@ -1,4 +1,4 @@
-//! What goes out of a connection, and how a connection ends.
+//! Sending on a connection, and closing it.
 
 use super::conn::Conn;
 use super::splitter::Splitter;

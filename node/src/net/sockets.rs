@@ -1,4 +1,4 @@
-//! What the kernel is told about a socket: how soon it gives the other side up.
+//! Socket options, chiefly the timeouts after which the kernel drops an unresponsive connection.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 

@@ -1,4 +1,4 @@
-//! Frames out of a connection's bytes, in place: only a frame that a buffer cuts in two is copied.
+//! Splits a connection's bytes into frames, in place. Only a frame that spans two buffers is copied.
 
 use engine::time::{Duration, Time};
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};

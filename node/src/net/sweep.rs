@@ -1,4 +1,4 @@
-//! Looking at all connections: whose time is up, and what all of them take together.
+//! The periodic sweep over all connections, which enforces their timeouts and the limits on their total memory.
 
 use super::{
     CLIENT_IDLE_MAX, FRAME_MAX, Net, OUTBOXES_BYTES_MAX, PEER_SILENT_MAX, Role, STUCK_MAX, SWEEP,

@@ -1,9 +1,10 @@
-//! Files that can't be opened for want of descriptors. Some are kept back for them ([`crate::host::environment::seats`]);
-//! if they are gone all the same, whatever only opens is tried again: connections come and go.
+//! File helpers: syncing a directory, and retrying an open that failed for lack of descriptors.
+//!
+//! The server reserves descriptors for files. If they run out anyway, an open is retried, because connections close over time.
 //!
 //! # Invariants
 //!
-//! - Only a want of descriptors is waited out. A write or a sync that failed is never tried again.
+//! - Only a lack of descriptors is retried. A failed write or sync never is.
 
 use std::io;
 use std::path::Path;

@@ -1,15 +1,16 @@
-//! The files of pages of bodies: written, read and removed beside the cores. What is in them is the engine's affair.
+//! Page files, which hold message bodies. They are written, read and removed outside the data threads. Their contents are
+//! opaque to this module.
 //!
 //! ```text
-//!  DIR/engine-KK/pages/g7-1203.page       page 1203 of group 7
-//!                      g7-1203.page.new   on its way there
-//!                      g7-1203.page.damaged   its messages were lost; kept for an operator, and never read again
+//!  DIR/engine-KK/pages/g7-1203.page           page 1203 of group 7
+//!                      g7-1203.page.new       a page that is being written
+//!                      g7-1203.page.damaged   a page whose messages were lost; kept for an operator, and never read again
 //! ```
 //!
 //! # Invariants
 //!
-//! - A file with a final name is whole and was synced. It is reported once its directory was synced too.
-//! - Nothing of them stays in the system's page cache: the engine has a budget of its own for that.
+//! - A file with its final name is complete and synced. It is reported only after its directory is synced too.
+//! - Pages do not stay in the operating system's page cache, because the engine caches them within its own budget.
 
 use super::files::patiently;
 use super::files::sync_dir;

@@ -1,8 +1,8 @@
-//! Snapshot files: written beside the cores, read back only when an engine opens.
+//! Snapshot files. They are written outside the data threads, and read only when an engine opens.
 //!
 //! ```text
 //!  DIR/engine-KK/snapshots/g7-120034.snap      group 7 at index 120034
-//!                          g7-120034.snap.new  on its way there; removed at the next start
+//!                          g7-120034.snap.new  a snapshot that is being written; removed at the next start
 //!
 //!  at  size  field
 //!   0     8  magic      "TCTSNAP1"
@@ -10,7 +10,7 @@
 //!  12     4  version    1
 //!  16     4  group
 //!  20     4  state sum  CRC-32C of the state
-//!  24     8  index      that the snapshot stands for
+//!  24     8  index      of the last entry that the snapshot covers
 //!  32     8  term       of the entry at that index
 //!  40     8  length     of the state, in bytes
 //!  48    16  zero
@@ -19,16 +19,16 @@
 //!
 //! # How it works
 //!
-//! [`Writing`] takes the state part by part, while the engine makes it, and writes under a temporary name
-//! with direct I/O (the state is not read again before the next start, so it has no business in
-//! the page cache). The first page, which has the header, comes last; then the file is synced, gets its
-//! name, and the directory is synced. Only then may the engine say in its journal that the snapshot is there, and only after
-//! that free the log behind it. [`load`] believes nothing that its checksums do not cover.
+//! [`Writing`] receives the state in parts while the engine produces it, and writes them under a temporary name. It uses
+//! direct I/O, because the state is not read before the next start and would only pollute the page cache. The first page,
+//! which has the header, is written last. The file is then synced and renamed, and the directory is synced. Only then may
+//! the engine record the snapshot in its WAL, and only after that may it free the log that the snapshot covers. [`load`] trusts
+//! only what the checksums cover.
 //!
 //! # Invariants
 //!
-//! - A file with a final name is whole and was synced.
-//! - A snapshot that no journal named (a crash came between) is removed at the next start.
+//! - A file with its final name is complete and synced.
+//! - A snapshot that the WAL does not refer to, because of a crash in between, is removed at the next start.
 
 use super::files;
 use super::wal::segments::is_lost;

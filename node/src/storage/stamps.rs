@@ -1,7 +1,6 @@
-//! The files in which engines keep their stamps ([`engine::outage`]), and the thread that writes them.
+//! The files that hold the engines' wall-clock stamps ([`engine::outage`]), and the thread that writes them.
 //!
-//! A stamp is advice: without one a node measures no outage. So a stamp that cannot be read or written is logged, and
-//! stops nothing.
+//! A stamp is advisory: without one, a node measures no outage. A failure to read or write it is therefore only logged.
 
 use super::files::sync_dir;
 use super::wal::segments::engine_dir;

@@ -1,7 +1,7 @@
-//! Server-sent events, and the node's own: what it knows of its cluster, whenever that changes.
+//! Event streams as replies of the API, and the stream of cluster events, which reports each change of the node's view.
 //!
-//! One task looks at the node for all streams, while there are any. A stream is sent the newest state when it can take one. So a
-//! slow reader skips states, and nothing piles up for it.
+//! While any such stream is open, one task polls the node for all of them. A stream gets the newest state whenever it is ready
+//! for more, so a slow reader skips states and nothing accumulates for it.
 
 use super::route::{Ask, Reply};
 use super::values::Span;

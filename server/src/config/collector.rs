@@ -1,4 +1,4 @@
-//! Where spans go, and the one kind of request that brings them there.
+//! The setting `otlp`: the URL of an OpenTelemetry collector.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! The setting `log`: a level, or a filter such as `info,engine=debug`.
 //!
-//! `tracing` takes any word that is no level for the name of a module, and then logs that module alone. So a
-//! misspelt level would turn the log off.
+//! `tracing` treats any word that is not a level as a module name, and then logs only that module. A misspelt level would
+//! turn the log off, so unknown words are dropped with a warning.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;

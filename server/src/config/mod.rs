@@ -1,14 +1,13 @@
-//! What a node is told: flags, then the environment, then a file, then defaults.
+//! The server's configuration. A flag overrides the environment, which overrides files, which override the defaults.
 //!
-//! Every setting is declared once, in [`Settings`], which is both the command line (with
-//! `TERCET_*` as its environment) and the TOML file. [`Config`] is the result: complete, checked, and
-//! what the rest of the server reads.
+//! Each setting is declared once, in [`Settings`], which defines its flag, its `TERCET_*` variable and its TOML key.
+//! [`Config`] is the complete and validated result, which the rest of the server reads.
 //!
 //! # Invariants
 //!
-//! - A key that is not known is an error that names it, never ignored.
+//! - An unknown key is an error that names it.
 //! - An empty environment variable counts as unset.
-//! - After [`Config::load`] nothing is optional that the server needs.
+//! - After [`Config::load`], every value that the server needs is present.
 
 mod collector;
 mod filter;

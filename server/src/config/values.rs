@@ -1,4 +1,4 @@
-//! The values of settings: each is written the same in a flag, in the environment and in the file.
+//! The types of the settings' values. Each has the same syntax in a flag, in the environment and in a file.
 
 use engine::cluster::PeerAddresses;
 use engine::ids::NodeId;

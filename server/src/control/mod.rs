@@ -1,19 +1,18 @@
-//! The control plane: one thread beside the cores, and everything that is not a request.
+//! The control plane: one thread that does the node's background work and serves HTTP.
 //!
 //! # How it works
 //!
-//! A glommio executor of its own, pinned nowhere. Its main task empties the mailbox that the engines
-//! fill and waits for the doorbell. Beside it run: a task that writes snapshots part by part, a
-//! thread that makes segments (64 MiB of zeros each, which must delay nothing here), one that keeps the
-//! manifest, two for pages of messages, one that exports spans, and HTTP. That answers from the first moment on. A stop
-//! that is asked for hands every group over first.
+//! It is an unpinned glommio executor. Its main task drains the mailbox that the engines fill, and then waits for the
+//! doorbell. Other tasks write snapshots and serve HTTP, which answers from the start of the process. Blocking work has its
+//! own threads: one creates WAL segments (64 MiB of zeros each), one writes the manifest, two handle pages of messages, and
+//! one exports spans. A graceful shutdown first transfers the leadership of every shard.
 //!
 //! # Invariants
 //!
-//! - An engine never waits for this thread: its messages go into a bounded mailbox, and what can't be
-//!   delivered the other way is delivered later.
-//! - A snapshot or a segment that can't be written stops the node: its engine would wait for ever. So does a
-//!   manifest: after a restart the node would look for its peers where they were.
+//! - An engine never waits for this thread. Its messages go into a bounded mailbox, and a reply that does not fit the
+//!   engine's mailbox is delivered later.
+//! - A failure to write a snapshot or a segment stops the node, because the engine would wait forever. So does a failure to
+//!   write the manifest, because after a restart the node would look for its peers at stale addresses.
 
 mod pages;
 mod queries;

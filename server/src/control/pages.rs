@@ -1,4 +1,5 @@
-//! The two threads that do what engines ask of pages: one writes and removes, in order; one reads, and waits for no sync.
+//! The two threads that perform the engines' page jobs. One writes and removes pages in order. The other reads them, so that
+//! a read never waits for a sync.
 
 use super::{Cores, FULL_REST};
 use crossbeam::channel::{Receiver, Sender};

@@ -1,4 +1,4 @@
-//! Asking every engine for its state, and not asking too often.
+//! Status queries to all engines. One runs at a time, and its result is reused for a short while.
 
 use super::Cores;
 use crate::http::GATHERED_FOR;

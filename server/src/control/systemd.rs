@@ -1,13 +1,13 @@
-//! What systemd is told, where it started the node: `sd_notify(3)`, datagrams to `NOTIFY_SOCKET`.
+//! Notifications to systemd, if it started the node: `sd_notify(3)` datagrams to `NOTIFY_SOCKET`.
 //!
-//! | word | when |
+//! | message | sent |
 //! |---|---|
-//! | `STATUS=` | what `/readyz` says, whenever that changes |
-//! | `READY=1` | once `/readyz` says so: when `systemctl restart` returns, the next node may follow |
-//! | `WATCHDOG=1` | each time that this thread asked all engines, and all answered |
-//! | `STOPPING=1` | when the hand-over begins |
+//! | `STATUS=` | with the text of `/readyz`, whenever that changes |
+//! | `READY=1` | once `/readyz` succeeds, so that the next node may restart when `systemctl restart` returns |
+//! | `WATCHDOG=1` | whenever all engines have answered a status query |
+//! | `STOPPING=1` | when the leadership transfer begins |
 //!
-//! The watchdog does not ask for a majority: a node that lacks one is well, and a restart would not bring the others back.
+//! The watchdog does not require a majority. A node without one is healthy, and restarting it would not bring its peers back.
 
 use crate::http::Site;
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! What becomes of the engines' timings: a line in the log for slow requests, and spans for traced ones.
+//! Consumes the engines' request timings: slow requests are logged, and traced requests are exported as spans.
 
 use super::{Cores, State};
 use crate::telemetry::otlp::Exporter;

@@ -1,4 +1,4 @@
-//! What is written to the disk beside the cores: segments, snapshots and the manifest.
+//! The background writers of WAL segments, snapshots and the manifest.
 
 use super::{Cores, FULL_REST, State};
 use crossbeam::channel::{Receiver, Select, Sender};

@@ -1,6 +1,6 @@
 //! `tercetd --check-ready`: a health check for an image that has no shell and no curl.
 //!
-//! It reads the configuration as the node did, so it asks where that node serves HTTP, whichever source said so.
+//! It loads the same configuration as the node, so it finds the HTTP address whichever source sets it.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};

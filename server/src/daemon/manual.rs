@@ -1,4 +1,4 @@
-//! `tercetd completions`, `man` and `--check-config`: what follows from the declaration of the command line.
+//! `tercetd completions`, `man` and `--check-config`: output that is generated from the declaration of the settings.
 
 use crate::config::{Arguments, Config};
 use clap::CommandFactory;

@@ -1,11 +1,12 @@
-//! The gateway: what lets any node answer for any name.
+//! The gateway, through which any node can answer an HTTP request for any name.
 //!
-//! It is a client of its own cluster, the same that applications link. Requests are awaited on the control thread, and the client's
-//! threads carry their bytes. So the data plane knows nothing of HTTP: it has one more client.
+//! It is a client of its own cluster, built on the library that applications use. Requests are awaited on the control plane's
+//! thread, and the client's threads do their I/O. To the data plane, HTTP is just one more client.
 //!
 //! # Invariants
-//! - Nothing here blocks the control thread.
-//! - The gateway keeps nothing that a caller needs later. Sessions, tokens and receipts are good at every node.
+//!
+//! - Nothing here blocks the control plane's thread.
+//! - The gateway keeps no state that a caller needs later. Sessions, tokens and receipts are valid at every node.
 
 pub mod events;
 pub mod problem;

@@ -1,4 +1,5 @@
-//! Why a request has no result: a problem document (RFC 9457), under the status that makes a proxy do the right thing.
+//! Errors as problem documents (RFC 9457), and the HTTP status of each error code, chosen so that proxies retry only when that
+//! is safe.
 
 use super::Gateway;
 use crate::http::{Answer, problem};

@@ -1,4 +1,4 @@
-//! One connection, from its accept to its close.
+//! One HTTP connection, from accept to close.
 
 use super::slots::{HEAD_WITHIN, Ousted, Slot};
 use super::socket::Socket;

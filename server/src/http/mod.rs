@@ -1,25 +1,24 @@
-//! The node's HTTP port: connections and their limits, and what watchers ask. All other paths are the [`Front`]'s.
+//! The HTTP transport: connections, their limits, and the monitoring paths. All other paths go to the [`Front`].
 //!
-//! hyper over glommio's sockets, on the control plane's thread. However slow or many the watchers are,
-//! a data thread notices at most one short question, and that at most every [`GATHERED_FOR`].
+//! It runs hyper over glommio's sockets, on the control plane's thread. However many monitoring requests arrive, a data thread
+//! answers at most one short status query per [`GATHERED_FOR`].
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/status` | the node's state, JSON ([`crate::telemetry::status`]) |
-//! | `/metrics` | Prometheus text, or OpenMetrics where that is accepted ([`crate::telemetry::metrics`]) |
-//! | `/livez` | 200 while the process answers |
-//! | `/readyz` | 200 when every group that the node keeps knows a leader and has caught up, else 503 and why |
+//! | `/status` | the node's state as JSON ([`crate::telemetry::status`]) |
+//! | `/metrics` | Prometheus text, or OpenMetrics if the client accepts it ([`crate::telemetry::metrics`]) |
+//! | `/livez` | 200 while the process responds |
+//! | `/readyz` | 200 if every replica on the node knows a leader and has caught up; otherwise 503 with the reason |
 //!
-//! Errors are RFC 9457 problem documents. While the node starts, all but `/livez` is 503, and says what it waits for.
+//! Errors are RFC 9457 problem documents. During startup every path but `/livez` responds with 503 and names what the node is
+//! waiting for.
+//!
+//! There is no TLS and no authentication, so the default address is loopback. HTTP/2 is not supported.
 //!
 //! # Invariants
 //!
-//! - The four paths above are always answered: the front never has all slots, and an idle connection makes room (`slots`).
-//! - What a connection does wrong ends that connection, and nothing else.
-//!
-//! # Left out
-//!
-//! TLS and authentication: so the default address is the machine's own. HTTP/2.
+//! - The four paths above are always served: the front never occupies all slots, and idle connections are evicted (`slots`).
+//! - A misbehaving connection is closed, and affects nothing else.
 
 mod response;
 mod slots;

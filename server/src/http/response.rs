@@ -1,4 +1,4 @@
-//! Answers: their bodies, and problem documents.
+//! HTTP responses: their bodies, and problem documents.
 
 use futures_lite::{Stream, StreamExt};
 use hyper::body::{Bytes, Frame, SizeHint};

@@ -1,7 +1,8 @@
-//! Who may stay connected, and for how long.
+//! The limit on HTTP connections, and their timeouts.
 //!
-//! A connection is *busy* while the front owes it an answer, and *idle* otherwise. When all slots are taken, the one that is
-//! idle longest makes room. [`SLOTS_RESERVED`] are never busy. So neither silent connections nor long polls keep a probe out.
+//! Each connection occupies a slot. It is *busy* while the front owes it a response, and *idle* otherwise. When all slots are
+//! taken, the connection that has been idle longest is closed. [`SLOTS_RESERVED`] slots are never busy, so neither silent
+//! connections nor long polls can lock out a health probe.
 
 use super::sleep;
 use crate::descriptors::SLOTS_RESERVED;

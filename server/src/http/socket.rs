@@ -1,4 +1,4 @@
-//! glommio's socket as hyper wants one. It tells the connection's slot what passes.
+//! Adapts a glommio socket to hyper's I/O traits, and reports its traffic to the connection's slot.
 
 use super::slots::Slot;
 use futures_lite::io::{AsyncRead, AsyncWrite};

@@ -1,24 +1,24 @@
-//! A data directory from a backup: a new cluster, with this node alone.
+//! `tercetd restore`: creates the data directory of a new single-node cluster from a backup. [`recover`] makes such a backup
+//! from a surviving node.
 //!
 //! # How it works
 //!
-//! 1. [`Backup::open`] reads the whole file and believes it only then. Nothing is written before.
-//! 2. [`DataDir::begin_restore`] takes an empty directory and says in it that a restore is under way.
-//! 3. [`Backup::restore`] reads the file again, a group at a time: each snapshot becomes one of the new cluster
-//!    ([`Rebirth`]) and is saved as any other; then each engine's journal is begun, which names the replicas and the
-//!    snapshots, and closed by a mark, so that damage to it can't look like a journal that was never written.
-//! 4. The manifest is written. **That is the birth**: before it the directory is refused, after it the node starts from it as
-//!    from any other.
+//! 1. [`Backup::open`] reads and validates the whole file before anything is written.
+//! 2. [`DataDir::begin_restore`] marks an empty directory as being restored.
+//! 3. [`Backup::restore`] reads the file again, one group at a time. Each snapshot is converted for the new cluster
+//!    ([`Rebirth`]) and saved. Each engine's WAL is then created with its replicas and snapshots, and closed by a mark, so
+//!    that a damaged WAL cannot be mistaken for one that was never written.
+//! 4. The manifest is written. This is the commit point: before it the directory is refused, and after it the node starts
+//!    normally.
+//!
+//! One group's snapshot, its decoded state and its converted form are in memory at the same time. Pages of message bodies are
+//! copied one by one.
 //!
 //! # Invariants
 //!
-//! - A crash anywhere leaves a directory without a manifest, which no node starts from and the next restore clears, or a
-//!   whole one.
-//! - The new cluster's id is random: no client and no node takes it for the old one.
-//!
-//! # Cost
-//!
-//! A group's snapshot, its state, and what it becomes lie in memory at once. Its pages of bodies go to their files one by one.
+//! - A crash leaves either a complete directory, or one without a manifest, which no node starts from and the next restore
+//!   clears.
+//! - The new cluster's id is random, so no client or node mistakes it for the old cluster.
 
 pub mod recover;
 use engine::engine::Founder;

@@ -1,7 +1,7 @@
-//! Which pages may call the API from a browser.
+//! The origins whose pages may call the API from a browser (CORS).
 //!
-//! A browser sends a simple POST to any address without asking first, and only hides the answer. So a write is refused that says
-//! it comes from a page that is neither the node's own nor named in `--cors-origins`.
+//! A browser sends a simple POST to any address without a preflight request, and only hides the response. A write is therefore
+//! refused if its `Origin` is neither the node's own nor listed in `--cors-origins`.
 
 use crate::gateway::Problem;
 use crate::http::Answer;

@@ -1,4 +1,4 @@
-//! Files of a data directory that are gone, empty or zeroed when a node starts.
+//! Startup with files of the data directory that are missing, empty or zeroed.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Whole data planes, with real engines, sockets and files, spoken to by hand.
+//! Tests of whole data planes, with real engines, sockets and files, driven by raw frames.
 
 mod lost;
 mod refused;

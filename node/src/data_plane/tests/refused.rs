@@ -1,5 +1,4 @@
-//! What is whole on a disk and can't be taken: refused, and never begun anew as damage is, though others are there to
-//! fetch from.
+//! Startup with intact data that this version cannot use. It is refused and never rebuilt, even if peers have a copy.
 
 use super::*;
 use crate::storage::data_dir::{DataDir, Manifest};

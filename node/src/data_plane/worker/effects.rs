@@ -1,4 +1,4 @@
-//! How a thread carries out what its engines ask for.
+//! Performs the effects that a thread's engines request.
 
 use super::hosted::Hosted;
 use super::{Broken, Worker};

@@ -1,4 +1,4 @@
-//! An engine's place on a thread: the engine, its effects, its journal's files.
+//! An engine as a thread hosts it: the engine, its pending effects and its WAL files, and how they are opened.
 
 use crate::data_plane::counters::Counters;
 use crate::data_plane::error::StartError;

@@ -1,18 +1,23 @@
-//! One data thread: a loop over its ring, and the engines that it serves.
+//! One data thread: the event loop over its ring, and the engines that it runs.
 //!
 //! # How it works
 //!
-//! A turn: drain what completed; read the clock; feed the engines; let them end their turn; carry out
-//! their effects, the journal's write first; let them do a slice of what takes long; park in the ring until something completes or an engine
-//! wants to be woken. All that arrived in a turn is one batch: one write of the journal, one message for
-//! each peer, one send for each connection.
+//! Each iteration of the loop:
+//!
+//! 1. drains the completions, and reads the clock;
+//! 2. feeds the inputs to the engines, and ends their batch;
+//! 3. performs their effects, starting with the WAL write;
+//! 4. gives the engines a time slice for long-running work;
+//! 5. blocks in the ring until something completes or an engine's timer is due.
+//!
+//! All inputs of one iteration form one batch: one WAL write, one message per peer, and one send per connection.
 //!
 //! # Invariants
 //!
-//! - `now` is read after the inputs were drained, never before: nothing is seen earlier than it came.
-//! - At most one write of each engine is under way, and what it writes is not touched meanwhile.
-//! - A message for the control plane that does not fit is kept for the next turn; only notes may be
-//!   dropped, and are counted.
+//! - The clock is read after the inputs are drained, so no input gets a time earlier than its arrival.
+//! - Each engine has at most one write in flight, and its buffer is not touched until it completes.
+//! - A message that does not fit the control plane's mailbox is kept for the next iteration. Only notes may be dropped, and
+//!   they are counted.
 
 mod effects;
 mod peers;

@@ -1,4 +1,4 @@
-//! What a thread does with its peers: dial them, check them, take their links up.
+//! A thread's peer connections: dialling, validating the hello, and establishing links.
 
 use super::Worker;
 use crate::data_plane::common::thread_of;

@@ -1,4 +1,4 @@
-//! What a thread does with its sockets: accept, greet, hand over, feed, lose.
+//! A thread's socket events: accepting, the handshake, moving a connection to another thread, receiving and closing.
 
 use super::hosted::Hosted;
 use super::{Broken, Worker};

@@ -1,5 +1,4 @@
-//! Provided buffers: memory that the kernel fills as data arrives, so that a thousand idle connections
-//! need no buffer of their own.
+//! Provided buffers: a pool that the kernel fills as data arrives, so that an idle connection needs no buffer of its own.
 //!
 //! ```text
 //!  entries  count x 16 bytes  address u64 | length u32 | buffer u16 | tail u16 (of the first alone)

@@ -1,31 +1,29 @@
-//! A thread's own io_uring: everything that the data plane does to the world goes through one.
+//! A thread's io_uring, through which the data plane does its I/O.
 //!
 //! # How it works
 //!
-//! Submissions are pushed and leave with the next [`Ring::wait`], in one system call. What completed
-//! is drained into a vector that is used again. `SINGLE_ISSUER` and `DEFER_TASKRUN` keep all of
-//! the kernel's work on this thread and inside that call; the `TASKRUN` flag, read from shared memory,
-//! says without a system call that there is such work.
+//! Submissions are queued, and the next [`Ring::wait`] submits them in one system call. Completions are drained into a reused
+//! vector. `SINGLE_ISSUER` and `DEFER_TASKRUN` keep the kernel's work on this thread and inside that call. The `TASKRUN` flag
+//! in shared memory shows, without a system call, that such work is pending.
 //!
-//! **Parking** ([`Park`]): after a busy turn the thread watches that flag, yielding the CPU, for at most
-//! [`WATCH_MAX`], and only then blocks. That is worth a third of a loopback round trip; on a quiet thread
-//! it costs nothing, because a turn without work blocks at once.
+//! **Parking** ([`Park`]). After a busy iteration the thread polls that flag for at most [`WATCH_MAX`], yielding the CPU,
+//! before it blocks. That saves a third of a loopback round trip. It costs an idle thread nothing, because an iteration
+//! without work blocks at once.
 //!
-//! **Sends complete inline**: a send into a socket with room posts its completion while it is being
-//! submitted. Whoever waited for one completion would wake at once for nothing, so `wait` is told how
-//! many such completions to expect and waits for one more.
+//! **Inline completions.** A send to a socket with free buffer space completes during submission, which would end a wait for
+//! one completion immediately. The caller therefore tells `wait` how many inline completions to expect, and it waits for one
+//! more.
 //!
 //! # Invariants
 //!
-//! - Memory that a submission names stays where it is, unchanged, until its completion was drained.
-//!   [`Ring::push`] is `unsafe` for this reason alone.
-//! - A ring is used by the thread that made it.
-//! - `ETIME`, `EINTR` and `EBUSY` from the kernel are normal; anything else is returned.
+//! - Memory that a submission refers to stays in place and unchanged until its completion is drained. This is the only reason
+//!   that [`Ring::push`] is `unsafe`.
+//! - A ring is used only by the thread that created it.
+//! - `ETIME`, `EINTR` and `EBUSY` are normal results. Any other error is returned.
 //!
-//! # Left out
+//! # Not used
 //!
-//! Polled submission (it takes a core for itself), registered files (measured: no gain), and bundles
-//! of receives (kernel 6.10).
+//! Submission polling (it occupies a core), registered files (no measured gain), and receive bundles (Linux 6.10).
 //!
 //! Sources: io_uring_enter(2), io_uring_setup(2); Axboe, Efficient IO with io_uring, 2019.
 

@@ -1,9 +1,8 @@
-//! Where peers are: names resolved off the data threads.
+//! The peers' addresses. Host names are resolved outside the data threads.
 //!
-//! A peer has the name that the cluster knows, and, before that, the one that `--peers` gives it here. A name may mean
-//! several addresses. A thread that does not meet the peer marks it as stale: then the next address is tried, and a
-//! thread of its own asks again for what the name means. A data thread only ever reads what is there; a number needs no
-//! asking.
+//! A peer has the name that `--peers` gives it, which is tried first, and the name that the cluster has stored. A name can
+//! resolve to several addresses. A data thread that fails to reach a peer marks it as stale: the next address is tried, and a
+//! resolver thread looks the name up again. Data threads only read the results. A numeric address needs no lookup.
 
 use crossbeam::atomic::AtomicCell;
 use engine::ids::NodeId;

@@ -1,28 +1,27 @@
-//! Links between the engines of this node and their twins on the others: engine k speaks to engine k.
+//! Links to the other nodes. Engine k of this node is linked to engine k of each peer.
 //!
 //! # How it works
 //!
-//! There is one TCP connection for each pair of nodes and engine. The node with the higher id connects,
-//! so that two never cross; it tries again after a pause that grows from [`BACKOFF_MIN`] to
-//! [`BACKOFF_MAX`], less up to half of it by chance. An attempt is given up after
-//! [`DIAL_MAX`](super::DIAL_MAX), and a link that is silent is made anew: so a network that comes back is used
-//! within two seconds, however long it was gone. Both sides say [`PeerHello`](wire::peer::PeerHello) first and check each other's: the cluster, the node,
-//! its incarnation, the engine. A node whose disk was wiped comes back as another incarnation, and is
-//! refused: it does not remember how it voted. A newer connection of a peer replaces the older: the
-//! peer has started again, or has given the old one up before we noticed.
+//! There is one TCP connection per pair of nodes and engine. The node with the higher id dials, so two attempts never cross.
+//! It retries with a backoff that grows from [`BACKOFF_MIN`] to [`BACKOFF_MAX`], reduced by a random jitter of up to half. An
+//! attempt times out after [`DIAL_MAX`](super::DIAL_MAX), and a silent link is redialled. A network that recovers is therefore
+//! in use within 2 seconds, however long the outage was.
 //!
-//! Whom a node expects follows the cluster's nodes ([`Identity::follow`], [`Links::follow`]): one that is new
-//! gets links, one that is forgotten loses them, and so does one whose data directory was replaced, until it
-//! comes with the new one's incarnation.
+//! Both sides first send a [`PeerHello`](wire::peer::PeerHello), and validate the other's cluster, node, incarnation and
+//! engine. A node whose disk was wiped has a new incarnation and is refused, because it has forgotten its votes. A peer's new
+//! connection replaces its old one: the peer has restarted, or has noticed a failure first.
 //!
-//! A node of the cluster that does not know that it is one, because it missed the birth or was added just
-//! now, is told by a [`Nodes`](wire::peer::Nodes) and a [`Birth`](wire::peer::Birth) frame.
+//! The expected peers follow the membership ([`Identity::follow`], [`Links::follow`]). A new member gets links, and a removed
+//! one loses them. A member whose data directory was replaced loses them until it connects with the new incarnation.
+//!
+//! A member that missed the bootstrap, or was just added, does not know that it is one. It is informed by a
+//! [`Nodes`](wire::peer::Nodes) and a [`Birth`](wire::peer::Birth) frame.
 //!
 //! # Invariants
 //!
-//! - No link stands before the other side was checked.
-//! - A link keeps its index: connections name it.
-//! - A refusal is noted once, until something changes.
+//! - A link is established only after the peer's hello is validated.
+//! - A link's index never changes, because connections refer to it.
+//! - A refusal is reported once, until its cause changes.
 
 mod addresses;
 #[cfg(test)]
@@ -45,7 +44,7 @@ pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// One link: an engine of this thread, and its twin on a peer.
 pub struct Link {
-    /// The engine's seat.
+    /// The engine's index among those of its thread.
     pub local: usize,
     /// The engine.
     pub engine: u32,
@@ -82,7 +81,7 @@ impl Link {
 pub struct Gone {
     /// The connection.
     pub conn: ConnId,
-    /// The engine's seat.
+    /// The engine's index among those of its thread.
     pub local: usize,
     /// The node that it led to.
     pub peer: NodeId,
@@ -93,7 +92,7 @@ pub struct Gone {
 /// The links of one thread.
 pub struct Links {
     node: NodeId,
-    /// By seat.
+    /// By local index.
     engines: Vec<u32>,
     links: Vec<Link>,
     /// What is drawn by chance next.
@@ -106,7 +105,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// The links of the engines `engines` (by seat) to every peer.
+    /// The links of the engines `engines` (by local index) to every peer.
     pub fn new(
         node: NodeId,
         engines: &[u32],
@@ -189,7 +188,7 @@ impl Links {
         self.links.iter().position(is_it)
     }
 
-    /// The connection over which a seat reaches a peer now.
+    /// The connection over which the engine at a local index reaches a peer now.
     pub fn route(&self, local: usize, peer: NodeId) -> Option<ConnId> {
         let link = self.live().find(|link| link.local == local && link.peer == peer)?;
         link.conn.filter(|_| link.is_up)

@@ -1,33 +1,28 @@
-//! The data directory: one process's at a time, and who this node is.
+//! The data directory: its lock, and the manifest that records the node's identity.
 //!
 //! ```text
-//! DIR/LOCK          locked while a node runs; holds its process id
-//! DIR/MANIFEST      who the node is: TOML, closed by a checksum, replaced whole
-//! DIR/ORIGIN        there if the cluster was founded without --peers, or restored (`markers`)
-//! DIR/STOPPED       there while the node must not start (`markers`)
-//! DIR/RESTORING     there while a restore makes the directory ([`crate::restore`])
-//! DIR/engine-KK/    the journal and snapshots of engine K
-//! DIR/engine-KK.witness
-//!                   how far that journal goes at least ([`super::wal::high_water`])
-//! DIR/engine-KK.damaged-N/
-//!                   what they were before engine K was begun anew: not read any more ([`crate::data_plane::repair`])
+//! DIR/LOCK                  locked while a node runs; contains its process id
+//! DIR/MANIFEST              the node's identity, in the encoding of a `Codec`
+//! DIR/ORIGIN                exists if the cluster was bootstrapped without --peers, or restored (`markers`)
+//! DIR/STOPPED               exists while the node must not start (`markers`)
+//! DIR/RESTORING             exists while a restore creates the directory
+//! DIR/engine-KK/            the WAL, snapshots and pages of engine K
+//! DIR/engine-KK.witness     the high-water mark of that WAL (`wal::high_water`)
+//! DIR/engine-KK.damaged-N/  the data of engine K before it was rebuilt; never read again (`data_plane::repair`)
 //! ```
 //!
-//! The manifest is written with cluster id zero when the directory is made, with the cluster and its
-//! founders when the node comes to belong to it ([`crate::bootstrap`]), and whenever the cluster's nodes
-//! change: a node that starts again speaks with those that it knew last, and learns the rest from them. The
-//! random incarnation made with the directory is what tells a node that remembers from one whose disk was
-//! wiped.
+//! The manifest is written with cluster id 0 when the directory is created. It is rewritten with the cluster and its initial
+//! members when the node joins ([`crate::bootstrap`]), and again at every membership change. A restarted node contacts the
+//! members that it knew last, and learns the rest from them. The incarnation, drawn at random when the directory is created,
+//! distinguishes a node that kept its data from one whose disk was wiped.
+//!
+//! A lost manifest is not rebuilt from the WALs. The node is replaced instead.
 //!
 //! # Invariants
 //!
-//! - Nobody reads or writes in the directory who does not hold LOCK.
-//! - A manifest is replaced atomically and is on the disk before anybody hears of it.
-//! - Files that are not ours are not touched.
-//!
-//! # Left out
-//!
-//! A manifest that was lost is not rebuilt from the journals: the node is replaced instead.
+//! - Only the holder of `LOCK` reads or writes the directory.
+//! - The manifest is replaced atomically, and is durable before anything acts on it.
+//! - Unknown files are not touched.
 
 mod markers;
 

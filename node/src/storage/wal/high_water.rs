@@ -1,13 +1,13 @@
-//! The two copies of a journal's witness: what says, beside the segments, how far the journal goes
+//! The two copies of a WAL's high-water mark, which records outside the segments how far the WAL reaches at least
 //! ([`engine::wal::witness`]).
 //!
 //! ```text
-//!  <data dir>/engine-00.witness       one beside the engine's directory, which may be lost as a whole
-//!             engine-00/wal/witness   one inside, which goes with it when it is set aside
+//!  DIR/engine-00.witness       outside the engine's directory, so that it survives the loss of that directory
+//!      engine-00/wal/witness   inside, so that it moves with the directory when that is set aside
 //! ```
 //!
-//! A copy is made under another name and given its own when it is whole and synced; then it is written over in
-//! place, and only while the other one is whole. So a crash leaves at least one.
+//! A copy is created under a temporary name, and renamed once it is complete and synced. After that it is overwritten in
+//! place, and only while the other copy is intact. A crash therefore leaves at least one intact copy.
 
 use super::segments::engine_dir;
 use crate::storage::files::sync_dir;

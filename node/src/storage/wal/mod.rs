@@ -1,41 +1,37 @@
-//! The journal's bytes on a disk: segment files, and two writers behind one interface.
+//! The WAL on disk: segment files, and two writers behind one interface.
 //!
 //! ```text
-//!  <data dir>/engine-00/wal/0000.seg   a segment, all zeros when it is new
-//!                           0001.tmp   a segment that is being made, or made anew
-//!                           witness    see [`witness`]
+//!  DIR/engine-00/wal/0000.seg   a segment; all zeros when it is new
+//!                    0001.tmp   a segment that is being created or recycled
+//!                    witness    the high-water mark (`high_water`)
 //! ```
 //!
 //! # How it works
 //!
-//! A segment is made beforehand ([`segments`]): allocated, filled with zeros, synced. So a write changes
-//! no metadata of the file system. [`Wal::start`] puts one write of the journal under way and
-//! [`Wal::on_completion`] says what it made durable; there is at most one at a time.
+//! A segment is allocated, zeroed and synced in advance ([`segments`]), so a write changes no file system metadata.
+//! [`Wal::start`] submits a write, and [`Wal::on_completion`] reports what became durable. At most one write is in flight.
 //!
-//! - **Direct**: one ring write with `RWF_DSYNC` on an `O_DIRECT` descriptor, straight from the engine's
-//!   own buffer when that is aligned. The fastest where a file system has it: no kernel worker, no page
-//!   fault.
-//! - **Mapped**: a copy into the mapped file, then `fdatasync` through the ring. Works everywhere. The page
-//!   cache of such a segment must be made of 4 KiB folios (a store dirties a whole folio, and with large
-//!   ones each sync writes a megabyte), so it is prepared by small writes and mapped with
-//!   `MADV_RANDOM`.
+//! - **Direct**: one ring write with `RWF_DSYNC` on an `O_DIRECT` descriptor, straight from the engine's buffer if that is
+//!   aligned. It is the fastest where the file system supports it, since it needs no kernel worker and no page fault.
+//! - **Mapped**: a copy into the mapped file, then `fdatasync` through the ring. It works everywhere. The segment's page cache
+//!   must consist of 4 KiB folios, because a store dirties a whole folio, and with large folios each sync writes a megabyte.
+//!   The segment is therefore prepared with small writes, and mapped with `MADV_RANDOM`.
 //!
-//! [`trial`](trial::trial) takes the faster one for a directory.
+//! [`trial`](trial::trial) selects the faster writer for a directory.
 //!
-//! A write that has a witness goes on when it is synced: the witness is written over the first copy and synced, and
-//! then over the second. Only then is the write reported.
+//! A write may carry a high-water mark. After the write is synced, the mark overwrites the first copy and is synced, and then
+//! the second copy. Only then is the write reported.
 //!
-//! Recovery reads through a map, after all of a segment was read by `pread`: what the disk can't read is damage then
-//! ([`segments::map`]). A mapped writer may still meet it when it stores into a page that left the page cache: that ends
+//! Recovery reads a segment with `pread` before it maps it, so an unreadable sector is reported as damage
+//! ([`segments::map`]). The mapped writer can still hit one when it stores into a page that has left the page cache. That ends
 //! the process, and the next start finds the damage.
 //!
 //! # Invariants
 //!
-//! - What is reported as durable was synced: a short write, an error, a completion that does not match is
-//!   [`Fatal`], and latches. A failed sync is never tried again (after an error the kernel may have
-//!   dropped the dirty pages and called them clean: Rebello et al., Can Applications Recover from
-//!   fsync Failures?, 2020).
-//! - A segment has its final name only when all of it is zeros on the disk.
+//! - Whatever is reported as durable was synced. A short write, an error or an unexpected completion is [`Fatal`], and the
+//!   writer stays failed. A failed sync is never retried, because the kernel may have dropped the dirty pages and marked them
+//!   clean (Rebello et al., Can Applications Recover from fsync Failures?, 2020).
+//! - A segment gets its final name only when it is all zeros on disk.
 
 pub mod segments;
 #[cfg(test)]

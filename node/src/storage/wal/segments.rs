@@ -1,4 +1,4 @@
-//! Segment files: where they are, how they are made, how recovery reads them.
+//! WAL segment files: their paths, their creation, and how recovery reads them.
 
 use super::{PAGE_BYTES, SLOTS_MAX, Writer};
 use engine::wal::Torn;

@@ -1,10 +1,10 @@
-//! Which writer is faster here? A short trial in the data directory itself, when that is made.
+//! A short benchmark that selects the faster WAL writer. It runs in the data directory when that is created.
 //!
-//! A direct write is durable because of `RWF_DSYNC`, and a file system that passes over the flag would win any trial.
-//! No measurement tells: a disk with a protected cache syncs as fast as others do not sync at all. `fdatasync` is no
-//! way out either, since with it after each write the direct writer has nothing left to win. So it is taken only on
-//! file systems whose code was read ([`is_known_to_sync`]); on all others the mapped one is, whose `fdatasync` every
-//! file system answers for.
+//! A direct write is durable only because of `RWF_DSYNC`, and a file system that ignores the flag would win every trial.
+//! Timing cannot detect that, because a disk with a protected cache syncs as fast as another skips the sync. Adding
+//! `fdatasync` to each write would cancel the direct writer's advantage. The direct writer is therefore selected only on file
+//! systems whose code is known to honour the flag ([`is_known_to_sync`]). All others get the mapped writer, whose `fdatasync`
+//! every file system honours.
 
 use super::{PAGE_BYTES, Wal, Writer, segments};
 use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};

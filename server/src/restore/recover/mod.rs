@@ -1,24 +1,24 @@
-//! What is left of a cluster that lost its majority for good: a survivor's data directory becomes a backup.
+//! `tercetd recover`: turns a survivor's data directory into a backup, after the cluster has permanently lost its majority.
 //!
-//! There is one way to begin anew, and that is [`restore`](crate::restore): a new cluster with an id of its own. Recovering
-//! only makes the backup for it, of what one node has. So the nodes that are gone can't come back and vote, the fences
-//! rise above all that was ever issued, and what was there stays as it was, to be looked at or tried again.
+//! The only way to start over is a [restore](super), which creates a cluster with a new id. The lost nodes therefore cannot
+//! return and vote, new fencing tokens exceed all that were ever issued, and the old data stays available for inspection or
+//! another attempt.
 //!
 //! # How it works
 //!
-//! 1. The directory is locked, and read as at a start; nothing in it is changed.
-//! 2. The other nodes that it knows are asked. Where those that answer are a majority of some group with this node, the
-//!    cluster is not lost: this is refused.
-//! 3. What there is of each group is shown. Without the word that what is missing may be lost, nothing is written.
-//! 4. All entries are applied, also those that are not known to be committed
-//!    ([`salvage`](engine::shard::salvage)), and the states are written as a backup. Where a file that was recovered
-//!    from another survivor has more of a group, its state is taken. The bodies of messages come from whoever has them
-//!    ([`merge`](engine::restore::merge)), and step 3 names those that nobody has.
+//! 1. The directory is locked and read as at startup.
+//! 2. The other known nodes are contacted. If those that respond form a majority of any group with this node, the cluster is
+//!    not lost, and recovery is refused.
+//! 3. The data found for each group is reported. Nothing is written without `--accept-loss`.
+//! 4. All entries are applied, including those not known to be committed ([`salvage`](engine::shard::salvage)), and the states
+//!    are written as a backup. If a file recovered from another survivor has a more recent state of a group, that state is
+//!    used. Message bodies are taken from any source that has them ([`merge`](engine::restore::merge)), and step 3 reports
+//!    those that none has.
 //!
 //! # Invariants
 //!
-//! - Nobody's data directory is changed.
-//! - The file has its name only once it is whole and on the disk.
+//! - No data directory is changed.
+//! - The file gets its name only once it is complete and durable.
 
 mod survivor;
 

@@ -1,4 +1,4 @@
-//! A file named by `--with`: an index of its pages and snapshots, which are read when they are needed.
+//! A file recovered from another survivor (`--with`): an index of its pages and snapshots, which are read on demand.
 
 use crate::restore::{self, RestoreError};
 use engine::ids::{GroupId, Index, Term};

@@ -1,6 +1,6 @@
-//! Logs: on standard error, for people or as JSON. Nothing is logged per request: of the slow ones, one in a second.
+//! The log, written to standard error as text or JSON. The most recent lines are also kept in memory, for the console.
 //!
-//! The last lines are also kept in memory, for the console.
+//! Nothing is logged per request, except at most one slow request per second.
 
 use node::io::stderr;
 mod released;

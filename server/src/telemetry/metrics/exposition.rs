@@ -1,4 +1,4 @@
-//! The two formats in which metrics are told, and which one a request gets.
+//! The two exposition formats for metrics, and the choice between them by a request's `Accept` header.
 
 use std::collections::BTreeSet;
 

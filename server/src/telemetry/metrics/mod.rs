@@ -1,8 +1,8 @@
-//! `GET /metrics`: what a node counts, as Prometheus reads it.
+//! `GET /metrics`: the node's metrics in the Prometheus format.
 //!
-//! Names are `tercet_<area>_<what>_<unit>`. Labels are numbers of the node's own parts (`core`,
-//! `engine`, `group`, `peer`) and words of a fixed set; a user's name is never one, since that would
-//! make a time series for each. Who wants that asks for [`topics`].
+//! Names have the form `tercet_<area>_<what>_<unit>`. Label values are numbers of the node's parts (`core`, `engine`, `group`,
+//! `peer`) or words from a fixed set. They are never user-chosen names, since each would create a time series. Metrics per
+//! queue are in [`topics`].
 
 mod exposition;
 pub mod topics;

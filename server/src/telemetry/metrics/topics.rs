@@ -1,4 +1,4 @@
-//! Metrics of each queue and topic: the only ones that have a user's name as a label.
+//! Metrics per queue and topic. They are the only metrics with a user-chosen name as a label.
 
 use super::Families;
 use engine::ids::{GroupId, Term};

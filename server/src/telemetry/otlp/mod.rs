@@ -1,23 +1,19 @@
-//! Spans for a collector: OTLP over HTTP, encoded as JSON.
+//! The export of spans to a collector, using OTLP over HTTP with JSON encoding.
 //!
-//! # How it works
-//!
-//! The control plane hands the timings of traced requests to a thread of its own. That one gathers a batch, makes spans of it
-//! ([`spans`]) and posts them ([`Collector`]). It may block, on a name or on a socket: nobody waits for it.
+//! The control plane passes the timings of traced requests to a dedicated thread. That thread collects a batch, encodes it
+//! (`spans`) and posts it (`post`). It may block on name resolution or a socket, because nothing waits for it.
 //!
 //! # Invariants
 //!
 //! - Each span of a traced request is counted once, as exported or as dropped.
 //! - An outage of the collector is logged when it begins and when it ends.
 //!
-//! # Left out
+//! # Limits
 //!
-//! A batch that fails is not sent again: the next one tries anew. There is no TLS, no compression and no header for
-//! credentials, so the collector is to be near. Spans that a collector takes and then rejects count as exported.
+//! A failed batch is not retried. There is no TLS, compression or authentication, so the collector should be nearby. Spans
+//! that the collector accepts and later rejects count as exported.
 //!
-//! # Sources
-//!
-//! OpenTelemetry Protocol Specification 1.x: OTLP/HTTP, JSON Protobuf Encoding.
+//! Source: OpenTelemetry Protocol Specification 1.x: OTLP/HTTP, JSON Protobuf Encoding.
 
 mod post;
 mod spans;

@@ -1,6 +1,7 @@
-//! A request's timing as spans: one for the whole, and below it one for each part.
+//! Encodes a request's timing as spans: a parent for the whole request, and a child for each phase.
 //!
-//! Fields are those of `ExportTraceServiceRequest`. In its JSON ids are hexadecimal, and numbers of 64 bits are text.
+//! The fields are those of `ExportTraceServiceRequest`. In its JSON encoding, ids are hexadecimal and 64-bit numbers are
+//! strings.
 
 use crate::telemetry::status::Facts;
 use engine::time::Time;

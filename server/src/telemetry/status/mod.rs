@@ -1,7 +1,7 @@
-//! `GET /status`: a node's state as one JSON document, for people and scripts.
+//! `GET /status`: the node's state as one JSON document, for people and scripts.
 //!
-//! What is in it is declared here, as plain data; `docs` and the `tercet` tool follow this file. A field
-//! that was released keeps its name and meaning.
+//! The document is declared here as plain data, and the manual and the `tercet` tool follow this file. A released field keeps
+//! its name and meaning.
 
 mod brief;
 
