@@ -3,8 +3,7 @@
 //! Resolving and connecting can take seconds, so each probe has its own thread. A probe is anonymous: a hello with this
 //! node's id would replace an established link.
 
-use super::exchange;
-use super::exchange::Exchange;
+use super::exchange::{self, Exchange};
 use crate::mailbox::Question;
 use std::net::TcpStream;
 use std::sync::Arc;

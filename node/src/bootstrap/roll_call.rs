@@ -2,8 +2,7 @@
 //!
 //! A name server or a dead host can block a call for a long time, and must not delay the calls to other peers.
 
-use super::exchange;
-use super::exchange::Exchange;
+use super::exchange::{self, Exchange};
 use crate::storage::data_dir::{DataDir, Manifest};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use engine::cluster::Halt;

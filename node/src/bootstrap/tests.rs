@@ -1,8 +1,7 @@
 use super::*;
 use crate::storage::data_dir::new_incarnation;
 use crate::storage::wal::Writer;
-use crate::testing::CODEC;
-use crate::testing::TempDir;
+use crate::testing::{CODEC, TempDir};
 use engine::cluster::bootstrap::write_announcement;
 use engine::engine::Founder;
 use engine::entry::kind;

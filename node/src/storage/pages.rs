@@ -12,8 +12,7 @@
 //! - A file with its final name is complete and synced. It is reported only after its directory is synced too.
 //! - Pages do not stay in the operating system's page cache, because the engine caches them within its own budget.
 
-use super::files::patiently;
-use super::files::sync_dir;
+use super::files::{patiently, sync_dir};
 use engine::engine::PageFile;
 use engine::ids::GroupId;
 use rustix::fs::{Advice, fadvise};

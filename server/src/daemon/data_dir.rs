@@ -20,7 +20,8 @@ pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> 
     let manifest = blank(dir, config)?;
     dir.write(&manifest)?;
     info!(
-        target: LOG_TARGET, dir = %dir.path().display(),
+        target: LOG_TARGET,
+        dir = %dir.path().display(),
         engines = manifest.engines,
         writer = manifest.writer.name(),
         why = manifest.writer_why,

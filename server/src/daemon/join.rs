@@ -114,7 +114,8 @@ fn tell_if_moved(manifest: &Manifest, advertised: &str) {
     let known = nodes.as_ref().and_then(|nodes| nodes.node(node)).map(|known| &known.address);
     if let Some(known) = known.filter(|known| *known != advertised) {
         warn!(
-            target: LOG_TARGET, "this node is at {advertised}, but the cluster directs clients and peers to {known}. If the node has moved, run `tercet cluster move-node {node} {advertised}`. Otherwise start it with --advertise {known}"
+            target: LOG_TARGET,
+            "this node is at {advertised}, but the cluster directs clients and peers to {known}. If the node has moved, run `tercet cluster move-node {node} {advertised}`. Otherwise start it with --advertise {known}"
         );
     }
 }

@@ -23,7 +23,8 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
             let usable = environment::usable_cpus();
             if usable.len() < threads {
                 info!(
-                    target: LOG_TARGET, threads,
+                    target: LOG_TARGET,
+                    threads,
                     cpus = usable.len(),
                     "there are fewer CPUs than threads, so no thread is pinned"
                 );
@@ -55,7 +56,8 @@ pub(super) fn seats(
         info!(target: LOG_TARGET, files, clients, newcomers, "connection limits per thread");
     } else {
         warn!(
-            target: LOG_TARGET, files,
+            target: LOG_TARGET,
+            files,
             clients,
             newcomers,
             "connection limits per thread are reduced by the open-file limit. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"

@@ -38,7 +38,8 @@ pub(super) fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
     backup.restore(&dir, blank(&dir, config)?, address.clone())?;
     let node = config.node;
     warn!(
-        target: LOG_TARGET, "once you add nodes to this cluster, start this node with --peers {node}={address},ID=HOST:PORT,... listing them. Without --peers it would try to bootstrap a second cluster after losing its disk"
+        target: LOG_TARGET,
+        "once you add nodes to this cluster, start this node with --peers {node}={address},ID=HOST:PORT,... listing them. Without --peers it would try to bootstrap a second cluster after losing its disk"
     );
     Ok(())
 }

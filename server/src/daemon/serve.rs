@@ -143,7 +143,8 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>) -> Facts {
 
 fn tell_ready(facts: &Facts) {
     info!(
-        target: LOG_TARGET, node = facts.node.0,
+        target: LOG_TARGET,
+        node = facts.node.0,
         cluster = %facts.cluster,
         listen = facts.listen,
         advertise = facts.advertise,
@@ -162,7 +163,8 @@ fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result
     let watchdog = std::thread::Builder::new().name("tercet-stop".into()).spawn(|| {
         std::thread::sleep(STOP_WITHIN);
         error!(
-            target: LOG_TARGET, "the data plane did not stop within {} s; exiting immediately",
+            target: LOG_TARGET,
+            "the data plane did not stop within {} s; exiting immediately",
             STOP_WITHIN.as_secs()
         );
         std::process::exit(EXIT_NOT_STOPPED);

@@ -27,8 +27,7 @@ mod connection;
 
 pub use response::{Answer, Body, nothing, problem, respond};
 
-use crate::telemetry::metrics;
-use crate::telemetry::metrics::Exposition;
+use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::status::{Facts, Gathered, Report};
 use glommio::sync::Semaphore;
 use hyper::body::Incoming;

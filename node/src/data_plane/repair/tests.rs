@@ -1,7 +1,6 @@
 use super::*;
 use crate::storage::wal::Writer;
-use crate::testing::CODEC;
-use crate::testing::TempDir;
+use crate::testing::{CODEC, TempDir};
 use engine::engine::Founder;
 use engine::ids::{ClusterId, Incarnation, NodeId, Position};
 use engine::wal::JournalError;

@@ -5,11 +5,9 @@ mod refused;
 
 use super::repair::Repair;
 use super::*;
-use crate::mailbox::{CONTROL_MAILBOX_MAX, Inbox};
-use crate::mailbox::{Post, ToControl};
+use crate::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl};
 use crate::net::ConnectionLimits;
-use crate::storage::wal::Writer;
-use crate::storage::wal::segments;
+use crate::storage::wal::{Writer, segments};
 use crate::testing::TempDir;
 use engine::engine::EngineConfig;
 use engine::engine::Founder;

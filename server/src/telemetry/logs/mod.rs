@@ -2,12 +2,12 @@
 //!
 //! Nothing is logged per request, except at most one slow request per second.
 
-use node::io::stderr;
 mod released;
 
 pub use node::io::stderr::{abort_after, dropped, last_line};
 
 use crate::config::{Config, LogFormat};
+use node::io::stderr;
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 use std::sync::{Mutex, PoisonError};
