@@ -12,6 +12,7 @@ CARGO  ?= cargo
 # Where cargo builds, and where the tools that only developers need are kept.
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 TOOLS  := $(abspath $(TARGET))/tools
+PROGRAM_PACKAGES := -p server -p cli -p harness
 BENCH  := $(TARGET)/release/tercet-bench
 # The cluster of docker/, by whichever compose this machine has. The old one reads the seccomp
 # profile relative to where it is called, the new one relative to its file: in docker/ both find it.
@@ -48,12 +49,12 @@ help: ## List every recipe
 # ---- Run and measure ----
 
 .PHONY: bench
-bench: release ## Measure everything with three local nodes (QUICK=1: under 40 s; KEEP=1: keep the report)
+bench: bench-programs ## Measure everything with three local nodes (QUICK=1: under 40 s; KEEP=1: keep the report)
 	$(BENCH) suite $(if $(QUICK),--quick) --out "$(REPORTS)"
 	$(if $(QUICK),,$(MAKE) cache-traces)
 
 .PHONY: cache-traces
-cache-traces: release ## Hit rates under six traces, beside LRU and the optimum, with a picture; fails a tenth below LRU
+cache-traces: bench-programs ## Hit rates under six traces, beside LRU and the optimum, with a picture; fails a tenth below LRU
 	mkdir -p "$(REPORTS)"
 	$(BENCH) traces --picture "$(REPORTS)/cache-traces.svg" | tee "$(REPORTS)/cache-traces.txt"
 
@@ -109,13 +110,18 @@ flamegraph: ## Draw where the nodes' CPU time goes while a benchmark runs (needs
 	.ci/flamegraph "$(TARGET)" "$(REPORTS)/flamegraph.svg"
 
 .PHONY: release
-release: ## Build every binary with optimizations
-	$(CARGO) build --release --workspace --all-features --bins
+release: ## Build tercetd, tercet and tercet-bench with optimizations
+	$(CARGO) build --release $(PROGRAM_PACKAGES) --bins
+
+# It names the same packages as `release`, so that cargo chooses the same features and the two share their output.
+.PHONY: bench-programs
+bench-programs:
+	$(CARGO) build --release $(PROGRAM_PACKAGES) --bin tercetd --bin tercet-bench
 
 # ---- Prove ----
 
 .PHONY: test
-test: pure ## Run every test, and prove that the engine's pure part is pure
+test: pure ## Run every test, and check that the core builds without std
 	$(CARGO) test --workspace --all-features
 	$(CARGO) test -p wire
 	$(MAKE) compat
@@ -150,7 +156,7 @@ http-limits: ## Open 10,000 connections to a node's HTTP port, and see slow ones
 	$(CARGO) test --workspace --all-features --test main -- --ignored http::ten_thousand
 
 .PHONY: pure
-pure: ## Check that wire, the engine's pure part and the client's core build without std: no clock, no I/O
+pure: ## Check that wire, the engine and the client's core build without std: no clock, no I/O
 	$(CARGO) check -p wire
 	$(CARGO) check -p wire --features archive
 	$(CARGO) check -p engine
