@@ -1,0 +1,59 @@
+//! Every other seed has its engines time requests, and what they tell is judged. That draws nothing of the world's chance.
+
+use engine::time::{Duration, Time};
+use engine::timing::{Observed, TimePart, Timing, Trace, Traced};
+
+/// Many requests take longer under faults, and most take less.
+const SLOW_AFTER: Duration = Duration::from_millis(20);
+
+/// What the engines of a seed tell of.
+pub(crate) fn observed(seed: u64) -> Observed {
+    match seed % 4 {
+        0 => Observed { slow_after: Some(SLOW_AFTER), traced: Traced::CarriersAndOneIn(3) },
+        2 => Observed { slow_after: Some(SLOW_AFTER), traced: Traced::None },
+        _ => Observed::NOTHING,
+    }
+}
+
+/// Holds a timing to what docs/operate/monitoring.md says of it.
+pub(crate) fn judge(timing: Timing) {
+    let mut at: Time = timing.began();
+    for (_, begin, end) in timing.parts() {
+        assert!(begin == at && begin <= end, "parts follow each other: {timing:?}");
+        at = end;
+    }
+    assert_eq!(at, timing.ended, "the parts are the whole: {timing:?}");
+    assert_eq!(timing.is_slow, timing.unasked() >= SLOW_AFTER, "{timing:?}");
+    assert!(timing.is_slow || timing.trace != Trace::None, "it is told for a reason: {timing:?}");
+
+    let came_to = |part| timing.spent(part).is_some();
+    assert!(
+        came_to(TimePart::Edge) && came_to(TimePart::Reply),
+        "it came and was answered: {timing:?}"
+    );
+    assert_eq!(came_to(TimePart::Read), timing.facts.reads, "{timing:?}");
+    assert_eq!(came_to(TimePart::Propose), !timing.facts.reads, "{timing:?}");
+    assert_eq!(came_to(TimePart::Apply), timing.entry.is_some(), "{timing:?}");
+    assert!(
+        came_to(TimePart::Commit) || !came_to(TimePart::Apply),
+        "it was committed first: {timing:?}"
+    );
+    if timing.trace != Trace::None && !timing.facts.reads && timing.refusal.is_none() {
+        assert!(came_to(TimePart::Apply), "a write is answered from its entry: {timing:?}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::message::CachePut;
+
+    #[test]
+    #[should_panic(expected = "parts follow each other")]
+    fn a_commit_before_its_proposal_is_caught() {
+        let facts = wire::Request::facts_of(CachePut::KIND).unwrap();
+        let mut timing = Timing::new(facts, Time(1), Time(5));
+        timing.enter(Time(3), TimePart::Commit);
+        judge(timing);
+    }
+}

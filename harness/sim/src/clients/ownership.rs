@@ -1,0 +1,155 @@
+//! Clients that set the policy of a namespace, own its lines as `client::core::Owned` says, and read from any replica.
+//!
+//! They read and write what they own also while they are cut off. The twin judges each such use (`twin/owners.rs`).
+
+use super::driver::{Client, Open, moment};
+use crate::checkers::history::History;
+use crate::model::OwnedUse;
+use crate::workload::calls::{Did, Expect, KEYS, RULED, key_name};
+use client::core::{Backed, Freshness, Outcome, Reply, WriteBack, Wrote};
+use engine::time::{Duration, Time};
+use wire::message::{Eviction, OnFull, Sharing};
+use wire::namespaces::Policy;
+
+/// For so long at a time clients get in each other's way, and then for twice as long each leaves the others' lines alone, in nanoseconds.
+const SEASON_NANOS: u64 = 1_500_000_000;
+
+impl Client {
+    /// What it wants of the namespace, if something.
+    pub(crate) fn want_ruled(&mut self, now: Time, value: u64) -> Option<Did> {
+        if !self.load.owns {
+            return None;
+        }
+        if !std::mem::replace(&mut self.copies.as_mut()?.may_own, true) {
+            let policy = Policy { sharing: Sharing::WriteBack, ..self.policy() };
+            return Some(Did::Configure { policy, on_full: self.on_full() });
+        }
+        let is_calm = !(now.0 / SEASON_NANOS).is_multiple_of(3);
+        let key = if is_calm { { RULED }.nth(self.id as usize)? } else { self.chance.u8(RULED) };
+        Some(match self.chance.u32(..22) {
+            0 => Did::Configure { policy: self.policy(), on_full: self.on_full() },
+            1..6 => self.claim_line(now, key, value)?,
+            6..10 => {
+                let key = self.chance.u8(..KEYS);
+                self.read_lately(now, key)?
+            }
+            20 => Did::Why { key: self.chance.u8(RULED) },
+            21 => Did::Policies,
+            _ if is_calm => self.claim_line(now, key, value)?,
+            10..12 => self.read_lately(now, key)?,
+            12..15 => self.read_line(now, key),
+            15 => self.put(key, value),
+            16 => Did::Delete { key, expect: Expect::Any },
+            _ => return None,
+        })
+    }
+
+    fn on_full(&mut self) -> Option<OnFull> {
+        OnFull::ALL.get(self.chance.usize(..4)).copied()
+    }
+
+    fn policy(&mut self) -> Policy {
+        let sharing = *Sharing::ALL.get(self.chance.usize(..8)).unwrap_or(&Sharing::WriteBack);
+        // Room for two short lines, or for many.
+        let bytes_max = [0, 0, 230, 50_000][self.chance.usize(..4)];
+        // Others would lose lines when it is not their turn.
+        let bytes_max = if self.load.evicts { 0 } else { bytes_max };
+        let eviction = if self.chance.u32(..4) == 0 { Eviction::Lru } else { Eviction::S3Fifo };
+        let (ttl_ms, jitter_ms) = (self.upto(100..1_200), self.upto(1..300));
+        // An update owns only a line that outlasts two leases.
+        let ttl_ms = if ttl_ms > 1_000 { 5 * ttl_ms } else { ttl_ms };
+        Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
+    }
+
+    /// Writes a line that it does not own.
+    fn claim_line(&mut self, now: Time, key: u8, value: u64) -> Option<Did> {
+        let (keeper, name) = (self.copies.as_mut()?, key_name(key));
+        if keeper.owned.get(moment(now), &name).is_some() {
+            return None;
+        }
+        keeper.copies.listen(moment(now), wire::name::shard(&name, self.layout.shards));
+        Some(match keeper.owned.write(moment(now), &name, &value.to_le_bytes()) {
+            Wrote::Claims => {
+                let agent = keeper.copies.agent();
+                let expect = if self.chance.bool() { Expect::Any } else { self.expect(key, true) };
+                Did::Own { key, value, agent, expect, keeps_ttl: self.chance.bool() }
+            }
+            Wrote::Through => Did::put(key, value),
+            Wrote::Here => unreachable!("it is not owned"),
+        })
+    }
+
+    /// Reads a line that may be a little old.
+    fn read_lately(&mut self, now: Time, key: u8) -> Option<Did> {
+        let age_nanos = u64::from(self.upto(1..1_500)) * 1_000_000;
+        let (freshness, since) = match self.memory.versions[usize::from(key)].back() {
+            Some(version) if self.chance.bool() => (Freshness::AtLeast(*version), Time(0)),
+            _ => (
+                Freshness::AtMost(Duration::from_nanos(age_nanos)),
+                Time(now.0.saturating_sub(age_nanos)),
+            ),
+        };
+        let shard = Did::Get { key }.shard(self.layout.shards);
+        let at_least = self.copies.as_ref()?.marks.at_least(moment(now), shard, freshness);
+        Some(Did::Read { key, at_least, since: if at_least == 0 { now } else { since } })
+    }
+
+    /// Reads what it wrote just now: followers may not know of that yet.
+    pub(crate) fn read_back(&mut self, now: Time, key: u8) {
+        if self.load.owns
+            && let Some(read) = self.read_lately(now, key)
+        {
+            self.submit(now, self.want(read));
+        }
+    }
+
+    /// Reads the lines that it owns, and writes some of them.
+    pub(crate) fn use_owned(&mut self, at: Time, values: &mut u64, history: &mut History) {
+        let Some(keeper) = self.copies.as_mut().filter(|_| self.load.owns) else { return };
+        for key in RULED.map(key_name) {
+            let Some((_, read)) = keeper.owned.get(moment(at), &key) else { continue };
+            let read = u64::from_le_bytes(*read);
+            *values += 1;
+            let wrote = (self.chance.u32(..3) == 0).then_some(*values);
+            if let Some(value) = wrote {
+                assert_eq!(keeper.owned.write(moment(at), &key, &value.to_le_bytes()), Wrote::Here);
+            }
+            history.cells.used_owned(if wrote.is_some() { "written" } else { "read" });
+            let (shard, agent) =
+                (wire::name::shard(&key, self.layout.shards), keeper.copies.agent());
+            history.owned.push((shard, OwnedUse { agent, key, at, read, wrote }));
+        }
+    }
+
+    /// Writes back what is due.
+    pub(crate) fn write_back(&mut self, now: Time) {
+        let Some(keeper) = &mut self.copies else { return };
+        for WriteBack { key: name, version, back, value } in keeper.owned.take_sends(moment(now)) {
+            let key =
+                RULED.into_iter().find(|key| key_name(*key) == *name).expect("it owns no others");
+            let value = u64::from_le_bytes(value);
+            self.submit(now, self.want(Did::WriteBack { key, value, version, back }));
+        }
+    }
+
+    /// A call came to its end.
+    pub(crate) fn on_ruled(&mut self, now: Time, open: &Open, outcome: &Outcome<'_>) {
+        let Some(keeper) = &mut self.copies else { return };
+        match (&open.did, outcome) {
+            (Did::Own { key, .. } | Did::WriteBack { key, .. }, _) => {
+                let answer = match outcome {
+                    Outcome::Done { reply: Reply::Done { token, .. }, .. } => Backed::Done(*token),
+                    Outcome::Failed(_) => Backed::Unanswered,
+                    _ => Backed::Refused,
+                };
+                keeper.may_own &= answer != Backed::Done(0) || !matches!(open.did, Did::Own { .. });
+                keeper.owned.on_answer(moment(now), &key_name(*key), answer);
+            }
+            (Did::Read { at_least: 0, .. }, Outcome::Done { reply: Reply::Values(read), .. }) => {
+                let shard = open.did.shard(self.layout.shards);
+                keeper.marks.on_marked(moment(open.invoked), shard, read.mark);
+            }
+            _ => {}
+        }
+    }
+}

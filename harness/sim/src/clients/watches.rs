@@ -1,0 +1,95 @@
+//! Clients that watch lines: each change is told once, in order, and in time.
+//!
+//! Such a client asks what changed, again and again, from where it was told to go on. It may fall asleep, lose its connections,
+//! and find another leader. What it is told must be the shard's changes as its twin has them, without a gap; or it is told that
+//! some are forgotten, and begins anew.
+
+use super::driver::Client;
+use crate::model::Twin;
+use crate::model::compare::Answered;
+use crate::workload::calls::{Did, Saw, WATCHED};
+use engine::time::{Duration, Time};
+use std::collections::BTreeSet;
+use wire::Code;
+use wire::lines::read_changes;
+use wire::message::CacheChanges;
+
+/// One client of so many watches lines, where some do.
+const WATCHES_ONE_IN: u32 = 2;
+/// How late a change may be told to somebody who waits for it.
+const GRACE: Duration = Duration::from_millis(1_000);
+
+/// Where a client is with a shard's changes.
+pub(crate) struct Watching {
+    shard: u32,
+    /// Which lines, of [`WATCHED`].
+    watched: usize,
+    cursor: u64,
+    /// Where it may be among the twin's changes: what it is told next is the first one behind that.
+    places: BTreeSet<usize>,
+    rests_until: Time,
+}
+
+impl Watching {
+    /// What a client watches, if it does.
+    pub fn of(client: u32, some: bool) -> Option<Watching> {
+        let watched = client as usize % WATCHED.len();
+        let (shard, cursor, places, rests_until) = (client, 0, BTreeSet::new(), Time(0));
+        let watching = Watching { shard, watched, cursor, places, rests_until };
+        (some && client.is_multiple_of(WATCHES_ONE_IN)).then_some(watching)
+    }
+}
+
+impl Client {
+    /// Asks what changed of the lines that it watches.
+    pub(crate) fn watch_lines(&mut self, now: Time) {
+        let Some(watching) = &self.watching else { return };
+        let asks = self.open.iter().any(|open| matches!(open.did, Did::Changes { .. }));
+        if !self.ready || asks || now < watching.rests_until {
+            return;
+        }
+        let &Watching { shard, watched, cursor, .. } = watching;
+        let wait_ms = if cursor == 0 { 0 } else { self.chance.u32(..2_000) };
+        let shard = shard % self.layout.shards;
+        let want = self.want(Did::Changes { shard, cursor, wait_ms, watched });
+        self.submit(now, want);
+    }
+
+    /// A client is told what changed.
+    ///
+    /// # Errors
+    /// What is wrong with that.
+    pub(crate) fn on_changes(
+        &mut self,
+        call: &Answered<'_>,
+        twin: &mut Twin,
+    ) -> Result<(), String> {
+        let Did::Changes { cursor, watched, .. } = *call.did else { return Ok(()) };
+        // It may be answered twice.
+        let Some(watching) = self.watching.as_mut().filter(|it| it.cursor == cursor) else {
+            return Ok(());
+        };
+        if call.saw == Saw::Refused(Code::ChangesForgotten) {
+            watching.cursor = 0;
+            return Ok(());
+        }
+        let told = CacheChanges::decode(call.body).map_err(|e| e.to_string())?;
+        let changes = read_changes(told.rows).map_err(|e| e.to_string())?;
+        let prefix = WATCHED[watched];
+        if cursor == 0 {
+            watching.places = twin.places_during((call.invoked, call.replied)).collect();
+        }
+        for change in &changes {
+            watching.places = twin.explain_change(change, prefix, &watching.places)?;
+        }
+        if cursor > 0 {
+            let waited = call.replied.since(call.invoked).saturating_sub(GRACE);
+            let last = watching.places.last().expect("it is somewhere");
+            twin.none_untold(*last, prefix, call.invoked + waited)?;
+        }
+        watching.cursor = told.cursor;
+        let rests = if self.chance.u32(..4) == 0 { self.chance.u64(..1_500) } else { 0 };
+        watching.rests_until = call.replied + Duration::from_millis(rests);
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! No read returns a key after its deadline, not even before the entry that expires the key is committed.
+//!
+//! The log does not show the leader's clock between entries, but it bounds it. An entry was proposed before it was seen
+//! to be committed, and the clock of its leader has run since. The bound holds for reads that began and ended in the
+//! entry's term.
+
+use super::compare::Answered;
+use super::{Token, Twin};
+use crate::workload::calls::{Did, Saw};
+use engine::entry::Entry;
+use engine::time::Time;
+use std::collections::BTreeMap;
+use wire::lines::{read_rows, read_values};
+use wire::message::{CacheLines, CacheRows};
+
+/// So many entries before a read are used for the bound. The one that was committed fastest gives the best.
+const ENTRIES_USED: usize = 32;
+/// Allows for the rounding of simulated clocks, in nanoseconds.
+const ROUNDING_NANOS: u64 = 1_000;
+
+/// The deadlines of keys, and the clock that they are compared with.
+#[derive(Default)]
+pub(super) struct Deadlines {
+    /// The deadline of each version that has one, by the group's clock.
+    of_versions: BTreeMap<Token, u64>,
+    /// The newest term with a committed entry.
+    term: u64,
+    /// For each of its entries: when it was seen to be committed, and its time by the group's clock.
+    entries: Vec<(Time, u64)>,
+}
+
+impl Twin {
+    /// Records an entry that was just applied.
+    pub(super) fn note_deadlines(&mut self, entry: &Entry<'_>) {
+        let deadlines = &mut self.deadlines;
+        if deadlines.term != entry.header.term.0 {
+            deadlines.term = entry.header.term.0;
+            deadlines.entries.clear();
+        }
+        deadlines.entries.push((self.now, entry.header.time.0));
+        let written = self.lines.iter().filter(|line| line.version.index == self.index.0);
+        let expiring = written.filter(|line| line.span.lasts_ms > 0);
+        deadlines.of_versions.extend(expiring.map(|line| (line.version, line.span.deadline)));
+    }
+
+    /// Checks that a linearizable read returned no key whose deadline had passed when the read began.
+    ///
+    /// # Errors
+    /// The version that had expired.
+    pub fn none_is_expired(&self, call: &Answered<'_>) -> Result<(), String> {
+        let versions = versions_in(call).map_err(|e| e.to_string())?;
+        let deadline = |version| self.deadlines.of_versions.get(self.told.get(version)?);
+        for (version, deadline) in versions.iter().filter_map(|it| Some((it, deadline(it)?))) {
+            if let Some(late) = self.clock_at_least(call.invoked).checked_sub(*deadline) {
+                return Err(format!("version {version} is read {late} ns after its deadline"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A lower bound of the present leader's clock at a moment. Zero if it may not have led then.
+    fn clock_at_least(&self, at: Time) -> u64 {
+        let entries = &self.deadlines.entries;
+        let before = &entries[..entries.partition_point(|(committed, _)| *committed < at)];
+        let bounds = before.iter().rev().take(ENTRIES_USED).map(|(committed, time)| {
+            time + (at.0 - committed.0) * (1_000_000 - self.off_millionths) / 1_000_000
+        });
+        bounds.max().unwrap_or(0).saturating_sub(ROUNDING_NANOS)
+    }
+}
+
+/// The versions of keys in the answer to a linearizable read.
+fn versions_in(call: &Answered<'_>) -> Result<Vec<u64>, wire::WireError> {
+    Ok(match (call.did, call.saw) {
+        (_, Saw::Line { version, .. }) => vec![version],
+        (Did::Read { at_least: 0, .. }, Saw::Lines { .. }) => {
+            let rows = read_values(CacheLines::decode(call.body)?.rows)?;
+            rows.iter().map(|(version, _)| *version).collect()
+        }
+        (Did::List { lines: true, .. }, Saw::Page { .. }) => {
+            read_rows(CacheRows::decode(call.body)?.rows)?.iter().map(|row| row.version).collect()
+        }
+        _ => Vec::new(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::compare::tests::{Log, SESSION};
+    use crate::workload::calls::Expect;
+
+    #[test]
+    fn a_key_that_is_read_between_its_deadline_and_its_expiry_entry_is_caught() {
+        let mut log = Log::new();
+        // Committed at 1 ms.
+        log.call_of(SESSION, 1, &Did::Put { key: 0, value: 7, ttl_ms: 100, expect: Expect::Any });
+        log.twin.learn(log.twin.lines[0].version, 5).unwrap();
+        let read_at = |millis: u64| {
+            log.twin.none_is_expired(&Answered {
+                did: &Did::Get { key: 0 },
+                session: SESSION,
+                sequence: 0,
+                invoked: Time(millis * 1_000_000),
+                replied: Time(200_000_000),
+                saw: Saw::Line { version: 5, value: 7 },
+                stood: None,
+                body: &[],
+            })
+        };
+        assert_eq!(read_at(100), Ok(()));
+        assert!(read_at(102).unwrap_err().contains("after its deadline"));
+    }
+}

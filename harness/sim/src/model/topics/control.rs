@@ -1,0 +1,104 @@
+//! What a topic's partition 0 tells its other partitions by mail, and what must hold between them.
+
+use super::partition::{Breaker, Partition};
+use super::partitions;
+use crate::model::Twin;
+use crate::workload::topics::{Place, TOPICS};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::bytes::Reader;
+use wire::queues::{Policy, Row, Side};
+
+/// A control message for a partition, read by the format in `engine/src/machine/queues/control.rs`.
+#[derive(Clone, Copy)]
+pub(crate) enum Order {
+    Reserve,
+    Seal,
+    Adopt { incarnation: u64, version: u64, policy: Policy },
+    Release,
+}
+
+impl Order {
+    /// `None`: the mail is for partition 0, or not about the band's topics.
+    pub fn read(mail: &[u8]) -> Option<(Place, Order)> {
+        let from = &mut Reader::new(mail);
+        let (kind, topic, number) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
+        let order = match kind {
+            0x81 => Order::Reserve,
+            0x82 => Order::Seal,
+            0x83 => Order::Adopt {
+                incarnation: from.u64().ok()?,
+                version: from.u64().ok()?,
+                policy: Policy::read(from).ok()?,
+            },
+            0x84 => Order::Release,
+            _ => return None,
+        };
+        Some((Place(TOPICS.iter().position(|it| *it == topic)?, number), order))
+    }
+}
+
+impl Partition {
+    pub fn obey(&mut self, order: Order) -> Result<(), String> {
+        match order {
+            Order::Reserve => hold!(self.version == 0, "a partition is reserved that exists"),
+            Order::Seal => hold!(self.version > 0, "a partition is sealed that does not exist"),
+            Order::Adopt { incarnation, version, policy } => {
+                hold!(self.version > 0 || self.is_held, "a partition is created without a vote");
+                hold!(version >= self.version, "its version falls");
+                self.take_policy(incarnation, version, policy);
+            }
+            Order::Release => {
+                hold!(self.is_empty(), "a partition is released that has messages");
+                self.end_topic();
+            }
+        }
+        self.is_held = matches!(order, Order::Reserve | Order::Seal) && self.is_empty();
+        Ok(())
+    }
+
+    pub fn take_policy(&mut self, incarnation: u64, version: u64, policy: Policy) {
+        (self.incarnation, self.version, self.policy) = (incarnation, version, policy);
+        if policy.breaker_percent == 0 {
+            self.breaker = Breaker::default();
+        }
+    }
+
+    /// Deduplication ids and the reader's position end with the topic.
+    pub fn end_topic(&mut self) {
+        self.take_policy(0, 0, Policy::PLAIN);
+        self.seen.clear();
+        self.position = (0, 0);
+    }
+}
+
+/// Holds that each topic is whole: it has every partition that it names, names every partition that has messages, and no two of
+/// its partitions have one group.
+pub fn topics_are_whole(twins: &[Twin]) -> Result<(), String> {
+    let used = partitions(twins).filter(|it| it.version > 0 || it.is_held);
+    let all: BTreeMap<Place, &Partition> = used.map(|it| (it.place, it)).collect();
+    let mut groups = BTreeSet::new();
+    for (&Place(topic, number), it) in &all {
+        let name = || it.place.name().escape_ascii().to_string();
+        let first = all.get(&Place(topic, 0)).filter(|first| {
+            first.incarnation == it.incarnation && number < first.policy.partitions
+        });
+        hold!(first.is_some() || it.is_empty(), "{} has messages, and no topic has it", name());
+        if let Some(first) = first {
+            let is_same = it.version == first.version && it.policy == first.policy;
+            hold!(is_same || it.version < first.version, "{} has a policy of its own", name());
+        }
+        if number == 0 {
+            let has = |other| all.contains_key(&Place(topic, other));
+            hold!((1..it.policy.partitions).all(has), "{} lacks a partition", name());
+        }
+        let grouped = it.messages.iter().filter(|it| it.side != Side::Kept && !it.group.is_empty());
+        for group in grouped.map(|it| &it.group).collect::<BTreeSet<_>>() {
+            hold!(
+                groups.insert((topic, group)),
+                "two partitions have group {}",
+                group.escape_ascii()
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,458 @@
+//! Judges what one shard's log does to topics, entry by entry.
+//!
+//! A *shadow* machine applies each committed entry, and knows of no snapshot and no disk. Its transitions are claims: the judge
+//! follows them on lists of its own, where each must be legal. Then nothing may be owed, and both have the same messages.
+//! Replicas are compared with the shadow, and so are the answers that the band gets (`answers.rs`).
+
+pub(crate) mod capacity;
+pub(crate) mod control;
+pub(crate) mod delivery_order;
+pub(crate) mod partition;
+pub(crate) mod replies;
+pub(crate) mod requests;
+pub(crate) mod transitions;
+
+use super::{Id, Twin};
+use crate::workload::topics::{Place, READER, is_of_band};
+use capacity::Room;
+use control::Order;
+use engine::entry::{Entry, kind};
+use engine::ids::{Index, SessionId};
+use engine::machine::{Applied, Machine, MachineConfig, Outcome, Strike, View, Wake};
+use partition::{Partition, Receive, State, millis};
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::rc::Rc;
+use transitions::{Claims, is_asked_for};
+use wire::message::{
+    CacheRequest, QueueConfigure, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow,
+};
+use wire::queues::{Event, Quota, Receipt, Row, Shown, Side, Stage, Standing, Transition};
+use wire::{Code, Request, batch};
+
+/// The judge of one shard.
+pub struct Judge {
+    pub shadow: Machine,
+    /// The pages that are in use, each with the index that sealed it.
+    pub pages: BTreeMap<u64, Index>,
+    /// What was seen to happen.
+    pub cells: BTreeSet<(&'static str, String)>,
+    pub(crate) partitions: BTreeMap<Place, Partition>,
+    /// What each call came to.
+    pub(crate) outcomes: BTreeMap<(Id, u64), Applied>,
+    /// Whose waits the timers of the next entry have ended.
+    wakes: Vec<Wake>,
+    /// The sessions that lived before it, and when each would have run out.
+    deadlines: BTreeMap<Id, u64>,
+    /// Of each id that ever was: since when, and its body.
+    pub(crate) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
+    /// A wall clock jumps, so a cron schedule may miss a tick. No run is long enough for that otherwise.
+    may_miss_ticks: bool,
+}
+
+/// An entry that the shadow has applied.
+struct Step<'a> {
+    /// What a call of the band asks of partitions, the first time that it is done.
+    writes: Vec<(Place, QueueRequest<'a>)>,
+    /// What mail tells partitions.
+    orders: Vec<(Place, Order)>,
+    strike: Option<Strike>,
+    may_miss_ticks: bool,
+    applied: Applied,
+    /// The number that it made.
+    made: u64,
+}
+
+/// The partitions of all shards.
+pub(crate) fn partitions(twins: &[Twin]) -> impl Iterator<Item = &Partition> {
+    twins.iter().filter_map(|twin| twin.judge.as_ref()).flat_map(|judge| judge.partitions.values())
+}
+
+impl Judge {
+    pub fn new(config: MachineConfig, may_miss_ticks: bool) -> Judge {
+        let (pages, cells, partitions, outcomes, wakes, deadlines, bodies) = Default::default();
+        Judge {
+            shadow: Machine::new(config),
+            pages,
+            cells,
+            partitions,
+            outcomes,
+            wakes,
+            deadlines,
+            bodies,
+            may_miss_ticks,
+        }
+    }
+
+    /// How many live messages are at a stage.
+    pub fn count(&self, stage: Stage) -> usize {
+        self.partitions.values().map(|it| it.count(stage) as usize).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        let is_idle = self.shadow.topics_due().is_none() && !self.shadow.has_mail();
+        is_idle && self.partitions.values().all(|it| it.is_empty() && !it.is_held)
+    }
+
+    /// Has the timers of the next entry fire, and looks how things stand for its call. `sessions`: those that lived before it.
+    pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
+        let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
+        self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
+        self.shadow.apply_due(entry.header.time, entry.header.kind, &mut self.wakes);
+        if let Ok(request) = Request::decode(entry.header.kind, entry.payload) {
+            for (place, _) in writes(request) {
+                self.partitions.entry(place).or_insert_with(|| Partition::new(place));
+            }
+        }
+        for (place, it) in &mut self.partitions {
+            it.room = Room::of(&self.shadow, &place.name());
+            // A deletion takes them along.
+            if matches!(entry.header.kind, QueueConfigure::KIND | kind::MAIL) {
+                read_transitions(&self.shadow, it);
+            }
+        }
+    }
+
+    /// Does the rest of the entry that was begun. `lives`: whether a session does after it.
+    pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
+        let ended = &take(&mut self.deadlines).into_iter().filter(|(id, _)| !lives(*id)).collect();
+        let (header, mut wakes) = (entry.header, take(&mut self.wakes));
+        let downtime = self.shadow.downtime();
+        let applied = self.shadow.apply_rest(header.kind, entry.payload, &mut wakes);
+        if header.kind == kind::OUTAGE {
+            let outage = (self.shadow.downtime() - downtime).as_nanos() as u64;
+            self.partitions.values_mut().for_each(|it| it.count_outage(outage));
+        }
+        if !take(self.shadow.page_news()).is_empty() {
+            let sealed = |page| (page, self.pages.get(&page).copied().unwrap_or(header.index));
+            self.pages = self.shadow.pages().map(sealed).collect();
+        }
+        let step = self.read(entry, applied);
+        let served = &self.serve(&step, wakes)?;
+        self.share_quota();
+        let mut is_refused = false;
+        for (place, it) in &mut self.partitions {
+            it.now = self.shadow.clock().0;
+            read_transitions(&self.shadow, it);
+            let (name, rows) = (place.name(), take(&mut it.transitions));
+            let rest: &Vec<_> = &Transition::each(&rows).flatten().collect();
+            let named = |why| format!("{}: {why}", name.escape_ascii());
+            is_refused |= step.judge(it, Claims { rest, served, ended }).map_err(named)?;
+            let (_, standing) = show(&self.shadow, &name, Shown::Standing, 0);
+            it.compare(&Standing::only(&standing).map_err(|e| e.to_string())?).map_err(named)?;
+            let is_held = self.shadow.is_queue_held(&name);
+            hold!(is_held == it.is_held, "{}", named(format!("it is held: {is_held}")));
+            if !rest.is_empty() {
+                compare_labels(&self.shadow, it).map_err(named)?;
+                self.cells
+                    .extend(rest.iter().map(|claim| ("a message", format!("{:?}", claim.event))));
+                self.cells.insert(("a partition's halt", format!("{:?}", it.halt())));
+                if let Some(schedule) = it.schedule.as_ref().filter(|it| {
+                    step.strike.is_some_and(|strike| strike.pushes && strike.schedule == it.number)
+                }) {
+                    let what =
+                        if schedule.when.starts_with(b"@") { "ticks" } else { "ticks by cron" };
+                    self.cells.insert(("a topic", what.into()));
+                }
+                self.cells.extend(
+                    (it.policy.settled > 1).then(|| ("a topic", "has grown and settled".into())),
+                );
+                for message in &it.messages {
+                    self.bodies
+                        .entry(message.id)
+                        .or_insert_with(|| (header.index, message.body.clone()));
+                }
+            }
+        }
+        hold!(
+            step.writes.is_empty() || is_refused == step.refused().is_some(),
+            "a call is refused without a reason: {:?}",
+            step.refused()
+        );
+        Ok(())
+    }
+
+    /// Tells each partition what the others leave of the quota. Their counts are the shadow's, and are compared afterwards.
+    fn share_quota(&mut self) {
+        let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
+        let quota = Quota::only(&shown(&Place(0, 0), Shown::Quota))
+            .expect("a machine wrote it")
+            .messages_max;
+        let count = |it: Standing<'_>| it.ready + it.in_flight + it.delayed + it.dead + it.kept;
+        let has = |place| {
+            if quota == u64::MAX {
+                0
+            } else {
+                Standing::only(&shown(place, Shown::Standing)).map_or(0, count)
+            }
+        };
+        let counts: Vec<u64> = self.partitions.keys().map(has).collect();
+        let all: u64 = counts.iter().sum();
+        for (it, own) in self.partitions.values_mut().zip(counts) {
+            it.quota = quota.saturating_sub(all - own);
+        }
+    }
+
+    fn read<'a>(&mut self, entry: &Entry<'a>, applied: Applied) -> Step<'a> {
+        let strike = Strike::decode(entry.payload).filter(|_| entry.header.kind == kind::STRIKE);
+        let made = if let Applied::Done(Outcome::Done { token: token @ 1.. }) = applied {
+            token
+        } else {
+            self.shadow.mark()
+        };
+        let orders: Vec<_> =
+            self.shadow.drain_took().filter_map(|it| Order::read(&it.mail)).collect();
+        for &(place, order) in &orders {
+            let it = self.partitions.entry(place).or_insert_with(|| Partition::new(place));
+            if matches!(order, Order::Release) && it.version > 0 {
+                self.cells.insert(("a topic", "is deleted with several partitions".into()));
+            }
+        }
+        let may_miss_ticks = self.may_miss_ticks;
+        let mut step = Step { writes: Vec::new(), orders, strike, may_miss_ticks, applied, made };
+        let request = Request::decode(entry.header.kind, entry.payload).ok().filter(is_of_band);
+        let Some((request, call)) = request.and_then(|it| Some((it, it.call()?))) else {
+            return step;
+        };
+        let by = (call.session, call.sequence);
+        match step.refused() {
+            _ if self.outcomes.contains_key(&by) => return step,
+            Some(Code::SessionUnknown | Code::SequenceStale) => return step,
+            // It was not done, and comes again.
+            Some(Code::Busy) if entry.header.kind == QueueConfigure::KIND => {}
+            Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
+            _ => drop(self.outcomes.insert(by, step.applied.clone())),
+        }
+        step.writes = writes(request);
+        step
+    }
+
+    /// Receives begin and end to wait: first come, first served. Gives those that got an answer with rows.
+    fn serve(
+        &mut self,
+        step: &Step<'_>,
+        wakes: Vec<Wake>,
+    ) -> Result<Vec<(Receive, Vec<Receipt>)>, String> {
+        let (mut served, now) = (Vec::new(), self.shadow.clock().0);
+        for Wake { session, sequence, outcome } in wakes {
+            for it in self.partitions.values_mut() {
+                let Some(at) =
+                    it.waiters.iter().position(|((by, _), _)| *by == (session.0, sequence))
+                else {
+                    continue;
+                };
+                let ((by, ask), until) = it.waiters.remove(at);
+                hold!(
+                    until <= now || outcome != Outcome::refused(Code::QueueEmpty),
+                    "a wait ends early"
+                );
+                if let Outcome::Deliveries(rows) = &outcome {
+                    let mut others = it.waiters.iter().map(|((_, other), _)| other).zip(0..);
+                    let passes = others.any(|(other, nth)| {
+                        other.side == ask.side && (other.overflow, nth) < (ask.overflow, at)
+                    });
+                    hold!(!passes, "a consumer is served before its turn");
+                    served.push(((by, ask), rows.iter().collect()));
+                }
+                self.outcomes.insert(by, Applied::Done(outcome.clone()));
+            }
+        }
+        if let [(place, QueueRequest::QueueReceive(it))] = step.writes[..] {
+            let QueueReceive {
+                call,
+                wait_ms,
+                visibility_ms,
+                most,
+                side,
+                fill,
+                ahead,
+                overflow,
+                ..
+            } = it;
+            #[rustfmt::skip]
+            let ask = QueueReceive { call, wait_ms, visibility_ms, most, side, fill, ahead, overflow, name: b"" };
+            let receive = ((call.session, call.sequence), ask);
+            match (&step.applied, self.partitions.get_mut(&place)) {
+                (Applied::Waiting, Some(it)) => it.waiters.push((receive, now + millis(wait_ms))),
+                (Applied::Done(Outcome::Deliveries(rows)), _) => {
+                    served.push((receive, rows.iter().collect()))
+                }
+                _ => {}
+            }
+        }
+        Ok(served)
+    }
+}
+
+impl Step<'_> {
+    fn refused(&self) -> Option<Code> {
+        if let Applied::Done(Outcome::Refused { code, .. }) = self.applied {
+            Some(code)
+        } else {
+            None
+        }
+    }
+
+    /// Follows a partition's claims: those of timers, then the entry's own. Says whether it has the reason for a refusal.
+    fn judge(&self, it: &mut Partition, claims: Claims<'_>) -> Result<bool, String> {
+        let is_own = |claim: &Transition| match (claim.event, &self.applied) {
+            (Event::Delivered, Applied::Done(Outcome::Deliveries(rows))) => {
+                !self.writes.is_empty() && rows.iter().any(|row| row.id == claim.id)
+            }
+            // Its session was closed, or it is one that a timer has just delivered.
+            (Event::Orphaned, _) => {
+                it.find(claim.id).is_none_or(|at| match it.messages[at].state {
+                    State::InFlight { session, .. } => {
+                        claims.ended.get(&session).is_none_or(|due| *due > it.now)
+                    }
+                    _ => true,
+                })
+            }
+            (event, _) => is_asked_for(event),
+        };
+        let timers = claims.rest.iter().position(is_own).unwrap_or(claims.rest.len());
+        if matches!(self.writes[..], [(_, QueueRequest::QueueConfigure(_))])
+            || !self.orders.is_empty()
+        {
+            // A new policy makes no claim: it may have come before any of them.
+            let fits = (0..=timers)
+                .rev()
+                .find(|timers| self.follow(&mut it.clone(), claims, *timers).is_ok());
+            return self.follow(it, claims, fits.unwrap_or(0));
+        }
+        self.follow(it, claims, timers)
+    }
+
+    fn follow(
+        &self,
+        it: &mut Partition,
+        claims: Claims<'_>,
+        timers: usize,
+    ) -> Result<bool, String> {
+        it.follow(&mut Claims { rest: &claims.rest[..timers], ..claims })?;
+        it.end_timers()?;
+        let (claims, place) = (&mut Claims { rest: &claims.rest[timers..], ..claims }, it.place);
+        let writes = self.writes.iter().filter(|(to, _)| *to == place).map(|(_, write)| write);
+        let refusal = writes.clone().find_map(|write| it.refusal(write));
+        let orders = self.orders.iter().filter(|(to, _)| *to == place).map(|(_, order)| *order);
+        if let orders @ [_, ..] = &orders.collect::<Vec<_>>()[..] {
+            return obey(it, orders, *claims).map(|()| false);
+        }
+        let may_refuse = |code| writes.clone().any(|write| it.may_refuse(write, code));
+        let refusal = refusal.or(self.refused().filter(|code| may_refuse(*code)));
+        if self.refused().is_none() {
+            hold!(refusal.is_none(), "a call is taken that is to be refused: {refusal:?}");
+            for write in writes {
+                let due = it.request(write, self.made, claims)?.map(Applied::Done);
+                if let Some(due) = due.filter(|_| self.writes.len() == 1) {
+                    hold!(due == self.applied, "a call comes to {:?}, not {due:?}", self.applied);
+                }
+                it.follow(claims)?;
+            }
+        }
+        self.strike.map_or(Ok(()), |strike| it.strike(strike, self.may_miss_ticks, claims))?;
+        it.end_entry(claims)?;
+        Ok(refusal.is_some() && refusal == self.refused())
+    }
+}
+
+/// Follows the orders of one entry, each with the claims that it brought about. Which those are is not said: any split will do.
+fn obey(it: &mut Partition, orders: &[Order], mut claims: Claims<'_>) -> Result<(), String> {
+    let (first, later) = orders.split_first().expect("there is an order");
+    it.obey(*first)?;
+    if later.is_empty() {
+        return it.end_entry(&mut claims);
+    }
+    let mut why = String::new();
+    for split in 0..=claims.rest.len() {
+        let (mut tried, (now, rest)) = (it.clone(), claims.rest.split_at(split));
+        let followed = tried.follow(&mut Claims { rest: now, ..claims });
+        match followed.and_then(|()| obey(&mut tried, later, Claims { rest, ..claims })) {
+            Ok(()) => {
+                *it = tried;
+                return Ok(());
+            }
+            Err(error) => why = error,
+        }
+    }
+    Err(why)
+}
+
+/// What a request asks of the band's partitions.
+fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
+    let all = match request {
+        _ if !is_of_band(&request) => Vec::new(),
+        Request::Cache(CacheRequest::CacheBatch(it)) => batch::read(it.writes).flatten().collect(),
+        _ => vec![request],
+    };
+    let of_partition = |write| match write {
+        Request::Queue(it) => Some((Place::of(write.name()?), it)),
+        _ => None,
+    };
+    all.into_iter().filter_map(of_partition).collect()
+}
+
+/// Reads on in a partition's transitions.
+fn read_transitions(machine: &Machine, it: &mut Partition) {
+    let (cursor, rows) = show(machine, &it.place.name(), Shown::Transitions, it.cursor);
+    it.cursor = cursor;
+    it.transitions.extend(rows);
+}
+
+/// The cursor and the rows of what a machine shows.
+pub(crate) fn show(machine: &Machine, name: &[u8], shown: Shown, cursor: u64) -> (u64, Vec<u8>) {
+    let mut body = Vec::new();
+    QueueShow { cursor, shown, name }.encode(&mut body);
+    let View::Answer { body, .. } = machine.ask(QueueShow::KIND, &body) else {
+        unreachable!("any name is shown")
+    };
+    let answer = QueueRows::decode(&body).expect("a machine wrote it");
+    (answer.cursor, answer.rows.to_vec())
+}
+
+/// Things stand with each message in the machine as they do with the judge.
+fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String> {
+    let (name, now) = (&partition.place.name(), machine.clock());
+    let mut peek = QueuePeek {
+        from: 0,
+        within_ms: 0,
+        most: 1,
+        side: Side::Kept,
+        states: Stage::ANY,
+        group: b"",
+        tag: b"",
+        reader: READER,
+        name,
+    };
+    let ((read, until), first) = (partition.position, machine.peek(&peek, now).0.pop());
+    let unread = partition.on(Side::Kept).map(|it| it.id).find(|id| *id > read);
+    hold!(
+        until <= now.0 || first.map(|it| it.label.id) == unread,
+        "a reader does not go on behind its position"
+    );
+    for it in partition.messages.iter().filter(|it| it.side != Side::Kept) {
+        (peek.from, peek.side, peek.reader) = (it.id, it.side, b"");
+        let (stage, until) = it.stage();
+        let due_ms = until.map_or(0, |until| (until - now.0) / millis(1));
+        let ours = (it.id, it.delivery, it.failures, it.priority, stage, due_ms);
+        let label = machine.peek(&peek, now).0.pop().ok_or("a message is missing")?.label;
+        let theirs = (
+            label.id,
+            label.delivery,
+            label.failures,
+            label.priority,
+            label.stage,
+            label.due_ms.into(),
+        );
+        hold!(
+            ours == theirs,
+            "id, delivery, failures, priority, stage and time are {theirs:?}, not {ours:?}"
+        );
+        hold!(
+            it.side == Side::Live || !label.history.is_empty(),
+            "dead letter {} does not say why",
+            it.id
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Holds what the band is told against what the shadow came to, and against the bytes that were pushed.
+
+use super::Judge;
+use crate::workload::topics::{Place, receipt, rows};
+use engine::ids::Index;
+use engine::machine::{Applied, Outcome};
+use wire::frames::Frame;
+use wire::message::{DetailedError, Done, Error, QueuePeek, QueueRequest, QueueRows};
+use wire::queues::{Configuring, Envelope, Receipt, Row};
+use wire::{Code, Request};
+
+impl Judge {
+    /// Whether the log explains the answer to a request that was sent when it had come so far.
+    pub(crate) fn explain(
+        &mut self,
+        request: &Request<'_>,
+        since: Index,
+        answer: &Frame<'_>,
+    ) -> Result<(), String> {
+        let (place, asked) =
+            (Place::of(request.name().unwrap_or_default()), request.facts().phrase);
+        let came_to =
+            request.call().and_then(|call| self.outcomes.get(&(call.session, call.sequence)));
+        let outcome = if let Some(Applied::Done(outcome)) = came_to { Some(outcome) } else { None };
+        let got = QueueRows::decode(answer.body).map_err(|e| e.to_string());
+        let seen: Vec<String> = match (refusal(answer), outcome, request) {
+            (Some(code), ..) if is_of_the_way(code) => return Ok(()),
+            (Some(told), Some(Outcome::Refused { code, .. }), _) if told == *code => {
+                vec![code.slug().into()]
+            }
+            (None, Some(Outcome::Done { token }), _)
+                if Done::decode(answer.body).is_ok_and(|it| it.token == *token) =>
+            {
+                let deletes = matches!(request, Request::Queue(QueueRequest::QueueConfigure(it)) if it.how == Configuring::Delete);
+                vec![if deletes { "deleted" } else { "done" }.into()]
+            }
+            (None, Some(Outcome::Receipts(all)), Request::Queue(request)) => {
+                hold!(got?.rows == rows(all.iter()), "the receipts are not {all:?}");
+                all.iter().map(|it| describe(request, it)).collect()
+            }
+            (None, Some(Outcome::Deliveries(all)), _) => {
+                let told: Vec<_> = self.envelopes(got?.rows)?.into_iter().map(receipt).collect();
+                // Only what has ended may be left out.
+                let stays = |it: &Receipt| {
+                    told.contains(it) || self.partitions[&place].in_flight(it.id, it.number).is_ok()
+                };
+                hold!(
+                    all.iter().filter(stays).eq(told.iter().copied()),
+                    "it is told {told:?}, not {all:?}"
+                );
+                vec![["none", "one", "several"][told.len().min(2)].into()]
+            }
+            (None, _, Request::Queue(QueueRequest::QueuePeek(it))) => {
+                self.explain_peek(it, since, got?)?
+            }
+            (None, _, Request::Queue(QueueRequest::QueueShow(_))) => return Ok(()),
+            (told, ..) => {
+                return Err(format!("it is answered {told:?}, and the log says {came_to:?}"));
+            }
+        };
+        self.cells.extend(seen.into_iter().map(|seen| (asked, seen)));
+        Ok(())
+    }
+
+    /// Messages, each with the body that was pushed.
+    fn envelopes<'a>(&self, rows: &'a [u8]) -> Result<Vec<Envelope<'a>>, String> {
+        let all = Envelope::each(rows).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
+        for Envelope { label, body } in &all {
+            let is_right =
+                self.bodies.get(&label.id).is_some_and(|(_, pushed)| **pushed == body.to_bytes());
+            hold!(
+                is_right,
+                "message {} has other bytes than were pushed: {:.40}",
+                label.id,
+                String::from_utf8_lossy(body.payload)
+            );
+        }
+        Ok(all)
+    }
+
+    /// A page has all that was there all the while.
+    fn explain_peek(
+        &self,
+        peek: &QueuePeek<'_>,
+        since: Index,
+        got: QueueRows<'_>,
+    ) -> Result<Vec<String>, String> {
+        let ids: Vec<u64> = self.envelopes(got.rows)?.iter().map(|it| it.label.id).collect();
+        hold!(ids.is_sorted() && ids.len() <= peek.most as usize, "it is told {ids:?}");
+        let from =
+            if peek.reader.is_empty() { 0 } else { ids.first().copied().unwrap_or(u64::MAX) };
+        let page = from..=got.cursor.wrapping_sub(1);
+        for it in
+            self.partitions.get(&Place::of(peek.name)).into_iter().flat_map(|it| it.on(peek.side))
+        {
+            let is_due = page.contains(&it.id)
+                && self.bodies[&it.id].0 <= since
+                && it.matches(peek.group, peek.tag);
+            hold!(!is_due || ids.contains(&it.id), "message {} is left out", it.id);
+        }
+        Ok(ids.first().map(|_| format!("{:?}", peek.side)).into_iter().collect())
+    }
+}
+
+fn refusal(answer: &Frame<'_>) -> Option<Code> {
+    Code::from_number(match answer.header.kind {
+        Error::KIND => Error::decode(answer.body).ok()?.code,
+        DetailedError::KIND => DetailedError::decode(answer.body).ok()?.code,
+        _ => return None,
+    })
+}
+
+/// Whether a refusal says nothing of queues.
+fn is_of_the_way(code: Code) -> bool {
+    use Code::*;
+    matches!(
+        code,
+        NotLeader
+            | Unavailable
+            | Busy
+            | DeadlineExceeded
+            | UnknownKind
+            | LevelTooLow
+            | SessionUnknown
+            | SequenceStale
+    )
+}
+
+fn describe(request: &QueueRequest<'_>, receipt: Receipt) -> String {
+    match (request, receipt.fate(), Code::from_number(receipt.number as u16)) {
+        (QueueRequest::QueueSend(_), Some(fate), _) => format!("{fate:?}"),
+        (QueueRequest::QueueSettle(_), _, Some(code)) => code.slug().into(),
+        _ => "done".into(),
+    }
+}

@@ -1,0 +1,376 @@
+//! What a request must do to a partition, and what it must be answered.
+
+use super::capacity::Room;
+use super::partition::{Message, NEVER, Partition, Schedule, State, millis};
+use super::transitions::Claims;
+use crate::workload::topics::TICKS;
+use engine::machine::{Outcome, Strike};
+use wire::Code;
+use wire::message::{
+    QueueChange, QueueConfigure, QueueRequest, QueueSchedule, QueueSend, QueueSettle,
+};
+use wire::queues::{
+    Action, Configuring, Draft, Event, Fate, Policy, Receipt, Row, Settlement, Side, Stage, Unique,
+    WhenFull,
+};
+
+/// A position is remembered so much longer than the retention, in milliseconds.
+const POSITION_SLACK_MS: u32 = 1_000;
+const DONE: Outcome = Outcome::Done { token: 0 };
+
+impl Partition {
+    /// Why a request must be refused.
+    pub fn refusal(&self, request: &QueueRequest<'_>) -> Option<Code> {
+        match request {
+            QueueRequest::QueueSend(it)
+                if it.version > self.version || self.is_newer_than(it.version) =>
+            {
+                Some(Code::TopicBehind)
+            }
+            QueueRequest::QueueSend(it) => {
+                let drafts: Vec<_> = Draft::each(it.drafts)
+                    .flatten()
+                    .filter(|it| self.fate(it).0 == Fate::Queued)
+                    .collect();
+                if self.is_held && !drafts.is_empty() {
+                    return Some(Code::Busy);
+                }
+                let waits = self.policy.when_full == WhenFull::Wait;
+                self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
+            }
+            QueueRequest::QueueAck(it) => self.in_flight(it.id, it.delivery).err(),
+            QueueRequest::QueueReceive(it) if it.wait_ms == 0 && !self.serves(it) => {
+                Some(Code::QueueEmpty)
+            }
+            QueueRequest::QueueConfigure(it)
+                if it.how == Configuring::Set && it.version != self.version =>
+            {
+                Some(Code::TopicChanged)
+            }
+            QueueRequest::QueueConfigure(it) if it.how == Configuring::Delete => {
+                (!self.is_empty() && !self.is_newer_than(it.version)).then_some(Code::TopicInUse)
+            }
+            QueueRequest::QueueConfigure(it) if it.how == Configuring::Adopt => {
+                let exists = self.version > 0 || self.is_held;
+                (exists && self.version < it.version).then_some(Code::Busy)
+            }
+            QueueRequest::QueueSchedule(it) if it.when.is_empty() => {
+                self.schedule.is_none().then_some(Code::ScheduleUnknown)
+            }
+            QueueRequest::QueueSchedule(_) if self.schedule.is_none() => self.room.refuses_rows(),
+            QueueRequest::QueueMark(_) if self.version == 0 => Some(Code::TopicUnknown),
+            QueueRequest::QueueMark(_) if !self.has_position() => self.room.refuses_rows(),
+            QueueRequest::QueueChange(it)
+                if it.action == Action::Delay
+                    && self.is_there()
+                    && (it.amount > 0 || it.states & Stage::Ready.bit() > 0) =>
+            {
+                self.room.refuses_rows()
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a request may be refused for what happens in other partitions. `topics_are_whole` holds that it is when it must be.
+    pub fn may_refuse(&self, request: &QueueRequest<'_>, code: Code) -> bool {
+        let QueueRequest::QueueConfigure(it) = request else { return false };
+        let partitions = self.policy.partitions;
+        match it.how {
+            Configuring::Set => {
+                code == Code::Busy
+                    && Policy::only(it.policy).is_ok_and(|it| it.partitions > partitions)
+            }
+            Configuring::Delete => partitions > 1 && matches!(code, Code::Busy | Code::TopicInUse),
+            Configuring::Open | Configuring::Adopt => false,
+        }
+    }
+
+    /// Whether a version is that of a topic that was deleted before this one was created.
+    fn is_newer_than(&self, version: u64) -> bool {
+        0 < version && version < self.incarnation
+    }
+
+    /// Does a request that is not refused, and gives its outcome; none of a receive. `made`: the number that it made, if any.
+    pub fn request(
+        &mut self,
+        request: &QueueRequest<'_>,
+        made: u64,
+        claims: &mut Claims<'_>,
+    ) -> Result<Option<Outcome>, String> {
+        Ok(Some(match request {
+            QueueRequest::QueueSend(it) => Outcome::Receipts(self.send(it, claims)?[..].into()),
+            QueueRequest::QueueSettle(it) => Outcome::Receipts(self.settle(it, claims)?[..].into()),
+            QueueRequest::QueueChange(it) => {
+                Outcome::Receipts([self.change(it, claims)?][..].into())
+            }
+            QueueRequest::QueueAck(it) => {
+                self.ack(self.find(it.id).expect("it was not refused"), claims).map(|()| DONE)?
+            }
+            QueueRequest::QueueConfigure(it) => self.configure(it, made)?,
+            QueueRequest::QueueSchedule(it) => self.set_schedule(it, made),
+            QueueRequest::QueueMark(it) => {
+                self.position = (it.id, self.now + millis(self.policy.retain_ms));
+                DONE
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    /// A plain queue that has nothing is not there. What asks to change it does nothing, and needs no room (seed 8880).
+    fn is_there(&self) -> bool {
+        let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == Side::Live);
+        self.version > 0 || self.is_held || is_awaited || self.room.has_rows()
+    }
+
+    fn has_position(&self) -> bool {
+        self.position.0 > 0 && self.now < self.position.1 + millis(POSITION_SLACK_MS)
+    }
+
+    fn limit_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
+        let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
+        let has: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
+        let count = (self.on(Side::Live).count() + drafts.len()) as u64;
+        match () {
+            () if drafts.is_empty() => None,
+            () if (self.messages.len() + drafts.len()) as u64 > self.quota => {
+                Some(Code::NamespaceFull)
+            }
+            () if count > self.policy.messages_max || has + bytes > self.policy.bytes_max => {
+                Some(Code::QueueFull)
+            }
+            () => room.refuses(bytes),
+        }
+    }
+
+    /// What becomes of a message, and the one that it meets.
+    fn fate(&self, draft: &Draft<'_>) -> (Fate, Option<u64>) {
+        let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
+        let queued = last
+            .filter(|it| it.delivery == 0 && it.id > self.groups[draft.group].doomed)
+            .map(|it| it.id);
+        match (self.seen.get(draft.dedup), draft.unique) {
+            (Some((id, ..)), _) => (Fate::Duplicate, Some(*id)),
+            _ if self.has_moved(draft.key()) => (Fate::Moved, None),
+            (_, Unique::No) => (Fate::Queued, None),
+            (_, Unique::Refuse) if queued.is_some() => (Fate::Refused, queued),
+            (_, Unique::Coalesce) if queued.is_some() => (Fate::Coalesced, queued),
+            _ => (Fate::Queued, queued),
+        }
+    }
+
+    fn send(
+        &mut self,
+        send: &QueueSend<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Vec<Receipt>, String> {
+        let each = Draft::each(send.drafts).flatten().map(|draft| {
+            let (fate, met) = self.fate(&draft);
+            let id =
+                if fate == Fate::Queued { self.push(&draft, claims)? } else { met.unwrap_or(0) };
+            if fate == Fate::Queued && met.is_some() {
+                let replaced = claims.take(Event::Removed, met)?;
+                self.messages.retain(|it| it.id != replaced.id);
+            }
+            Ok(Receipt { id, number: fate.number().into() })
+        });
+        each.collect()
+    }
+
+    fn push(&mut self, draft: &Draft<'_>, claims: &mut Claims<'_>) -> Result<u64, String> {
+        let (id, came) = (claims.take(Event::Pushed, None)?.id, self.now);
+        let ttl_ms = [draft.ttl_ms, self.policy.ttl_ms].into_iter().find(|ms| *ms > 0);
+        self.append(Message {
+            id,
+            side: Side::Live,
+            state: self.after(draft.delay_ms),
+            priority: draft.priority,
+            came,
+            expires: ttl_ms.map_or(NEVER, |ms| came + millis(draft.delay_ms + ms)),
+            delivery: 0,
+            failures: 0,
+            is_suspect: false,
+            has_expired: false,
+            group: draft.group.into(),
+            tag: draft.tag.into(),
+            body: draft.body(id).to_bytes().into(),
+        })?;
+        if let Some(group) = self.groups.get_mut(draft.group) {
+            (group.last, group.weight, group.is_unique) =
+                (id, draft.weight, draft.unique != Unique::No);
+            group.flights = if group.is_unique { 1 } else { self.policy.group_flights };
+        }
+        if !draft.dedup.is_empty() {
+            self.seen.insert(
+                draft.dedup.into(),
+                (id, draft.key().into(), came + millis(self.policy.dedup_ms)),
+            );
+        }
+        Ok(id)
+    }
+
+    /// The message of which this delivery is in flight.
+    pub fn in_flight(&self, id: u64, delivery: u32) -> Result<usize, Code> {
+        let at = self.find(id).filter(|at| self.messages[*at].side != Side::Kept);
+        let at = at.ok_or(Code::MessageUnknown)?;
+        let it = &self.messages[at];
+        if it.is_in_flight() && it.delivery == delivery { Ok(at) } else { Err(Code::StaleDelivery) }
+    }
+
+    fn settle(
+        &mut self,
+        settle: &QueueSettle<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Vec<Receipt>, String> {
+        let each = Receipt::each(settle.receipts).flatten().map(|Receipt { id, number }| {
+            let refused = match self.in_flight(id, number) {
+                Ok(at) => self.settle_one(at, settle, claims)?,
+                Err(code) => Some(code),
+            };
+            Ok(Receipt { id, number: refused.map_or(0, |code| code.number().into()) })
+        });
+        each.collect()
+    }
+
+    fn settle_one(
+        &mut self,
+        at: usize,
+        settle: &QueueSettle<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Option<Code>, String> {
+        let it = &mut self.messages[at];
+        let State::InFlight { session, until, .. } = &mut it.state else {
+            unreachable!("it is in flight")
+        };
+        let policy = if it.side == Side::Live { &self.policy } else { &Policy::PLAIN };
+        let (event, delay_ms) = match settle.how {
+            _ if *session != settle.call.session => return Ok(Some(Code::NotConsumer)),
+            Settlement::Ack => return self.ack(at, claims).map(|()| None),
+            Settlement::Extend => {
+                *until = self.now + millis(settle.time_ms);
+                return claims.take(Event::Extended, Some(it.id)).map(|_| None);
+            }
+            Settlement::Reject if it.side == Side::Dead => return Ok(Some(Code::BadMessage)),
+            Settlement::Reject => (Event::Rejected, 0),
+            Settlement::GiveBack => (Event::GivenBack, 0),
+            Settlement::Nack => (Event::Nacked, settle.time_ms),
+            Settlement::Backoff => (Event::Nacked, policy.backoff_after(it.failures + 1)),
+        };
+        claims.take(event, Some(it.id))?;
+        self.fail(at, event, delay_ms, claims).map(|()| None)
+    }
+
+    fn ack(&mut self, at: usize, claims: &mut Claims<'_>) -> Result<(), String> {
+        let acked = claims.take(Event::Acked, Some(self.messages[at].id))?;
+        if self.messages[at].side == Side::Live {
+            self.count_for_breaker(false);
+            if self.policy.retain_ms > 0 {
+                return self.shift(at, Side::Kept, acked.other);
+            }
+        }
+        self.messages.remove(at);
+        Ok(())
+    }
+
+    fn change(
+        &mut self,
+        change: &QueueChange<'_>,
+        claims: &mut Claims<'_>,
+    ) -> Result<Receipt, String> {
+        let meant = self.on(change.side).filter(|it| {
+            let is_free = change.action == Action::Remove || !it.is_in_flight();
+            is_free
+                && it.stage().0.bit() & change.states > 0
+                && it.matches(change.group, change.tag)
+        });
+        let ids: Vec<u64> = meant.map(|it| it.id).take(change.most as usize).collect();
+        let last = ids.get(change.most as usize - 1);
+        let next = last.and_then(|last| self.on(change.side).find(|it| it.id > *last));
+        let receipt = Receipt { id: next.map_or(0, |it| it.id), number: ids.len() as u32 };
+        let event = match change.action {
+            Action::Remove => Event::Removed,
+            Action::Redrive => Event::Redriven,
+            Action::Delay | Action::Prioritize => Event::Changed,
+        };
+        for id in ids {
+            let (at, claim) =
+                (self.find(id).expect("it was chosen"), claims.take(event, Some(id))?);
+            match change.action {
+                Action::Remove => drop(self.messages.remove(at)),
+                Action::Redrive => self.shift(at, Side::Live, claim.other)?,
+                Action::Delay => self.reschedule(at, change.amount),
+                Action::Prioritize => self.messages[at].priority = change.amount as u8,
+            }
+        }
+        Ok(receipt)
+    }
+
+    /// What is left of its time to live begins when the new delay ends.
+    fn reschedule(&mut self, at: usize, delay_ms: u32) {
+        let it = &mut self.messages[at];
+        if it.expires != NEVER {
+            let left = it.expires.saturating_sub(it.stage().1.unwrap_or(0).max(self.now));
+            it.expires = self.now + millis(delay_ms) + left;
+        }
+        self.come_back(at, delay_ms);
+    }
+
+    fn configure(&mut self, it: &QueueConfigure<'_>, made: u64) -> Result<Outcome, String> {
+        match it.how {
+            Configuring::Delete if self.is_newer_than(it.version) => return Ok(DONE),
+            Configuring::Delete => self.end_topic(),
+            Configuring::Set => {
+                hold!(made > self.version, "a version does not rise");
+                let incarnation = if self.version == 0 { made } else { self.incarnation };
+                let policy = Policy::only(it.policy).expect("the band wrote it");
+                self.take_policy(incarnation, made, policy);
+            }
+            // Only mail brings a policy to another partition.
+            Configuring::Open | Configuring::Adopt => {}
+        }
+        Ok(Outcome::Done { token: self.version })
+    }
+
+    fn set_schedule(&mut self, it: &QueueSchedule<'_>, number: u64) -> Outcome {
+        let next_ms =
+            self.schedule.take().filter(|was| was.when == it.when).map_or(0, |was| was.next_ms);
+        let schedule = Schedule {
+            number,
+            when: it.when.into(),
+            next_ms,
+            priority: it.priority,
+            payload: it.payload.into(),
+        };
+        self.schedule = Some(schedule).filter(|_| !it.when.is_empty());
+        DONE
+    }
+
+    /// A leader says that a tick has come: each pushes once at most.
+    pub fn strike(
+        &mut self,
+        strike: Strike,
+        may_miss_ticks: bool,
+        claims: &mut Claims<'_>,
+    ) -> Result<(), String> {
+        let is_next =
+            |it: &&mut Schedule| (it.number, it.next_ms) == (strike.schedule, strike.tick_ms);
+        let Some(it) = self.schedule.as_mut().filter(is_next) else { return Ok(()) };
+        let ticks = TICKS.iter().find(|(when, ..)| when.as_bytes() == it.when);
+        let (period_ms, later_ms) = ticks.expect("the band wrote it").2;
+        hold!(
+            strike.next_ms > it.next_ms && strike.next_ms % period_ms == later_ms,
+            "{strike:?} names no next tick"
+        );
+        let skips = it.next_ms > 0 && strike.next_ms > it.next_ms + period_ms;
+        hold!(
+            !skips || may_miss_ticks || it.when.starts_with(b"@"),
+            "{strike:?} leaves a tick out"
+        );
+        it.next_ms = strike.next_ms;
+        let draft = Draft { priority: it.priority, ..Draft::of(&[]) };
+        let draft = Draft { payload: &it.payload.clone(), ..draft };
+        if strike.pushes && self.limit_met(&[draft], self.room.of_tick()).is_none() {
+            self.push(&draft, claims)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,192 @@
+//! The state machines of a few shards, and the mail between them, without consensus.
+//!
+//! A whole simulated cluster makes a few hundred calls in a seed, is never restored, and goes from level 1 straight to the newest.
+//! These machines are cheap enough for thousands of calls, upgrades from level 13, and backups.
+
+use engine::entry::kind;
+use engine::ids::GroupId;
+use engine::level::Level;
+use engine::machine::{Applied, Machine, MachineConfig, Times, Wake};
+use engine::time::{Duration, Elapsed};
+use wire::bytes::Put;
+use wire::message::{QueueList, QueueRows, SessionOpen};
+use wire::queues::{Row, Standing};
+use wire::{Call, Kind, Request};
+
+/// The level at which servers coordinate a topic's partitions.
+pub(crate) const COORDINATED: Level = Level(14);
+/// The sessions that are open in each shard.
+pub(crate) const SESSIONS: u8 = 4;
+/// Longer than any run.
+const SESSION_TTL_MS: u32 = 600_000;
+/// Rounds of mail after which the shards must be idle.
+const ROUNDS_MAX: usize = 400;
+
+pub(crate) struct Shards {
+    config: MachineConfig,
+    pub machines: Vec<Machine>,
+    pub now: Elapsed,
+    pub wakes: Vec<Wake>,
+    /// The last sequence of each session.
+    sequences: [u64; SESSIONS as usize],
+    /// How often the shards were restored: their sessions are new each time.
+    restores: u8,
+}
+
+impl Shards {
+    pub fn new(config: MachineConfig, count: usize, level: Level) -> Shards {
+        let machines = (0..count).map(|_| Machine::new(config)).collect();
+        let (now, wakes, sequences) = (Elapsed(1), Vec::new(), Default::default());
+        let mut shards = Shards { config, machines, now, wakes, sequences, restores: 0 };
+        (0..count).for_each(|shard| shards.raise(shard, level));
+        shards.open_sessions();
+        shards
+    }
+
+    fn open_sessions(&mut self) {
+        self.sequences = Default::default();
+        for shard in 0..self.machines.len() {
+            for session in 0..SESSIONS {
+                let (session, mut body) = (self.session(session), Vec::new());
+                SessionOpen { session, ttl_ms: SESSION_TTL_MS }.encode(&mut body);
+                self.apply(shard, SessionOpen::KIND, &body);
+            }
+        }
+    }
+
+    pub fn session(&self, number: u8) -> [u8; 16] {
+        [1 + number + self.restores * SESSIONS; 16]
+    }
+
+    pub fn raise(&mut self, shard: usize, level: Level) {
+        self.apply(shard, kind::LEVEL, &level.encode());
+    }
+
+    pub fn apply(&mut self, shard: usize, kind: Kind, payload: &[u8]) -> Applied {
+        self.machines[shard].apply(self.now, kind, payload, &mut self.wakes)
+    }
+
+    pub fn pass(&mut self, millis: u64) {
+        self.now = self.now + Duration::from_millis(millis);
+    }
+
+    pub fn shard_of(&self, name: &[u8]) -> usize {
+        wire::name::shard(name, self.machines.len() as u32) as usize
+    }
+
+    /// Makes a call in the first session, whose earlier calls have all been answered.
+    pub fn call<'a>(&mut self, request: impl Into<Request<'a>>) -> Applied {
+        let answered_below = self.sequences[0] + 1;
+        self.call_in(0, answered_below, request.into()).1
+    }
+
+    /// Makes a call in a session. Returns its sequence too.
+    pub fn call_in(
+        &mut self,
+        session: u8,
+        answered_below: u64,
+        mut request: Request<'_>,
+    ) -> (u64, Applied) {
+        self.sequences[usize::from(session)] += 1;
+        let (sequence, mut body) = (self.sequences[usize::from(session)], Vec::new());
+        request.set_call(Call { session: self.session(session), sequence, answered_below });
+        request.encode(&mut body);
+        let shard = self.shard_of(request.name().expect("it names a queue"));
+        (sequence, self.apply(shard, request.facts().kind(), &body))
+    }
+
+    /// The bytes of a queue's [`Standing`].
+    pub fn standing(&self, name: &[u8]) -> Vec<u8> {
+        let machine = &self.machines[self.shard_of(name)];
+        crate::model::topics::show(machine, name, wire::queues::Shown::Standing, 0).1
+    }
+
+    /// The names of all queues, sorted.
+    pub fn listed(&self) -> Vec<Vec<u8>> {
+        let (mut names, mut ask) = (Vec::new(), Vec::new());
+        QueueList { cursor: 0, prefix: b"" }.encode(&mut ask);
+        for machine in &self.machines {
+            let engine::machine::View::Answer { body, .. } = machine.ask(QueueList::KIND, &ask)
+            else {
+                unreachable!("a list is answered")
+            };
+            let rows = QueueRows::decode(&body).expect("a machine wrote it").rows;
+            names.extend(Standing::each(rows).flatten().map(|it| it.name.to_vec()));
+        }
+        names.sort();
+        names
+    }
+
+    /// Does what a leader does when topics have mail to write.
+    pub fn tend(&mut self, shard: usize) {
+        if self.machines[shard].topics_due().is_some_and(|due| due <= self.now) {
+            self.apply(shard, kind::TOPICS, &(self.machines.len() as u32).to_le_bytes());
+        }
+    }
+
+    /// Carries up to `most` mails from one shard to another. Unless `confirms`, the sender keeps them, and sends them again.
+    pub fn carry(&mut self, (from, to): (usize, usize), most: usize, confirms: bool) {
+        let [sender, receiver] = [from, to].map(|shard| GroupId::of_shard(shard as u32));
+        let first = self.machines[from].mail_waiting().find(|(group, _)| *group == receiver);
+        let Some((_, first)) = first.filter(|_| self.machines[to].level() >= COORDINATED) else {
+            return;
+        };
+        let mut payload = Vec::new();
+        payload.put_u32(sender.0);
+        payload.put_u64(first);
+        self.machines[from].mail_for(receiver).take(most).for_each(|mail| mail.write(&mut payload));
+        self.apply(to, kind::MAIL, &payload);
+        if confirms {
+            payload.clear();
+            payload.put_u32(receiver.0);
+            payload.put_u64(self.machines[to].mail_taken(sender));
+            self.apply(from, kind::MAIL_TAKEN, &payload);
+        }
+    }
+
+    /// Every shard writes its mail, and all mail is carried once.
+    pub fn round(&mut self) {
+        let count = self.machines.len();
+        (0..count).for_each(|shard| self.tend(shard));
+        (0..count * count).for_each(|way| self.carry((way / count, way % count), 256, true));
+    }
+
+    /// Lets time pass until no shard has anything left to do for topics.
+    pub fn settle(&mut self) -> Result<(), String> {
+        for _ in 0..ROUNDS_MAX {
+            if self.machines.iter().all(|it| it.topics_due().is_none() && !it.has_mail()) {
+                self.machines.iter().for_each(Machine::verify);
+                return Ok(());
+            }
+            self.round();
+            self.pass(200);
+        }
+        Err("topics never stop sending mail".into())
+    }
+
+    pub fn snapshot(&self, shard: usize) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.machines[shard].snapshot(&mut bytes);
+        bytes
+    }
+
+    /// Replaces a machine by one that was read from its snapshot.
+    pub fn restart(&mut self, shard: usize) -> Result<(), String> {
+        let bytes = self.snapshot(shard);
+        self.machines[shard] = Machine::restore(self.config, &bytes).map_err(|e| e.to_string())?;
+        self.machines[shard].verify();
+        hold!(self.snapshot(shard) == bytes, "shard {shard} is not restored as it was");
+        Ok(())
+    }
+
+    /// Replaces the cluster by one that was restored from a backup: a snapshot of each shard.
+    pub fn restore(&mut self, backup: &[Vec<u8>]) -> Result<(), String> {
+        self.restores += 1;
+        let times = Times { taken_us: 1 << 40, now_us: u64::from(1 + self.restores) << 40 };
+        let restored = |bytes: &Vec<u8>| Machine::reborn(self.config, self.config, times, bytes);
+        let machines = backup.iter().map(restored).collect::<Result<_, _>>();
+        self.machines = machines.map_err(|why| why.to_string())?;
+        self.open_sessions();
+        Ok(())
+    }
+}

@@ -1,0 +1,349 @@
+//! A topic is created, grown, paused and deleted by clients that give up at any step, while mail is late and shards restart.
+//!
+//! A run has an upgrade from level 13 shard by shard, and a restore from a backup whose shards were read at different moments.
+//! After either, the servers alone must make the topic whole and lose no message. In between, the topic is whole after every step,
+//! and stays away from the plain queues that have the names of its partitions.
+
+use super::shards::{COORDINATED, Shards};
+use engine::level::Level;
+use engine::machine::{Applied, MachineConfig, Outcome};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::message::{QueueChange, QueueConfigure, QueuePush, QueueSend};
+use wire::queues::{
+    Action, Configuring, Draft, Fate, Policy, Row, Side, Stage, Standing, partition,
+};
+use wire::random::Random;
+use wire::{Call, Code};
+
+const TOPIC: &[u8] = b"orders";
+/// The topic grows up to so many partitions.
+const PLACES: u32 = 5;
+const CLIENTS: usize = 3;
+/// The steps of each part of a run.
+const STEPS: usize = 400;
+/// A client that does not give up needs no more tries.
+const TRIES_MAX: usize = 50;
+
+/// A policy as a client read it, and which of the topics of that name it was.
+#[derive(Clone, Copy)]
+struct Known {
+    life: u32,
+    version: u64,
+    policy: Policy,
+}
+
+/// A request about the policy, which its client repeats while it is answered `busy`.
+#[derive(Clone, Copy)]
+struct Configure {
+    how: Configuring,
+    place: u32,
+    known: Known,
+}
+
+/// What a name shows.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct Seen {
+    version: u64,
+    policy: Policy,
+    messages: u64,
+}
+
+struct Run {
+    shards: Shards,
+    chance: Random,
+    clients: [(Option<Known>, Option<Configure>); CLIENTS],
+    /// Whether the topic must be whole after every step.
+    is_strict: bool,
+    /// Rises with each deletion.
+    life: u32,
+    /// The deduplication ids that were queued, by life and partition.
+    queued: BTreeSet<(u32, u32, u8)>,
+    /// The first deduplication id in use: those before an upgrade or a restore are left behind.
+    first_id: u8,
+    /// How many messages each plain queue has that is named like a partition.
+    plain: BTreeMap<u32, u64>,
+}
+
+pub(crate) fn run(config: MachineConfig, mut chance: Random) -> Result<(), String> {
+    let shards = Shards::new(config, chance.usize(2..4), Level(COORDINATED.0 - 1));
+    let (clients, queued, plain) = Default::default();
+    let mut run =
+        Run { shards, chance, clients, is_strict: false, life: 0, queued, first_id: 0, plain };
+    run.upgrade().map_err(|why| format!("after an upgrade: {why}"))?;
+    for _ in 0..3 {
+        run.work()?;
+        run.restore().map_err(|why| format!("after a restore: {why}"))?;
+    }
+    run.finish()
+}
+
+fn name(place: u32) -> Vec<u8> {
+    partition::name(TOPIC, place)
+}
+
+impl Run {
+    fn upgrade(&mut self) -> Result<(), String> {
+        let steps = self.chance.usize(..STEPS);
+        self.steps(steps)?;
+        for shard in 0..self.shards.machines.len() {
+            self.shards.raise(shard, COORDINATED);
+            self.steps(10)?;
+        }
+        self.converge()
+    }
+
+    fn work(&mut self) -> Result<(), String> {
+        self.is_strict = true;
+        self.steps(STEPS)?;
+        self.converge()?;
+        self.is_strict = false;
+        std::mem::take(&mut self.plain).into_keys().for_each(|place| self.purge(place));
+        Ok(())
+    }
+
+    fn restore(&mut self) -> Result<(), String> {
+        let mut backup = vec![Vec::new(); self.shards.machines.len()];
+        let first = self.chance.usize(..backup.len());
+        for shard in (first..backup.len()).chain(0..first) {
+            self.steps(STEPS / 3)?;
+            backup[shard] = self.shards.snapshot(shard);
+        }
+        self.shards.restore(&backup)?;
+        self.converge()
+    }
+
+    /// A client that does not give up can create the topic and delete it, and nothing is left.
+    fn finish(&mut self) -> Result<(), String> {
+        for how in [Configuring::Set, Configuring::Delete] {
+            (0..PLACES).for_each(|place| self.purge(place));
+            let known = self.read();
+            let known = Known { policy: Policy { partitions: PLACES, ..known.policy }, ..known };
+            let mut answers = (0..TRIES_MAX).map(|_| {
+                self.shards.round();
+                self.configure(Configure { how, place: 0, known })
+            });
+            let answer = answers.find(|answer| *answer != Ok(Some(Code::Busy)));
+            hold!(answer == Some(Ok(None)), "{how:?} ends with {answer:?}");
+            self.converge()?;
+        }
+        hold!(self.shards.listed().is_empty(), "a deleted topic is listed");
+        Ok(())
+    }
+
+    /// Clients stop. The servers alone bring every partition to the topic's policy, and keep every message.
+    fn converge(&mut self) -> Result<(), String> {
+        let counts = |run: &Run| (0..PLACES).map(|it| run.see(it).messages).collect::<Vec<_>>();
+        let before = counts(self);
+        self.shards.settle()?;
+        hold!(counts(self) == before, "partitions had {before:?} messages, now {:?}", counts(self));
+        let first = self.see(0);
+        for place in 1..PLACES {
+            let (it, name) = (self.see(place), &name(place));
+            let is_held = self.shards.machines[self.shards.shard_of(name)].is_queue_held(name);
+            hold!(!is_held, "partition {place} stays held");
+            let (version, policy) = match place < first.policy.partitions {
+                true => (first.version, first.policy),
+                false => (0, Policy::PLAIN),
+            };
+            hold!(
+                (it.version, it.policy) == (version, policy),
+                "partition {place} has version {}, and its topic wants {version}",
+                it.version
+            );
+        }
+        self.check_whole()?;
+        (self.clients, self.first_id) = (Default::default(), self.first_id + 2);
+        Ok(())
+    }
+
+    /// The topic has every partition that has messages, and no plain queue.
+    fn check_whole(&self) -> Result<(), String> {
+        let partitions = self.see(0).policy.partitions;
+        for place in 1..PLACES {
+            let it = self.see(place);
+            match self.plain.get(&place) {
+                Some(&messages) => hold!(
+                    (it.version, it.messages) == (0, messages) && place >= partitions,
+                    "the topic took over the plain queue at partition {place}"
+                ),
+                None => hold!(
+                    it.messages == 0 || place < partitions,
+                    "partition {place} has messages, and no topic has it"
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    fn steps(&mut self, count: usize) -> Result<(), String> {
+        for _ in 0..count {
+            let (shards, client) = (self.shards.machines.len(), self.chance.usize(..CLIENTS));
+            let (shard, other) = (self.chance.usize(..shards), self.chance.usize(..shards));
+            self.shards.pass(self.chance.u64(..20));
+            match self.chance.u32(..100) {
+                0 => self.shards.restart(shard)?,
+                1..15 => self.shards.tend(shard),
+                15..40 => self.shards.carry(
+                    (shard, other),
+                    self.chance.usize(1..9),
+                    self.chance.u32(..4) > 0,
+                ),
+                40..48 => self.shards.round(),
+                48..50 if self.is_strict => self.use_plain_queue(),
+                _ => self.act(client)?,
+            }
+            if self.is_strict {
+                self.check_whole()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A client repeats its request, gives it up, or makes another one by a policy that may be stale.
+    fn act(&mut self, client: usize) -> Result<(), String> {
+        let (known, open) = self.clients[client];
+        let next = match (known, open) {
+            (_, Some(open)) if self.chance.u32(..16) > 0 => Some(open),
+            (Some(known), _) if self.chance.u32(..5) > 0 => self.choose(known)?,
+            _ => {
+                self.clients[client].0 = Some(self.read());
+                None
+            }
+        };
+        let answer = next.map(|it| self.configure(it)).transpose()?.flatten();
+        self.clients[client].1 = next.filter(|_| answer == Some(Code::Busy));
+        Ok(())
+    }
+
+    fn choose(&mut self, mut known: Known) -> Result<Option<Configure>, String> {
+        let Policy { partitions, paused, .. } = known.policy;
+        let any = self.chance.u32(..partitions);
+        let (how, place) = match self.chance.u32(..20) {
+            _ if known.version == 0 => {
+                let partitions = self.chance.u32(1..PLACES);
+                known.policy = Policy { partitions, settled: partitions, ..Policy::DEFAULT };
+                (Configuring::Set, 0)
+            }
+            0..2 => {
+                known.policy.partitions = PLACES.min(partitions + 1);
+                (Configuring::Set, 0)
+            }
+            2 => {
+                known.policy.paused = !paused;
+                (Configuring::Set, 0)
+            }
+            3..6 if any > 0 => (Configuring::Adopt, any),
+            6..9 => {
+                // A client purges only what it takes for partitions.
+                let own = (0..partitions).filter(|place| !self.plain.contains_key(place));
+                own.collect::<Vec<_>>().into_iter().for_each(|place| self.purge(place));
+                (Configuring::Delete, if self.chance.u32(..4) == 0 { any } else { 0 })
+            }
+            _ => return self.send(known).map(|()| None),
+        };
+        Ok(Some(Configure { how, place, known }))
+    }
+
+    /// Returns the code of a refusal.
+    fn configure(
+        &mut self,
+        Configure { how, place, known }: Configure,
+    ) -> Result<Option<Code>, String> {
+        let (name, policy, before) = (&name(place), &known.policy.to_bytes(), self.see(0));
+        let (call, version) = (Call::NONE, known.version);
+        let applied =
+            self.shards.call(QueueConfigure { call, version, partition: place, how, name, policy });
+        let after = self.see(0);
+        if before.version > 0 && after.version == 0 {
+            hold!(!self.is_strict || known.life == self.life, "a late deletion hits a new topic");
+            self.life += 1;
+        }
+        let Applied::Done(Outcome::Refused { code, .. }) = applied else { return Ok(None) };
+        hold!(before == after, "{how:?} is refused as {}, and changes the topic", code.slug());
+        Ok(Some(code))
+    }
+
+    fn send(&mut self, known: Known) -> Result<(), String> {
+        let id = self.first_id + self.chance.u8(..2);
+        let dedup = &[id][..self.chance.usize(..2)];
+        let place = match dedup {
+            [] => self.chance.u32(..known.policy.partitions),
+            key => partition::of(key, known.policy.partitions),
+        };
+        let (name, drafts) = (&name(place), &Draft { dedup, ..Draft::of(b"m") }.to_bytes());
+        let applied =
+            self.shards.call(QueueSend { call: Call::NONE, version: known.version, name, drafts });
+        let Applied::Done(Outcome::Receipts(receipts)) = applied else { return Ok(()) };
+        let key = (known.life, place, id);
+        match receipts.iter().next().and_then(|it| it.fate()).filter(|_| self.is_strict) {
+            Some(Fate::Queued) => {
+                hold!(known.life == self.life, "a message is routed by a deleted topic's policy");
+                hold!(dedup.is_empty() || self.queued.insert(key), "a duplicate is queued");
+            }
+            Some(Fate::Duplicate) => {
+                hold!(
+                    self.queued.contains(&key),
+                    "a message is dropped for an id of a deleted topic"
+                );
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Pushes to a plain queue that is named like a partition, or empties it.
+    fn use_plain_queue(&mut self) {
+        let place = self.chance.u32(1..PLACES);
+        if self.plain.remove(&place).is_some() {
+            return self.purge(place);
+        }
+        let push = QueuePush { call: Call::NONE, priority: 0, name: &name(place), payload: b"m" };
+        if self.see(place).version == 0
+            && let Applied::Done(Outcome::Done { .. }) = self.shards.call(push)
+        {
+            self.plain.insert(place, 1);
+        }
+    }
+
+    fn purge(&mut self, place: u32) {
+        self.shards.call(QueueChange {
+            call: Call::NONE,
+            from: 0,
+            to: u64::MAX,
+            most: 256,
+            amount: 0,
+            action: Action::Remove,
+            side: Side::Live,
+            states: Stage::ANY,
+            group: b"",
+            tag: b"",
+            name: &name(place),
+        });
+    }
+
+    fn read(&self) -> Known {
+        let Seen { version, policy, .. } = self.see(0);
+        Known { life: self.life, version, policy }
+    }
+
+    fn see(&self, place: u32) -> Seen {
+        let bytes = self.shards.standing(&name(place));
+        let it = Standing::only(&bytes).expect("a machine wrote it");
+        Seen { version: it.version, policy: it.policy, messages: it.ready }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use engine::secret::Secret;
+
+    #[test]
+    fn a_topic_stays_whole_through_upgrades_and_restores() {
+        let config =
+            MachineConfig { cluster: 1, cache_bytes_max: 1 << 20, secret: Secret::new([1; 16]) };
+        for seed in 0..40 {
+            assert_eq!(run(config, Random::new(seed)), Ok(()), "seed {seed}");
+        }
+    }
+}

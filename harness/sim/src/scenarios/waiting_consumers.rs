@@ -1,0 +1,117 @@
+//! More consumers wait at one queue than an entry serves, so messages are ready beside them for some entries.
+//!
+//! They are served in their order, and whoever comes meanwhile stands behind them. A delivery is settled only under the name of its
+//! own queue. Both must hold for a plain queue and for a topic.
+
+use super::shards::{COORDINATED, SESSIONS, Shards};
+use engine::entry::kind;
+use engine::machine::{Applied, MachineConfig, Outcome, Wake};
+use std::collections::VecDeque;
+use wire::message::{QueueAck, QueueConfigure, QueuePop, QueueReceive, QueueSend};
+use wire::queues::{Configuring, Draft, Fill, Policy, Row, Side};
+use wire::random::Random;
+use wire::{Call, Code, Request};
+
+const NAME: &[u8] = b"crowded";
+/// The most messages of a send.
+const MESSAGES: usize = 1_000;
+/// Longer than the run.
+const LONG_MS: u32 = 60_000;
+
+struct Crowd {
+    shards: Shards,
+    chance: Random,
+    /// The calls that wait, the oldest first.
+    line: VecDeque<([u8; 16], u64)>,
+    /// Message and delivery of each pop that was served.
+    popped: Vec<(u64, u32)>,
+    calls: usize,
+}
+
+pub(crate) fn run(config: MachineConfig, mut chance: Random) -> Result<(), String> {
+    for is_topic in [false, true] {
+        let (shards, chance) = (Shards::new(config, 1, COORDINATED), chance.fork());
+        let mut crowd =
+            Crowd { shards, chance, line: VecDeque::new(), popped: Vec::new(), calls: 0 };
+        let what = if is_topic { "topic" } else { "plain queue" };
+        crowd.run(is_topic).map_err(|why| format!("a crowd at a {what}: {why}"))?;
+    }
+    Ok(())
+}
+
+impl Crowd {
+    fn run(&mut self, is_topic: bool) -> Result<(), String> {
+        let call = Call::NONE;
+        if is_topic {
+            let policy = &Policy { partitions: 1, ..Policy::DEFAULT }.to_bytes();
+            let how = Configuring::Set;
+            self.shards.call(QueueConfigure {
+                call,
+                version: 0,
+                partition: 0,
+                how,
+                name: NAME,
+                policy,
+            });
+        }
+        for _ in 0..self.chance.usize(600..750) {
+            self.ask()?;
+        }
+        let drafts = &Draft::of(b"m").to_bytes().repeat(MESSAGES);
+        self.shards.call(QueueSend { call, version: 0, name: NAME, drafts });
+        self.serve()?;
+        hold!(!self.line.is_empty(), "one entry serves them all: the crowd is too small");
+        for _ in 0..self.chance.usize(1..8) {
+            self.ask()?;
+        }
+        for _ in 0..MESSAGES / 100 {
+            self.shards.apply(0, kind::TICK, &[]);
+            self.serve()?;
+        }
+        hold!(self.line.is_empty(), "{} consumers wait beside messages", self.line.len());
+        let (id, delivery) = *self.chance.choice(&self.popped).ok_or("no pop was served")?;
+        let astray = self.shards.call(QueueAck { call, id, delivery, name: b"another" });
+        let is_refused = astray == Applied::Done(Outcome::refused(Code::MessageUnknown));
+        hold!(is_refused, "an ack under another queue's name comes to {astray:?}");
+        let own = self.shards.call(QueueAck { call, id, delivery, name: NAME });
+        hold!(own == Applied::Done(Outcome::Done { token: 0 }), "an ack comes to {own:?}");
+        Ok(())
+    }
+
+    /// Another consumer asks for a message. The first session is the producer's.
+    fn ask(&mut self) -> Result<(), String> {
+        self.calls += 1;
+        let session = 1 + (self.calls % usize::from(SESSIONS - 1)) as u8;
+        let (call, wait_ms, visibility_ms, name) = (Call::NONE, LONG_MS, LONG_MS, NAME);
+        let (side, fill) = (Side::Live, Fill::Spread);
+        #[rustfmt::skip]
+        let request: Request<'_> = match self.chance.bool() {
+            true => QueuePop { call, wait_ms, visibility_ms, name }.into(),
+            false => QueueReceive { call, wait_ms, visibility_ms, most: 1, side, fill, ahead: 0, overflow: 0, name }.into(),
+        };
+        let (sequence, applied) = self.shards.call_in(session, 1, request);
+        self.serve()?;
+        match applied {
+            Applied::Waiting => self.line.push_back((self.shards.session(session), sequence)),
+            Applied::Done(Outcome::Delivered { .. } | Outcome::Deliveries(_)) => {
+                hold!(self.line.is_empty(), "a call overtakes {} that wait", self.line.len());
+            }
+            other => return Err(format!("a call comes to {other:?}")),
+        }
+        Ok(())
+    }
+
+    /// Those that were woken are the first in line.
+    fn serve(&mut self) -> Result<(), String> {
+        for Wake { session, sequence, outcome } in self.shards.wakes.drain(..) {
+            let is_first = self.line.pop_front() == Some((session.0, sequence));
+            hold!(is_first, "a consumer is served before its turn");
+            match outcome {
+                Outcome::Delivered { id, delivery } => self.popped.push((id, delivery)),
+                Outcome::Deliveries(_) => {}
+                other => return Err(format!("a wait ends with {other:?}")),
+            }
+        }
+        Ok(())
+    }
+}

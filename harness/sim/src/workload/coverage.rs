@@ -1,0 +1,341 @@
+//! Which requests were made, with which options, and what came of them: a cell that no seed reaches is a gap in what is
+//! proved, and fails.
+
+use super::calls::{Claim, Did, Expect, Left, Saw, Second};
+use std::collections::BTreeMap;
+use wire::Code;
+use wire::message::{Back, FACTS, Told};
+
+/// How often each was seen.
+#[derive(Clone, Default, Debug)]
+pub struct Cells(BTreeMap<String, u64>);
+
+/// Every cell: what is asked for, and each outcome that it has.
+const ALL: &[(&str, &[&str])] = &[
+    ("put", &["done"]),
+    ("put for a time", &["done"]),
+    ("put if absent", &["done", "version-mismatch"]),
+    ("put if absent, for a time", &["done", "version-mismatch"]),
+    ("put over a version", &["done", "version-mismatch", "key-unknown"]),
+    ("put over a version, for a time", &["done", "version-mismatch", "key-unknown"]),
+    ("get", &["line", "key-unknown"]),
+    ("fill a copy", &["line", "key-unknown"]),
+    ("follow copies", &["some", "none"]),
+    ("touch", &["done", "key-unknown"]),
+    ("touch for a time", &["done", "key-unknown"]),
+    ("count", &["done", "not-a-number"]),
+    ("write two lines", &["done", "version-mismatch", "key-unknown"]),
+    ("write a line and delete one", &["done", "version-mismatch", "key-unknown"]),
+    ("write a line and check one", &["done", "version-mismatch", "key-unknown"]),
+    ("read a line of two", &["line", "key-unknown"]),
+    ("watch lines", &["some", "none", "changes-forgotten"]),
+    ("list lines", &["some", "the last"]),
+    ("copy", &["used"]),
+    ("announce", &["done"]),
+    ("own what is expected", &["done", "version-mismatch", "key-unknown"]),
+    ("look at a line", &["free", "owned"]),
+    ("list policies", &["the last"]),
+    ("put and own", &["done"]),
+    ("update and own", &["done", "state-full"]),
+    ("put, and not own", &["done"]),
+    ("owned line", &["read", "written"]),
+    ("write back and keep", &["done", "not-owner"]),
+    ("write back", &["done", "not-owner"]),
+    ("give a line up", &["done", "not-owner"]),
+    ("read at one moment", &["line"]),
+    ("read from any replica", &["line"]),
+    ("configure", &["done", "budget-unfit"]),
+    ("append", &["done"]),
+    ("delete", &["done", "key-unknown"]),
+    ("delete a version", &["done", "version-mismatch", "key-unknown"]),
+    ("try shared", &["done", "lock-held"]),
+    ("try shared, leased", &["done", "lock-held"]),
+    ("try exclusive", &["done", "lock-held"]),
+    ("try exclusive, leased", &["done", "lock-held"]),
+    ("wait shared", &["done", "lock-timeout"]),
+    ("wait shared, leased", &["done", "lock-timeout"]),
+    ("wait exclusive", &["done", "lock-held", "lock-timeout"]),
+    ("wait exclusive, leased", &["done", "lock-held", "lock-timeout"]),
+    ("wait for a lock, given up", &["done", "sequence-stale"]),
+    ("wait for a lock, abandoned", &["done", "lock-timeout"]),
+    (
+        "lock in a transaction",
+        &["done", "lock-held", "lock-timeout", "held-shared", "held-again", "deadlock"],
+    ),
+    ("wait behind a few", &["done", "waiters-full"]),
+    ("several locks", &["all", "none"]),
+    ("permits", &["done", "lock-held", "lock-timeout", "weight-too-large", "held-counted"]),
+    ("lock for a time at least", &["done", "lock-held", "lock-timeout"]),
+    ("release with a value", &["done", "stale-fence", "not-holder", "taken"]),
+    ("take a lock away", &["done", "not-holder"]),
+    ("hand a lock over", &["done", "not-waiting", "held-shared", "held-counted", "held-again"]),
+    ("resume a lock", &["done", "not-holder", "stale-fence", "taken", "held-again"]),
+    ("value of a lock", &["line", "none"]),
+    ("write under a lock", &["done", "guard-stale", "taken"]),
+    ("read what a lock guards", &["line", "key-unknown"]),
+    (
+        "have alone",
+        &[
+            "done",
+            "lock-held",
+            "lock-timeout",
+            "held-again",
+            "held-counted",
+            "deadlock",
+            "not-holder",
+        ],
+    ),
+    ("share", &["done", "held-again", "not-holder"]),
+    ("release", &["done", "stale-fence", "not-holder", "taken"]),
+    ("look at a lock", &["free", "held", "awaited"]),
+    ("watch a lock", &["awaited", "nothing", "not-holder", "taken"]),
+    ("list locks", &["some", "the last"]),
+    ("journal of a lock", &["some", "none"]),
+    ("busiest locks", &["some", "none"]),
+    ("deadlocks", &["some", "none"]),
+    ("locks taken away", &["some", "none"]),
+    ("push of priority 0", &["done"]),
+    ("push of priority 1", &["done"]),
+    ("push of priority 2", &["done"]),
+    ("pop", &["message", "queue-empty"]),
+    ("pop, hidden for a short time", &["message", "queue-empty"]),
+    ("wait for a message", &["message", "queue-empty"]),
+    ("wait for a message, hidden for a short time", &["message", "queue-empty"]),
+    ("wait for a message, given up", &["message", "sequence-stale"]),
+    ("wait for a message, abandoned", &["message", "queue-empty"]),
+    ("pop again", &["message"]),
+    ("ask again for a message that is gone", &["message-unknown"]),
+    ("ack", &["done", "stale-delivery", "message-unknown"]),
+    ("nack", &["done", "stale-delivery", "message-unknown"]),
+    ("nack for a time", &["done", "stale-delivery", "message-unknown"]),
+    ("reopen", &["done", "session-unknown"]),
+    ("close", &["done"]),
+    ("cancel", &["done"]),
+    ("call", &["session-unknown"]),
+    ("send to queue", &["Queued", "Duplicate", "Coalesced", "Refused", "Moved"]),
+    ("send to queue", &["queue-full", "namespace-full", "topic-behind"]),
+    ("send to queue", &["queue-memory", "queue-disk"]),
+    ("receive from queue", &["none", "one", "several", "queue-empty"]),
+    ("settle in queue", &["done", "not-consumer", "stale-delivery", "message-unknown"]),
+    ("change queue", &["done"]),
+    ("configure topic", &["done", "topic-changed", "deleted", "topic-in-use"]),
+    ("peek into queue", &["Live", "Dead", "Kept"]),
+    ("schedule in queue", &["done", "schedule-unknown"]),
+    ("mark position in queue", &["done"]),
+    ("write together", &["done", "stale-delivery", "queue-full"]),
+    ("a message", &["Pushed", "Delivered", "Acked", "Nacked", "TimedOut", "Orphaned"]),
+    ("a message", &["GivenBack", "Extended", "Rejected", "Due", "Expired", "Followed"]),
+    ("a message", &["Buried", "Redriven", "Removed", "Changed"]),
+    ("a partition's halt", &["No", "Paused", "Breaker", "DeadFull"]),
+    ("a topic", &["ticks", "ticks by cron", "pushes back", "has grown and settled"]),
+    ("a topic", &["is deleted with several partitions"]),
+    ("page", &["saved", "read", "unreadable", "damaged", "backed up"]),
+    ("a page that rots", &["loses its messages", "waits for a replica"]),
+    ("a recovery", &["borrows bodies", "names lost messages", "meets other bodies"]),
+    ("ran out", &["a session", "a lock's lease", "a wait", "a delay", "a visibility", "a line"]),
+    ("ran out", &["the room for a line", "a hold", "a circle over several shards"]),
+    ("ran out", &["the room that a leader keeps", "a namespace's budget", "an owner's lease"]),
+    ("ran out", &["a line's stay in the common budget"]),
+];
+
+impl Cells {
+    /// Counts an answer.
+    pub fn count(&mut self, did: &Did, saw: Saw, left: Left) {
+        let outcome = match saw {
+            Saw::Done { .. } => "done",
+            Saw::Line { version: 0, .. } => "none",
+            Saw::Line { .. } | Saw::Lines { .. } => "line",
+            Saw::Message { .. } => "message",
+            Saw::Lock { waiters: 1.., .. } => "awaited",
+            Saw::Lock { holders: 1.., .. } => "held",
+            Saw::Lock { .. } | Saw::Standing { is_owned: false } => "free",
+            Saw::Standing { .. } => "owned",
+            Saw::Past { rows: 0 } => "none",
+            Saw::Past { .. } => "some",
+            Saw::Notice { waiters: 0 } => "nothing",
+            Saw::Notice { .. } => "awaited",
+            Saw::News { keys: 0 } => "none",
+            Saw::News { .. } => "some",
+            Saw::Page { cursor: 0 } => "the last",
+            Saw::Page { .. } => "some",
+            Saw::Refused(code) => code.slug(),
+            Saw::Unknown => return,
+        };
+        let is_unknown = saw == Saw::Refused(Code::SessionUnknown) && did.is_call();
+        if is_unknown {
+            return self.add("call", outcome);
+        }
+        self.add(asked(did, saw, left), outcome);
+        if matches!(saw, Saw::Message { delivery: 2.., .. }) {
+            self.add("pop again", outcome);
+        }
+    }
+
+    /// A client read a copy that it has.
+    pub fn used_copy(&mut self) {
+        self.add("copy", "used");
+    }
+
+    /// A client read or wrote a line that it owns.
+    pub fn used_owned(&mut self, how: &str) {
+        self.add("owned line", how);
+    }
+
+    /// A client wanted several locks at a time, and has them, or none.
+    pub fn gathered(&mut self, all: bool) {
+        self.add("several locks", if all { "all" } else { "none" });
+    }
+
+    /// A stranger's request, right or wrong, was answered.
+    pub fn drawn(&mut self, kind: &str, how: &str) {
+        self.add(&format!("drawn {kind}"), how);
+    }
+
+    /// Something ended by itself.
+    pub fn ran_out(&mut self, what: &str) {
+        self.add("ran out", what);
+    }
+
+    /// Counts a cell.
+    pub(crate) fn add(&mut self, asked: &str, outcome: &str) {
+        *self.0.entry(format!("{asked} -> {outcome}")).or_default() += 1;
+    }
+
+    /// Adds what another run saw.
+    pub fn join(&mut self, other: &Cells) {
+        for (cell, times) in &other.0 {
+            *self.0.entry(cell.clone()).or_default() += times;
+        }
+    }
+
+    /// How often each cell was reached, those that never were too.
+    pub fn table(&self) -> Vec<(String, u64)> {
+        let all = ALL.iter().flat_map(|(asked, outcomes)| {
+            outcomes.iter().map(move |outcome| format!("{asked} -> {outcome}"))
+        });
+        let drawn = FACTS.iter().flat_map(|facts| {
+            ["right", "wrong"].map(|how| format!("drawn {} -> {how}", facts.message.name))
+        });
+        let mut table: BTreeMap<String, u64> = all.chain(drawn).map(|cell| (cell, 0)).collect();
+        table.extend(self.0.iter().map(|(cell, times)| (cell.clone(), *times)));
+        table.into_iter().collect()
+    }
+
+    /// The cells that were never reached.
+    pub fn missing(&self) -> Vec<String> {
+        self.table().into_iter().filter(|(_, times)| *times == 0).map(|(cell, _)| cell).collect()
+    }
+}
+
+/// What of what happened to locks was asked for.
+fn journal(told: Told) -> &'static str {
+    match told {
+        Told::Lock => "journal of a lock",
+        Told::Busiest => "busiest locks",
+        Told::Deadlocks => "deadlocks",
+        Told::Taken => "locks taken away",
+    }
+}
+
+/// What was asked for, with its options.
+fn asked(did: &Did, saw: Saw, left: Left) -> &'static str {
+    let with = |is: bool, yes: &'static str, no: &'static str| if is { yes } else { no };
+    match *did {
+        Did::Acquire { .. } if left == Left::Cancelled => "wait for a lock, given up",
+        Did::Acquire { wait_ms: 1.., .. } if left == Left::Abandoned => {
+            "wait for a lock, abandoned"
+        }
+        Did::Acquire { claim: Claim { ahead_max: Some(_), .. }, .. } => "wait behind a few",
+        Did::Acquire { claim: Claim { weight: 1.., .. }, .. } => "permits",
+        Did::Acquire { claim: Claim { hold_min_ms: 1.., .. }, .. } => "lock for a time at least",
+        Did::Acquire { by, .. } if by.id > 0 => "lock in a transaction",
+        Did::Convert { exclusive, .. } => with(exclusive, "have alone", "share"),
+        Did::Acquire { wait_ms, claim, .. } => {
+            match (wait_ms > 0, claim.exclusive, claim.lease_ms > 0) {
+                (false, false, false) => "try shared",
+                (false, false, true) => "try shared, leased",
+                (false, true, false) => "try exclusive",
+                (false, true, true) => "try exclusive, leased",
+                (true, false, false) => "wait shared",
+                (true, false, true) => "wait shared, leased",
+                (true, true, false) => "wait exclusive",
+                (true, true, true) => "wait exclusive, leased",
+            }
+        }
+        Did::Release { leaves, .. } => with(leaves, "release with a value", "release"),
+        Did::Take { .. } => "take a lock away",
+        Did::HandOver { .. } => "hand a lock over",
+        Did::Resume { .. } => "resume a lock",
+        Did::Value { .. } => "value of a lock",
+        Did::Mark { .. } => "write under a lock",
+        Did::Marked { .. } => "read what a lock guards",
+        Did::Show { .. } => "look at a lock",
+        Did::Journal { told, .. } => journal(told),
+        Did::Watch { .. } => "watch a lock",
+        Did::List { lines, .. } => with(lines, "list lines", "list locks"),
+        Did::Push { priority: 0, .. } => "push of priority 0",
+        Did::Push { priority: 1, .. } => "push of priority 1",
+        Did::Push { .. } => "push of priority 2",
+        Did::Pop { .. } if saw == Saw::Refused(Code::MessageUnknown) => {
+            "ask again for a message that is gone"
+        }
+        Did::Pop { .. } if left == Left::Cancelled => "wait for a message, given up",
+        Did::Pop { wait_ms: 1.., .. } if left == Left::Abandoned => "wait for a message, abandoned",
+        Did::Pop { wait_ms, visibility_ms, .. } => match (wait_ms > 0, visibility_ms < 1_200) {
+            (false, false) => "pop",
+            (false, true) => "pop, hidden for a short time",
+            (true, false) => "wait for a message",
+            (true, true) => "wait for a message, hidden for a short time",
+        },
+        Did::Ack { .. } => "ack",
+        Did::Nack { delay_ms, .. } => with(delay_ms > 0, "nack for a time", "nack"),
+        Did::Reopen { .. } => "reopen",
+        Did::Close { .. } => "close",
+        Did::Cancel { .. } => "cancel",
+        Did::Own { .. } if matches!(saw, Saw::Done { token: 0, .. }) => "put, and not own",
+        _ => asked_of_lines(did),
+    }
+}
+
+/// What was asked of lines, with its options.
+fn asked_of_lines(did: &Did) -> &'static str {
+    let with = |is: bool, yes: &'static str, no: &'static str| if is { yes } else { no };
+    match *did {
+        Did::Put { ttl_ms, expect, .. } => match (expect, ttl_ms > 0) {
+            (Expect::Any, false) => "put",
+            (Expect::Any, true) => "put for a time",
+            (Expect::Absent, false) => "put if absent",
+            (Expect::Absent, true) => "put if absent, for a time",
+            (Expect::Version(_), false) => "put over a version",
+            (Expect::Version(_), true) => "put over a version, for a time",
+        },
+        Did::Get { .. } => "get",
+        Did::Fill { .. } => "fill a copy",
+        Did::Follow { .. } => "follow copies",
+        Did::Delete { expect, .. } => with(expect == Expect::Any, "delete", "delete a version"),
+        Did::Touch { ttl_ms, .. } => with(ttl_ms > 0, "touch for a time", "touch"),
+        Did::Count { .. } => "count",
+        Did::Together { second, .. } => match second {
+            Second::Written => "write two lines",
+            Second::Deleted => "write a line and delete one",
+            Second::Checked => "write a line and check one",
+        },
+        Did::Announce { .. } => "announce",
+        Did::Own { keeps_ttl: true, .. } => "update and own",
+        Did::Own { expect, .. } => {
+            with(expect == Expect::Any, "put and own", "own what is expected")
+        }
+        Did::Why { .. } => "look at a line",
+        Did::Policies => "list policies",
+        Did::WriteBack { back: Back::Kept, .. } => "write back and keep",
+        Did::WriteBack { back, .. } => with(back == Back::Written, "write back", "give a line up"),
+        Did::Read { at_least, .. } => {
+            with(at_least > 0, "read from any replica", "read at one moment")
+        }
+        Did::Configure { .. } => "configure",
+        Did::Append { .. } => "append",
+        Did::Half { .. } => "read a line of two",
+        Did::Changes { .. } => "watch lines",
+        _ => unreachable!("{did:?} is of something else"),
+    }
+}

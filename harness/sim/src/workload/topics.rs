@@ -1,0 +1,58 @@
+//! HEADER
+
+use crate::{Options, Shape};
+use wire::Request;
+use wire::queues::{Envelope, Receipt, Row, partition};
+
+/// The band comes in one seed of so many.
+const TOPICS_ONE_IN: u64 = 5;
+/// The partitions of the first lie in any shards, those of the second in one.
+pub(crate) const TOPICS: [&[u8]; 2] = [b"topic/a", b"topic/{b}"];
+/// The feature level that brought topics.
+pub(crate) const LEVEL: u32 = 12;
+/// The name of the reader that replays retained messages.
+pub(crate) const READER: &[u8] = b"audit";
+
+/// When a schedule ticks, and in which zone. In milliseconds since 1970 that is at the multiples of a period, and so much later.
+pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
+    ("@every 100", "", (100, 0)),
+    ("@every 350", "", (350, 0)),
+    ("* * * * *", "", (60_000, 0)),
+    ("30 13 * * *", "IST-5:30", (86_400_000, 8 * 3_600_000)),
+];
+
+/// Whether the band comes. Its place among five seeds moves, so that it meets every other kind of seed.
+pub fn are_used(Options { seed, shape, .. }: &Options) -> bool {
+    *shape == Shape::Drawn && seed % TOPICS_ONE_IN == (seed / TOPICS_ONE_IN * 2 + 3) % TOPICS_ONE_IN
+}
+
+/// Whether a request is the band's.
+pub(crate) fn is_of_band(request: &Request<'_>) -> bool {
+    request.name().is_some_and(|name| name.starts_with(b"topic/"))
+}
+
+/// A topic, and one of its partitions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place(pub usize, pub u32);
+
+impl Place {
+    pub fn of(name: &[u8]) -> Place {
+        let topic = TOPICS.iter().position(|topic| name.starts_with(topic));
+        let number = name.last().and_then(|last| char::from(*last).to_digit(10));
+        Place(topic.expect("it is the band's"), number.unwrap_or(0))
+    }
+
+    pub fn name(self) -> Vec<u8> {
+        partition::name(TOPICS[self.0], self.1)
+    }
+}
+
+/// Rows, one behind the other.
+pub(crate) fn rows<'a, R: Row<'a>>(all: impl IntoIterator<Item = R>) -> Vec<u8> {
+    all.into_iter().flat_map(|row| row.to_bytes()).collect()
+}
+
+/// What settles the delivery of a message.
+pub(crate) fn receipt(of: Envelope<'_>) -> Receipt {
+    Receipt { id: of.label.id, number: of.label.delivery }
+}

@@ -1,0 +1,180 @@
+//! Wall clocks, stamps, and outages of the whole cluster.
+//!
+//! Every start is a reboot, so nodes measure outages by their wall clocks. A stamp that was just written may be lost
+//! with the power. In some seeds all nodes are down for seconds while clients work, and one node's wall clock jumps
+//! ahead at each boot: the other checkers see to it that nothing ends early. After the run those seeds have one long
+//! outage, which the expiry clocks must count and the groups' clocks must not.
+
+use super::World;
+use super::events::Event;
+use crate::layout::{FOUNDERS, SeatId};
+use crate::{Failure, Shape};
+use engine::effects::Effects;
+use engine::engine::{Engine, Input};
+use engine::ids::GroupId;
+use engine::outage::MARGIN;
+use engine::time::{Duration, Time};
+use std::collections::BTreeMap;
+use wire::random::Random;
+
+/// The cluster has long outages in one seed of so many.
+const OUTAGES_ONE_IN: u64 = 13;
+/// The first node's wall clock when a run begins: some seconds before 8:00 UTC, so that cron schedules fire.
+const FIRST_UNIX_MS: u64 = 1_800_000_000_000 - 5_600;
+/// The lead of each node's wall clock over the one before.
+const SKEW_MS: u64 = 700;
+/// The jump of a wrong wall clock at each boot.
+const JUMP_MS: u64 = 60_000;
+/// An engine gets the wall clock at this interval, as in the server.
+const WALL_CLOCK_EVERY: Duration = Duration::from_secs(1);
+/// The longest time that a stamp takes to become durable.
+const SAVE_MAX: Duration = Duration::from_millis(20);
+/// The time in which leaders report their clocks twice, and in which a restarted cluster elects and counts.
+const SETTLING: Duration = Duration::from_millis(2_500);
+/// The allowance for late messages and stale stamps, beside the margin.
+const SLACK: Duration = Duration::from_millis(500);
+
+pub(super) struct Outages {
+    chance: Random,
+    are_long: bool,
+    /// The node whose wall clock jumps, and the sum of its jumps.
+    wrong: (u32, u64),
+    engines: BTreeMap<(u32, u32), Kept>,
+}
+
+/// The state of one engine.
+#[derive(Default)]
+struct Kept {
+    stamp: Vec<u8>,
+    /// The stamp before it, and until when a power failure brings that one back.
+    older: Option<(Vec<u8>, Time)>,
+    wall_clock_at: u64,
+}
+
+impl Outages {
+    pub(super) fn new(seed: u64) -> Outages {
+        let mut chance = Random::new(seed ^ 0x6f75_7461_6765_7300);
+        let wrong = (chance.u32(..FOUNDERS), 0);
+        Outages { chance, are_long: seed % OUTAGES_ONE_IN == 6, wrong, engines: BTreeMap::new() }
+    }
+
+    fn kept(&mut self, at: SeatId) -> &mut Kept {
+        self.engines.entry((at.node, at.engine)).or_default()
+    }
+
+    /// Gives an engine its node's wall clock, if that is due. `now` is the world's time, then the node's.
+    pub(super) fn tell_wall_clock(
+        &mut self,
+        (world, now): (Time, Time),
+        at: SeatId,
+        engine: &mut Engine,
+        effects: &mut Effects,
+    ) {
+        let kept = self.kept(at);
+        if world.0 >= kept.wall_clock_at {
+            kept.wall_clock_at = (world + WALL_CLOCK_EVERY).0;
+            let jumped = if at.node == self.wrong.0 { self.wrong.1 } else { 0 };
+            let unix_ms =
+                FIRST_UNIX_MS + world.0 / 1_000_000 + u64::from(at.node) * SKEW_MS + jumped;
+            engine.on(now, Input::Calendar { unix_ms }, effects);
+        }
+    }
+
+    pub(super) fn save(&mut self, now: Time, at: SeatId, stamp: Vec<u8>) {
+        let kept = self.kept(at);
+        kept.older = Some((std::mem::replace(&mut kept.stamp, stamp), now + SAVE_MAX));
+    }
+
+    pub(super) fn on_crash(&mut self, now: Time, node: u32) {
+        for (_, kept) in self.engines.range_mut((node, 0)..=(node, u32::MAX)) {
+            kept.wall_clock_at = 0;
+            if let Some((older, _)) = kept.older.take().filter(|(_, until)| now < *until) {
+                kept.stamp = older;
+            }
+        }
+        if self.are_long && node == self.wrong.0 {
+            self.wrong.1 += JUMP_MS;
+        }
+    }
+}
+
+impl World {
+    /// Gives an engine that was just opened the wall clock and its stamp.
+    pub(super) fn tell_start(&mut self, at: SeatId) {
+        let now = self.clocks[at.node as usize].read(self.now);
+        let seat = &mut self.nodes[at.node as usize].seats[at.engine as usize];
+        let (Some(engine), Some(effects)) = (&mut seat.engine, &mut seat.effects) else { return };
+        self.outages.kept(at).wall_clock_at = 0;
+        self.outages.tell_wall_clock((self.now, now), at, engine, effects);
+        engine.on(now, Input::Started { boot: None, stamp: &self.outages.kept(at).stamp }, effects);
+    }
+
+    /// Whether some node's wall clock jumps ahead in this run.
+    pub(super) fn has_wall_clock_jumps(&self) -> bool {
+        self.outages.are_long
+    }
+
+    fn has_long_outages(&self) -> bool {
+        self.outages.are_long && self.options.shape != Shape::Steady
+    }
+
+    /// All nodes are down for a while, in the middle of the run.
+    pub(super) fn plan_outage(&mut self) {
+        if self.has_long_outages() {
+            let at = Duration::from_millis(self.outages.chance.u64(2_000..5_000));
+            let lasts = Duration::from_millis(self.outages.chance.u64(600..2_500));
+            self.plan_power_failure(at, lasts);
+        }
+    }
+
+    fn plan_power_failure(&mut self, at: Duration, lasts: Duration) {
+        for node in self.all() {
+            self.plan(at, Event::Crash { node });
+            self.plan(at + lasts, Event::Start { node });
+        }
+    }
+
+    /// Stops the calm cluster for a long time, and checks what its clocks made of that.
+    pub(super) fn check_outage(&mut self) -> Result<(), Failure> {
+        if !self.has_long_outages() {
+            return Ok(());
+        }
+        self.until(self.now + SETTLING)?;
+        let (began, before) = (self.now, self.shard_clocks());
+        let lasts = Duration::from_secs(self.outages.chance.u64(10..40));
+        self.plan_power_failure(Duration::ZERO, lasts);
+        self.until(self.now + lasts + 2 * SETTLING)?;
+        let passed = self.now.since(began);
+        // A wall clock that is up to a second old is continued at the node's rate.
+        let off = self.temper.clocks_off_millionths_max.unsigned_abs();
+        let drift = (passed - lasts + 2 * WALL_CLOCK_EVERY) * off / 1_000_000;
+        for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {
+            let (Some(before), Some(after)) = pair else {
+                return Err(Failure::Liveness(format!(
+                    "shard {shard} has no leader around an outage"
+                )));
+            };
+            let [group, expiry] = [0, 1].map(|clock| after[clock].saturating_sub(before[clock]));
+            if group > passed - lasts + drift
+                || expiry > passed + drift
+                || expiry + drift + MARGIN + SLACK < passed
+            {
+                return Err(Failure::Safety(format!(
+                    "shard {shard}: {passed:?} passed, {lasts:?} of it in an outage; its clock counted {group:?}, its expiry clock {expiry:?}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Each shard's clock and expiry clock, as its leader has them.
+    fn shard_clocks(&self) -> Vec<Option<[Duration; 2]>> {
+        let of_leader = |group| {
+            let (node, shard) = self.replicas(group).find(|(_, it)| it.raft().is_leader())?;
+            let now = self.clocks[node as usize].read(self.now);
+            let clock = Duration::from_nanos(shard.clock(now).max(shard.state().clock()).0);
+            Some([clock, clock + shard.state().downtime()])
+        };
+        (0..self.layout.shards).map(GroupId::of_shard).map(of_leader).collect()
+    }
+}

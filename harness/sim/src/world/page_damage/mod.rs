@@ -1,0 +1,273 @@
+//! Permanent damage to pages, on a small cluster of its own, after the main run of some seeds.
+//!
+//! - *Rot*: a page is damaged on every node, or on all but one that is down. Consumers get every other message. A message is lost
+//!   only if no copy was left, and then it is logged and counted.
+//! - *Recovery*: the cluster dies with logs of different lengths and contents, and two survivors with damaged pages are merged. No
+//!   body is wrong, none is dropped that a survivor has intact, and the others are named.
+
+mod rig;
+
+use super::World;
+use crate::layout::SeatId;
+use crate::workload::coverage::Cells;
+use crate::{Failure, Shape};
+use engine::engine::{EngineConfig, QueueBudget};
+use engine::ids::{Incarnation, NodeId};
+use engine::level::{Kinds, Level};
+use engine::machine::{BodyPage, MachineConfig};
+use engine::restore::merge::{Merged, Remnant, merge};
+use engine::shard::salvage::Salvaged;
+use engine::time::Duration;
+use rig::{GROUP, Rig};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::message::{Delivery, Done, QueueAck, QueuePop, QueuePush};
+use wire::random::Random;
+use wire::{Call, Code};
+
+/// One seed of so many has each kind of drill.
+const DRILL_ONE_IN: u64 = 11;
+const QUEUES: [&[u8]; 2] = [b"first", b"second"];
+/// Bodies in a page of the drills, at most.
+const PLACES_MAX: usize = 64;
+
+/// Payloads by page and place.
+type Payloads = BTreeMap<(u64, usize), Vec<u8>>;
+
+impl World {
+    /// Runs this seed's drill, if it has one.
+    pub(super) fn drill_pages(&mut self, cells: &mut Cells) -> Result<(), Failure> {
+        let mut chance = Random::new(self.options.seed ^ 0x6472_696c_6c73_0000);
+        let done = match self.options.seed % DRILL_ONE_IN {
+            _ if self.options.shape == Shape::Steady => Ok(()),
+            1 => {
+                let nodes = [1, 2, 3, 3, 3][chance.usize(..5)];
+                Rig::start(self.drill_configs(nodes), chance).and_then(|rig| rot(rig, cells))
+            }
+            2 => {
+                let config = self.rebirth(crate::layout::CLUSTER).machine();
+                Rig::start(self.drill_configs(3), chance)
+                    .and_then(|rig| recover(rig, config, cells))
+            }
+            _ => Ok(()),
+        };
+        done.map_err(|why| Failure::Safety(format!("a drill with damaged pages: {why}")))
+    }
+
+    /// Nodes of the newest level that keep no sealed page in memory.
+    fn drill_configs(&mut self, nodes: u32) -> Vec<EngineConfig> {
+        let mut base = self.config(SeatId { node: 0, engine: 0 });
+        base.founders.truncate(nodes as usize);
+        let config = |node: u32| EngineConfig {
+            node: NodeId(node),
+            incarnation: Incarnation([node as u8; 16]),
+            seed: base.seed ^ u64::from(node),
+            engines: 1,
+            shards: 1,
+            nodes: Vec::new(),
+            election_timeout_min: Duration::from_millis(300),
+            election_timeout_max: Duration::from_millis(600),
+            level_max: Level::NEWEST,
+            kinds: Kinds::REAL,
+            queue_budget: QueueBudget { pages_bytes: 0, ..QueueBudget::AMPLE },
+            ..base.clone()
+        };
+        (1..=nodes).map(config).collect()
+    }
+}
+
+/// A push with a payload that no other has. All have one size, so that different logs fill pages alike.
+fn push_of<'a>(rig: &mut Rig, payload: &'a mut Vec<u8>) -> QueuePush<'a> {
+    *payload = format!("{:040}", rig.chance.u64(..)).into_bytes();
+    QueuePush { call: Call::NONE, priority: 0, name: QUEUES[rig.chance.usize(..2)], payload }
+}
+
+/// Pushes messages. Gives their payloads by id.
+fn fill(rig: &mut Rig, count: u32) -> Result<BTreeMap<u64, Vec<u8>>, String> {
+    let mut pushed = BTreeMap::new();
+    for _ in 0..count {
+        let mut payload = Vec::new();
+        let push = push_of(rig, &mut payload);
+        let done = rig.call(push)?.map_err(|code| code.slug())?;
+        pushed.insert(Done::decode(&done).map_err(|why| why.to_string())?.token, payload);
+    }
+    Ok(pushed)
+}
+
+/// Pops a message and acknowledges it. Gives its id and payload; none: there was none, or it ended while its page was awaited.
+fn consume(rig: &mut Rig, name: &[u8]) -> Result<Option<(u64, Vec<u8>)>, String> {
+    let body =
+        match rig.call(QueuePop { call: Call::NONE, wait_ms: 0, visibility_ms: 1_500, name })? {
+            Err(Code::QueueEmpty | Code::MessageUnknown) => return Ok(None),
+            answer => answer.map_err(|code| code.slug())?,
+        };
+    let Delivery { id, delivery, payload, .. } =
+        Delivery::decode(&body).map_err(|why| why.to_string())?;
+    match rig.call(QueueAck { call: Call::NONE, id, delivery, name })? {
+        Ok(_) | Err(Code::StaleDelivery | Code::MessageUnknown) => Ok(Some((id, payload.to_vec()))),
+        Err(code) => Err(code.slug().into()),
+    }
+}
+
+fn payloads_of(file: &[u8]) -> Result<Payloads, String> {
+    let ((_, page), bodies) = BodyPage::from_file(file).map_err(|why| why.to_string())?;
+    let payload = |place| Some(((page, place), bodies.body(place)?.payload.to_vec()));
+    Ok((0..PLACES_MAX).filter_map(payload).collect())
+}
+
+/// Flips a bit of a file, or cuts it short.
+fn damage(file: &mut Vec<u8>, chance: &mut Random) {
+    let at = chance.usize(..file.len());
+    if chance.bool() { file[at] ^= 1 << chance.u32(..8) } else { file.truncate(at) }
+}
+
+fn rot(mut rig: Rig, cells: &mut Cells) -> Result<(), String> {
+    let (count, nodes) = (rig.chance.u32(20..70), rig.members.len());
+    let pushed = fill(&mut rig, count)?;
+    rig.pass(Duration::from_millis(500))?;
+    let nth = rig.chance.usize(..3);
+    let (name, file) = rig.files(0).iter().nth(nth).ok_or("no page has a file")?;
+    let (name, in_page) = (*name, payloads_of(file)?);
+    let spared = (nodes == 3 && rig.chance.bool()).then(|| rig.chance.usize(..nodes));
+    for at in (0..nodes).filter(|at| Some(*at) != spared) {
+        let mut file = rig.files(at).remove(&name).ok_or("a replica has no file of a page")?;
+        if rig.chance.u32(..4) > 0 {
+            damage(&mut file, &mut rig.chance);
+            rig.files(at).insert(name, file);
+        }
+    }
+    // The one good copy is away for longer than it takes to give a page up. Else some node restarts on the way.
+    let (away, after, lasts) = match spared {
+        Some(spared) => (spared, 0, 8_000),
+        None => (rig.chance.usize(..nodes), rig.chance.u64(..6_000), rig.chance.u64(20..1_500)),
+    };
+    rig.members[away].crash_at = rig.now + Duration::from_millis(after);
+    rig.members[away].start_at = rig.now + Duration::from_millis(after + lasts);
+    let mut left = pushed.clone();
+    let lost = loop {
+        for queue in QUEUES {
+            let Some((id, payload)) = consume(&mut rig, queue)? else { continue };
+            if pushed.get(&id) != Some(&payload) {
+                return Err(format!("message {id} has another payload than was pushed"));
+            }
+            left.remove(&id);
+        }
+        let status = rig.leader().map(|leader| rig.shard(leader).status(rig.now));
+        if let Some(it) = status.filter(|it| it.machine.message_bytes == 0) {
+            break it.pages.messages_lost;
+        }
+    };
+    for (id, payload) in &left {
+        if spared.is_some() || !in_page.values().any(|it| it == payload) {
+            return Err(format!("message {id} is lost, although a replica had it intact"));
+        }
+        if !rig.logged.iter().any(|it| (it.ids.0..=it.ids.1).contains(id)) {
+            return Err(format!("message {id} is lost, and no leader logged that"));
+        }
+    }
+    if lost != left.len() as u64 {
+        return Err(format!("{} messages are lost, and {lost} are counted", left.len()));
+    }
+    if spared.is_some() {
+        cells.add("a page that rots", "waits for a replica");
+    } else if lost > 0 {
+        cells.add("a page that rots", "loses its messages");
+    }
+    Ok(())
+}
+
+/// A survivor: its state with all entries applied, and its page files by number.
+struct Survivor {
+    state: Salvaged,
+    files: BTreeMap<u64, Vec<u8>>,
+}
+
+/// Runs a cluster to its death. One node falls behind; if it led, it takes pushes that nobody else gets.
+fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
+    let count = rig.chance.u32(10..40);
+    fill(&mut rig, count)?;
+    let behind = rig.leader().filter(|_| rig.chance.bool()).unwrap_or(rig.chance.usize(..3));
+    rig.members[behind].is_cut_off = true;
+    for _ in 0..rig.chance.u32(..20) {
+        let mut payload = Vec::new();
+        let push = push_of(&mut rig, &mut payload);
+        rig.post(behind, push);
+    }
+    // With enough of these the open page is emptied, and filled again.
+    for _ in 0..[0, 4, 40][rig.chance.usize(..3)] {
+        QUEUES.iter().try_for_each(|queue| consume(&mut rig, queue).map(drop))?;
+    }
+    let count = rig.chance.u32(1..25);
+    fill(&mut rig, count)?;
+    let mut all = Vec::new();
+    for at in [behind, (behind + 1 + rig.chance.usize(..2)) % 3] {
+        rig.open(at)?;
+        let mut states = Vec::new();
+        rig.members[at].engine.as_mut().expect("it was opened").salvage(&mut |it| states.push(it));
+        let state = states.into_iter().find(|it| it.group == GROUP).ok_or("the shard is gone")?;
+        let files = rig.files(at).iter().map(|((_, page), file)| (*page, file.clone()));
+        let files = files.chain(state.sealed.clone()).collect();
+        all.push(Survivor { state, files });
+    }
+    Ok(all)
+}
+
+fn merged(config: MachineConfig, all: &[Survivor]) -> Result<(Merged, Payloads), String> {
+    let remnants = all.iter().map(|Survivor { state, .. }| Remnant {
+        last: (state.index_term, state.index),
+        snapshot: &state.snapshot,
+    });
+    let (remnants, mut files) = (Vec::from_iter(remnants), Vec::new());
+    let load = &mut |from: usize, page| all[from].files.get(&page).cloned();
+    let merged = merge((GROUP, config), &remnants, load, &mut |file| files.push(payloads_of(file)));
+    let payloads =
+        files.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
+    Ok((merged.map_err(|why| why.to_string())?, payloads))
+}
+
+fn recover(mut rig: Rig, config: MachineConfig, cells: &mut Cells) -> Result<(), String> {
+    let mut chance = rig.chance.fork();
+    let mut all = survivors(rig)?;
+    if chance.bool() {
+        all.reverse();
+    }
+    let (intact, truth) = merged(config, &all)?;
+    if !intact.lost.is_empty() {
+        return Err(format!("intact survivors lose {:?}", intact.lost));
+    }
+    let (newest, other) = (intact.newest, 1 - intact.newest);
+    for (at, one_in) in [(newest, 2), (other, 4)] {
+        for file in all[at].files.values_mut() {
+            if chance.u32(..one_in) == 0 {
+                damage(file, &mut chance);
+            }
+        }
+    }
+    let (both, got) = merged(config, &all)?;
+    let alone = |at: usize| merged(config, &all[at..=at]).map(|(_, payloads)| payloads);
+    let (of_newest, of_other) = (alone(newest)?, alone(other)?);
+    let readable: BTreeSet<&Vec<u8>> = of_newest.values().chain(of_other.values()).collect();
+    for (at, payload) in &truth {
+        match got.get(at) {
+            Some(it) if it != payload => return Err(format!("body {at:?} is another message's")),
+            None if readable.contains(payload) => {
+                return Err(format!("body {at:?} is dropped, although a survivor has it intact"));
+            }
+            None if of_other.contains_key(at) => cells.add("a recovery", "meets other bodies"),
+            _ => {}
+        }
+    }
+    let named: u64 = both.lost.iter().map(|it| it.count).sum();
+    if got.len() as u64 + named != truth.len() as u64 {
+        return Err(format!(
+            "of {} bodies {} are kept and {named} named as lost",
+            truth.len(),
+            got.len()
+        ));
+    }
+    for (count, what) in [(both.borrowed, "borrows bodies"), (named, "names lost messages")] {
+        if count > 0 {
+            cells.add("a recovery", what);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,296 @@
+//! A small cluster of one shard for the drills: real engines, disks that work at once, a lossy network, and one client.
+
+use crate::world::disk::{Disk, Progress};
+use engine::effects::{Effects, Note, PageJob};
+use engine::engine::{Engine, EngineConfig, Input};
+use engine::ids::{ConnId, GroupId, NodeId};
+use engine::machine::LostMessages;
+use engine::shard::Shard;
+use engine::time::{Duration, Time};
+use std::collections::BTreeMap;
+use std::mem::take;
+use wire::header::PROTOCOL_MAX;
+use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use wire::message::{Error, SessionOpen};
+use wire::random::Random;
+use wire::{Call, Code, Header, Kind, Request};
+
+/// The shard's group.
+pub(super) const GROUP: GroupId = GroupId(1);
+const CONN: ConnId = ConnId { index: 0, generation: 1 };
+const SESSION: [u8; 16] = [0xd1; 16];
+/// The session outlives every drill without a heartbeat.
+const SESSION_TTL_MS: u32 = 300_000;
+/// Time passes in steps of this length. A frame takes one.
+const STEP: Duration = Duration::from_millis(10);
+/// One frame of so many is lost.
+const LOST_ONE_IN: u32 = 50;
+/// The client sends a request again after so many steps without an answer.
+const ANSWER_STEPS_MAX: u32 = 300;
+/// When every drill is over.
+const END: Time = Time(120_000_000_000);
+
+/// A node, which may be down.
+pub(super) struct Member {
+    config: EngineConfig,
+    pub(super) disk: Disk,
+    pub(super) engine: Option<Engine>,
+    effects: Effects,
+    /// It neither sends nor receives frames of other nodes.
+    pub(super) is_cut_off: bool,
+    /// When it loses its power, and when it starts.
+    pub(super) crash_at: Time,
+    pub(super) start_at: Time,
+}
+
+/// The cluster.
+pub(super) struct Rig {
+    pub(super) members: Vec<Member>,
+    pub(super) now: Time,
+    pub(super) chance: Random,
+    /// The losses that leaders logged.
+    pub(super) logged: Vec<LostMessages>,
+    /// Frames on their way: from, to and bytes.
+    frames: Vec<(usize, usize, Vec<u8>)>,
+    /// By request.
+    answers: BTreeMap<u64, (Kind, Vec<u8>)>,
+    requests: u64,
+    sequence: u64,
+}
+
+impl Rig {
+    /// A cluster that serves, with a node for each configuration.
+    pub(super) fn start(configs: Vec<EngineConfig>, mut chance: Random) -> Result<Rig, String> {
+        let member = |config: EngineConfig| Member {
+            disk: Disk::new(chance.u64(..), config.segment_bytes),
+            config,
+            engine: None,
+            effects: Effects::default(),
+            is_cut_off: false,
+            crash_at: Time::MAX,
+            start_at: Time::ZERO,
+        };
+        let members = configs.into_iter().map(member).collect();
+        let (logged, frames, answers) = Default::default();
+        let now = Time::ZERO;
+        let mut rig =
+            Rig { members, now, chance, logged, frames, answers, requests: 0, sequence: 0 };
+        while rig
+            .leader()
+            .is_none_or(|at| rig.shard(at).state().level() < rig.members[at].config.level_max)
+        {
+            rig.step()?;
+        }
+        rig.call(SessionOpen { session: SESSION, ttl_ms: SESSION_TTL_MS })?
+            .map_err(|code| code.slug())?;
+        Ok(rig)
+    }
+
+    /// The replica of a node that is up.
+    pub(super) fn shard(&self, at: usize) -> &Shard {
+        let mut shards = self.members[at].engine.iter().flat_map(|engine| engine.shards());
+        shards.find(|shard| shard.group() == GROUP).expect("the node is up")
+    }
+
+    /// The node that leads the shard, among those that are not cut off.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let is_there =
+            |at: &usize| self.members[*at].engine.is_some() && !self.members[*at].is_cut_off;
+        let leaders = (0..self.members.len()).filter(is_there);
+        let leaders = leaders.filter(|at| self.shard(*at).raft().is_leader());
+        leaders.max_by_key(|at| self.shard(*at).raft().term())
+    }
+
+    /// A node's page files.
+    pub(super) fn files(&mut self, at: usize) -> &mut BTreeMap<(GroupId, u64), Vec<u8>> {
+        &mut self.members[at].disk.pages.files
+    }
+
+    /// Sends a new call to a node, and does not wait.
+    pub(super) fn post<'a>(&mut self, to: usize, request: impl Into<Request<'a>>) {
+        let request = self.numbered(request.into());
+        self.send(to, &request);
+    }
+
+    /// Sends a call to the leader until it has an outcome: the answer's body, or the refusal.
+    pub(super) fn call<'a>(
+        &mut self,
+        request: impl Into<Request<'a>>,
+    ) -> Result<Result<Vec<u8>, Code>, String> {
+        let request = self.numbered(request.into());
+        loop {
+            self.step()?;
+            let Some(leader) = self.leader() else { continue };
+            self.send(leader, &request);
+            for _ in 0..ANSWER_STEPS_MAX {
+                self.step()?;
+                let Some((kind, body)) = self.answers.remove(&self.requests) else { continue };
+                let refusal = Error::decode(&body).ok().filter(|_| kind == Error::KIND);
+                match refusal.and_then(|it| Code::from_number(it.code)) {
+                    None => return Ok(Ok(body)),
+                    Some(Code::NotLeader | Code::Unavailable | Code::Busy) => break,
+                    Some(code) => return Ok(Err(code)),
+                }
+            }
+        }
+    }
+
+    fn numbered<'a>(&mut self, mut request: Request<'a>) -> Request<'a> {
+        self.sequence += 1;
+        if request.call().is_some() {
+            let sequence = self.sequence;
+            request.set_call(Call { session: SESSION, sequence, answered_below: sequence });
+        }
+        request
+    }
+
+    fn send(&mut self, to: usize, request: &Request<'_>) {
+        self.requests += 1;
+        let mut body = Vec::new();
+        request.encode(&mut body);
+        let header = Header::new(request.facts().kind(), self.requests);
+        self.members[to].on(self.now, Input::Frame { conn: CONN, header, body: &body });
+    }
+
+    /// Lets time pass.
+    pub(super) fn pass(&mut self, time: Duration) -> Result<(), String> {
+        let until = self.now + time;
+        while self.now < until {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        self.now = self.now + STEP;
+        if self.now >= END {
+            return Err(String::from("it does not come to an end"));
+        }
+        for (from, to, bytes) in take(&mut self.frames) {
+            let frame =
+                wire::split(&bytes, PEER_FRAME_BYTES_MAX).ok().flatten().expect("it is whole");
+            if !self.members[from].is_cut_off && !self.members[to].is_cut_off {
+                let (peer, header, body) = (NodeId(from as u32 + 1), frame.header, frame.body);
+                self.members[to].on(self.now, Input::Peer { peer, header, body });
+            }
+        }
+        for at in 0..self.members.len() {
+            if self.members[at].crash_at <= self.now {
+                (self.members[at].crash_at, self.members[at].engine) = (Time::MAX, None);
+            }
+            if self.members[at].start_at <= self.now {
+                self.open(at)?;
+            }
+            self.members[at].turn(self.now);
+            self.gather(at);
+        }
+        Ok(())
+    }
+
+    /// Starts a node on its disk. Between steps nothing is on its way there.
+    pub(super) fn open(&mut self, at: usize) -> Result<(), String> {
+        let (now, member) = (self.now, &mut self.members[at]);
+        (member.start_at, member.effects) = (Time::MAX, Effects::default());
+        let opened = member.disk.open(member.config.clone(), now, &mut member.effects);
+        member.engine = Some(opened.map_err(|why| why.to_string())?);
+        member.on(now, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
+        for other in (0..self.members.len()).filter(|other| *other != at) {
+            self.members[at].on(now, Input::PeerUp { peer: NodeId(other as u32 + 1) });
+            self.members[other].on(now, Input::PeerUp { peer: NodeId(at as u32 + 1) });
+        }
+        Ok(())
+    }
+
+    /// Takes what a node sends and logs.
+    fn gather(&mut self, at: usize) {
+        let effects = &mut self.members[at].effects;
+        effects.peers.drain(|to, bytes| {
+            let mut rest = &bytes[..];
+            while let Ok(Some(frame)) = wire::split(rest, PEER_FRAME_BYTES_MAX) {
+                if self.chance.u32(..LOST_ONE_IN) > 0 {
+                    self.frames.push((at, to as usize - 1, rest[..frame.used].to_vec()));
+                }
+                rest = &rest[frame.used..];
+            }
+        });
+        effects.clients.drain(|_, bytes| {
+            let mut rest = &bytes[..];
+            while let Ok(Some(frame)) = wire::split(rest, FRAME_BYTES_MAX) {
+                self.answers.insert(frame.header.request, (frame.header.kind, frame.body.to_vec()));
+                rest = &rest[frame.used..];
+            }
+        });
+        for note in effects.notes.drain(..) {
+            if let Note::MessagesLost { messages, .. } = note {
+                self.logged.push(*messages);
+            }
+        }
+    }
+}
+
+impl Member {
+    fn on(&mut self, now: Time, input: Input<'_>) {
+        if let Some(engine) = &mut self.engine {
+            engine.on(now, input, &mut self.effects);
+        }
+    }
+
+    /// Takes turns until the disk has nothing more to do.
+    fn turn(&mut self, now: Time) {
+        self.on(now, Input::Tick);
+        while let Some(engine) = &mut self.engine {
+            engine.end_turn(now, &mut self.effects);
+            while engine.has_work() {
+                engine.work(now, engine::machine::Slice::WHOLE, &mut self.effects);
+            }
+            if !self.use_disk(now) {
+                break;
+            }
+        }
+    }
+
+    /// Does what the engine asked of the disk. False: that was nothing.
+    fn use_disk(&mut self, now: Time) -> bool {
+        let (write, effects) = (self.effects.write.take(), &mut self.effects);
+        let (segments, saves) = (take(&mut effects.segments), take(&mut effects.saves));
+        let (drops, jobs) = (take(&mut effects.drops), take(&mut effects.pages));
+        let is_busy = write.is_some() || segments.len() + saves.len() + jobs.len() > 0;
+        if let (Some(write), Some(engine)) = (write, &self.engine) {
+            self.disk.begin_write(write, engine.in_flight());
+            while self.disk.finish_write(engine.in_flight()) == Progress::Witness {}
+            self.on(now, Input::Synced { position: write.position });
+        }
+        for slot in segments {
+            self.disk.make_segment(slot);
+            self.on(now, Input::SegmentReady { slot });
+        }
+        drops.into_iter().for_each(|(group, index)| self.disk.drop_snapshot(group, index));
+        for part in saves {
+            let (group, index, last) = (part.group, part.index, part.last);
+            self.disk.write_snapshot(part);
+            if last {
+                self.disk.finish_snapshot(group, index);
+                self.on(now, Input::SnapshotSaved { group, index });
+            }
+        }
+        jobs.into_iter().for_each(|job| self.do_page_job(now, job));
+        is_busy
+    }
+
+    fn do_page_job(&mut self, now: Time, job: PageJob) {
+        let files = &mut self.disk.pages.files;
+        match job {
+            PageJob::Save { group, page, file } => {
+                files.insert((group, page), file);
+                self.on(now, Input::PageSaved { group, page });
+            }
+            PageJob::Load { group, page } => {
+                let file = files.get(&(group, page)).cloned().unwrap_or_default();
+                self.on(now, Input::PageLoaded { group, page, file: Some(&file) });
+            }
+            PageJob::Remove { group, page } | PageJob::SetAside { group, page } => {
+                files.remove(&(group, page));
+            }
+        }
+    }
+}

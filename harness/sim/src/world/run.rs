@@ -1,0 +1,104 @@
+//! HEADER
+
+use super::World;
+use super::actors::backups::Backups;
+use super::actors::fuzzer::Stranger;
+use super::actors::subscriber::Reader;
+use super::events::Event;
+use crate::checkers::history;
+use crate::workload::topics;
+use crate::{Failure, Options, Report, Shape};
+use engine::ids::GroupId;
+use engine::time::{Duration, Time};
+
+/// Runs a cluster by `options` and judges it.
+///
+/// # Errors
+/// [`Failure`], which tells safety from liveness.
+pub fn run(options: Options) -> Result<Report, Failure> {
+    let mut world = World::new(options);
+    world.all().for_each(|node| world.plan(Duration::ZERO, Event::Start { node }));
+    world.plan_visitors();
+    world.plan_faults();
+    world.plan_faults_of_engines();
+    world.plan_floods();
+    world.plan_outage();
+    let faulty_until = Time(0) + options.faulty;
+    world.run_topic_scenarios().map_err(Failure::Safety)?;
+    world.until(faulty_until)?;
+    world.calm_down();
+    let deadline = faulty_until + options.calm;
+    while !world.is_settled() {
+        if world.now >= deadline {
+            return Err(Failure::Liveness(world.unsettled()));
+        }
+        let next = world.now + Duration::from_millis(50);
+        world.until(next)?;
+        world.look_for_late()?;
+    }
+    world.none_is_late()?;
+    let off = world.temper.clocks_off_millionths_max.unsigned_abs();
+    let room = world.temper.room();
+    world.end_taken_holds();
+    history::judge(&world.clients.history, off, room).map_err(Failure::Safety)?;
+    let mut cells = std::mem::take(&mut world.clients.history.cells);
+    world.watch.twins.iter().flat_map(|twin| &twin.ran_out).for_each(|what| cells.ran_out(what));
+    world.stranger.answered.iter().for_each(|(kind, how)| cells.drawn(kind, how));
+    let judges = world.watch.twins.iter().filter_map(|twin| twin.judge.as_ref());
+    judges.flat_map(|judge| &judge.cells).for_each(|(what, how)| cells.add(what, how));
+    world.compare_states()?;
+    world.check_empty()?;
+    world.check_memory()?;
+    world.check_outage()?;
+    world.drill_pages(&mut cells)?;
+    Ok(Report {
+        trace: world.trace.0,
+        events: world.happened,
+        operations: world.clients.history.records.len() as u64,
+        crashes: world.crashes,
+        stopped: world.stopped,
+        snapshots: world.snapshots,
+        journals_full: world.journals_full,
+        changes: world.changes,
+        removed: world.removed,
+        lost: world.lost,
+        damaged: world.damaged,
+        too_new: world.clients.history.too_new,
+        meta_voters: world.voters(GroupId::META),
+        backups: world.backups.taken,
+        pushes: world.reader.pushes,
+        cut_off: world.reader.cut_off,
+        staged: world.stages.staged,
+        mail: world.watch.mail.written(),
+        probes: world.watch.mail.probed,
+        deadlocks: world.watch.circles.broken,
+        cells,
+        elapsed: world.now.since(Time(0)),
+    })
+}
+
+impl World {
+    /// Whoever is no client of the usual kind comes in some seeds.
+    fn plan_visitors(&mut self) {
+        let Options { seed, shape, .. } = self.options;
+        if self.temper.members_change {
+            self.plan(Duration::from_millis(500), Event::Move);
+        }
+        let has_topics = topics::are_used(&self.options);
+        if has_topics {
+            self.plan_band();
+        }
+        if Backups::are_taken(seed) || has_topics && seed % 2 == 1 {
+            self.plan(Duration::from_millis(500), Event::BackUp);
+        }
+        if Reader::watches(seed) {
+            self.plan(Duration::from_millis(100), Event::Subscribe);
+        }
+        if Stranger::comes(seed) && shape == Shape::Drawn {
+            self.plan(Duration::from_millis(100), Event::Stray);
+        }
+        if self.has_mail() {
+            self.plan(Duration::from_millis(300), Event::Letters);
+        }
+    }
+}
