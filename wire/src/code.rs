@@ -1,7 +1,5 @@
 //! Error codes: stable numbers, each with a slug and advice.
 
-mod older;
-
 macro_rules! codes {
     ($($(#[$doc:meta])* $number:literal $name:ident $slug:literal $advice:literal,)*) => {
         /// The reason for refusing a request. The numbers are stable and never reused.

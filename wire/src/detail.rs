@@ -17,9 +17,9 @@
 //! can act as that session.
 
 use crate::bytes::{Put, Reader};
-use crate::layout::WireError;
+use crate::choices::LockMode;
+use crate::error::WireError;
 use crate::limits::DETAIL_BYTES_MAX;
-use crate::message::{DetailedError, Error, LockMode};
 use crate::text::Readable;
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
@@ -251,13 +251,6 @@ impl fmt::Display for Detail<'_> {
             }
             Detail::Later { tag, .. } => write!(f, "detail {tag}, which a later client can read"),
         }
-    }
-}
-
-impl<'a> From<Error<'a>> for DetailedError<'a> {
-    fn from(error: Error<'a>) -> DetailedError<'a> {
-        let Error { code, retry_ms, node, engine, text } = error;
-        DetailedError { code, retry_ms, node, engine, text, detail: &[] }
     }
 }
 

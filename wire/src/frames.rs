@@ -1,8 +1,8 @@
 //! Functions that split frames from a byte stream and append frames to one, without copying.
 
 use crate::bytes::{put_u32_at, u32_at};
+use crate::error::WireError;
 use crate::header::{CHECKED_FROM, HEADER_BYTES, Header};
-use crate::layout::WireError;
 use alloc::vec::Vec;
 
 /// A complete frame at the front of a buffer.

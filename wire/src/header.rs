@@ -17,7 +17,7 @@
 //! ```
 
 use crate::bytes::{array_at, put_u16_at, put_u32_at, put_u64_at, u16_at, u32_at, u64_at};
-use crate::layout::WireError;
+use crate::error::WireError;
 
 /// The size of a header, in bytes.
 pub const HEADER_BYTES: usize = 56;

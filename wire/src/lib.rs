@@ -25,38 +25,37 @@
 
 extern crate alloc;
 
-mod answer;
 pub mod backup;
 pub mod batch;
 pub mod bytes;
+pub mod cache;
+pub mod catalog;
 mod choices;
 pub mod code;
-mod declare;
+mod compat;
 pub mod detail;
+mod error;
 pub mod frames;
 pub mod header;
-mod layout;
 pub mod limits;
-pub mod lines;
 pub mod locks;
 pub mod message;
-pub mod messages;
 pub mod mutant;
 pub mod name;
-pub mod namespaces;
-pub mod past;
 pub mod peer;
-mod push;
 pub mod queues;
 pub mod random;
-pub mod request;
+mod schema;
 pub mod text;
 pub mod topology;
 
 pub use code::Code;
+#[doc(hidden)]
+pub use compat::*;
 pub use detail::Detail;
+pub use error::WireError;
 pub use frames::{begin, finish, frame, split};
 pub use header::{HEADER_BYTES, Header, Kind};
-pub use layout::WireError;
 pub use message::Request;
 pub use request::Call;
+pub use schema::request;

@@ -4,10 +4,11 @@
 //! The consensus messages and their fields follow Raft (Ongaro and Ousterhout, In Search of
 //! an Understandable Consensus Algorithm, 2014; Ongaro's thesis, section 9.6 for pre-vote).
 
-use crate::declare::messages;
+use crate::error::WireError;
 use crate::header::Kind;
-use crate::layout::{Field, WireError};
 use crate::request::id;
+use crate::schema::declare::messages;
+use crate::schema::layout::Field;
 use alloc::vec::Vec;
 
 /// The lowest kind of a peer message.

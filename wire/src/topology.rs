@@ -6,7 +6,7 @@
 //! ```
 
 use crate::bytes::{Put, Reader};
-use crate::layout::WireError;
+use crate::error::WireError;
 use alloc::string::String;
 use alloc::vec::Vec;
 

@@ -1,7 +1,8 @@
 //! The enumerations used in queue requests and rows.
 
-use crate::declare::choice;
-use crate::layout::{Field, WireError};
+use crate::error::WireError;
+use crate::schema::declare::choice;
+use crate::schema::layout::Field;
 use alloc::vec::Vec;
 
 choice! {

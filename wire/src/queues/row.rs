@@ -3,7 +3,7 @@
 
 use super::{Event, Halt, Missed, OnFailure, Stage, Unique, WhenFull};
 use crate::bytes::{Put, Reader};
-use crate::layout::WireError;
+use crate::error::WireError;
 use alloc::vec::Vec;
 
 /// A row, or a field of a row, that can be encoded and decoded.

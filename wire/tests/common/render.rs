@@ -74,8 +74,8 @@ fn section(message: &Message) -> String {
 fn linked(text: &str) -> String {
     text.replace("`crate::topology`", "[topology rows](#topology-rows)")
         .replace("`crate::locks`", "[lock rows](#lock-rows)")
-        .replace("`crate::past`", "[lock history rows](#lock-history-rows)")
-        .replace("`crate::lines`", "[cache rows](#cache-rows)")
+        .replace("`crate::locks::history`", "[lock history rows](#lock-history-rows)")
+        .replace("`crate::cache`", "[cache rows](#cache-rows)")
         .replace("`crate::limits::", "`")
         .replace("`crate::Code`", "[error codes](#error-codes)")
         .replace("`crate::Detail`", "[details](#details)")

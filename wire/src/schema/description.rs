@@ -1,9 +1,8 @@
-//! Descriptions of all messages, from which the protocol reference, the golden vectors and tables for other languages are
-//! generated.
+//! The description that each message declaration generates: its fields, their constraints and its documentation.
 
+use super::request::Call;
 use crate::WireError;
 use crate::header::Kind;
-use crate::request::Call;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -168,17 +167,4 @@ fn number(bound: &str) -> String {
 fn text(lines: &[&str]) -> String {
     let lines: Vec<&str> = lines.iter().map(|line| line.trim()).collect();
     lines.join(" ").replace("[`", "`").replace("`]", "`")
-}
-
-/// Iterates over all requests, replies, notifications and peer messages, each in declaration order.
-pub fn all() -> impl Iterator<Item = &'static Message> {
-    use crate::message::{ANSWERS, REQUESTS};
-    use crate::push::PUSHES;
-    let lists = [REQUESTS, ANSWERS, PUSHES, crate::peer::PEERS];
-    lists.into_iter().flatten().copied()
-}
-
-/// Iterates over the notifications: the messages that a node sends to a client other than as a reply.
-pub fn pushes() -> impl Iterator<Item = &'static Message> {
-    crate::push::PUSHES.iter().copied()
 }

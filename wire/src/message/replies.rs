@@ -1,16 +1,19 @@
 //! The replies that a node sends to clients.
 
+use crate::cache::namespaces;
 use crate::choices::{LockMode, Sharing, Told};
-use crate::declare::messages;
+use crate::error::WireError;
 use crate::header::Kind;
-use crate::layout::{Field, WireError};
+use crate::locks::history;
 #[cfg(doc)]
 use crate::message::{CacheFollow, Heartbeat, Hello, LockJournal};
 use crate::request::id;
-use crate::{lines, locks, namespaces, past};
+use crate::schema::declare::messages;
+use crate::schema::layout::Field;
+use crate::{cache, locks};
 use alloc::vec::Vec;
 
-messages! { ANSWERS:
+messages! { REPLIES:
     /// The reply to [`Hello`].
     0x81 Welcome {
         /// The cluster's id.
@@ -148,14 +151,14 @@ messages! { ANSWERS:
         mode: LockMode = LockMode::Exclusive,
     }
 
-    /// The recent history of a shard's locks. For the row format, see [`crate::past`].
+    /// The recent history of a shard's locks. For the row format, see [`crate::locks::history`].
     0xae LockPast<'a> {
         /// The report that the rows belong to, as in [`LockJournal`].
         told: Told = Told::Lock,
         /// The time that the history covers, in milliseconds; 0 = nothing has been recorded yet.
         reaches_ms: u64 = 7_200_000,
         /// The rows, newest first.
-        rows: bytes = &past::example(),
+        rows: bytes = &history::example(),
     }
 
     /// A message delivered to the consumer that popped it.
@@ -187,7 +190,7 @@ messages! { ANSWERS:
         value: bytes = b"Ada",
     }
 
-    /// One page of a shard's cache entries. For the row format, see [`crate::lines`].
+    /// One page of a shard's cache entries. For the row format, see [`crate::cache`].
     0xc5 CacheRows<'a> {
         /// The cursor of the next page; 0 = this is the last page.
         cursor: u64 = 0x0000_0005_0000_0800,
@@ -195,15 +198,15 @@ messages! { ANSWERS:
         /// repeats earlier rows.
         anew: u8 = 0,
         /// The entries, one row each.
-        rows: bytes = &lines::example_row(),
+        rows: bytes = &cache::example_row(),
     }
 
-    /// Changes to a shard's cache entries. For the row format, see [`crate::lines`].
+    /// Changes to a shard's cache entries. For the row format, see [`crate::cache`].
     0xc6 CacheChanges<'a> {
         /// The cursor to send with the next request.
         cursor: u64 = 82,
         /// The changes, one row each, oldest first. There may be none.
-        rows: bytes = &lines::example_change(),
+        rows: bytes = &cache::example_change(),
     }
 
     /// An entry for a near cache.
@@ -231,7 +234,7 @@ messages! { ANSWERS:
         keys: bytes = b"\x06\0user/1",
     }
 
-    /// Cache entries read at a single point in time. For the row format, see [`crate::lines`].
+    /// Cache entries read at a single point in time. For the row format, see [`crate::cache`].
     0xcc CacheLines<'a> {
         /// The watermark of the read. A replica that has reached it has applied all writes that preceded the read.
         mark: u64 = 83,
@@ -259,7 +262,7 @@ messages! { ANSWERS:
         bytes: bytes = b"abc",
     }
 
-    /// The namespaces that have a policy in a shard. For the row format, see [`crate::namespaces`].
+    /// The namespaces that have a policy in a shard.
     0xf1 CachePolicies<'a> {
         /// The namespaces, one row each: u64 budget, u32 TTL, u32 jitter, u8 sharing, u8 eviction, u64 bytes used of the budget,
         /// u64 hits, u64 misses, u16 name length, name.

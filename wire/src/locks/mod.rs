@@ -10,9 +10,11 @@
 //! Owner 0 means that the lock has no holder but is closed by a minimum hold time. `number` is then the last grant's fencing
 //! token, and `left_ms` is the time until the lock reopens.
 
+pub mod history;
+
 use crate::bytes::{Put, Reader};
-use crate::layout::WireError;
-use crate::message::LockMode;
+use crate::choices::LockMode;
+use crate::error::WireError;
 use alloc::vec::Vec;
 
 /// A holder of a lock, or a waiter for it.

@@ -15,7 +15,7 @@ pub use row::{Layout, Row};
 
 use crate::Code;
 use crate::bytes::Reader;
-use crate::layout::WireError;
+use crate::error::WireError;
 use crate::limits::{
     DELAY_MS_MAX, HEADERS_BYTES_MAX, LABEL_BYTES_MAX, PARTITIONS_MAX, VALUE_BYTES_MAX,
 };

@@ -1,11 +1,12 @@
 //! The notifications that a node sends to subscribers.
 
-use crate::declare::messages;
+use crate::error::WireError;
 use crate::header::Kind;
-use crate::layout::{Field, WireError};
+use crate::schema::declare::messages;
+use crate::schema::layout::Field;
 use alloc::vec::Vec;
 
-messages! { PUSHES:
+messages! { NOTIFICATIONS:
     /// A notification of the topology changes since the previous notification. Intermediate states are omitted: each changed item
     /// appears once, with its current state. For the row format, see [`crate::topology`].
     0x86 TopologyPush<'a> {

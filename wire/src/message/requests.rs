@@ -1,35 +1,24 @@
-//! The messages exchanged between a client and a node.
-//!
-//! A *call* is a request with a `call` field, which ensures that a retried request is applied only once
-//! (Ongaro, Consensus: Bridging Theory and Practice, section 6.3):
-//! `session` identifies the client, and `sequence` numbers the client's calls to one shard, starting at 1. Every
-//! call below `answered_below` has been answered, so the shard may discard its reply.
-//! At most [`crate::limits::WINDOW_REPLIES_MAX`] calls per session and shard may be open at a time.
-//!
-//! Kinds below 0x80 are requests, kinds from 0x80 are replies and notifications, and kinds from 0x100 are peer messages
-//! ([`crate::peer`]).
+//! The requests that a client sends to a node.
 
-mod queues;
-
-pub use crate::answer::*;
-pub use crate::choices::{Back, Eviction, Expect, Listed, LockMode, OnFull, Sharing, Told};
+use super::replies::*;
+use crate::choices::{Back, Eviction, Expect, Listed, LockMode, OnFull, Sharing, Told};
 use crate::code::Code;
-use crate::declare::requests;
+use crate::error::WireError;
 use crate::header::Kind;
-use crate::layout::{Field, WireError};
 use crate::limits::{
     COPIES_WAIT_MS_MAX, DELAY_MS_MAX, HOLD_MS_MAX, LABEL_BYTES_MAX, LEASE_MS_MAX, LINE_ROWS_MAX,
     LINE_TTL_MS_MAX, LOCK_ROWS_MAX, LOCK_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX,
     PARTITIONS_MAX, PUSHES_UNREAD_MAX, RECEIVE_MESSAGES_MAX, SCHEDULE_BYTES_MAX,
     SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, WAIT_MS_MAX,
 };
-pub use crate::push::TopologyPush;
 use crate::queues::{self as rows, Action, Configuring, Fill, Missed, Settlement, Shown, Side};
 use crate::request::{call, id};
+use crate::schema::declare::requests;
+use crate::schema::layout::Field;
 use alloc::vec::Vec;
 
 // The queue requests are inserted between the two lists: see `message/queues.rs`.
-queues::requests_around! {[
+super::queues::requests_around! {[
     /// A request that concerns the connection itself.
     Connection ConnectionRequest<'a> {
         /// Starts a connection. It must be the first frame that the connecting side sends. Answered with [`Welcome`].

@@ -3,7 +3,7 @@
 //! A client reports a code that it does not know as `unknown-kind`, so a program that waits for `queue-full` or
 //! `not-holder` would miss it. A node therefore sends the nearest code that the client knows, with the exact text.
 
-use super::Code;
+use crate::code::Code;
 use crate::{Kind, Request};
 
 impl Code {

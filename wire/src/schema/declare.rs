@@ -19,14 +19,14 @@
 //! | `u8` `u16` `u32` `u64` | an integer | the same | in its range, if one is given |
 //! | `id` | 16 bytes | `[u8; 16]` | anything |
 //! | `session` | 16 bytes | `[u8; 16]` | not all zero |
-//! | `call` | `session`, `sequence`, `answered_below` | [`Call`](crate::request::Call) | [a valid call identity](crate::request::Call::vet) |
+//! | `call` | `session`, `sequence`, `answered_below` | [`Call`](super::request::Call) | [a valid call identity](super::request::Call::vet) |
 //! | `name` | a byte string | `&[u8]` | 1 to [`NAME_BYTES_MAX`](crate::limits::NAME_BYTES_MAX) bytes; it selects the shard |
 //! | `value` | a byte string | `&[u8]` | at most [`VALUE_BYTES_MAX`](crate::limits::VALUE_BYTES_MAX) bytes |
 //! | `bytes` | a byte string | `&[u8]` | in its range of lengths, if one is given |
 //! | an enumeration | a `u8` | its enum | one of its variants, or of those listed |
 //!
 //! A declaration generates a struct with `encode`, `decode` and `view`, and its description in
-//! [`messages::all`](crate::messages::all), the source of the protocol reference, the golden vectors and tables for other languages.
+//! [`catalog::all`](crate::catalog::all), the source of the protocol reference, the golden vectors and tables for other languages.
 //! A request's declaration also generates its variant of [`Request`](crate::Request) and its [`Facts`](crate::request::Facts).
 
 /// Declares messages.
@@ -37,14 +37,14 @@ macro_rules! messages {
             $($(#[doc = $fdoc:literal])* $field:ident: $word:ident $(in $range:tt)? = $example:expr,)*
         }
     )*) => {
-        $($crate::declare::message! {
+        $($crate::schema::declare::message! {
             $(#[doc = $doc])*
             $kind $name $(<$lt>)? {
                 $($(#[doc = $fdoc])* $field: $word $(in $range)? = $example,)*
             }
         })*
         /// The messages declared here, in declaration order.
-        pub(crate) static $all: &[&$crate::messages::Message] = &[$($name::MESSAGE,)*];
+        pub(crate) static $all: &[&$crate::schema::description::Message] = &[$($name::MESSAGE,)*];
     };
 }
 pub(crate) use messages;
@@ -63,14 +63,14 @@ macro_rules! requests {
             )*
         }
     )*) => {
-        $($($crate::declare::message! {
+        $($($crate::schema::declare::message! {
             $(#[doc = $doc])*
             $kind $name $(<$lt>)? {
                 $($(#[doc = $fdoc])* $field: $word $(in $range)? = $example,)*
             }
         })*)*
         /// The messages declared here, in declaration order.
-        pub(crate) static $all: &[&$crate::messages::Message] = &[$($($name::MESSAGE,)*)*];
+        pub(crate) static $all: &[&$crate::schema::description::Message] = &[$($($name::MESSAGE,)*)*];
 
         /// The properties of every request kind, in declaration order.
         pub static FACTS: &[&$crate::request::Facts] = &[$($($name::FACTS,)*)*];
@@ -81,10 +81,9 @@ macro_rules! requests {
                 family: $crate::request::Family::$family,
                 level: $level,
                 phrase: $phrase,
-                answer: $answer::KIND,
-                is_call: false $(|| $crate::declare::is_call!($word))*,
+                is_call: false $(|| $crate::schema::declare::is_call!($word))*,
                 $($flag: true,)*
-                ..$crate::request::Facts::of($name::MESSAGE)
+                ..$crate::request::Facts::of($name::MESSAGE, $answer::KIND)
             };
         })*)*
 
@@ -149,7 +148,7 @@ macro_rules! requests {
                     $($($name::KIND => {
                         let it = $name::view(body).map_err(|_| Code::BadMessage)?;
                         it.vet()?;
-                        $($crate::declare::vet_number!($word it.$field, $name::FACTS);)*
+                        $($crate::schema::declare::vet_number!($word it.$field, $name::FACTS);)*
                         Ok(Request::$family($group::$name(it)))
                     })*)*
                     _ => Err(Code::UnknownKind),
@@ -164,7 +163,7 @@ macro_rules! requests {
                 match self {
                     $($(Request::$family($group::$name(it)) => {
                         it.vet()?;
-                        $($crate::declare::vet_number!($word it.$field, $name::FACTS);)*
+                        $($crate::schema::declare::vet_number!($word it.$field, $name::FACTS);)*
                     })*)*
                 }
                 Ok(())
@@ -187,7 +186,7 @@ macro_rules! requests {
             pub fn call(&self) -> Option<$crate::request::Call> {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
-                        None $(.or($crate::declare::call_of!($word $field)))*
+                        None $(.or($crate::schema::declare::call_of!($word $field)))*
                     })*)*
                 }
             }
@@ -196,7 +195,7 @@ macro_rules! requests {
             pub fn set_call(&mut self, call: $crate::request::Call) {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
-                        $($crate::declare::set_call!($word $field call);)*
+                        $($crate::schema::declare::set_call!($word $field call);)*
                     })*)*
                 }
             }
@@ -216,9 +215,9 @@ macro_rules! requests {
             pub fn route(&self) -> $crate::request::Route<'a> {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => $crate::request::Route {
-                        name: None $(.or($crate::declare::name_of!($word $field)))*,
-                        call: None $(.or($crate::declare::call_of!($word $field)))*,
-                        level: $crate::request::highest(&[$level $(, $crate::declare::level_of!($word $field $field))*]),
+                        name: None $(.or($crate::schema::declare::name_of!($word $field)))*,
+                        call: None $(.or($crate::schema::declare::call_of!($word $field)))*,
+                        level: $crate::request::highest(&[$level $(, $crate::schema::declare::level_of!($word $field $field))*]),
                     },)*)*
                 }
             }
@@ -227,7 +226,7 @@ macro_rules! requests {
             pub fn wait_ms(&self) -> u32 {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
-                        0 $(+ $crate::declare::wait_of!($field $field))*
+                        0 $(+ $crate::schema::declare::wait_of!($field $field))*
                     })*)*
                 }
             }
@@ -236,7 +235,7 @@ macro_rules! requests {
             pub fn set_wait_ms(&mut self, to_ms: u32) {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
-                        $($crate::declare::set_wait!($field $field to_ms);)*
+                        $($crate::schema::declare::set_wait!($field $field to_ms);)*
                     })*)*
                 }
             }
@@ -250,7 +249,7 @@ macro_rules! requests {
             pub fn draw(kind: Kind, from: &mut impl $crate::request::Draw<'a>) -> Option<Request<'a>> {
                 Some(match kind {
                     $($($name::KIND => Request::$family($group::$name($name {
-                        $($field: $crate::declare::draw!($word [$($range)?] $field from),)*
+                        $($field: $crate::schema::declare::draw!($word [$($range)?] $field from),)*
                     })),)*)*
                     _ => return None,
                 })
@@ -268,26 +267,26 @@ macro_rules! message {
         $(#[doc = $doc])*
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub struct $name $(<$lt>)? {
-            $($(#[doc = $fdoc])* pub $field: $crate::declare::plain!($word),)*
+            $($(#[doc = $fdoc])* pub $field: $crate::schema::declare::plain!($word),)*
         }
 
         impl $(<$lt>)? $name $(<$lt>)? {
             /// The kind that identifies this message in a frame header.
             pub const KIND: Kind = Kind($kind);
             /// The size of the fixed part at the end of the body, in bytes.
-            pub const FIXED: usize = 0 $(+ <$crate::declare::plain!($word) as Field>::FIXED)*;
+            pub const FIXED: usize = 0 $(+ <$crate::schema::declare::plain!($word) as Field>::FIXED)*;
             /// The description of this message.
-            pub const MESSAGE: &'static $crate::messages::Message = &$crate::messages::Message {
+            pub const MESSAGE: &'static $crate::schema::description::Message = &$crate::schema::description::Message {
                 kind: Kind($kind),
                 name: stringify!($name),
                 doc: &[$($doc,)*],
                 fixed: Self::FIXED,
-                fields: &[$($crate::messages::FieldRow {
+                fields: &[$($crate::schema::description::FieldRow {
                     name: stringify!($field),
                     word: stringify!($word),
                     range: concat!($(stringify!($range))?),
                     doc: &[$($fdoc,)*],
-                    choices: $crate::declare::choices!($word [$($range)?]),
+                    choices: $crate::schema::declare::choices!($word [$($range)?]),
                 },)*],
                 example: |out| $name { $($field: $example,)* }.encode(out),
                 decode: |body, each| $name::decode(body).map(|it| it.show(each)),
@@ -304,7 +303,7 @@ macro_rules! message {
                 let (begin, mut at) = (out.len() - start, 0);
                 let mut fixed = [0; Self::FIXED];
                 $(
-                    let place = &mut fixed[at..at + <$crate::declare::plain!($word) as Field>::FIXED];
+                    let place = &mut fixed[at..at + <$crate::schema::declare::plain!($word) as Field>::FIXED];
                     self.$field.write_fixed($field, begin + at, place);
                     at += place.len();
                 )*
@@ -316,17 +315,17 @@ macro_rules! message {
             #[inline(always)]
             #[allow(clippy::absurd_extreme_comparisons, unused_comparisons, dead_code, reason = "a range may begin at 0")]
             pub(crate) fn vet(&self) -> Result<(), $crate::Code> {
-                $($crate::declare::vet!($word [$($range)?] self.$field);)*
+                $($crate::schema::declare::vet!($word [$($range)?] self.$field);)*
                 Ok(())
             }
 
             /// Passes each field's name and value to `each`.
-            fn show(&self, each: &mut dyn FnMut(&'static str, $crate::messages::Value<'_>)) {
+            fn show(&self, each: &mut dyn FnMut(&'static str, $crate::schema::description::Value<'_>)) {
                 $(self.$field.show(stringify!($field), each);)*
             }
         }
 
-        $crate::declare::message!(@decode $name $(<$lt>)? { $($field: $word,)* });
+        $crate::schema::declare::message!(@decode $name $(<$lt>)? { $($field: $word,)* });
     };
     (@decode $name:ident <$lt:lifetime> { $($field:ident: $word:ident,)* }) => {
         impl<$lt> $name<$lt> {
@@ -336,11 +335,11 @@ macro_rules! message {
             /// [`WireError::Malformed`] if the bytes are not a valid message of this kind.
             #[inline]
             pub fn decode(body: &$lt [u8]) -> Result<Self, WireError> {
-                $crate::declare::message!(@fields body, $($field: $word,)*);
+                $crate::schema::declare::message!(@fields body, $($field: $word,)*);
                 Ok($name { $($field,)* })
             }
         }
-        $crate::declare::message!(@archive $name [$lt] { $($field: $word,)* });
+        $crate::schema::declare::message!(@archive $name [$lt] { $($field: $word,)* });
     };
     (@decode $name:ident { $($field:ident: $word:ident,)* }) => {
         impl $name {
@@ -350,27 +349,27 @@ macro_rules! message {
             /// [`WireError::Malformed`] if the bytes are not a valid message of this kind.
             #[inline]
             pub fn decode(body: &[u8]) -> Result<Self, WireError> {
-                $crate::declare::message!(@fields body, $($field: $word,)*);
+                $crate::schema::declare::message!(@fields body, $($field: $word,)*);
                 Ok($name { $($field,)* })
             }
         }
-        $crate::declare::message!(@archive $name [] { $($field: $word,)* });
+        $crate::schema::declare::message!(@archive $name [] { $($field: $word,)* });
     };
     (@fields $body:ident, $($field:ident: $word:ident,)*) => {
         let mut at = $body.len().checked_sub(Self::FIXED).ok_or(WireError::Malformed)?;
         $(
-            let $field = <$crate::declare::plain!($word) as Field>::read($body, at)?;
-            at += <$crate::declare::plain!($word) as Field>::FIXED;
+            let $field = <$crate::schema::declare::plain!($word) as Field>::read($body, at)?;
+            at += <$crate::schema::declare::plain!($word) as Field>::FIXED;
         )*
         debug_assert_eq!(at, $body.len());
     };
     (@archive $name:ident [$($lt:lifetime)?] { $($field:ident: $word:ident,)* }) => {
         #[cfg(feature = "archive")]
         const _: () = {
-            use $crate::layout::archive::{Get, Own};
+            use $crate::schema::layout::archive::{Get, Own};
             #[derive(rkyv::Archive, rkyv::Serialize)]
             #[allow(missing_docs, dead_code)]
-            pub struct Owned { $($field: $crate::declare::owned!($word),)* }
+            pub struct Owned { $($field: $crate::schema::declare::owned!($word),)* }
 
             impl $(<$lt>)? $name $(<$lt>)? {
                 /// Reads a body in place through rkyv's checked access, as the server does.
@@ -441,20 +440,20 @@ macro_rules! choice {
             fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError> {
                 $name::from_number(u8::read(body, pos)?).ok_or(WireError::Malformed)
             }
-            fn show(&self, name: &'static str, each: &mut dyn FnMut(&'static str, $crate::messages::Value<'_>)) {
-                each(name, $crate::messages::Value::U8(self.number()));
+            fn show(&self, name: &'static str, each: &mut dyn FnMut(&'static str, $crate::schema::description::Value<'_>)) {
+                each(name, $crate::schema::description::Value::U8(self.number()));
             }
         }
 
         #[cfg(feature = "archive")]
-        impl $crate::layout::archive::Own for $name {
+        impl $crate::schema::layout::archive::Own for $name {
             type Owned = u8;
             fn own(&self) -> u8 {
                 self.number()
             }
         }
         #[cfg(feature = "archive")]
-        impl $crate::layout::archive::Get<'_, $name> for u8 {
+        impl $crate::schema::layout::archive::Get<'_, $name> for u8 {
             #[inline]
             fn get(&self) -> Option<$name> {
                 $name::from_number(*self)
@@ -485,7 +484,7 @@ macro_rules! owned {
     (u64) => { u64 };
     (id) => { [u8; 16] };
     (session) => { [u8; 16] };
-    (call) => { $crate::layout::archive::OwnedCall };
+    (call) => { $crate::schema::layout::archive::OwnedCall };
     (name) => { Vec<u8> };
     (value) => { Vec<u8> };
     (bytes) => { Vec<u8> };
@@ -607,7 +606,7 @@ macro_rules! level_of {
         if *$field > $crate::limits::LEASE_MS_MAX { 14 } else { 1 }
     };
     ($word:ident $name:ident $field:ident) => {
-        $crate::declare::level_of!($word $field)
+        $crate::schema::declare::level_of!($word $field)
     };
     (u8 $field:ident) => {
         1
@@ -667,14 +666,14 @@ pub(crate) use set_wait;
 
 /// Generates a value for a field.
 macro_rules! draw {
-    (u8 [] $field:ident $from:ident) => { $crate::declare::draw!(@ u8 (0..=u8::MAX) $field $from) };
-    (u16 [] $field:ident $from:ident) => { $crate::declare::draw!(@ u16 (0..=u16::MAX) $field $from) };
-    (u32 [] $field:ident $from:ident) => { $crate::declare::draw!(@ u32 (0..=u32::MAX) $field $from) };
-    (u64 [] $field:ident $from:ident) => { $crate::declare::draw!(@ u64 (0..=u64::MAX) $field $from) };
-    (u8 [$range:tt] $field:ident $from:ident) => { $crate::declare::draw!(@ u8 $range $field $from) };
-    (u16 [$range:tt] $field:ident $from:ident) => { $crate::declare::draw!(@ u16 $range $field $from) };
-    (u32 [$range:tt] $field:ident $from:ident) => { $crate::declare::draw!(@ u32 $range $field $from) };
-    (u64 [$range:tt] $field:ident $from:ident) => { $crate::declare::draw!(@ u64 $range $field $from) };
+    (u8 [] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u8 (0..=u8::MAX) $field $from) };
+    (u16 [] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u16 (0..=u16::MAX) $field $from) };
+    (u32 [] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u32 (0..=u32::MAX) $field $from) };
+    (u64 [] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u64 (0..=u64::MAX) $field $from) };
+    (u8 [$range:tt] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u8 $range $field $from) };
+    (u16 [$range:tt] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u16 $range $field $from) };
+    (u32 [$range:tt] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u32 $range $field $from) };
+    (u64 [$range:tt] $field:ident $from:ident) => { $crate::schema::declare::draw!(@ u64 $range $field $from) };
     (@ $ty:ident $range:tt $field:ident $from:ident) => {{
         let (min, max): ($ty, $ty) = (*$range.start(), *$range.end());
         let drawn = $from.number(stringify!($field), u64::from(min), u64::from(max));
@@ -697,6 +696,6 @@ macro_rules! draw {
         let nth = usize::try_from(nth).expect("what is drawn is in its range");
         *$choice::ALL.iter().filter(|one| may(one)).nth(nth).expect("what is drawn is in its range")
     }};
-    ($choice:ident [] $field:ident $from:ident) => { $crate::declare::draw!($choice [(_)] $field $from) };
+    ($choice:ident [] $field:ident $from:ident) => { $crate::schema::declare::draw!($choice [(_)] $field $from) };
 }
 pub(crate) use draw;

@@ -12,9 +12,9 @@
 //! (`taken`). `ended_ms` is the time since the event, and `end` is the number of an [`Ended`] value.
 
 use crate::bytes::{Put, Reader, Short};
+use crate::choices::{LockMode, Told};
 use crate::detail::Detail;
-use crate::layout::WireError;
-use crate::message::{LockMode, Told};
+use crate::error::WireError;
 use alloc::vec::Vec;
 
 /// The reason why a grant or a wait ended.

@@ -1,15 +1,13 @@
 //! The properties of each request kind ([`Facts`]), and the validation that needs no server state.
 
+use super::description::{Message, Value};
+use super::layout::Field;
 use crate::bytes::put_u64_at;
 use crate::code::Code;
+use crate::error::WireError;
 use crate::header::Kind;
-use crate::layout::{Field, WireError};
 use crate::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
-use crate::message::Done;
-use crate::messages::{Message, Value};
-use crate::text::Readable;
 use alloc::vec::Vec;
-use core::fmt;
 
 /// The category of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -83,8 +81,8 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Returns the default properties for a message.
-    pub(crate) const fn of(message: &'static Message) -> Facts {
+    /// Returns the default properties for a request that is answered with this kind.
+    pub(crate) const fn of(message: &'static Message, answer: Kind) -> Facts {
         Facts {
             message,
             family: Family::Connection,
@@ -95,7 +93,7 @@ impl Facts {
             grants: false,
             apart: false,
             gives_back: false,
-            answer: Done::KIND,
+            answer,
         }
     }
 
@@ -232,16 +230,6 @@ pub trait Draw<'a> {
     fn id(&mut self, field: &'static str) -> [u8; 16];
     /// Returns a name, a value or another byte string.
     fn bytes(&mut self, field: &'static str) -> &'a [u8];
-}
-
-impl fmt::Display for crate::Request<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.facts().phrase)?;
-        match self.name() {
-            Some(name) => write!(f, " \"{}\"", name.readable()),
-            None => Ok(()),
-        }
-    }
 }
 
 /// Returns an example id: 16 bytes that count up from `first`.

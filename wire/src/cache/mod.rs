@@ -11,10 +11,10 @@
 //! A *line* is a cache entry. `what` is the number of a [`Became`] value. A change includes the written value only if that is
 //! still the entry's value.
 
-use crate::Kind;
+pub mod namespaces;
+
 use crate::bytes::{Put, Reader};
-use crate::layout::WireError;
-use crate::message::{CacheFollow, CacheWriteBack};
+use crate::error::WireError;
 use alloc::vec::Vec;
 
 /// The kind of a change to a cache entry.
@@ -197,12 +197,6 @@ pub(crate) fn example_change() -> Vec<u8> {
     let mut out = Vec::new();
     Change { number: 81, became: Became::Written, key: b"user/1", value: b"Ada" }.write(&mut out);
     out
-}
-
-/// Returns whether this kind of request renews a near cache's leases, and therefore has [its own
-/// credit](crate::limits::CREDIT_NEAR_FRAMES).
-pub fn renews_lease(kind: Kind) -> bool {
-    matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND)
 }
 
 #[cfg(test)]

@@ -5,11 +5,10 @@
 //! row:     policy | bytes u64 | hits u64 | misses u64 | length u16 | name
 //! ```
 
+use super::put_key;
 use crate::bytes::{Put, Reader};
-use crate::layout::WireError;
-use crate::lines::put_key;
-use crate::message::{CacheConfigure, CacheSetPolicy, Eviction, OnFull, Sharing};
-use crate::request::Call;
+use crate::choices::{Eviction, Sharing};
+use crate::error::WireError;
 use alloc::vec::Vec;
 
 /// The policy for the cache entries of a namespace.
@@ -51,30 +50,6 @@ impl Policy {
         sharing: Sharing::WriteThrough,
         eviction: Eviction::S3Fifo,
     };
-
-    /// Returns the policy that a [`CacheConfigure`] request sets.
-    pub fn of(request: &CacheConfigure<'_>) -> Policy {
-        let &CacheConfigure { bytes_max, ttl_ms, jitter_ms, sharing, eviction, .. } = request;
-        Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
-    }
-
-    /// Builds the request that sets this policy.
-    pub fn request(self, call: Call, namespace: &[u8]) -> CacheConfigure<'_> {
-        let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
-        CacheConfigure { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, namespace }
-    }
-
-    /// Returns the policy that a [`CacheSetPolicy`] request sets.
-    pub fn set_by(request: &CacheSetPolicy<'_>) -> Policy {
-        let &CacheSetPolicy { bytes_max, ttl_ms, jitter_ms, sharing, eviction, .. } = request;
-        Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
-    }
-
-    /// Builds the request that sets this policy and the behaviour when the namespace is full.
-    pub fn request_with(self, on_full: OnFull, call: Call, namespace: &[u8]) -> CacheSetPolicy<'_> {
-        let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
-        CacheSetPolicy { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, on_full, namespace }
-    }
 
     /// Returns the default TTL plus jitter, in milliseconds, for a key written at time `clock` of its shard; 0 = no expiry. The
     /// jitter is deterministic, so all replicas compute the same result.

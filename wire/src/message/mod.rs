@@ -1,0 +1,49 @@
+//! The messages exchanged between a client and a node.
+//!
+//! A *call* is a request with a `call` field, which ensures that a retried request is applied only once
+//! (Ongaro, Consensus: Bridging Theory and Practice, section 6.3):
+//! `session` identifies the client, and `sequence` numbers the client's calls to one shard, starting at 1. Every
+//! call below `answered_below` has been answered, so the shard may discard its reply.
+//! At most [`crate::limits::WINDOW_REPLIES_MAX`] calls per session and shard may be open at a time.
+//!
+//! Kinds below 0x80 are requests, kinds from 0x80 are replies and notifications, and kinds from 0x100 are peer messages
+//! ([`crate::peer`]).
+
+mod namespaces;
+mod notifications;
+mod older_codes;
+mod queues;
+mod replies;
+mod requests;
+
+pub use crate::choices::{Back, Eviction, Expect, Listed, LockMode, OnFull, Sharing, Told};
+pub use notifications::*;
+pub use replies::*;
+pub use requests::*;
+
+use crate::header::Kind;
+use crate::text::Readable;
+use core::fmt;
+
+/// Returns whether this kind of request renews a near cache's leases, and therefore has [its own
+/// credit](crate::limits::CREDIT_NEAR_FRAMES).
+pub fn renews_lease(kind: Kind) -> bool {
+    matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND)
+}
+
+impl fmt::Display for Request<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.facts().phrase)?;
+        match self.name() {
+            Some(name) => write!(f, " \"{}\"", name.readable()),
+            None => Ok(()),
+        }
+    }
+}
+
+impl<'a> From<Error<'a>> for DetailedError<'a> {
+    fn from(error: Error<'a>) -> DetailedError<'a> {
+        let Error { code, retry_ms, node, engine, text } = error;
+        DetailedError { code, retry_ms, node, engine, text, detail: &[] }
+    }
+}

@@ -1,0 +1,31 @@
+//! Conversions between a cache namespace's policy and the requests that set it.
+
+use super::{CacheConfigure, CacheSetPolicy, OnFull};
+use crate::cache::namespaces::Policy;
+use crate::request::Call;
+
+impl Policy {
+    /// Returns the policy that a [`CacheConfigure`] request sets.
+    pub fn of(request: &CacheConfigure<'_>) -> Policy {
+        let &CacheConfigure { bytes_max, ttl_ms, jitter_ms, sharing, eviction, .. } = request;
+        Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
+    }
+
+    /// Builds the request that sets this policy.
+    pub fn request(self, call: Call, namespace: &[u8]) -> CacheConfigure<'_> {
+        let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
+        CacheConfigure { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, namespace }
+    }
+
+    /// Returns the policy that a [`CacheSetPolicy`] request sets.
+    pub fn set_by(request: &CacheSetPolicy<'_>) -> Policy {
+        let &CacheSetPolicy { bytes_max, ttl_ms, jitter_ms, sharing, eviction, .. } = request;
+        Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
+    }
+
+    /// Builds the request that sets this policy and the behaviour when the namespace is full.
+    pub fn request_with(self, on_full: OnFull, call: Call, namespace: &[u8]) -> CacheSetPolicy<'_> {
+        let Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction } = self;
+        CacheSetPolicy { call, bytes_max, ttl_ms, jitter_ms, sharing, eviction, on_full, namespace }
+    }
+}
