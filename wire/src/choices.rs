@@ -26,7 +26,7 @@ impl LockMode {
 
 choice! {
     /// The rows that a listing of a shard's locks contains.
-    Listed {
+    LockFilter {
         /// Each lock that is held or closed by a minimum hold time, with its oldest grant.
         0 Held level 6,
         /// Each lock that has waiters, with its oldest grant.
@@ -38,7 +38,7 @@ choice! {
 
 choice! {
     /// A report from a shard's lock history.
-    Told {
+    HistoryReport {
         /// The history of one lock.
         0 Lock level 7,
         /// The busiest locks.
@@ -64,7 +64,7 @@ choice! {
 
 choice! {
     /// The near cache mode of a namespace.
-    Sharing {
+    NearCacheMode {
         /// Near caches cache reads. A write is durable before it is acknowledged.
         0 WriteThrough level 11,
         /// A near cache may also own an entry that it writes. It then buffers writes in memory and writes them back later.
@@ -96,7 +96,7 @@ choice! {
 
 choice! {
     /// The action of a write-back by an entry's owner.
-    Back {
+    WriteBackAction {
         /// Releases ownership and leaves the shard's value unchanged.
         0 Unchanged level 11,
         /// Writes the value and releases ownership.

@@ -1,23 +1,103 @@
-//! Released names that are kept as aliases, so that programs written against a release still compile.
+//! Released names that are kept as hidden aliases, so that programs written against a release still compile.
+//!
+//! Module paths and associated items are all here. An alias inside a module that is still documented has to be declared in that
+//! module: `limits`, `message` and `queues` each end with one `use` for theirs.
+
+use crate::cache::ChangeKind;
+use crate::detail::Member;
+use crate::queues::{Draft, Receipt, SendStatus};
+use crate::{Call, Code, Detail, Request};
+use alloc::vec::Vec;
 
 #[doc(hidden)]
 pub use crate::cache::namespaces;
 
-/// An alias of [`crate::cache`].
 #[doc(hidden)]
 pub mod lines {
-    pub use crate::cache::*;
+    pub use crate::cache::{ChangeKind as Became, near_cache_number as agent_number, *};
     pub use crate::message::renews_lease;
 }
 
-/// An alias of [`crate::catalog`].
 #[doc(hidden)]
 pub mod messages {
     pub use crate::catalog::{notifications as pushes, *};
 }
 
-/// An alias of [`crate::locks::history`].
 #[doc(hidden)]
 pub mod past {
-    pub use crate::locks::history::*;
+    pub use crate::locks::history::{
+        Activity as Busy, Deadlock as Broken, EndReason as Ended, GrantOrWait as Stay,
+        Revocation as Forced, *,
+    };
+}
+
+#[doc(hidden)]
+impl Call {
+    pub const APART: u64 = Call::WAIT_WINDOW_START;
+
+    #[inline]
+    pub const fn is_apart(sequence: u64) -> bool {
+        Call::is_in_wait_window(sequence)
+    }
+
+    #[inline]
+    pub fn vet(&self) -> Result<(), Code> {
+        self.validate()
+    }
+}
+
+#[doc(hidden)]
+impl ChangeKind {
+    #[inline]
+    pub fn is_there(self) -> bool {
+        self.exists()
+    }
+}
+
+#[doc(hidden)]
+impl<'a> Detail<'a> {
+    #[inline]
+    pub fn circle(all: Vec<Member<'a>>) -> Detail<'a> {
+        Detail::cycle(all)
+    }
+}
+
+#[doc(hidden)]
+impl Draft<'_> {
+    #[inline]
+    pub fn vet(&self) -> Result<(), Code> {
+        self.validate()
+    }
+}
+
+#[doc(hidden)]
+impl Receipt {
+    #[inline]
+    pub fn fate(&self) -> Option<SendStatus> {
+        self.send_status()
+    }
+}
+
+#[doc(hidden)]
+impl Request<'_> {
+    #[inline]
+    pub fn vet(&self) -> Result<(), Code> {
+        self.validate()
+    }
+}
+
+#[doc(hidden)]
+impl namespaces::Policy {
+    #[inline]
+    pub fn lives_ms(&self, key: &[u8], clock: u64) -> u32 {
+        self.default_ttl_ms(key, clock)
+    }
+}
+
+#[doc(hidden)]
+impl crate::queues::Policy {
+    #[inline]
+    pub fn is_fit(&self) -> bool {
+        self.is_valid()
+    }
 }

@@ -105,7 +105,7 @@ pub enum Detail<'a> {
 
 impl<'a> Detail<'a> {
     /// Creates a deadlock cycle with as many of its members as fit in [`DETAIL_BYTES_MAX`].
-    pub fn circle(all: Vec<Member<'a>>) -> Detail<'a> {
+    pub fn cycle(all: Vec<Member<'a>>) -> Detail<'a> {
         let length = u16::try_from(all.len()).unwrap_or(u16::MAX);
         let mut left = DETAIL_BYTES_MAX - 3;
         let fits = |member: &Member<'_>| {
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_circle_too_long_for_a_detail_names_its_first_members_and_says_how_many_there_are() {
         let name = [b'x'; 200];
-        let detail = Detail::circle(vec![member(&name); 5]);
+        let detail = Detail::cycle(vec![member(&name); 5]);
         let Detail::Circle { length: 5, members } = &detail else { panic!("{detail:?}") };
         assert_eq!(members.len(), 2);
         assert_eq!(Detail::decode(&bytes(&detail)), Ok(Some(detail)));
@@ -284,7 +284,7 @@ mod tests {
         for detail in [
             Detail::Version(u64::MAX),
             Detail::Holder { fence: 7, mode: LockMode::Shared },
-            Detail::circle(vec![member(b"a"), member(b"{x}/b")]),
+            Detail::cycle(vec![member(b"a"), member(b"{x}/b")]),
             Detail::Permits { taken: 4, permits: 5 },
             Detail::Reason(Cow::Borrowed(b"")),
             Detail::Reason(Cow::Borrowed(b"a b")),

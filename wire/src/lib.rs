@@ -11,6 +11,9 @@
 //! byte strings, with `encode` and `decode` methods that do not need rkyv. The feature `archive` adds the
 //! rkyv type and `view`, the checked access that the server uses. A test verifies that both agree.
 //!
+//! [`locks`], [`queues`], [`cache`], [`batch`] and [`topology`] define the rows that messages carry in their byte strings.
+//! [`catalog`] describes every message, for generators of documentation and of clients in other languages.
+//!
 //! # Invariants
 //!
 //! - This crate uses no sockets, clocks or session state.

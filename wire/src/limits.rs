@@ -32,7 +32,7 @@ pub const LEASE_MS_MAX: u32 = 43_200_000;
 /// The upper limit of a lock's minimum hold time, in milliseconds (30 days). Below feature level 14 it is [`LEASE_MS_MAX`].
 pub const HOLD_MS_MAX: u32 = 2_592_000_000;
 /// The maximum TTL of a cache entry, in milliseconds (30 days).
-pub const LINE_TTL_MS_MAX: u32 = 2_592_000_000;
+pub const CACHE_TTL_MS_MAX: u32 = 2_592_000_000;
 /// The maximum length of an acquire's note, in bytes.
 pub const NOTE_BYTES_MAX: usize = 128;
 /// The maximum size of the value stored with a lock, in bytes.
@@ -40,19 +40,19 @@ pub const LOCK_VALUE_BYTES_MAX: usize = 256;
 /// The maximum number of rows in one page of a lock listing.
 pub const LOCK_ROWS_MAX: u32 = 1024;
 /// The maximum number of rows in one page of a cache listing.
-pub const LINE_ROWS_MAX: u32 = 1024;
+pub const CACHE_ROWS_MAX: u32 = 1024;
 /// The maximum number of unread notifications per subscription.
-pub const PUSHES_UNREAD_MAX: u32 = 256;
+pub const NOTIFICATIONS_UNREAD_MAX: u32 = 256;
 /// The time after which a subscription is ended if its client reads nothing while more notifications are pending, in milliseconds
 /// (10 s).
-pub const PUSH_READ_MS_MAX: u32 = 10_000;
+pub const NOTIFICATION_READ_MS_MAX: u32 = 10_000;
 /// The maximum wait of a near cache's request for invalidations, in milliseconds.
-pub const COPIES_WAIT_MS_MAX: u32 = 200;
+pub const INVALIDATION_WAIT_MS_MAX: u32 = 200;
 /// The duration of a near cache's ownership lease after it writes an entry to the shard, in milliseconds (2 s). The lease
 /// survives a leader change.
 pub const OWNED_LEASE_MS: u32 = 2_000;
 /// The maximum number of keys in a multi-key read.
-pub const READ_LINES_MAX: usize = 64;
+pub const READ_KEYS_MAX: usize = 64;
 /// The maximum number of messages in one send.
 pub const SEND_MESSAGES_MAX: usize = 1_000;
 /// The maximum number of messages that one request receives, acks, nacks, changes or reads.
@@ -76,3 +76,11 @@ const _: () = assert!(FRAME_BYTES_MAX > VALUE_BYTES_MAX + NAME_BYTES_MAX + crate
 const _: () = assert!(PEER_FRAME_BYTES_MAX > 2 * FRAME_BYTES_MAX);
 const _: () = assert!(SESSION_ENDED_MS >= 2 * SESSION_TTL_MS_MAX);
 const _: () = assert!(SESSION_TTL_MS_MIN < SESSION_TTL_MS_MAX);
+
+// Released names: see `compat.rs`.
+#[doc(hidden)]
+pub use self::{
+    CACHE_ROWS_MAX as LINE_ROWS_MAX, CACHE_TTL_MS_MAX as LINE_TTL_MS_MAX,
+    INVALIDATION_WAIT_MS_MAX as COPIES_WAIT_MS_MAX, NOTIFICATION_READ_MS_MAX as PUSH_READ_MS_MAX,
+    NOTIFICATIONS_UNREAD_MAX as PUSHES_UNREAD_MAX, READ_KEYS_MAX as READ_LINES_MAX,
+};

@@ -2,7 +2,7 @@
 //! others are read and held to the crate.
 
 use crate::common::{hex, render};
-use wire::{Code, limits, messages};
+use wire::{Code, catalog, limits};
 
 const DOC: &str = include_str!("../../docs/reference/protocol.md");
 const VECTORS: &str = include_str!("vectors.txt");
@@ -77,7 +77,7 @@ fn every_message_of_the_document_is_in_the_code() {
     for heading in headings {
         let (kind, name) = heading.split_once(' ').expect("a kind and a name");
         let kind = u16::from_str_radix(kind, 16).expect("a kind is hex");
-        assert!(messages::all().any(|m| m.kind.0 == kind && m.name == name), "{heading}");
+        assert!(catalog::all().any(|m| m.kind.0 == kind && m.name == name), "{heading}");
     }
 }
 
@@ -108,16 +108,16 @@ fn the_limits_are_the_documents() {
         ("WAIT_MS_MAX", limits::WAIT_MS_MAX.into()),
         ("LEASE_MS_MAX", limits::LEASE_MS_MAX.into()),
         ("HOLD_MS_MAX", limits::HOLD_MS_MAX.into()),
-        ("LINE_TTL_MS_MAX", limits::LINE_TTL_MS_MAX.into()),
+        ("CACHE_TTL_MS_MAX", limits::CACHE_TTL_MS_MAX.into()),
         ("NOTE_BYTES_MAX", limits::NOTE_BYTES_MAX as u64),
         ("LOCK_VALUE_BYTES_MAX", limits::LOCK_VALUE_BYTES_MAX as u64),
         ("LOCK_ROWS_MAX", limits::LOCK_ROWS_MAX.into()),
-        ("LINE_ROWS_MAX", limits::LINE_ROWS_MAX.into()),
-        ("PUSHES_UNREAD_MAX", limits::PUSHES_UNREAD_MAX.into()),
-        ("PUSH_READ_MS_MAX", limits::PUSH_READ_MS_MAX.into()),
-        ("COPIES_WAIT_MS_MAX", limits::COPIES_WAIT_MS_MAX.into()),
+        ("CACHE_ROWS_MAX", limits::CACHE_ROWS_MAX.into()),
+        ("NOTIFICATIONS_UNREAD_MAX", limits::NOTIFICATIONS_UNREAD_MAX.into()),
+        ("NOTIFICATION_READ_MS_MAX", limits::NOTIFICATION_READ_MS_MAX.into()),
+        ("INVALIDATION_WAIT_MS_MAX", limits::INVALIDATION_WAIT_MS_MAX.into()),
         ("OWNED_LEASE_MS", limits::OWNED_LEASE_MS.into()),
-        ("READ_LINES_MAX", limits::READ_LINES_MAX as u64),
+        ("READ_KEYS_MAX", limits::READ_KEYS_MAX as u64),
         ("SEND_MESSAGES_MAX", limits::SEND_MESSAGES_MAX as u64),
         ("RECEIVE_MESSAGES_MAX", limits::RECEIVE_MESSAGES_MAX.into()),
         ("LABEL_BYTES_MAX", limits::LABEL_BYTES_MAX as u64),

@@ -8,7 +8,7 @@ use wire::locks::{self, Party, Row};
 use wire::message::{CachePut, DetailedError, Error, Expect, Heartbeat, LockMode};
 use wire::message::{FACTS, Request};
 use wire::topology::{self, Node, Placement};
-use wire::{Code, Detail, Header, messages};
+use wire::{Code, Detail, Header, catalog};
 
 /// What `vectors.txt` must say.
 fn vectors() -> String {
@@ -221,9 +221,9 @@ fn the_golden_vectors_hold() {
 
 #[test]
 fn no_two_messages_share_a_kind_or_a_name() {
-    let kinds: BTreeSet<u16> = messages::all().map(|message| message.kind.0).collect();
-    let names: BTreeSet<&str> = messages::all().map(|message| message.name).collect();
-    let count = messages::all().count();
+    let kinds: BTreeSet<u16> = catalog::all().map(|message| message.kind.0).collect();
+    let names: BTreeSet<&str> = catalog::all().map(|message| message.name).collect();
+    let count = catalog::all().count();
     assert!(count > 25, "the declarations were not found");
     assert_eq!((kinds.len(), names.len()), (count, count));
 }
@@ -232,10 +232,10 @@ fn no_two_messages_share_a_kind_or_a_name() {
 fn kinds_say_who_speaks() {
     let requests: BTreeSet<u16> = FACTS.iter().map(|facts| facts.kind().0).collect();
     let answers: BTreeSet<u16> = FACTS.iter().map(|facts| facts.answer.0).collect();
-    for message in messages::all() {
+    for message in catalog::all() {
         let kind = message.kind.0;
         assert_eq!(requests.contains(&kind), kind < 0x80, "{}", message.name);
-        let pushed = messages::pushes().any(|push| push.kind.0 == kind);
+        let pushed = catalog::notifications().any(|push| push.kind.0 == kind);
         let refuses = [Error::KIND.0, DetailedError::KIND.0].contains(&kind);
         let answers = answers.contains(&kind) || pushed || refuses;
         assert_eq!(answers, (0x80..0x100).contains(&kind), "{}", message.name);

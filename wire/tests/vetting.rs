@@ -6,17 +6,17 @@ use wire::request::Draw;
 use wire::{Call, Code, Kind, Request};
 
 /// What both ways to read a body say of it.
-fn vet(kind: Kind, body: &[u8]) -> Result<Request<'_>, Code> {
+fn validate(kind: Kind, body: &[u8]) -> Result<Request<'_>, Code> {
     let decoded = Request::decode(kind, body);
     #[cfg(feature = "archive")]
     assert_eq!(Request::view(kind, body), decoded, "{kind:?}");
     decoded
 }
 
-fn vet_request(request: Request<'_>) -> Result<(), Code> {
+fn validate_request(request: Request<'_>) -> Result<(), Code> {
     let mut body = Vec::new();
     request.encode(&mut body);
-    vet(request.facts().kind(), &body).map(|again| assert_eq!(again, request))
+    validate(request.facts().kind(), &body).map(|again| assert_eq!(again, request))
 }
 
 /// Draws every field at one end of its range, or one field just outside of it.
@@ -27,7 +27,7 @@ struct Edge {
 
 impl<'a> Draw<'a> for &'a Edge {
     fn call(&mut self) -> Call {
-        let sequence = if self.is_high { Call::APART - 1 } else { 1 };
+        let sequence = if self.is_high { Call::WAIT_WINDOW_START - 1 } else { 1 };
         Call { session: [1; 16], sequence, answered_below: sequence - u64::from(!self.is_high) }
     }
 
@@ -50,7 +50,7 @@ fn a_request_at_either_end_of_its_ranges_passes() {
         let edge = Edge { is_high, long: vec![7; NAME_BYTES_MAX] };
         for facts in FACTS {
             let request = Request::draw(facts.kind(), &mut &edge).unwrap();
-            assert_eq!(vet_request(request), Ok(()), "{request:?}");
+            assert_eq!(validate_request(request), Ok(()), "{request:?}");
         }
     }
     assert!(Request::draw(Kind(0x7f), &mut &Edge { is_high: true, long: Vec::new() }).is_none());
@@ -60,15 +60,19 @@ fn a_request_at_either_end_of_its_ranges_passes() {
 fn only_what_may_wait_for_long_is_numbered_apart() {
     let edge = Edge { is_high: false, long: Vec::new() };
     for facts in FACTS.iter().filter(|facts| facts.is_call) {
-        let vet_at = |ahead: u64| {
+        let validate_at = |ahead: u64| {
             let mut request = Request::draw(facts.kind(), &mut &edge).unwrap();
-            let (session, answered_below) = ([1; 16], Call::APART);
-            request.set_call(Call { session, sequence: Call::APART + ahead, answered_below });
-            vet_request(request)
+            let (session, answered_below) = ([1; 16], Call::WAIT_WINDOW_START);
+            request.set_call(Call {
+                session,
+                sequence: Call::WAIT_WINDOW_START + ahead,
+                answered_below,
+            });
+            validate_request(request)
         };
         let apart = |said| if facts.apart { said } else { Err(Code::BadMessage) };
-        assert_eq!(vet_at(WINDOW_WAITS_MAX - 1), apart(Ok(())), "{}", facts.message.name);
-        assert!(vet_at(WINDOW_WAITS_MAX).is_err(), "{}", facts.message.name);
+        assert_eq!(validate_at(WINDOW_WAITS_MAX - 1), apart(Ok(())), "{}", facts.message.name);
+        assert!(validate_at(WINDOW_WAITS_MAX).is_err(), "{}", facts.message.name);
     }
 }
 
@@ -78,7 +82,8 @@ fn a_name_has_a_byte_at_least_and_at_most_as_many_as_the_limit() {
     let (none, long) = (edge(0), edge(NAME_BYTES_MAX + 1));
     for facts in FACTS {
         let named = facts.message.fields.iter().any(|field| field.word == "name");
-        let draw = |edge: &Edge| vet_request(Request::draw(facts.kind(), &mut &*edge).unwrap());
+        let draw =
+            |edge: &Edge| validate_request(Request::draw(facts.kind(), &mut &*edge).unwrap());
         let refused = |code| if named { Err(code) } else { Ok(()) };
         assert_eq!(draw(&none), refused(Code::BadMessage), "{}", facts.message.name);
         assert_eq!(draw(&long), refused(Code::TooLarge), "{}", facts.message.name);
@@ -105,7 +110,12 @@ fn every_number_just_outside_of_its_range_is_refused() {
                 let mut body = body.clone();
                 body[bytes].copy_from_slice(&outside.to_le_bytes());
                 let name = facts.message.name;
-                assert_eq!(vet(facts.kind(), &body), Err(Code::BadMessage), "{name} {}", row.name);
+                assert_eq!(
+                    validate(facts.kind(), &body),
+                    Err(Code::BadMessage),
+                    "{name} {}",
+                    row.name
+                );
                 refused += 1;
             }
         }
@@ -115,17 +125,17 @@ fn every_number_just_outside_of_its_range_is_refused() {
 
 #[test]
 fn vetting_refuses_what_is_no_call_or_too_large() {
-    let open = |ttl_ms| vet_request(SessionOpen { session: [1; 16], ttl_ms }.into());
+    let open = |ttl_ms| validate_request(SessionOpen { session: [1; 16], ttl_ms }.into());
     assert_eq!(open(999), Err(Code::BadMessage));
     assert_eq!(open(1_000), Ok(()));
     assert_eq!(
-        vet_request(SessionOpen { session: [0; 16], ttl_ms: 1_000 }.into()),
+        validate_request(SessionOpen { session: [0; 16], ttl_ms: 1_000 }.into()),
         Err(Code::BadMessage)
     );
     let put = |value: &[u8], session, sequence, answered_below| {
         let call = Call { session, sequence, answered_below };
         let (version, ttl_ms, expect) = (0, 0, Expect::Any);
-        vet_request(CachePut { call, version, ttl_ms, expect, key: b"k", value }.into())
+        validate_request(CachePut { call, version, ttl_ms, expect, key: b"k", value }.into())
     };
     let one = [1; 16];
     assert_eq!(put(b"", one, 7, 7), Ok(()));
@@ -136,14 +146,15 @@ fn vetting_refuses_what_is_no_call_or_too_large() {
     assert_eq!(put(b"", one, 7, 8), Err(Code::BadMessage));
     assert_eq!(put(b"", one, WINDOW_REPLIES_MAX, 1), Ok(()));
     assert_eq!(put(b"", one, WINDOW_REPLIES_MAX + 1, 1), Err(Code::Busy));
-    assert_eq!(vet(CachePut::KIND, b"garbage"), Err(Code::BadMessage));
-    assert_eq!(vet(Kind(0x7fff), b""), Err(Code::UnknownKind));
+    assert_eq!(validate(CachePut::KIND, b"garbage"), Err(Code::BadMessage));
+    assert_eq!(validate(Kind(0x7fff), b""), Err(Code::UnknownKind));
 }
 
 #[test]
 fn vetting_refuses_a_choice_that_is_not_offered() {
     let call = Call { session: [1; 16], sequence: 1, answered_below: 1 };
-    let delete = |expect| vet_request(CacheDelete { call, version: 1, expect, key: b"k" }.into());
+    let delete =
+        |expect| validate_request(CacheDelete { call, version: 1, expect, key: b"k" }.into());
     assert_eq!(delete(Expect::Any), Ok(()));
     assert_eq!(delete(Expect::Version), Ok(()));
     assert_eq!(delete(Expect::Absent), Err(Code::BadMessage));
@@ -157,7 +168,12 @@ fn vetting_refuses_a_choice_that_is_not_offered() {
             (facts.message.example)(&mut body);
             let at = body.len() - facts.message.fixed + row.at;
             body[at] = 0xee;
-            assert_eq!(vet(facts.kind(), &body), Err(Code::BadMessage), "{}", facts.message.name);
+            assert_eq!(
+                validate(facts.kind(), &body),
+                Err(Code::BadMessage),
+                "{}",
+                facts.message.name
+            );
         }
     }
 }

@@ -4,12 +4,12 @@
 //! ```text
 //! row:     version u64 | left_ms u64 | value_bytes u32 | length u16 | key
 //! change:  number u64 | what u8 | length u16 | key | value_bytes u32 | value
-//! line:    version u64 | value_bytes u32 | value
+//! entry:   version u64 | value_bytes u32 | value
 //! key:     length u16 | key
 //! ```
 //!
-//! A *line* is a cache entry. `what` is the number of a [`Became`] value. A change includes the written value only if that is
-//! still the entry's value.
+//! `what` is the number of a [`ChangeKind`] value. A change includes the written value only if that is still the entry's value.
+//! [`namespaces`] has the policies of cache namespaces.
 
 pub mod namespaces;
 
@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 /// The kind of a change to a cache entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Became {
+pub enum ChangeKind {
     /// The entry was written, and still has this value.
     Written = 1,
     /// The entry was written, and has changed again since. The later change follows.
@@ -37,20 +37,23 @@ pub enum Became {
     Other = 255,
 }
 
-impl Became {
+impl ChangeKind {
     /// All known kinds, ordered by their numbers, which start at 1.
-    pub const ALL: [Became; 6] = [
-        Became::Written,
-        Became::Passed,
-        Became::Deleted,
-        Became::Expired,
-        Became::Evicted,
-        Became::Lost,
+    pub const ALL: [ChangeKind; 6] = [
+        ChangeKind::Written,
+        ChangeKind::Passed,
+        ChangeKind::Deleted,
+        ChangeKind::Expired,
+        ChangeKind::Evicted,
+        ChangeKind::Lost,
     ];
 
     /// Returns the kind with this wire number, or `Other` if it is unknown.
-    pub fn from_number(number: u8) -> Became {
-        Became::ALL.into_iter().find(|became| became.number() == number).unwrap_or(Became::Other)
+    pub fn from_number(number: u8) -> ChangeKind {
+        ChangeKind::ALL
+            .into_iter()
+            .find(|became| became.number() == number)
+            .unwrap_or(ChangeKind::Other)
     }
 
     /// Returns the wire number.
@@ -59,8 +62,8 @@ impl Became {
     }
 
     /// Returns whether the entry existed after the change.
-    pub fn is_there(self) -> bool {
-        matches!(self, Became::Written | Became::Passed)
+    pub fn exists(self) -> bool {
+        matches!(self, ChangeKind::Written | ChangeKind::Passed)
     }
 }
 
@@ -83,7 +86,7 @@ pub struct Change<'a> {
     /// The change's position in the shard's sequence of changes. For a write, it is the entry's version.
     pub number: u64,
     /// The kind of change.
-    pub became: Became,
+    pub became: ChangeKind,
     /// The entry's key.
     pub key: &'a [u8],
     /// The written value, if it is still the entry's value.
@@ -152,7 +155,7 @@ pub fn read_values(rows: &[u8]) -> Result<Vec<(u64, &[u8])>, WireError> {
 
 /// Returns the public number of a near cache. It is shown in place of the id, because anyone who knows the id can act as that
 /// near cache.
-pub fn agent_number(agent: [u8; 16]) -> u64 {
+pub fn near_cache_number(agent: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&agent, 0).max(1)
 }
 
@@ -177,7 +180,8 @@ pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
 pub fn read_changes(rows: &[u8]) -> Result<Vec<Change<'_>>, WireError> {
     let (mut from, mut changes) = (Reader::new(rows), Vec::new());
     while !from.is_empty() {
-        let (number, became, length) = (from.u64()?, Became::from_number(from.u8()?), from.u16()?);
+        let (number, became, length) =
+            (from.u64()?, ChangeKind::from_number(from.u8()?), from.u16()?);
         let key = from.take(length.into())?;
         let length = from.u32()?;
         changes.push(Change { number, became, key, value: from.take(length as usize)? });
@@ -195,7 +199,8 @@ pub(crate) fn example_row() -> Vec<u8> {
 /// The encoded row of an example change.
 pub(crate) fn example_change() -> Vec<u8> {
     let mut out = Vec::new();
-    Change { number: 81, became: Became::Written, key: b"user/1", value: b"Ada" }.write(&mut out);
+    Change { number: 81, became: ChangeKind::Written, key: b"user/1", value: b"Ada" }
+        .write(&mut out);
     out
 }
 
@@ -216,7 +221,7 @@ mod tests {
 
     #[test]
     fn what_a_later_version_knows_can_be_read() {
-        assert!(Became::ALL.iter().all(|it| Became::from_number(it.number()) == *it));
-        assert_eq!(Became::from_number(77), Became::Other);
+        assert!(ChangeKind::ALL.iter().all(|it| ChangeKind::from_number(it.number()) == *it));
+        assert_eq!(ChangeKind::from_number(77), ChangeKind::Other);
     }
 }

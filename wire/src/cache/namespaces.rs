@@ -7,7 +7,7 @@
 
 use super::put_key;
 use crate::bytes::{Put, Reader};
-use crate::choices::{Eviction, Sharing};
+use crate::choices::{Eviction, NearCacheMode};
 use crate::error::WireError;
 use alloc::vec::Vec;
 
@@ -21,7 +21,7 @@ pub struct Policy {
     /// The maximum jitter added to the default TTL, in milliseconds.
     pub jitter_ms: u32,
     /// The near cache mode.
-    pub sharing: Sharing,
+    pub sharing: NearCacheMode,
     /// The eviction algorithm within the namespace's own budget.
     pub eviction: Eviction,
 }
@@ -47,13 +47,13 @@ impl Policy {
         bytes_max: 0,
         ttl_ms: 0,
         jitter_ms: 0,
-        sharing: Sharing::WriteThrough,
+        sharing: NearCacheMode::WriteThrough,
         eviction: Eviction::S3Fifo,
     };
 
     /// Returns the default TTL plus jitter, in milliseconds, for a key written at time `clock` of its shard; 0 = no expiry. The
     /// jitter is deterministic, so all replicas compute the same result.
-    pub fn lives_ms(&self, key: &[u8], clock: u64) -> u32 {
+    pub fn default_ttl_ms(&self, key: &[u8], clock: u64) -> u32 {
         if self.ttl_ms == 0 {
             return 0;
         }
@@ -76,7 +76,7 @@ impl Policy {
     /// [`WireError::Malformed`] if the bytes are not a valid policy.
     pub fn read(from: &mut Reader<'_>) -> Result<Policy, WireError> {
         let (bytes_max, ttl_ms, jitter_ms) = (from.u64()?, from.u32()?, from.u32()?);
-        let sharing = Sharing::from_number(from.u8()?).ok_or(WireError::Malformed)?;
+        let sharing = NearCacheMode::from_number(from.u8()?).ok_or(WireError::Malformed)?;
         let eviction = Eviction::from_number(from.u8()?).ok_or(WireError::Malformed)?;
         Ok(Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction })
     }
@@ -120,8 +120,8 @@ mod tests {
     #[test]
     fn lines_that_are_written_together_end_all_over_their_jitter() {
         let policy = Policy { ttl_ms: 100, jitter_ms: 9, ..Policy::DEFAULT };
-        let lives: BTreeSet<u32> = (0..200).map(|key| policy.lives_ms(&[key], 7)).collect();
+        let lives: BTreeSet<u32> = (0..200).map(|key| policy.default_ttl_ms(&[key], 7)).collect();
         assert_eq!(lives, (100..=109).collect());
-        assert_eq!(Policy { ttl_ms: 0, ..policy }.lives_ms(b"k", 7), 0);
+        assert_eq!(Policy { ttl_ms: 0, ..policy }.default_ttl_ms(b"k", 7), 0);
     }
 }

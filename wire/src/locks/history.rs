@@ -1,18 +1,17 @@
 //! The rows of a [`LockPast`](crate::message::LockPast): the recent history of a shard's locks, newest first.
 //!
 //! ```text
-//! stay:    ended_ms u64 | lasted_ms u64 | owner u64 | transaction u64 | number u64 | weight u32 | mode u8 | end u8 |
-//!          length u8 | note
-//! busy:    grants u32 | waits u32 | waited_ms u64 | within_ms u64 | is_cut u8 | length u16 | name
-//! circle:  ended_ms u64 | length u16 | detail
-//! taken:   ended_ms u64 | fence u64 | owner u64 | by u64 | length u16 | name | length u8 | reason
+//! grant or wait:  ended_ms u64 | lasted_ms u64 | owner u64 | transaction u64 | number u64 | weight u32 | mode u8 | end u8 |
+//!                 length u8 | note
+//! activity:       grants u32 | waits u32 | waited_ms u64 | within_ms u64 | is_cut u8 | length u16 | name
+//! deadlock:       ended_ms u64 | length u16 | detail
+//! revocation:     ended_ms u64 | fence u64 | owner u64 | by u64 | length u16 | name | length u8 | reason
 //! ```
 //!
-//! The rows are a finished grant or wait (`stay`), a lock's activity (`busy`), a deadlock cycle (`circle`) and a revocation
-//! (`taken`). `ended_ms` is the time since the event, and `end` is the number of an [`Ended`] value.
+//! `ended_ms` is the time since the event, and `end` is the number of an [`EndReason`] value.
 
 use crate::bytes::{Put, Reader, Short};
-use crate::choices::{LockMode, Told};
+use crate::choices::{HistoryReport, LockMode};
 use crate::detail::Detail;
 use crate::error::WireError;
 use alloc::vec::Vec;
@@ -20,7 +19,7 @@ use alloc::vec::Vec;
 /// The reason why a grant or a wait ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Ended {
+pub enum EndReason {
     /// The holder released the grant.
     Released = 1,
     /// The grant's lease expired.
@@ -51,27 +50,27 @@ pub enum Ended {
     Other = 255,
 }
 
-impl Ended {
+impl EndReason {
     /// All known reasons, ordered by their numbers, which start at 1.
-    pub const ALL: [Ended; 13] = [
-        Ended::Released,
-        Ended::Lapsed,
-        Ended::Orphaned,
-        Ended::Taken,
-        Ended::Upgraded,
-        Ended::Resumed,
-        Ended::HandedOver,
-        Ended::Granted,
-        Ended::TimedOut,
-        Ended::GivenUp,
-        Ended::LeftLine,
-        Ended::Deadlocked,
-        Ended::Refused,
+    pub const ALL: [EndReason; 13] = [
+        EndReason::Released,
+        EndReason::Lapsed,
+        EndReason::Orphaned,
+        EndReason::Taken,
+        EndReason::Upgraded,
+        EndReason::Resumed,
+        EndReason::HandedOver,
+        EndReason::Granted,
+        EndReason::TimedOut,
+        EndReason::GivenUp,
+        EndReason::LeftLine,
+        EndReason::Deadlocked,
+        EndReason::Refused,
     ];
 
     /// Returns the reason with this wire number, or `Other` if it is unknown.
-    pub fn from_number(number: u8) -> Ended {
-        Ended::ALL.into_iter().find(|end| end.number() == number).unwrap_or(Ended::Other)
+    pub fn from_number(number: u8) -> EndReason {
+        EndReason::ALL.into_iter().find(|end| end.number() == number).unwrap_or(EndReason::Other)
     }
 
     /// Returns the wire number.
@@ -81,13 +80,13 @@ impl Ended {
 
     /// Returns whether this reason ends a wait rather than a grant.
     pub fn is_of_wait(self) -> bool {
-        self.number() >= Ended::Granted.number()
+        self.number() >= EndReason::Granted.number()
     }
 }
 
 /// A finished grant or wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stay<'a> {
+pub struct GrantOrWait<'a> {
     /// The time since it ended, in milliseconds.
     pub ended_ms: u64,
     /// The duration, in milliseconds; 0 = unknown.
@@ -103,14 +102,14 @@ pub struct Stay<'a> {
     /// The mode held or requested.
     pub mode: LockMode,
     /// The reason why it ended.
-    pub end: Ended,
+    pub end: EndReason,
     /// The client's descriptive note, possibly truncated.
     pub note: &'a [u8],
 }
 
 /// The recent activity of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Busy<'a> {
+pub struct Activity<'a> {
     /// The number of grants that ended.
     pub grants: u32,
     /// The number of waits that ended.
@@ -127,7 +126,7 @@ pub struct Busy<'a> {
 
 /// A deadlock that was broken.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Broken<'a> {
+pub struct Deadlock<'a> {
     /// The time since the deadlock was broken, in milliseconds.
     pub ended_ms: u64,
     /// The deadlock cycle. Its first member is the transaction that was rejected.
@@ -136,7 +135,7 @@ pub struct Broken<'a> {
 
 /// A revoked grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Forced<'a> {
+pub struct Revocation<'a> {
     /// The time since the revocation, in milliseconds.
     pub ended_ms: u64,
     /// The grant's fencing token.
@@ -151,7 +150,7 @@ pub struct Forced<'a> {
     pub reason: &'a [u8],
 }
 
-impl<'a> Stay<'a> {
+impl<'a> GrantOrWait<'a> {
     /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64(self.ended_ms);
@@ -165,17 +164,17 @@ impl<'a> Stay<'a> {
         put_short(out, self.note);
     }
 
-    fn read(from: &mut Reader<'a>) -> Result<Stay<'a>, WireError> {
+    fn read(from: &mut Reader<'a>) -> Result<GrantOrWait<'a>, WireError> {
         let (ended_ms, lasted_ms, owner) = (from.u64()?, from.u64()?, from.u64()?);
         let (transaction, number, weight) = (from.u64()?, from.u64()?, from.u32()?);
         let mode = LockMode::from_number(from.u8()?).ok_or(WireError::Malformed)?;
-        let end = Ended::from_number(from.u8()?);
+        let end = EndReason::from_number(from.u8()?);
         let note = take_short(from)?;
-        Ok(Stay { ended_ms, lasted_ms, owner, transaction, number, weight, mode, end, note })
+        Ok(GrantOrWait { ended_ms, lasted_ms, owner, transaction, number, weight, mode, end, note })
     }
 }
 
-impl<'a> Busy<'a> {
+impl<'a> Activity<'a> {
     /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u32(self.grants);
@@ -186,14 +185,14 @@ impl<'a> Busy<'a> {
         put_long(out, self.name);
     }
 
-    fn read(from: &mut Reader<'a>) -> Result<Busy<'a>, WireError> {
+    fn read(from: &mut Reader<'a>) -> Result<Activity<'a>, WireError> {
         let (grants, waits, waited_ms) = (from.u32()?, from.u32()?, from.u64()?);
         let (within_ms, is_cut, name) = (from.u64()?, from.u8()?, take_long(from)?);
-        Ok(Busy { grants, waits, waited_ms, within_ms, is_cut, name })
+        Ok(Activity { grants, waits, waited_ms, within_ms, is_cut, name })
     }
 }
 
-impl<'a> Broken<'a> {
+impl<'a> Deadlock<'a> {
     /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let mut circle = Vec::new();
@@ -202,13 +201,13 @@ impl<'a> Broken<'a> {
         put_long(out, &circle);
     }
 
-    fn read(from: &mut Reader<'a>) -> Result<Broken<'a>, WireError> {
+    fn read(from: &mut Reader<'a>) -> Result<Deadlock<'a>, WireError> {
         let (ended_ms, circle) = (from.u64()?, Detail::decode(take_long(from)?)?);
-        Ok(Broken { ended_ms, circle: circle.ok_or(WireError::Malformed)? })
+        Ok(Deadlock { ended_ms, circle: circle.ok_or(WireError::Malformed)? })
     }
 }
 
-impl<'a> Forced<'a> {
+impl<'a> Revocation<'a> {
     /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64(self.ended_ms);
@@ -219,10 +218,10 @@ impl<'a> Forced<'a> {
         put_short(out, self.reason);
     }
 
-    fn read(from: &mut Reader<'a>) -> Result<Forced<'a>, WireError> {
+    fn read(from: &mut Reader<'a>) -> Result<Revocation<'a>, WireError> {
         let (ended_ms, fence, owner, by) = (from.u64()?, from.u64()?, from.u64()?, from.u64()?);
         let (name, reason) = (take_long(from)?, take_short(from)?);
-        Ok(Forced { ended_ms, fence, owner, by, name, reason })
+        Ok(Revocation { ended_ms, fence, owner, by, name, reason })
     }
 }
 
@@ -230,13 +229,13 @@ impl<'a> Forced<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rows<'a> {
     /// The history of one lock.
-    Stays(Vec<Stay<'a>>),
+    Stays(Vec<GrantOrWait<'a>>),
     /// The busiest locks.
-    Busy(Vec<Busy<'a>>),
+    Busy(Vec<Activity<'a>>),
     /// Deadlocks that were broken.
-    Broken(Vec<Broken<'a>>),
+    Broken(Vec<Deadlock<'a>>),
     /// Grants that were revoked.
-    Forced(Vec<Forced<'a>>),
+    Forced(Vec<Revocation<'a>>),
 }
 
 impl<'a> Rows<'a> {
@@ -244,12 +243,12 @@ impl<'a> Rows<'a> {
     ///
     /// # Errors
     /// [`WireError::Malformed`] if the bytes are not valid rows.
-    pub fn read(told: Told, rows: &'a [u8]) -> Result<Rows<'a>, WireError> {
+    pub fn read(told: HistoryReport, rows: &'a [u8]) -> Result<Rows<'a>, WireError> {
         Ok(match told {
-            Told::Lock => Rows::Stays(all(rows, Stay::read)?),
-            Told::Busiest => Rows::Busy(all(rows, Busy::read)?),
-            Told::Deadlocks => Rows::Broken(all(rows, Broken::read)?),
-            Told::Taken => Rows::Forced(all(rows, Forced::read)?),
+            HistoryReport::Lock => Rows::Stays(all(rows, GrantOrWait::read)?),
+            HistoryReport::Busiest => Rows::Busy(all(rows, Activity::read)?),
+            HistoryReport::Deadlocks => Rows::Broken(all(rows, Deadlock::read)?),
+            HistoryReport::Taken => Rows::Forced(all(rows, Revocation::read)?),
         })
     }
 
@@ -303,7 +302,7 @@ fn take_long<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], Short> {
 /// The encoded row of an example grant.
 pub(crate) fn example() -> Vec<u8> {
     let mut out = Vec::new();
-    let stay = Stay {
+    let stay = GrantOrWait {
         ended_ms: 2_500,
         lasted_ms: 61_000,
         owner: 0x0123_4567_89ab_cdef,
@@ -311,7 +310,7 @@ pub(crate) fn example() -> Vec<u8> {
         number: 77,
         weight: 0,
         mode: LockMode::Exclusive,
-        end: Ended::Released,
+        end: EndReason::Released,
         note: b"web-3 4711 nightly",
     };
     stay.write(&mut out);

@@ -8,7 +8,7 @@
 //!
 //! A *party* is a holder or a waiter. Rows never contain a session id, because anyone who knows the id can act as that session.
 //! Owner 0 means that the lock has no holder but is closed by a minimum hold time. `number` is then the last grant's fencing
-//! token, and `left_ms` is the time until the lock reopens.
+//! token, and `left_ms` is the time until the lock reopens. [`history`] has the rows of the lock history.
 
 pub mod history;
 

@@ -16,7 +16,9 @@ mod queues;
 mod replies;
 mod requests;
 
-pub use crate::choices::{Back, Eviction, Expect, Listed, LockMode, OnFull, Sharing, Told};
+pub use crate::choices::{
+    Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, WriteBackAction,
+};
 pub use notifications::*;
 pub use replies::*;
 pub use requests::*;
@@ -47,3 +49,9 @@ impl<'a> From<Error<'a>> for DetailedError<'a> {
         DetailedError { code, retry_ms, node, engine, text, detail: &[] }
     }
 }
+
+// Released names: see `compat.rs`.
+#[doc(hidden)]
+pub use self::{
+    HistoryReport as Told, LockFilter as Listed, NearCacheMode as Sharing, WriteBackAction as Back,
+};

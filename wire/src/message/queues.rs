@@ -58,7 +58,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
         }
 
         /// Appends up to 1,000 messages. If there is not enough space for all of them, none is appended. Answered with
-        /// [`QueueRows`]: a `Receipt` for each message, with its id and its send status (`Fate`).
+        /// [`QueueRows`]: a `Receipt` for each message, with its id and its `SendStatus`.
         0x34 QueueSend<'a> "send to queue": level 12 -> QueueRows {
             /// The identity of this call, which makes retries safe.
             call: call = call(33, 32),
@@ -83,7 +83,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// The maximum number of messages; 0 = only report when a message is ready.
             most: u32 in (0..=RECEIVE_MESSAGES_MAX) = 64,
             /// The sub-queue: 0 = live messages, 1 = dead letters.
-            side: Side in (Side::Live | Side::Dead) = Side::Live,
+            side: SubQueue in (SubQueue::Live | SubQueue::Dead) = SubQueue::Live,
             /// The selection: 0 = from the message groups in turn, 1 = only from the first message's group.
             fill: Fill = Fill::Spread,
             /// The prefetch flag: 1 = the consumer is prefetching, so it gets no message whose earlier delivery ended in a
@@ -128,7 +128,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// flight.
             action: Action = Action::Redrive,
             /// The sub-queue: 0 = live messages, 1 = dead letters, 2 = retained messages.
-            side: Side = Side::Dead,
+            side: SubQueue = SubQueue::Dead,
             /// A filter on the message state, as a bit mask: 1 = ready, 2 = in flight, 4 = delayed.
             states: u8 in (1..=7) = 5,
             /// A filter: only messages of this group; empty = any group.
@@ -150,7 +150,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             partition: u32 in (0..=PARTITIONS_MAX) = 0,
             /// The action: 0 = open, which applies the namespace's policy if the queue has none, 1 = set, 2 = adopt, 3 = delete
             /// if empty.
-            how: Configuring = Configuring::Set,
+            how: PolicyAction = PolicyAction::Set,
             /// The name of the queue or partition.
             name: name = b"mail",
             /// A `Policy` row, when setting or adopting a policy.
@@ -163,9 +163,9 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// beginning. Add up a consumer's tallies across pages. A tally of 0 messages means that the leader has changed:
             /// discard the tallies before it.
             cursor: u64 = 0,
-            /// The report: 0 = the queue's `Standing`, 1 = a `Tally` per priority, 2 = a `Tally` per consumer, 3 = a `Tally` per
+            /// The report: 0 = the queue's `QueueState`, 1 = a `Tally` per priority, 2 = a `Tally` per consumer, 3 = a `Tally` per
             /// group, 4 = each `Schedule`, 5 = each `Transition`, 6 = the namespace's `Quota`.
-            shown: Shown = Shown::Standing,
+            shown: QueueReport = QueueReport::Standing,
             /// The name of the queue or partition.
             name: name = b"mail",
         }
@@ -180,7 +180,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// The maximum number of messages. A page with fewer, or none, is not necessarily the last.
             most: u32 in (1..=RECEIVE_MESSAGES_MAX) = 64,
             /// The sub-queue: 0 = live messages, 1 = dead letters, 2 = retained messages.
-            side: Side = Side::Dead,
+            side: SubQueue = SubQueue::Dead,
             /// A filter on the message state, as a bit mask: 1 = ready, 2 = in flight, 4 = delayed.
             states: u8 in (1..=7) = 5,
             /// A filter: only messages of this group; empty = any group.
@@ -194,7 +194,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
         }
 
         /// Lists one page of a shard's queues and partitions. The header selects the shard. The listing restarts if the leader
-        /// changes. Answered with [`QueueRows`]: a `Standing` for each queue, and the cursor of the next page (0 = finished).
+        /// changes. Answered with [`QueueRows`]: a `QueueState` for each queue, and the cursor of the next page (0 = finished).
         0x3b QueueList<'a> "list queues": level 12, reads -> QueueRows {
             /// The cursor returned with the previous page; 0 = start at the beginning.
             cursor: u64 = 0,

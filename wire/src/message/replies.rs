@@ -1,7 +1,7 @@
 //! The replies that a node sends to clients.
 
 use crate::cache::namespaces;
-use crate::choices::{LockMode, Sharing, Told};
+use crate::choices::{HistoryReport, LockMode, NearCacheMode};
 use crate::error::WireError;
 use crate::header::Kind;
 use crate::locks::history;
@@ -154,7 +154,7 @@ messages! { REPLIES:
     /// The recent history of a shard's locks. For the row format, see [`crate::locks::history`].
     0xae LockPast<'a> {
         /// The report that the rows belong to, as in [`LockJournal`].
-        told: Told = Told::Lock,
+        told: HistoryReport = HistoryReport::Lock,
         /// The time that the history covers, in milliseconds; 0 = nothing has been recorded yet.
         reaches_ms: u64 = 7_200_000,
         /// The rows, newest first.
@@ -288,6 +288,6 @@ messages! { REPLIES:
         /// The write-hot flag: 1 = the entry is not cacheable, because it has recently been written more often than fetched.
         restless: u8 = 0,
         /// The near cache mode of the entry's namespace.
-        sharing: Sharing = Sharing::WriteThrough,
+        sharing: NearCacheMode = NearCacheMode::WriteThrough,
     }
 }

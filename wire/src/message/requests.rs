@@ -1,17 +1,21 @@
 //! The requests that a client sends to a node.
 
 use super::replies::*;
-use crate::choices::{Back, Eviction, Expect, Listed, LockMode, OnFull, Sharing, Told};
+use crate::choices::{
+    Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, WriteBackAction,
+};
 use crate::code::Code;
 use crate::error::WireError;
 use crate::header::Kind;
 use crate::limits::{
-    COPIES_WAIT_MS_MAX, DELAY_MS_MAX, HOLD_MS_MAX, LABEL_BYTES_MAX, LEASE_MS_MAX, LINE_ROWS_MAX,
-    LINE_TTL_MS_MAX, LOCK_ROWS_MAX, LOCK_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX,
-    PARTITIONS_MAX, PUSHES_UNREAD_MAX, RECEIVE_MESSAGES_MAX, SCHEDULE_BYTES_MAX,
-    SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, WAIT_MS_MAX,
+    CACHE_ROWS_MAX, CACHE_TTL_MS_MAX, DELAY_MS_MAX, HOLD_MS_MAX, INVALIDATION_WAIT_MS_MAX,
+    LABEL_BYTES_MAX, LEASE_MS_MAX, LOCK_ROWS_MAX, LOCK_VALUE_BYTES_MAX, NAME_BYTES_MAX,
+    NOTE_BYTES_MAX, NOTIFICATIONS_UNREAD_MAX, PARTITIONS_MAX, RECEIVE_MESSAGES_MAX,
+    SCHEDULE_BYTES_MAX, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, WAIT_MS_MAX,
 };
-use crate::queues::{self as rows, Action, Configuring, Fill, Missed, Settlement, Shown, Side};
+use crate::queues::{
+    self as rows, Action, Fill, Missed, PolicyAction, QueueReport, Settlement, SubQueue,
+};
 use crate::request::{call, id};
 use crate::schema::declare::requests;
 use crate::schema::layout::Field;
@@ -60,11 +64,11 @@ super::queues::requests_around! {[
             cursor: u64 = 0x0a0b_0c0d_0000_0007,
             /// The maximum number of unread notifications. At this limit, the node sends no more until the client acknowledges
             /// some.
-            credit: u32 in (1..=PUSHES_UNREAD_MAX) = 8,
+            credit: u32 in (1..=NOTIFICATIONS_UNREAD_MAX) = 8,
         }
 
         /// Acknowledges a subscription's notifications up to a cursor, which returns their credit. A subscription is ended if the
-        /// client reads nothing for [`crate::limits::PUSH_READ_MS_MAX`] while more notifications are pending. Answered with
+        /// client reads nothing for [`crate::limits::NOTIFICATION_READ_MS_MAX`] while more notifications are pending. Answered with
         /// [`Watching`].
         0x06 PushesRead "read pushes": level 1 -> Watching {
             /// The request id of the subscribing request.
@@ -250,7 +254,7 @@ super::queues::requests_around! {[
             rows_max: u32 in (1..=LOCK_ROWS_MAX) = 256,
             /// The rows to list: 0 = each lock that is held or closed by a minimum hold time, 1 = those of them that have
             /// waiters, 2 = each waiting call.
-            listed: Listed = Listed::Awaited,
+            listed: LockFilter = LockFilter::Awaited,
             /// A filter: only locks whose names start with this prefix.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"jobs/",
         }
@@ -326,7 +330,7 @@ super::queues::requests_around! {[
         /// for it to be recorded. The header selects the shard. Answered with [`LockPast`].
         0x2e LockJournal<'a> "read journal of locks": level 7, reads -> LockPast {
             /// The report: 0 = the history of one lock, 1 = the busiest locks, 2 = deadlocks, 3 = revocations.
-            told: Told = Told::Lock,
+            told: HistoryReport = HistoryReport::Lock,
             /// The lock's name if `told` is 0, otherwise empty.
             lock: bytes in (0..=NAME_BYTES_MAX) = b"jobs/{nightly}",
         }
@@ -347,7 +351,7 @@ super::queues::requests_around! {[
             /// The version that the entry must have if `expect` is 2.
             version: u64 = 79,
             /// The entry's TTL, in milliseconds; 0 = the namespace's default TTL, or no expiry if it has none.
-            ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
+            ttl_ms: u32 in (0..=CACHE_TTL_MS_MAX) = 60_000,
             /// The condition: 0 = none, 1 = the entry must be absent, 2 = the entry must have `version`.
             expect: Expect = Expect::Version,
             /// The entry's key.
@@ -373,7 +377,7 @@ super::queues::requests_around! {[
             /// The identity of this call, which makes retries safe.
             call: call = call(25, 24),
             /// The new TTL, in milliseconds from now; 0 = no expiry.
-            ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
+            ttl_ms: u32 in (0..=CACHE_TTL_MS_MAX) = 60_000,
             /// The entry's key.
             key: name = b"user/1",
         }
@@ -386,7 +390,7 @@ super::queues::requests_around! {[
             /// The amount to add. Like the sum, it is a signed 64-bit integer in two's complement.
             by: u64 = 1,
             /// The TTL of a newly created entry, in milliseconds; 0 = the namespace's default TTL, or no expiry if it has none.
-            ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
+            ttl_ms: u32 in (0..=CACHE_TTL_MS_MAX) = 60_000,
             /// The entry's key.
             key: name = b"visits/1",
         }
@@ -397,7 +401,7 @@ super::queues::requests_around! {[
             /// The cursor returned with the previous page; 0 = start at the beginning.
             cursor: u64 = 0x0000_0005_0000_0400,
             /// The maximum number of rows. A page with fewer rows, or none, is not necessarily the last.
-            rows_max: u32 in (1..=LINE_ROWS_MAX) = 256,
+            rows_max: u32 in (1..=CACHE_ROWS_MAX) = 256,
             /// A filter: only entries whose keys start with this prefix.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"user/",
         }
@@ -447,7 +451,7 @@ super::queues::requests_around! {[
             /// The number of the last invalidation that the near cache has applied in this epoch; 0 = none.
             dropped: u64 = 17,
             /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
-            wait_ms: u32 in (0..=COPIES_WAIT_MS_MAX) = 150,
+            wait_ms: u32 in (0..=INVALIDATION_WAIT_MS_MAX) = 150,
         }
 
         /// Checks a condition on an entry and changes nothing. If the condition is false, the request fails, and so does an
@@ -515,7 +519,7 @@ super::queues::requests_around! {[
             /// The version under which the entry is owned.
             version: u64 = 80,
             /// The action: 0 = release unchanged, 1 = write and release, 2 = write and keep ownership for another 2 s.
-            back: Back = Back::Kept,
+            back: WriteBackAction = WriteBackAction::Kept,
             /// The entry's key.
             key: name = b"visits/1",
             /// The value. It is ignored if `back` is 0.
@@ -539,12 +543,12 @@ super::queues::requests_around! {[
             /// The namespace's part of the shard's cache budget, in bytes; 0 = it shares the unassigned remainder.
             bytes_max: u64 = 1 << 20,
             /// The default TTL of entries written without one, in milliseconds; 0 = no expiry.
-            ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
+            ttl_ms: u32 in (0..=CACHE_TTL_MS_MAX) = 60_000,
             /// The maximum jitter added to the default TTL, in milliseconds, so that entries written together do not expire
             /// together.
             jitter_ms: u32 in (0..=LEASE_MS_MAX) = 5_000,
             /// The near cache mode: 0 = write-through, 1 = write-back, 2 = not cached.
-            sharing: Sharing = Sharing::WriteBack,
+            sharing: NearCacheMode = NearCacheMode::WriteBack,
             /// The eviction algorithm within the namespace's own budget: 0 = S3-FIFO, 1 = LRU.
             eviction: Eviction = Eviction::Lru,
             /// The namespace: the part of a key before the first `/`.
@@ -572,11 +576,11 @@ super::queues::requests_around! {[
             /// As in [`CacheConfigure`].
             bytes_max: u64 = 1 << 20,
             /// As in [`CacheConfigure`].
-            ttl_ms: u32 in (0..=LINE_TTL_MS_MAX) = 60_000,
+            ttl_ms: u32 in (0..=CACHE_TTL_MS_MAX) = 60_000,
             /// As in [`CacheConfigure`].
             jitter_ms: u32 in (0..=LEASE_MS_MAX) = 5_000,
             /// As in [`CacheConfigure`].
-            sharing: Sharing = Sharing::WriteThrough,
+            sharing: NearCacheMode = NearCacheMode::WriteThrough,
             /// As in [`CacheConfigure`].
             eviction: Eviction = Eviction::S3Fifo,
             /// The behaviour at the budget: 0 = evict, 1 = never evict, so that a write that would exceed the budget fails with

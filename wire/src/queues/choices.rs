@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 choice! {
     /// One of a partition's 3 sub-queues.
-    Side {
+    SubQueue {
         /// The messages that have yet to be processed.
         0 Live level 12,
         /// The dead letters.
@@ -61,7 +61,7 @@ choice! {
 
 choice! {
     /// An action on a queue's policy.
-    Configuring {
+    PolicyAction {
         /// Applies the namespace's policy, unless the queue already has a policy.
         0 Open level 12,
         /// Sets a new policy on partition 0, which assigns it a version.
@@ -75,7 +75,7 @@ choice! {
 
 choice! {
     /// A report about a queue.
-    Shown {
+    QueueReport {
         /// The queue's policy and totals.
         0 Standing level 12,
         /// The ready messages, by priority.
@@ -121,7 +121,7 @@ choice! {
 
 choice! {
     /// The send status of a message.
-    Fate {
+    SendStatus {
         /// The message was added to the queue.
         0 Queued level 12,
         /// The deduplication id was seen before. The receipt has the original message's id.
@@ -173,7 +173,7 @@ choice! {
 
 choice! {
     /// The state of a queued message.
-    Stage {
+    MessageState {
         /// The message is waiting for a consumer.
         0 Ready level 12,
         /// The message was delivered and is waiting for its acknowledgement.
@@ -224,8 +224,8 @@ choice! {
 /// The enumerations that appear in rows, with their numbers. The protocol reference is generated from this list.
 pub static CHOICES: &[(&str, &[(u8, &str)])] = &[
     ("Unique", Unique::ROWS),
-    ("Fate", Fate::ROWS),
-    ("Stage", Stage::ROWS),
+    ("SendStatus", SendStatus::ROWS),
+    ("MessageState", MessageState::ROWS),
     ("Event", Event::ROWS),
     ("OnFailure", OnFailure::ROWS),
     ("WhenFull", WhenFull::ROWS),
@@ -233,7 +233,7 @@ pub static CHOICES: &[(&str, &[(u8, &str)])] = &[
     ("Missed", Missed::ROWS),
 ];
 
-impl Stage {
+impl MessageState {
     /// The bit mask of all states, for a request's `states` field.
     pub const ANY: u8 = 7;
 

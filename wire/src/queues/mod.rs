@@ -19,7 +19,7 @@ use crate::error::WireError;
 use crate::limits::{
     DELAY_MS_MAX, HEADERS_BYTES_MAX, LABEL_BYTES_MAX, PARTITIONS_MAX, VALUE_BYTES_MAX,
 };
-use crate::request::{vet_length, vet_range};
+use crate::request::{validate_length, validate_range};
 use alloc::vec::Vec;
 
 row::rows! {
@@ -59,7 +59,7 @@ row::rows! {
     Receipt {
         /// The message's id.
         id: u64,
-        /// A delivery number, a send status (`Fate`), an error code or a count, depending on the request.
+        /// A delivery number, a `SendStatus`, an error code or a count, depending on the request.
         number: u32,
     }
 
@@ -86,7 +86,7 @@ row::rows! {
         /// The priority.
         priority: u8,
         /// The state: ready, in flight or delayed.
-        stage: Stage,
+        stage: MessageState,
         /// The time spent in this sub-queue, in microseconds; 0 = unknown.
         age_us: u64,
         /// The remaining delay or visibility timeout, in milliseconds.
@@ -198,7 +198,7 @@ row::rows! {
     }
 
     /// The state of a queue or partition.
-    Standing<'a> {
+    QueueState<'a> {
         /// The policy's version; 0 = a plain queue, which has no policy.
         version: u64,
         /// The partition's number within its topic.
@@ -321,13 +321,15 @@ impl<'a> Draft<'a> {
     /// # Errors
     /// [`Code::TooLarge`] if a field is too long, and [`Code::BadMessage`] for any other invalid field.
     #[inline]
-    pub fn vet(&self) -> Result<(), Code> {
-        vet_length(self.group.len().max(self.dedup.len()).max(self.tag.len()) <= LABEL_BYTES_MAX)?;
-        vet_length(self.headers.len() <= HEADERS_BYTES_MAX)?;
-        vet_length(self.headers.len() + self.payload.len() <= VALUE_BYTES_MAX)?;
-        vet_range(self.weight > 0 && self.delay_ms.max(self.ttl_ms) <= DELAY_MS_MAX)?;
-        vet_range(self.unique == Unique::No || !self.group.is_empty())?;
-        vet_range(Header::each(self.headers).all(|header| header.is_ok()))
+    pub fn validate(&self) -> Result<(), Code> {
+        validate_length(
+            self.group.len().max(self.dedup.len()).max(self.tag.len()) <= LABEL_BYTES_MAX,
+        )?;
+        validate_length(self.headers.len() <= HEADERS_BYTES_MAX)?;
+        validate_length(self.headers.len() + self.payload.len() <= VALUE_BYTES_MAX)?;
+        validate_range(self.weight > 0 && self.delay_ms.max(self.ttl_ms) <= DELAY_MS_MAX)?;
+        validate_range(self.unique == Unique::No || !self.group.is_empty())?;
+        validate_range(Header::each(self.headers).all(|header| header.is_ok()))
     }
 }
 
@@ -379,7 +381,7 @@ impl Policy {
     };
 
     /// Returns whether each field is within its range.
-    pub fn is_fit(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let times = [
             self.backoff_ms,
             self.backoff_ms_max,
@@ -458,8 +460,8 @@ impl Receipt {
     pub const BYTES: usize = 8 + 4;
 
     /// Returns the send status, if this is the receipt of a send.
-    pub fn fate(&self) -> Option<Fate> {
-        Fate::from_number(u8::try_from(self.number).ok()?)
+    pub fn send_status(&self) -> Option<SendStatus> {
+        SendStatus::from_number(u8::try_from(self.number).ok()?)
     }
 }
 
@@ -474,3 +476,10 @@ pub(crate) fn example_receipt() -> Vec<u8> {
 pub(crate) fn example_policy() -> Vec<u8> {
     Policy::DEFAULT.to_bytes()
 }
+
+// Released names: see `compat.rs`.
+#[doc(hidden)]
+pub use self::{
+    MessageState as Stage, PolicyAction as Configuring, QueueReport as Shown,
+    QueueState as Standing, SendStatus as Fate, SubQueue as Side,
+};

@@ -2,8 +2,8 @@
 //!
 //! Each key has a *route*: an increasing sequence of partition numbers that starts at 0. The key belongs to the last partition
 //! on its route that exists, so when partitions are added, a key either stays or moves to a new one. A partition keeps accepting
-//! a key while it holds any state for it, and then answers [`Fate::Moved`](super::Fate::Moved). A producer follows the route
-//! until a partition accepts its message. A message group is therefore never in two partitions at once.
+//! a key while it holds any state for it, and then answers [`SendStatus::Moved`](super::SendStatus::Moved). A producer follows
+//! the route until a partition accepts its message. A message group is therefore never in two partitions at once.
 //!
 //! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014, adapted to integer arithmetic.
 

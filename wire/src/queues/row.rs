@@ -1,7 +1,7 @@
 //! The encoding of queue rows. Fields are concatenated in order, integers are little-endian, and a byte string is preceded by its
 //! length as a u32.
 
-use super::{Event, Halt, Missed, OnFailure, Stage, Unique, WhenFull};
+use super::{Event, Halt, MessageState, Missed, OnFailure, Unique, WhenFull};
 use crate::bytes::{Put, Reader};
 use crate::error::WireError;
 use alloc::vec::Vec;
@@ -65,7 +65,7 @@ fields! {
     u32: |it, out| out.put_u32(it), |from| from.u32()?;
     u64: |it, out| out.put_u64(it), |from| from.u64()?;
     bool: |it, out| out.put_u8(it.into()), |from| from.u8()? > 0;
-    Event, Halt, Missed, OnFailure, Stage, Unique, WhenFull:
+    Event, Halt, Missed, OnFailure, MessageState, Unique, WhenFull:
         |it, out| out.put_u8(it.number()),
         |from| Self::from_number(from.u8()?).ok_or(WireError::Malformed)?;
 }

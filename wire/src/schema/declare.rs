@@ -19,7 +19,7 @@
 //! | `u8` `u16` `u32` `u64` | an integer | the same | in its range, if one is given |
 //! | `id` | 16 bytes | `[u8; 16]` | anything |
 //! | `session` | 16 bytes | `[u8; 16]` | not all zero |
-//! | `call` | `session`, `sequence`, `answered_below` | [`Call`](super::request::Call) | [a valid call identity](super::request::Call::vet) |
+//! | `call` | `session`, `sequence`, `answered_below` | [`Call`](crate::request::Call) | [a valid call identity](crate::request::Call::validate) |
 //! | `name` | a byte string | `&[u8]` | 1 to [`NAME_BYTES_MAX`](crate::limits::NAME_BYTES_MAX) bytes; it selects the shard |
 //! | `value` | a byte string | `&[u8]` | at most [`VALUE_BYTES_MAX`](crate::limits::VALUE_BYTES_MAX) bytes |
 //! | `bytes` | a byte string | `&[u8]` | in its range of lengths, if one is given |
@@ -118,7 +118,7 @@ macro_rules! requests {
             /// sequence number is beyond the window.
             pub fn decode(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
                 let request = Request::read(kind, body)?;
-                request.vet()?;
+                request.validate()?;
                 Ok(request)
             }
 
@@ -147,8 +147,8 @@ macro_rules! requests {
                 match kind {
                     $($($name::KIND => {
                         let it = $name::view(body).map_err(|_| Code::BadMessage)?;
-                        it.vet()?;
-                        $($crate::schema::declare::vet_number!($word it.$field, $name::FACTS);)*
+                        it.validate()?;
+                        $($crate::schema::declare::validate_number!($word it.$field, $name::FACTS);)*
                         Ok(Request::$family($group::$name(it)))
                     })*)*
                     _ => Err(Code::UnknownKind),
@@ -159,11 +159,11 @@ macro_rules! requests {
             ///
             /// # Errors
             /// The same as for [`Request::decode`].
-            pub fn vet(&self) -> Result<(), Code> {
+            pub fn validate(&self) -> Result<(), Code> {
                 match self {
                     $($(Request::$family($group::$name(it)) => {
-                        it.vet()?;
-                        $($crate::schema::declare::vet_number!($word it.$field, $name::FACTS);)*
+                        it.validate()?;
+                        $($crate::schema::declare::validate_number!($word it.$field, $name::FACTS);)*
                     })*)*
                 }
                 Ok(())
@@ -314,8 +314,8 @@ macro_rules! message {
             /// Checks that each field is within its range.
             #[inline(always)]
             #[allow(clippy::absurd_extreme_comparisons, unused_comparisons, dead_code, reason = "a range may begin at 0")]
-            pub(crate) fn vet(&self) -> Result<(), $crate::Code> {
-                $($crate::schema::declare::vet!($word [$($range)?] self.$field);)*
+            pub(crate) fn validate(&self) -> Result<(), $crate::Code> {
+                $($crate::schema::declare::validate!($word [$($range)?] self.$field);)*
                 Ok(())
             }
 
@@ -494,31 +494,31 @@ macro_rules! owned {
 pub(crate) use owned;
 
 /// Rejects a field that is out of its range.
-macro_rules! vet {
-    (session [] $field:expr) => { $crate::request::vet_session($field)? };
-    (call [] $field:expr) => { $field.vet()? };
-    (name [] $field:expr) => { $crate::request::vet_name($field)? };
-    (value [] $field:expr) => { $crate::request::vet_value($field)? };
-    (bytes [$range:tt] $field:expr) => { $crate::request::vet_length($range.contains(&$field.len()))? };
-    (u8 [$range:tt] $field:expr) => { $crate::request::vet_range($range.contains(&$field))? };
-    (u16 [$range:tt] $field:expr) => { $crate::request::vet_range($range.contains(&$field))? };
-    (u32 [$range:tt] $field:expr) => { $crate::request::vet_range($range.contains(&$field))? };
-    (u64 [$range:tt] $field:expr) => { $crate::request::vet_range($range.contains(&$field))? };
+macro_rules! validate {
+    (session [] $field:expr) => { $crate::request::validate_session($field)? };
+    (call [] $field:expr) => { $field.validate()? };
+    (name [] $field:expr) => { $crate::request::validate_name($field)? };
+    (value [] $field:expr) => { $crate::request::validate_value($field)? };
+    (bytes [$range:tt] $field:expr) => { $crate::request::validate_length($range.contains(&$field.len()))? };
+    (u8 [$range:tt] $field:expr) => { $crate::request::validate_range($range.contains(&$field))? };
+    (u16 [$range:tt] $field:expr) => { $crate::request::validate_range($range.contains(&$field))? };
+    (u32 [$range:tt] $field:expr) => { $crate::request::validate_range($range.contains(&$field))? };
+    (u64 [$range:tt] $field:expr) => { $crate::request::validate_range($range.contains(&$field))? };
     ($choice:ident [($($choices:tt)*)] $field:expr) => {
-        $crate::request::vet_range(matches!($field, $($choices)*))?
+        $crate::request::validate_range(matches!($field, $($choices)*))?
     };
     ($word:ident [] $field:expr) => {};
 }
-pub(crate) use vet;
+pub(crate) use validate;
 
 /// Rejects a sequence number in a range that this kind of call may not use.
-macro_rules! vet_number {
+macro_rules! validate_number {
     (call $field:expr, $facts:expr) => {
-        $field.vet_number($facts)?
+        $field.validate_number($facts)?
     };
     ($word:ident $field:expr, $facts:expr) => {};
 }
-pub(crate) use vet_number;
+pub(crate) use validate_number;
 
 /// The variants of a field, if it is an enumeration.
 macro_rules! choices {

@@ -37,7 +37,7 @@ pub type Reader = fn(&[u8], &mut dyn FnMut(&'static str, Value<'_>)) -> Result<(
 pub struct FieldRow {
     /// The field's name.
     pub name: &'static str,
-    /// The field's declared type (see `declare.rs`).
+    /// The field's declared type (see `schema/declare.rs`).
     pub word: &'static str,
     /// The declared range; empty = none.
     pub range: &'static str,

@@ -72,7 +72,7 @@ pub struct Facts {
     /// True if the reply grants something that the client must return, such as a lock or a delivery.
     pub grants: bool,
     /// True if the request may wait for a long time, or other requests may wait for it. Its frame does not count towards the
-    /// connection's ordinary credit, and a call of this kind may use the wait window: see [`Call::APART`].
+    /// connection's ordinary credit, and a call of this kind may use the wait window: see [`Call::WAIT_WINDOW_START`].
     pub apart: bool,
     /// True if the request releases something. Such requests have reserved capacity, so they are admitted when others are not.
     pub gives_back: bool,
@@ -117,7 +117,7 @@ pub struct Call {
 impl Call {
     /// The first number of the wait window, which is for calls that may wait for a long time. These calls have their own numbers and
     /// their own `answered_below`, so they do not block a session's other calls to the shard.
-    pub const APART: u64 = 1 << 63;
+    pub const WAIT_WINDOW_START: u64 = 1 << 63;
 
     /// The placeholder in a body that has not been sent yet.
     pub const NONE: Call = Call { session: [0; 16], sequence: 0, answered_below: 0 };
@@ -152,14 +152,14 @@ impl Call {
     /// [`Code::BadMessage`] if the session id or `sequence` is 0, or `answered_below` exceeds `sequence`.
     /// [`Code::Busy`] if `sequence` is beyond the window of replies that a shard remembers.
     #[inline(always)]
-    pub fn vet(&self) -> Result<(), Code> {
-        vet_session(self.session)?;
+    pub fn validate(&self) -> Result<(), Code> {
+        validate_session(self.session)?;
         if self.sequence == 0 || self.answered_below > self.sequence {
             return Err(Code::BadMessage);
         }
-        let (first, room) = match Call::is_apart(self.sequence) {
+        let (first, room) = match Call::is_in_wait_window(self.sequence) {
             false => (1, WINDOW_REPLIES_MAX),
-            true => (Call::APART, WINDOW_WAITS_MAX),
+            true => (Call::WAIT_WINDOW_START, WINDOW_WAITS_MAX),
         };
         if self.sequence - self.answered_below.max(first) >= room {
             return Err(Code::Busy);
@@ -169,8 +169,8 @@ impl Call {
 
     /// Returns whether a sequence number is in the wait window.
     #[inline]
-    pub const fn is_apart(sequence: u64) -> bool {
-        sequence >= Call::APART
+    pub const fn is_in_wait_window(sequence: u64) -> bool {
+        sequence >= Call::WAIT_WINDOW_START
     }
 
     /// Checks that a request of this kind may use this call's sequence range.
@@ -178,8 +178,8 @@ impl Call {
     /// # Errors
     /// [`Code::BadMessage`].
     #[inline]
-    pub(crate) fn vet_number(&self, facts: &Facts) -> Result<(), Code> {
-        vet_range(facts.apart || !Call::is_apart(self.sequence))
+    pub(crate) fn validate_number(&self, facts: &Facts) -> Result<(), Code> {
+        validate_range(facts.apart || !Call::is_in_wait_window(self.sequence))
     }
 }
 
@@ -249,12 +249,12 @@ pub(crate) const fn call(sequence: u64, answered_below: u64) -> Call {
 }
 
 #[inline]
-pub(crate) fn vet_session(id: [u8; 16]) -> Result<(), Code> {
+pub(crate) fn validate_session(id: [u8; 16]) -> Result<(), Code> {
     if id == [0; 16] { Err(Code::BadMessage) } else { Ok(()) }
 }
 
 #[inline]
-pub(crate) fn vet_name(name: &[u8]) -> Result<(), Code> {
+pub(crate) fn validate_name(name: &[u8]) -> Result<(), Code> {
     match name.len() {
         0 => Err(Code::BadMessage),
         1..=NAME_BYTES_MAX => Ok(()),
@@ -263,17 +263,17 @@ pub(crate) fn vet_name(name: &[u8]) -> Result<(), Code> {
 }
 
 #[inline]
-pub(crate) fn vet_value(value: &[u8]) -> Result<(), Code> {
+pub(crate) fn validate_value(value: &[u8]) -> Result<(), Code> {
     if value.len() > VALUE_BYTES_MAX { Err(Code::TooLarge) } else { Ok(()) }
 }
 
 #[inline]
-pub(crate) fn vet_length(is_within: bool) -> Result<(), Code> {
+pub(crate) fn validate_length(is_within: bool) -> Result<(), Code> {
     if is_within { Ok(()) } else { Err(Code::TooLarge) }
 }
 
 #[inline]
-pub(crate) fn vet_range(is_within: bool) -> Result<(), Code> {
+pub(crate) fn validate_range(is_within: bool) -> Result<(), Code> {
     if is_within { Ok(()) } else { Err(Code::BadMessage) }
 }
 

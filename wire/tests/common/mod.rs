@@ -4,8 +4,8 @@
 
 pub mod render;
 
+use wire::catalog::{self, Message, Reader};
 use wire::message::{Alive, CachePut, Expect, Hello, QueuePush};
-use wire::messages::{self, Message, Reader};
 use wire::peer::Append;
 use wire::{Call, WireError};
 
@@ -46,15 +46,15 @@ impl Value {
     }
 }
 
-impl From<messages::Value<'_>> for Value {
-    fn from(value: messages::Value<'_>) -> Value {
+impl From<catalog::Value<'_>> for Value {
+    fn from(value: catalog::Value<'_>) -> Value {
         match value {
-            messages::Value::U8(n) => Value::U8(n),
-            messages::Value::U16(n) => Value::U16(n),
-            messages::Value::U32(n) => Value::U32(n),
-            messages::Value::U64(n) => Value::U64(n),
-            messages::Value::Id(id) => Value::Id(id),
-            messages::Value::Bytes(bytes) => Value::Bytes(bytes.to_vec()),
+            catalog::Value::U8(n) => Value::U8(n),
+            catalog::Value::U16(n) => Value::U16(n),
+            catalog::Value::U32(n) => Value::U32(n),
+            catalog::Value::U64(n) => Value::U64(n),
+            catalog::Value::Id(id) => Value::Id(id),
+            catalog::Value::Bytes(bytes) => Value::Bytes(bytes.to_vec()),
         }
     }
 }
@@ -113,7 +113,7 @@ pub fn examples() -> Vec<Example> {
         let again = more.iter().filter(|example| example.message.kind == message.kind).cloned();
         std::iter::once(Example::new(message, message.example)).chain(again).collect::<Vec<_>>()
     };
-    messages::all().flat_map(of).collect()
+    catalog::all().flat_map(of).collect()
 }
 
 fn more() -> Vec<Example> {

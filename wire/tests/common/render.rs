@@ -2,18 +2,18 @@
 
 use std::fmt::Write;
 use wire::Request;
-use wire::messages::{self, Message};
+use wire::catalog::{self, Message};
 
 /// The document with every message's section regenerated. A missing message is inserted after the one with the next
 /// lower kind.
 pub fn protocol(is: &str) -> String {
     let mut doc = is.to_string();
-    for message in messages::all() {
+    for message in catalog::all() {
         let section = section(message);
         match span(&doc, message) {
             Some(span) => doc.replace_range(span, &section),
             None => {
-                let lower = messages::all().filter(|other| other.kind.0 < message.kind.0);
+                let lower = catalog::all().filter(|other| other.kind.0 < message.kind.0);
                 let lower = lower.filter(|other| span(&doc, other).is_some());
                 let before =
                     lower.max_by_key(|other| other.kind.0).expect("the document has messages");
@@ -38,7 +38,7 @@ fn section(message: &Message) -> String {
     let mut out =
         format!("### {:#04x} {}\n\n{}\n\n", message.kind.0, message.name, linked(&message.text()));
     if let Some(facts) = Request::facts_of(message.kind) {
-        let answer = messages::all().find(|answer| answer.kind == facts.answer);
+        let answer = catalog::all().find(|answer| answer.kind == facts.answer);
         let answer = answer.expect("an answer is a message").name;
         let mut said = vec![
             format!("Family {}", facts.family.slug()),
@@ -87,7 +87,7 @@ pub fn python(is: &str) -> String {
     let from = is.find(begin).expect("the client has a table of messages") + begin.len();
     let to = from + is[from..].find(end).expect("the table ends") + 1;
     let mut table = String::new();
-    for message in messages::all().filter(|message| message.kind.0 < 0x100) {
+    for message in catalog::all().filter(|message| message.kind.0 < 0x100) {
         let call = message.fields.first().is_some_and(|field| field.word == "call");
         let rows = message.rows();
         let rows = rows.iter().skip(if call { 3 } else { 0 });

@@ -13,7 +13,7 @@ use std::ops::Range;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::*;
-use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, Side};
+use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, SubQueue};
 use wire::{Call, Header, Kind};
 
 /// Makes operations on one engine that leads alone, and whose disk works at once.
@@ -305,7 +305,8 @@ impl Node {
         }
         self.answers();
         for number in numbers {
-            let (call, most, side, fill) = (self.call(number), messages, Side::Live, Fill::Spread);
+            let (call, most, side, fill) =
+                (self.call(number), messages, SubQueue::Live, Fill::Spread);
             let (wait_ms, visibility_ms, ahead, overflow) = (0, 30_000, 0, 0);
             #[rustfmt::skip]
             let receive = QueueReceive { call, wait_ms, visibility_ms, most, side, fill, ahead, overflow, name };

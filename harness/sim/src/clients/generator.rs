@@ -9,7 +9,7 @@ use crate::workload::calls::{
 };
 use engine::time::Time;
 use std::collections::VecDeque;
-use wire::message::Told;
+use wire::message::HistoryReport;
 
 /// Deliveries and fences of before that a client may name again.
 const REMEMBERED: usize = 4;
@@ -143,7 +143,7 @@ impl Client {
             37..40 => Did::Show { lock },
             40 => self.read_on(true).unwrap_or(Did::Show { lock }),
             41..43 => {
-                let told = Told::ALL[self.chance.usize(..Told::ALL.len())];
+                let told = HistoryReport::ALL[self.chance.usize(..HistoryReport::ALL.len())];
                 Did::Journal { lock, told }
             }
             43..45 => Did::Marked { lock },

@@ -90,7 +90,7 @@ impl Client {
 fn names_of(lines: bool, body: &[u8]) -> Result<(u64, u8, Vec<Vec<u8>>), WireError> {
     if lines {
         let CacheRows { cursor, anew, rows } = CacheRows::decode(body)?;
-        let rows = wire::lines::read_rows(rows)?;
+        let rows = wire::cache::read_rows(rows)?;
         return Ok((cursor, anew, rows.iter().map(|row| row.key.to_vec()).collect()));
     }
     let LockRows { cursor, anew, rows } = LockRows::decode(body)?;

@@ -134,7 +134,7 @@ mod tests {
         let circle = |transactions: [u64; 2]| {
             let lock = || std::borrow::Cow::Borrowed(&b"a"[..]);
             let member = |transaction| Member { owner: 1, transaction, lock: lock() };
-            Detail::circle(transactions.map(member).into())
+            Detail::cycle(transactions.map(member).into())
         };
         assert!(vet_circle(Some(&circle([NUMBERED_FROM, NUMBERED_FROM + 1]))).is_err());
         assert_eq!(vet_circle(Some(&circle([NUMBERED_FROM, 1]))), Ok(()));

@@ -165,7 +165,7 @@ impl Client {
                 let sent = moment(asked.invoked);
                 let said = keeper.copies.on_news(moment(now), (shard, epoch, sent), &news);
                 said.map_err(|e| e.to_string())?;
-                for key in wire::lines::read_keys(news.keys).map_err(|e| e.to_string())? {
+                for key in wire::cache::read_keys(news.keys).map_err(|e| e.to_string())? {
                     keeper.owned.on_recalled(moment(now), key);
                 }
                 if news.lease_ms == 0 {

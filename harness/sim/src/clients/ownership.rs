@@ -8,8 +8,8 @@ use crate::model::OwnedUse;
 use crate::workload::calls::{Did, Expect, KEYS, RULED, key_name};
 use client::core::{Backed, Freshness, Outcome, Reply, WriteBack, Wrote};
 use engine::time::{Duration, Time};
-use wire::message::{Eviction, OnFull, Sharing};
-use wire::namespaces::Policy;
+use wire::cache::namespaces::Policy;
+use wire::message::{Eviction, NearCacheMode, OnFull};
 
 /// For so long at a time clients get in each other's way, and then for twice as long each leaves the others' lines alone, in nanoseconds.
 const SEASON_NANOS: u64 = 1_500_000_000;
@@ -21,7 +21,7 @@ impl Client {
             return None;
         }
         if !std::mem::replace(&mut self.copies.as_mut()?.may_own, true) {
-            let policy = Policy { sharing: Sharing::WriteBack, ..self.policy() };
+            let policy = Policy { sharing: NearCacheMode::WriteBack, ..self.policy() };
             return Some(Did::Configure { policy, on_full: self.on_full() });
         }
         let is_calm = !(now.0 / SEASON_NANOS).is_multiple_of(3);
@@ -49,7 +49,8 @@ impl Client {
     }
 
     fn policy(&mut self) -> Policy {
-        let sharing = *Sharing::ALL.get(self.chance.usize(..8)).unwrap_or(&Sharing::WriteBack);
+        let sharing =
+            *NearCacheMode::ALL.get(self.chance.usize(..8)).unwrap_or(&NearCacheMode::WriteBack);
         // Room for two short lines, or for many.
         let bytes_max = [0, 0, 230, 50_000][self.chance.usize(..4)];
         // Others would lose lines when it is not their turn.

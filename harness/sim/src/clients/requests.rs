@@ -48,7 +48,7 @@ impl Want {
             Did::Own { value, .. } | Did::WriteBack { value, .. } => payload(value, 0),
             Did::Read { key, .. } => {
                 let mut more = Vec::new();
-                read_beside(key).for_each(|key| wire::lines::put_key(&mut more, &key));
+                read_beside(key).for_each(|key| wire::cache::put_key(&mut more, &key));
                 more
             }
             Did::Take { reason, .. } => payload(reason, 0),

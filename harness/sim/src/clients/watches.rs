@@ -11,7 +11,7 @@ use crate::workload::calls::{Did, Saw, WATCHED};
 use engine::time::{Duration, Time};
 use std::collections::BTreeSet;
 use wire::Code;
-use wire::lines::read_changes;
+use wire::cache::read_changes;
 use wire::message::CacheChanges;
 
 /// One client of so many watches lines, where some do.

@@ -6,9 +6,9 @@ use super::{
 };
 use crate::workload::calls::Expect;
 use engine::machine::read_victims;
-use wire::lines::Became;
+use wire::cache::ChangeKind;
+use wire::cache::namespaces::Policy;
 use wire::message::{CacheIncrement, CacheRequest};
-use wire::namespaces::Policy;
 use wire::{Code, Request};
 
 /// From this level on only leaders evict, and a line costs the memory that it takes.
@@ -181,7 +181,7 @@ impl Twin {
         self.ran_out.extend(line.pool.is_some().then_some("a namespace's budget"));
         self.evicted.insert(line.key.clone(), (self.now, line.value));
         self.gone.remove(&line.key);
-        self.note_end(&line.key, Became::Evicted);
+        self.note_end(&line.key, ChangeKind::Evicted);
     }
 
     /// The leader named lines that are to go, as they were after an entry.
@@ -239,7 +239,7 @@ impl Twin {
             Ok(None) => Answer::Refused(Code::KeyUnknown, None),
             Ok(Some(at)) => {
                 let line = self.lines.remove(at);
-                self.note_end(key, Became::Deleted);
+                self.note_end(key, ChangeKind::Deleted);
                 Answer::Done(Some(line.version))
             }
         }
@@ -251,11 +251,11 @@ impl Twin {
         let (version, value, lasts_ms) = (line.version, line.value, line.span.lasts_ms);
         let is = Is { value, count: line.count, lasts_ms };
         self.past.entry(key.to_vec()).or_default().push((self.now, Some((version, value))));
-        self.note_change(key, Became::Written, Some(version), Some(is));
+        self.note_change(key, ChangeKind::Written, Some(version), Some(is));
     }
 
     /// A line ended.
-    pub(super) fn note_end(&mut self, key: &[u8], became: Became) {
+    pub(super) fn note_end(&mut self, key: &[u8], became: ChangeKind) {
         self.past.entry(key.to_vec()).or_default().push((self.now, None));
         let number = (self.level >= WATCHED).then(|| self.token());
         self.note_change(key, became, number, None);

@@ -6,7 +6,7 @@ use engine::limits::LINES_LOOKED_MAX;
 use engine::time::Time;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use wire::lines::{Became, Change, read_rows};
+use wire::cache::{Change, ChangeKind, read_rows};
 use wire::message::CacheRows;
 
 /// A line that changed.
@@ -14,7 +14,7 @@ use wire::message::CacheRows;
 pub(super) struct Changed {
     at: Time,
     key: Vec<u8>,
-    became: Became,
+    became: ChangeKind,
     /// What made its number; none: it has none.
     number: Option<Token>,
     /// What it is since; none: it ended.
@@ -42,7 +42,7 @@ impl Twin {
     pub(super) fn note_change(
         &mut self,
         key: &[u8],
-        became: Became,
+        became: ChangeKind,
         number: Option<Token>,
         is: Option<Is>,
     ) {
@@ -90,10 +90,10 @@ impl Twin {
     /// Whether a change may be the one that somebody is told.
     fn is_change(&self, at: usize, told: &Change<'_>) -> bool {
         let changed = &self.changes[at];
-        let became = if told.became.is_there() { Became::Written } else { told.became };
+        let became = if told.became.exists() { ChangeKind::Written } else { told.became };
         let passed = || self.changes[at + 1..].iter().any(|later| later.key == told.key);
         let shows = match told.became {
-            Became::Passed => passed(),
+            ChangeKind::Passed => passed(),
             _ => changed.is.is_none_or(|is| is.is(told.value)),
         };
         let number = changed.number.filter(|made| self.doubt(*made, told.number).is_none());

@@ -13,7 +13,7 @@ use engine::status::MachineStatus;
 use engine::time::{Duration, Time};
 use std::collections::BTreeSet;
 use wire::message::{CacheNews, LockMode};
-use wire::queues::Stage;
+use wire::queues::MessageState;
 use wire::{Code, Detail};
 
 /// How late something may end: what an entry takes to be committed where nothing is wrong for long.
@@ -288,9 +288,10 @@ impl Twin {
             self.sessions.len(),
             locks.len(),
             waiters.count(),
-            placed(|place| matches!(place, Place::Ready)) + of_topics(Stage::Ready),
-            placed(|place| matches!(place, Place::InFlight { .. })) + of_topics(Stage::InFlight),
-            placed(|place| matches!(place, Place::Delayed(_))) + of_topics(Stage::Delayed),
+            placed(|place| matches!(place, Place::Ready)) + of_topics(MessageState::Ready),
+            placed(|place| matches!(place, Place::InFlight { .. }))
+                + of_topics(MessageState::InFlight),
+            placed(|place| matches!(place, Place::Delayed(_))) + of_topics(MessageState::Delayed),
             self.lines.len(),
             self.lines.iter().map(|line| line.cost()).sum(),
         ]

@@ -10,7 +10,7 @@ use crate::workload::calls::{Did, Saw};
 use engine::entry::Entry;
 use engine::time::Time;
 use std::collections::BTreeMap;
-use wire::lines::{read_rows, read_values};
+use wire::cache::{read_rows, read_values};
 use wire::message::{CacheLines, CacheRows};
 
 /// So many entries before a read are used for the bound. The one that was committed fastest gives the best.

@@ -8,8 +8,8 @@ use super::{Answer, Ask, Claim, Grant, Owner, Token, Twin, Wait};
 use crate::workload::calls::{Did, lock_name};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
+use wire::locks::history::{EndReason, GrantOrWait, Rows};
 use wire::message::{LockMode, LockPast};
-use wire::past::{Ended, Rows, Stay};
 use wire::{Code, detail};
 
 /// How far the times of a node that shows them may be off.
@@ -23,7 +23,7 @@ pub struct Over {
     /// What made a grant's fence.
     fence: Option<Token>,
     mode: LockMode,
-    end: Ended,
+    end: EndReason,
     /// The entry that ended it.
     index: Index,
     /// When that was seen to be committed, and a moment at which it was not yet proposed.
@@ -33,7 +33,7 @@ pub struct Over {
 
 impl Over {
     /// Whether a client was shown that.
-    fn is(&self, stay: &Stay<'_>, twin: &Twin) -> bool {
+    fn is(&self, stay: &GrantOrWait<'_>, twin: &Twin) -> bool {
         let fence = self.fence.is_none_or(|made| twin.doubt(made, stay.number).is_none());
         let told = (stay.owner, stay.transaction, stay.mode, stay.end);
         let Owner { session, transaction, .. } = self.owner;
@@ -43,7 +43,7 @@ impl Over {
 
 impl Twin {
     /// A grant is over.
-    pub(super) fn note_held(&mut self, grant: &Grant, end: Ended) {
+    pub(super) fn note_held(&mut self, grant: &Grant, end: EndReason) {
         let &Grant { owner, exclusive, weight, fence, .. } = grant;
         let mode = Claim { exclusive, weight, ..Claim::default() }.mode();
         let (lock, fence) = (grant.lock.clone(), Some(fence));
@@ -59,12 +59,12 @@ impl Twin {
             Ask::Pop { .. } => return,
         };
         let end = match answer {
-            Answer::Refused(Code::LockTimeout, _) => Ended::TimedOut,
-            Answer::Refused(Code::SequenceStale, _) => Ended::GivenUp,
-            Answer::Refused(Code::SessionUnknown, _) => Ended::LeftLine,
-            Answer::Refused(Code::Deadlock, _) => Ended::Deadlocked,
-            Answer::Refused(..) => Ended::Refused,
-            _ => Ended::Granted,
+            Answer::Refused(Code::LockTimeout, _) => EndReason::TimedOut,
+            Answer::Refused(Code::SequenceStale, _) => EndReason::GivenUp,
+            Answer::Refused(Code::SessionUnknown, _) => EndReason::LeftLine,
+            Answer::Refused(Code::Deadlock, _) => EndReason::Deadlocked,
+            Answer::Refused(..) => EndReason::Refused,
+            _ => EndReason::Granted,
         };
         let (lock, index, at, earliest) = (lock.clone(), self.index, self.now, self.earliest);
         self.over.push(Over { lock, owner, fence: None, mode, end, index, at, earliest });
@@ -97,7 +97,7 @@ impl Twin {
         &self,
         call: &Answered<'_>,
         lock: &[u8],
-        stays: &[Stay<'_>],
+        stays: &[GrantOrWait<'_>],
         reaches_ms: u64,
     ) -> Result<(), String> {
         let all: Vec<&Over> = self.over.iter().filter(|over| over.lock == lock).collect();

@@ -5,11 +5,11 @@ use super::{
 };
 use engine::machine::Deadlock;
 use engine::time::Time;
+use wire::locks::history::EndReason;
 use wire::message::{
     LockAcquireFor, LockAcquireIn, LockConvert, LockGuarded, LockHandOver, LockMode, LockResume,
     LockTake,
 };
-use wire::past::Ended;
 use wire::{Code, Detail, Kind, Request, detail};
 
 /// From this level on, breaking a lock ends its minimum hold time.
@@ -144,7 +144,7 @@ impl Twin {
     }
 
     /// A grant is over. Perhaps it keeps others out all the same.
-    pub(super) fn end_grant(&mut self, at: usize, end: Ended) -> Grant {
+    pub(super) fn end_grant(&mut self, at: usize, end: EndReason) -> Grant {
         let grant = self.take_grant(at, end);
         let (exclusive, span) = (grant.exclusive, Span { number: grant.span.number, ..grant.hold });
         if exclusive && span.lasts_ms > 0 && span.deadline > self.clock {
@@ -154,7 +154,7 @@ impl Twin {
     }
 
     /// A grant is over, or goes on as another one.
-    fn take_grant(&mut self, at: usize, end: Ended) -> Grant {
+    fn take_grant(&mut self, at: usize, end: EndReason) -> Grant {
         let grant = self.grants.remove(at);
         self.note_held(&grant, end);
         grant
@@ -240,7 +240,7 @@ impl Twin {
         }
         self.grants[at].count -= 1;
         if self.grants[at].count == 0 {
-            self.end_grant(at, Ended::Released);
+            self.end_grant(at, EndReason::Released);
             self.advance_lock(name);
         }
         Answer::Done(None)
@@ -256,7 +256,7 @@ impl Twin {
         if self.level >= MINIMUM_HOLDS {
             self.grants[at].hold.lasts_ms = 0;
         }
-        let Grant { lock, owner, fence, fences_before, .. } = self.end_grant(at, Ended::Taken);
+        let Grant { lock, owner, fence, fences_before, .. } = self.end_grant(at, EndReason::Taken);
         let (session, reason, at) = (owner.session, Some(number(m.reason)), self.now);
         self.taken.push(Taken { lock, session, fence, fences_before, reason, at });
         self.advance_lock(m.name);
@@ -307,7 +307,7 @@ impl Twin {
         let Ask::Lock { owner, claim, .. } = self.waits[heir].ask else {
             unreachable!("nobody shares it")
         };
-        self.take_grant(at, Ended::HandedOver);
+        self.take_grant(at, EndReason::HandedOver);
         self.serve(heir, m.name, owner, claim);
         self.advance_lock(m.name);
         Answer::Done(None)
@@ -336,7 +336,7 @@ impl Twin {
             return Answer::Refused(Code::HeldAgain, None);
         }
         let Grant { lock, fence, fences_before, exclusive, weight, hold, .. } =
-            self.take_grant(at, Ended::Resumed);
+            self.take_grant(at, EndReason::Resumed);
         let (session, reason, at) = (m.from, None, self.now);
         let name = lock.clone();
         self.taken.push(Taken { lock: name, session, fence, fences_before, reason, at });
@@ -456,7 +456,7 @@ impl Twin {
             return Answer::Refused(Code::NotHolder, None);
         };
         let fence = self.token();
-        let mut grant = self.take_grant(at, Ended::Upgraded);
+        let mut grant = self.take_grant(at, EndReason::Upgraded);
         grant.fences_before.push(grant.fence);
         (grant.fence, grant.exclusive) = (fence, true);
         self.made += 1;

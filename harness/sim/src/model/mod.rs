@@ -41,10 +41,10 @@ use lock_history::Over;
 use ownership::{Lease, Ownership};
 use std::collections::{BTreeMap, BTreeSet};
 use topics::Judge;
-use wire::lines::Became;
+use wire::cache::ChangeKind;
+use wire::cache::namespaces::Policy;
+use wire::locks::history::EndReason;
 use wire::message::{LockAcquire, LockAcquireIn, LockRequest, QueueRequest, SessionRequest};
-use wire::namespaces::Policy;
-use wire::past::Ended;
 use wire::{Call, Code, Request};
 
 pub type Id = [u8; 16];
@@ -529,7 +529,7 @@ impl Twin {
             }
             Due::Grant(at) => {
                 self.ends_by_itself("a lock's lease", self.grants[at].span)?;
-                let lock = self.end_grant(at, Ended::Lapsed).lock;
+                let lock = self.end_grant(at, EndReason::Lapsed).lock;
                 self.advance_lock(&lock);
             }
             Due::Closed(at) => {
@@ -564,7 +564,7 @@ impl Twin {
             Due::Line(at) => {
                 self.ends_by_itself("a line", self.lines[at].span)?;
                 let line = self.lines.remove(at);
-                self.note_end(&line.key, Became::Expired);
+                self.note_end(&line.key, ChangeKind::Expired);
             }
         }
         Ok(())

@@ -4,7 +4,7 @@ use super::compare::{Answered, during};
 use super::{Twin, number};
 use crate::workload::calls::{Did, key_name, read_beside};
 use engine::time::Time;
-use wire::lines::read_values;
+use wire::cache::read_values;
 use wire::message::CacheLines;
 
 impl Twin {

@@ -5,8 +5,8 @@ use super::compare::{Answered, during};
 use super::{Answer, Line, Twin};
 use engine::machine::{Adoption, read_victims};
 use std::collections::{BTreeMap, BTreeSet};
+use wire::cache::namespaces::{Policy, read_rows};
 use wire::message::{CachePolicies, Eviction, OnFull};
-use wire::namespaces::{Policy, read_rows};
 use wire::{Code, name};
 
 /// What holds for namespaces from level 14 on, beside their policies.
@@ -92,7 +92,11 @@ impl Twin {
 
     /// How long a line lives that is written now.
     pub(super) fn lives_ms(&self, key: &[u8], ttl_ms: u32) -> u32 {
-        if ttl_ms > 0 { ttl_ms } else { self.policy(key).lives_ms(key, self.clock + self.downtime) }
+        if ttl_ms > 0 {
+            ttl_ms
+        } else {
+            self.policy(key).default_ttl_ms(key, self.clock + self.downtime)
+        }
     }
 
     pub(super) fn configure(

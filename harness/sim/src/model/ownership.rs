@@ -9,9 +9,11 @@ use super::{Answer, Id, Span, Token, Twin, number};
 use crate::workload::calls::Expect;
 use engine::time::Time;
 use wire::Code;
+use wire::cache::ChangeKind;
 use wire::limits::OWNED_LEASE_MS;
-use wire::lines::Became;
-use wire::message::{Back, CacheOwn, CacheState, CacheUpdate, CacheWriteBack, Sharing};
+use wire::message::{
+    CacheOwn, CacheState, CacheUpdate, CacheWriteBack, NearCacheMode, WriteBackAction,
+};
 
 /// The value of a line that is owned, to everybody else.
 const HIDDEN: u64 = u64::MAX;
@@ -109,7 +111,9 @@ impl Twin {
 
     pub(super) fn own(&mut self, m: &CacheOwn<'_>) -> Answer {
         match self.put(m.key, m.value, 0, Expect::of(m.expect, m.version)) {
-            Answer::Done(Some(version)) if self.policy(m.key).sharing == Sharing::WriteBack => {
+            Answer::Done(Some(version))
+                if self.policy(m.key).sharing == NearCacheMode::WriteBack =>
+            {
                 self.begin_ownership(m.key, m.agent, (version, number(m.value)), None)
             }
             Answer::Done(_) => Answer::Done(None),
@@ -125,7 +129,8 @@ impl Twin {
             refused => return refused,
         };
         let kept = self.line_of(m.key).map(|line| line.span);
-        let may_own = self.policy(m.key).sharing == Sharing::WriteBack && self.outlasts(kept, 2);
+        let may_own =
+            self.policy(m.key).sharing == NearCacheMode::WriteBack && self.outlasts(kept, 2);
         match m.claims > 0 && may_own {
             true => self.begin_ownership(m.key, m.agent, (version, number(m.value)), kept),
             false => Answer::Done(None),
@@ -164,17 +169,17 @@ impl Twin {
             return Answer::Refused(Code::NotOwner, None);
         };
         let Lease { mut version, mut value, kept, .. } = self.leases[at];
-        if m.back == Back::Kept && !self.outlasts(kept, 1) {
+        if m.back == WriteBackAction::Kept && !self.outlasts(kept, 1) {
             return Answer::Refused(Code::NotOwner, None);
         }
-        if m.back != Back::Unchanged {
+        if m.back != WriteBackAction::Unchanged {
             (version, value) = match self.put_until(m.key, m.value, (0, kept), Expect::Any) {
                 Answer::Done(Some(version)) => (version, number(m.value)),
                 refused => return refused,
             };
         }
         self.leases.remove(at);
-        if m.back == Back::Kept {
+        if m.back == WriteBackAction::Kept {
             return self.lease(m.key, (version, value), kept);
         }
         if self.lines.iter().any(|line| line.key == m.key) {
@@ -190,7 +195,7 @@ impl Twin {
         self.end_ownership(&key, None);
         if let Some(at) = self.lines.iter().position(|line| line.key == key) {
             self.lines.remove(at);
-            self.note_end(&key, Became::Lost);
+            self.note_end(&key, ChangeKind::Lost);
         }
     }
 

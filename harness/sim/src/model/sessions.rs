@@ -1,7 +1,7 @@
 //! The twin's sessions: when they end, and what is given back with them.
 
 use super::{BOUNDED, Id, Left, Place, Session, Span, Twin, Wait};
-use wire::past::Ended;
+use wire::locks::history::EndReason;
 use wire::{Call, Code};
 
 impl Twin {
@@ -49,7 +49,7 @@ impl Twin {
                     left.push(self.leave_line(wait));
                 }
                 (_, Some(grant)) => {
-                    let grant = self.end_grant(grant, Ended::Orphaned);
+                    let grant = self.end_grant(grant, EndReason::Orphaned);
                     left.push((grant.span.number, Left::Lock(grant.lock)));
                 }
                 (_, None) => break,

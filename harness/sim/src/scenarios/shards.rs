@@ -98,7 +98,7 @@ impl Shards {
     /// The bytes of a queue's [`Standing`].
     pub fn standing(&self, name: &[u8]) -> Vec<u8> {
         let machine = &self.machines[self.shard_of(name)];
-        crate::model::topics::show(machine, name, wire::queues::Shown::Standing, 0).1
+        crate::model::topics::show(machine, name, wire::queues::QueueReport::Standing, 0).1
     }
 
     /// The names of all queues, sorted.

@@ -10,7 +10,8 @@ use engine::machine::{Applied, MachineConfig, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::message::{QueueChange, QueueConfigure, QueuePush, QueueSend};
 use wire::queues::{
-    Action, Configuring, Draft, Fate, Policy, Row, Side, Stage, Standing, partition,
+    Action, Draft, MessageState, Policy, PolicyAction, Row, SendStatus, Standing, SubQueue,
+    partition,
 };
 use wire::random::Random;
 use wire::{Call, Code};
@@ -35,7 +36,7 @@ struct Known {
 /// A request about the policy, which its client repeats while it is answered `busy`.
 #[derive(Clone, Copy)]
 struct Configure {
-    how: Configuring,
+    how: PolicyAction,
     place: u32,
     known: Known,
 }
@@ -114,7 +115,7 @@ impl Run {
 
     /// A client that does not give up can create the topic and delete it, and nothing is left.
     fn finish(&mut self) -> Result<(), String> {
-        for how in [Configuring::Set, Configuring::Delete] {
+        for how in [PolicyAction::Set, PolicyAction::Delete] {
             (0..PLACES).for_each(|place| self.purge(place));
             let known = self.read();
             let known = Known { policy: Policy { partitions: PLACES, ..known.policy }, ..known };
@@ -222,22 +223,22 @@ impl Run {
             _ if known.version == 0 => {
                 let partitions = self.chance.u32(1..PLACES);
                 known.policy = Policy { partitions, settled: partitions, ..Policy::DEFAULT };
-                (Configuring::Set, 0)
+                (PolicyAction::Set, 0)
             }
             0..2 => {
                 known.policy.partitions = PLACES.min(partitions + 1);
-                (Configuring::Set, 0)
+                (PolicyAction::Set, 0)
             }
             2 => {
                 known.policy.paused = !paused;
-                (Configuring::Set, 0)
+                (PolicyAction::Set, 0)
             }
-            3..6 if any > 0 => (Configuring::Adopt, any),
+            3..6 if any > 0 => (PolicyAction::Adopt, any),
             6..9 => {
                 // A client purges only what it takes for partitions.
                 let own = (0..partitions).filter(|place| !self.plain.contains_key(place));
                 own.collect::<Vec<_>>().into_iter().for_each(|place| self.purge(place));
-                (Configuring::Delete, if self.chance.u32(..4) == 0 { any } else { 0 })
+                (PolicyAction::Delete, if self.chance.u32(..4) == 0 { any } else { 0 })
             }
             _ => return self.send(known).map(|()| None),
         };
@@ -275,12 +276,12 @@ impl Run {
             self.shards.call(QueueSend { call: Call::NONE, version: known.version, name, drafts });
         let Applied::Done(Outcome::Receipts(receipts)) = applied else { return Ok(()) };
         let key = (known.life, place, id);
-        match receipts.iter().next().and_then(|it| it.fate()).filter(|_| self.is_strict) {
-            Some(Fate::Queued) => {
+        match receipts.iter().next().and_then(|it| it.send_status()).filter(|_| self.is_strict) {
+            Some(SendStatus::Queued) => {
                 hold!(known.life == self.life, "a message is routed by a deleted topic's policy");
                 hold!(dedup.is_empty() || self.queued.insert(key), "a duplicate is queued");
             }
-            Some(Fate::Duplicate) => {
+            Some(SendStatus::Duplicate) => {
                 hold!(
                     self.queued.contains(&key),
                     "a message is dropped for an id of a deleted topic"
@@ -313,8 +314,8 @@ impl Run {
             most: 256,
             amount: 0,
             action: Action::Remove,
-            side: Side::Live,
-            states: Stage::ANY,
+            side: SubQueue::Live,
+            states: MessageState::ANY,
             group: b"",
             tag: b"",
             name: &name(place),

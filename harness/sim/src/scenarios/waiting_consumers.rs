@@ -8,7 +8,7 @@ use engine::entry::kind;
 use engine::machine::{Applied, MachineConfig, Outcome, Wake};
 use std::collections::VecDeque;
 use wire::message::{QueueAck, QueueConfigure, QueuePop, QueueReceive, QueueSend};
-use wire::queues::{Configuring, Draft, Fill, Policy, Row, Side};
+use wire::queues::{Draft, Fill, Policy, PolicyAction, Row, SubQueue};
 use wire::random::Random;
 use wire::{Call, Code, Request};
 
@@ -44,7 +44,7 @@ impl Crowd {
         let call = Call::NONE;
         if is_topic {
             let policy = &Policy { partitions: 1, ..Policy::DEFAULT }.to_bytes();
-            let how = Configuring::Set;
+            let how = PolicyAction::Set;
             self.shards.call(QueueConfigure {
                 call,
                 version: 0,
@@ -83,7 +83,7 @@ impl Crowd {
         self.calls += 1;
         let session = 1 + (self.calls % usize::from(SESSIONS - 1)) as u8;
         let (call, wait_ms, visibility_ms, name) = (Call::NONE, LONG_MS, LONG_MS, NAME);
-        let (side, fill) = (Side::Live, Fill::Spread);
+        let (side, fill) = (SubQueue::Live, Fill::Spread);
         #[rustfmt::skip]
         let request: Request<'_> = match self.chance.bool() {
             true => QueuePop { call, wait_ms, visibility_ms, name }.into(),

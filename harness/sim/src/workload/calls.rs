@@ -1,19 +1,19 @@
 //! What clients ask for, with every option, and what they are told.
 
 use engine::time::Time;
-use wire::lines::read_changes;
+use wire::cache::namespaces::Policy;
+use wire::cache::read_changes;
+use wire::locks::history::Rows;
 use wire::message::{
-    Back, CacheAnnounce, CacheAppend, CacheBatch, CacheChanges, CacheCheck, CacheCopy, CacheDelete,
+    CacheAnnounce, CacheAppend, CacheBatch, CacheChanges, CacheCheck, CacheCopy, CacheDelete,
     CacheFill, CacheFollow, CacheGet, CacheIncrement, CacheLines, CacheList, CacheNamespaces,
     CacheNews, CacheOwn, CachePolicies, CachePut, CacheRead, CacheRows, CacheShow, CacheState,
     CacheTouch, CacheWatch, CacheWriteBack, CallCancel, Delivery, DetailedError, Done, Error,
-    Listed, LockAcquire, LockAcquireFor, LockAcquireIn, LockConvert, LockGuarded, LockHandOver,
-    LockJournal, LockList, LockMode, LockNotice, LockPast, LockRelease, LockReleaseWith,
-    LockResume, LockRows, LockShow, LockState, LockTake, LockValue, LockWatch, QueueAck, QueueNack,
-    QueuePop, QueuePush, SessionClose, SessionOpen, Told, Value,
+    HistoryReport, LockAcquire, LockAcquireFor, LockAcquireIn, LockConvert, LockFilter,
+    LockGuarded, LockHandOver, LockJournal, LockList, LockMode, LockNotice, LockPast, LockRelease,
+    LockReleaseWith, LockResume, LockRows, LockShow, LockState, LockTake, LockValue, LockWatch,
+    QueueAck, QueueNack, QueuePop, QueuePush, SessionClose, SessionOpen, Value, WriteBackAction,
 };
-use wire::namespaces::Policy;
-use wire::past::Rows;
 use wire::{Call, Code, Detail, Kind, Request, batch};
 
 /// Lines, locks and queues that clients use.
@@ -134,7 +134,7 @@ pub enum Did {
     /// Wrote a line to own it, perhaps as an update that keeps its TTL.
     Own { key: u8, value: u64, agent: [u8; 16], expect: Expect, keeps_ttl: bool },
     /// Wrote back what it owns, or gave it up.
-    WriteBack { key: u8, value: u64, version: u64, back: Back },
+    WriteBack { key: u8, value: u64, version: u64, back: WriteBackAction },
     /// Read a line, or all of [`RULED`], as they were at a moment that is neither before a mark nor before `since`.
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
@@ -178,7 +178,7 @@ pub enum Did {
     /// Looked at who holds a lock and who waits for it.
     Show { lock: u8 },
     /// Read what happened to it and to others lately.
-    Journal { lock: u8, told: Told },
+    Journal { lock: u8, told: HistoryReport },
     /// Waited for something to be told of a lock that it holds, up to so long.
     Watch { lock: u8, fence: u64, session: [u8; 16], waiters_min: u32, wait_ms: u32 },
     /// Read a page of the locks that a shard has, or of its lines.
@@ -516,7 +516,7 @@ fn list<'a>(cursor: u64, lines: bool) -> Request<'a> {
     let (rows_max, prefix) = (ROWS_MAX, &b""[..]);
     match lines {
         true => CacheList { cursor, rows_max, prefix }.into(),
-        false => LockList { cursor, owner: 0, rows_max, listed: Listed::Held, prefix }.into(),
+        false => LockList { cursor, owner: 0, rows_max, listed: LockFilter::Held, prefix }.into(),
     }
 }
 

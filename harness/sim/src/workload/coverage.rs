@@ -4,7 +4,7 @@
 use super::calls::{Claim, Did, Expect, Left, Saw, Second};
 use std::collections::BTreeMap;
 use wire::Code;
-use wire::message::{Back, FACTS, Told};
+use wire::message::{FACTS, HistoryReport, WriteBackAction};
 
 /// How often each was seen.
 #[derive(Clone, Default, Debug)]
@@ -228,12 +228,12 @@ impl Cells {
 }
 
 /// What of what happened to locks was asked for.
-fn journal(told: Told) -> &'static str {
+fn journal(told: HistoryReport) -> &'static str {
     match told {
-        Told::Lock => "journal of a lock",
-        Told::Busiest => "busiest locks",
-        Told::Deadlocks => "deadlocks",
-        Told::Taken => "locks taken away",
+        HistoryReport::Lock => "journal of a lock",
+        HistoryReport::Busiest => "busiest locks",
+        HistoryReport::Deadlocks => "deadlocks",
+        HistoryReport::Taken => "locks taken away",
     }
 }
 
@@ -327,8 +327,10 @@ fn asked_of_lines(did: &Did) -> &'static str {
         }
         Did::Why { .. } => "look at a line",
         Did::Policies => "list policies",
-        Did::WriteBack { back: Back::Kept, .. } => "write back and keep",
-        Did::WriteBack { back, .. } => with(back == Back::Written, "write back", "give a line up"),
+        Did::WriteBack { back: WriteBackAction::Kept, .. } => "write back and keep",
+        Did::WriteBack { back, .. } => {
+            with(back == WriteBackAction::Written, "write back", "give a line up")
+        }
         Did::Read { at_least, .. } => {
             with(at_least > 0, "read from any replica", "read at one moment")
         }

@@ -13,8 +13,8 @@ use wire::message::{
     QueueReceive, QueueRequest, QueueSchedule, QueueSend, QueueSettle, QueueShow,
 };
 use wire::queues::{
-    Action, Configuring, Draft, Envelope, Fate, Fill, Missed, Policy, Quota, Receipt, Row,
-    Settlement, Shown, Side, Stage, Standing, partition,
+    Action, Draft, Envelope, Fill, MessageState, Missed, Policy, PolicyAction, QueueReport, Quota,
+    Receipt, Row, SendStatus, Settlement, Standing, SubQueue, partition,
 };
 use wire::{Call, Code, Request, batch};
 
@@ -95,9 +95,10 @@ impl Hand {
                 }
                 None => self.show(Place(place.0, 0)),
             }
-        } else if it.on(Side::Dead).any(|it| it.stage().0 == Stage::Delayed) {
+        } else if it.on(SubQueue::Dead).any(|it| it.stage().0 == MessageState::Delayed) {
             // Its backoff is a plain queue's, which is longer than a run.
-            let (action, states, name) = (Action::Redrive, Stage::Delayed.bit(), &place.name());
+            let (action, states, name) =
+                (Action::Redrive, MessageState::Delayed.bit(), &place.name());
             self.ask(QueueChange {
                 call: CALL,
                 from: 0,
@@ -105,14 +106,14 @@ impl Hand {
                 most: CREDIT_MAX,
                 amount: 0,
                 action,
-                side: Side::Dead,
+                side: SubQueue::Dead,
                 states,
                 group: b"",
                 tag: b"",
                 name,
             });
         } else if let Some(message) =
-            self.chance.choice(&it.messages).filter(|it| it.side != Side::Kept)
+            self.chance.choice(&it.messages).filter(|it| it.side != SubQueue::Kept)
         {
             self.ask(QueueReceive {
                 most: CREDIT_MAX,
@@ -150,7 +151,7 @@ impl Hand {
             wait_ms: self.one_of(&[0, 50, 200, 400]),
             visibility_ms: self.one_of(&[60, 250, 600, 1_500]),
             most: self.one_of(&[0, 1, 1, 2, 4, CREDIT_MAX, CREDIT_MAX]),
-            side: if self.chance.u32(..16) == 0 { Side::Dead } else { Side::Live },
+            side: if self.chance.u32(..16) == 0 { SubQueue::Dead } else { SubQueue::Live },
             fill: self.one_of(&[Fill::Spread, Fill::Spread, Fill::Spread, Fill::Group]),
             ahead: self.one_of(&[0, 0, 1]),
             overflow: self.one_of(&[0, 0, 0, 0, 1]),
@@ -235,17 +236,17 @@ impl Hand {
 
     /// Deletes a topic, mostly after a purge. Whoever sees that it is gone makes it again.
     fn delete(&mut self, topic: usize, version: u64, partitions: u32) {
-        let (action, states) = (Action::Remove, Stage::ANY);
+        let (action, states) = (Action::Remove, MessageState::ANY);
         let (from, to, most, amount, group, tag) = (0, u64::MAX, PURGED_MAX, 0, b"", b"");
         for name in &(0..partitions).map(|it| Place(topic, it).name()).collect::<Vec<_>>() {
-            for &side in Side::ALL {
+            for &side in SubQueue::ALL {
                 if self.chance.u32(..12) > 0 {
                     #[rustfmt::skip]
                     self.ask(QueueChange { call: CALL, from, to, most, amount, action, side, states, group, tag, name });
                 }
             }
         }
-        let (how, name) = (Configuring::Delete, TOPICS[topic]);
+        let (how, name) = (PolicyAction::Delete, TOPICS[topic]);
         self.ask(QueueConfigure { call: CALL, version, partition: 0, how, name, policy: b"" });
         self.mind.known[topic] = None;
     }
@@ -259,7 +260,7 @@ impl Hand {
     }
 
     fn show(&mut self, place: Place) {
-        self.ask(QueueShow { cursor: 0, shown: Shown::Standing, name: &place.name() });
+        self.ask(QueueShow { cursor: 0, shown: QueueReport::Standing, name: &place.name() });
     }
 
     fn set(&mut self, topic: usize, version: u64, policy: Policy) {
@@ -268,7 +269,7 @@ impl Hand {
     }
 
     fn configure(&mut self, place: Place, version: u64, policy: Policy) {
-        let how = if place.1 == 0 { Configuring::Set } else { Configuring::Adopt };
+        let how = if place.1 == 0 { PolicyAction::Set } else { PolicyAction::Adopt };
         let (name, policy) = (&place.name(), &policy.to_bytes());
         self.ask(QueueConfigure { call: CALL, version, partition: place.1, how, name, policy });
     }
@@ -299,12 +300,14 @@ impl Hand {
 
     fn change(&mut self, place: Place) {
         let (action, side, amount) = match self.chance.u32(..8) {
-            0..4 => (Action::Redrive, Side::Dead, 0),
-            4 => (Action::Delay, Side::Live, self.one_of(&[0, 200])),
-            5 => (Action::Prioritize, Side::Live, self.chance.u32(..3)),
-            _ => (Action::Remove, self.one_of(&[Side::Live, Side::Dead, Side::Kept]), 0),
+            0..4 => (Action::Redrive, SubQueue::Dead, 0),
+            4 => (Action::Delay, SubQueue::Live, self.one_of(&[0, 200])),
+            5 => (Action::Prioritize, SubQueue::Live, self.chance.u32(..3)),
+            _ => {
+                (Action::Remove, self.one_of(&[SubQueue::Live, SubQueue::Dead, SubQueue::Kept]), 0)
+            }
         };
-        let (most, states) = (self.one_of(&[1, 4, 16]), self.one_of(&[1, 5, 6, Stage::ANY]));
+        let (most, states) = (self.one_of(&[1, 4, 16]), self.one_of(&[1, 5, 6, MessageState::ANY]));
         let ((group, tag), name) = (self.filter(), &place.name());
         self.ask(QueueChange {
             call: CALL,
@@ -322,15 +325,15 @@ impl Hand {
     }
 
     fn peek(&mut self, place: Place) {
-        let side = self.one_of(&[Side::Live, Side::Dead, Side::Kept]);
-        let reader = if side == Side::Kept { READER } else { b"" };
+        let side = self.one_of(&[SubQueue::Live, SubQueue::Dead, SubQueue::Kept]);
+        let reader = if side == SubQueue::Kept { READER } else { b"" };
         let ((group, tag), name, most) = (self.filter(), &place.name(), self.one_of(&[3, 32]));
         self.ask(QueuePeek {
             from: 0,
             within_ms: 0,
             most,
             side,
-            states: Stage::ANY,
+            states: MessageState::ANY,
             group,
             tag,
             reader,
@@ -366,11 +369,12 @@ impl Hand {
             }
             QueueRequest::QueuePeek(it) => {
                 let mut all = Envelope::each(rows).flatten();
-                if it.side == Side::Kept {
+                if it.side == SubQueue::Kept {
                     all.last().into_iter().for_each(|last| {
                         self.ask(QueueMark { call: CALL, id: last.label.id, name, reader: READER })
                     });
-                } else if let Some(theirs) = all.find(|it| it.label.stage == Stage::InFlight) {
+                } else if let Some(theirs) = all.find(|it| it.label.stage == MessageState::InFlight)
+                {
                     self.settle_as(Settlement::Ack, 0, place, &[receipt(theirs)]);
                 }
             }
@@ -383,7 +387,9 @@ impl Hand {
         let known = self.mind.known[topic].filter(|(version, _)| *version == send.version);
         let Some((version, policy)) = known else { return };
         let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
-        for (draft, _) in all.filter(|(_, receipt)| receipt.fate() == Some(Fate::Moved)) {
+        for (draft, _) in
+            all.filter(|(_, receipt)| receipt.send_status() == Some(SendStatus::Moved))
+        {
             let Some(to) = partition::next(draft.key(), &policy, from) else {
                 return self.show(Place(topic, 0));
             };
@@ -424,7 +430,7 @@ fn receive_one(name: &[u8]) -> QueueReceive<'_> {
         wait_ms: 0,
         visibility_ms: 700,
         most: 1,
-        side: Side::Live,
+        side: SubQueue::Live,
         fill: Fill::Spread,
         ahead: 0,
         overflow: 0,

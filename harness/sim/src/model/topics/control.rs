@@ -6,7 +6,7 @@ use crate::model::Twin;
 use crate::workload::topics::{Place, TOPICS};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::bytes::Reader;
-use wire::queues::{Policy, Row, Side};
+use wire::queues::{Policy, Row, SubQueue};
 
 /// A control message for a partition, read by the format in `engine/src/machine/queues/control.rs`.
 #[derive(Clone, Copy)]
@@ -91,7 +91,8 @@ pub fn topics_are_whole(twins: &[Twin]) -> Result<(), String> {
             let has = |other| all.contains_key(&Place(topic, other));
             hold!((1..it.policy.partitions).all(has), "{} lacks a partition", name());
         }
-        let grouped = it.messages.iter().filter(|it| it.side != Side::Kept && !it.group.is_empty());
+        let grouped =
+            it.messages.iter().filter(|it| it.side != SubQueue::Kept && !it.group.is_empty());
         for group in grouped.map(|it| &it.group).collect::<BTreeSet<_>>() {
             hold!(
                 groups.insert((topic, group)),

@@ -3,15 +3,15 @@
 use super::partition::{Message, Partition, State, millis};
 use super::transitions::Claims;
 use wire::message::QueueReceive;
-use wire::queues::{Fill, Halt, Side, Stage, Transition};
+use wire::queues::{Fill, Halt, MessageState, SubQueue, Transition};
 
 impl Partition {
     /// What could be delivered, in the order of priorities and turns.
-    fn heads(&self, side: Side) -> Vec<&Message> {
-        let is_loose = |it: &&Message| side == Side::Dead || it.group.is_empty();
+    fn heads(&self, side: SubQueue) -> Vec<&Message> {
+        let is_loose = |it: &&Message| side == SubQueue::Dead || it.group.is_empty();
         let turn = |it: &Message| self.loose_turns.get(&it.priority).copied().unwrap_or(0);
         let mut heads: Vec<_> = self.on(side).filter(is_loose).map(|it| (turn(it), it)).collect();
-        for (name, group) in self.groups.iter().filter(|_| side == Side::Live) {
+        for (name, group) in self.groups.iter().filter(|_| side == SubQueue::Live) {
             let flights = self.of_group(name).filter(|it| it.is_in_flight()).count();
             heads.extend(
                 self.head_of(name)
@@ -33,8 +33,8 @@ impl Partition {
     /// Whether there is something for a receive.
     pub fn serves(&self, ask: &QueueReceive<'_>) -> bool {
         let is_enough =
-            ask.overflow == 0 || self.count(Stage::Ready) >= self.policy.overflow_min.into();
-        (ask.side == Side::Dead || is_enough && self.halt() == Halt::No)
+            ask.overflow == 0 || self.count(MessageState::Ready) >= self.policy.overflow_min.into();
+        (ask.side == SubQueue::Dead || is_enough && self.halt() == Halt::No)
             && !self.heads(ask.side).is_empty()
     }
 
@@ -43,7 +43,7 @@ impl Partition {
         let mut heads = self.heads(message.side);
         heads.dedup_by_key(|it| it.priority);
         let step = millis(self.policy.ageing_ms);
-        if step > 0 && message.side == Side::Live {
+        if step > 0 && message.side == SubQueue::Live {
             // Nothing tells when within an entry a rest ends. Then the heads of other priorities are not known.
             let wakes =
                 self.groups.values().any(|it| it.rests_until.is_some_and(|at| at <= self.now));
@@ -71,7 +71,7 @@ impl Partition {
         hold!(it.state == State::Ready && now < it.expires, "it is not ready");
         let is_alone = rows.len() == 1 && ask.ahead == 0;
         hold!(is_alone || !it.is_suspect, "a suspect is not delivered alone");
-        if it.side == Side::Live {
+        if it.side == SubQueue::Live {
             self.shut_breaker(now);
             self.wake_group(&it.group)?;
         }
@@ -81,7 +81,7 @@ impl Partition {
             self.halt()
         );
         let mut next = self.next_beside(&it);
-        if nth > 0 && ask.fill == Fill::Group && it.side == Side::Live {
+        if nth > 0 && ask.fill == Fill::Group && it.side == SubQueue::Live {
             hold!(
                 self.find(rows[0].id).is_some_and(|first| self.messages[first].group == it.group),
                 "it is of another group"
@@ -91,7 +91,7 @@ impl Partition {
             }
         }
         hold!(next == Some(it.id), "it is out of order: {next:?} is next");
-        if it.side == Side::Live {
+        if it.side == SubQueue::Live {
             self.take_turn(&it);
         }
         let state = State::InFlight { session, until: now + millis(ask.visibility_ms), is_alone };

@@ -27,7 +27,9 @@ use transitions::{Claims, is_asked_for};
 use wire::message::{
     CacheRequest, QueueConfigure, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow,
 };
-use wire::queues::{Event, Quota, Receipt, Row, Shown, Side, Stage, Standing, Transition};
+use wire::queues::{
+    Event, MessageState, QueueReport, Quota, Receipt, Row, Standing, SubQueue, Transition,
+};
 use wire::{Code, Request, batch};
 
 /// The judge of one shard.
@@ -85,7 +87,7 @@ impl Judge {
     }
 
     /// How many live messages are at a stage.
-    pub fn count(&self, stage: Stage) -> usize {
+    pub fn count(&self, stage: MessageState) -> usize {
         self.partitions.values().map(|it| it.count(stage) as usize).sum()
     }
 
@@ -138,7 +140,7 @@ impl Judge {
             let rest: &Vec<_> = &Transition::each(&rows).flatten().collect();
             let named = |why| format!("{}: {why}", name.escape_ascii());
             is_refused |= step.judge(it, Claims { rest, served, ended }).map_err(named)?;
-            let (_, standing) = show(&self.shadow, &name, Shown::Standing, 0);
+            let (_, standing) = show(&self.shadow, &name, QueueReport::Standing, 0);
             it.compare(&Standing::only(&standing).map_err(|e| e.to_string())?).map_err(named)?;
             let is_held = self.shadow.is_queue_held(&name);
             hold!(is_held == it.is_held, "{}", named(format!("it is held: {is_held}")));
@@ -175,7 +177,7 @@ impl Judge {
     /// Tells each partition what the others leave of the quota. Their counts are the shadow's, and are compared afterwards.
     fn share_quota(&mut self) {
         let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
-        let quota = Quota::only(&shown(&Place(0, 0), Shown::Quota))
+        let quota = Quota::only(&shown(&Place(0, 0), QueueReport::Quota))
             .expect("a machine wrote it")
             .messages_max;
         let count = |it: Standing<'_>| it.ready + it.in_flight + it.delayed + it.dead + it.kept;
@@ -183,7 +185,7 @@ impl Judge {
             if quota == u64::MAX {
                 0
             } else {
-                Standing::only(&shown(place, Shown::Standing)).map_or(0, count)
+                Standing::only(&shown(place, QueueReport::Standing)).map_or(0, count)
             }
         };
         let counts: Vec<u64> = self.partitions.keys().map(has).collect();
@@ -394,13 +396,18 @@ fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
 
 /// Reads on in a partition's transitions.
 fn read_transitions(machine: &Machine, it: &mut Partition) {
-    let (cursor, rows) = show(machine, &it.place.name(), Shown::Transitions, it.cursor);
+    let (cursor, rows) = show(machine, &it.place.name(), QueueReport::Transitions, it.cursor);
     it.cursor = cursor;
     it.transitions.extend(rows);
 }
 
 /// The cursor and the rows of what a machine shows.
-pub(crate) fn show(machine: &Machine, name: &[u8], shown: Shown, cursor: u64) -> (u64, Vec<u8>) {
+pub(crate) fn show(
+    machine: &Machine,
+    name: &[u8],
+    shown: QueueReport,
+    cursor: u64,
+) -> (u64, Vec<u8>) {
     let mut body = Vec::new();
     QueueShow { cursor, shown, name }.encode(&mut body);
     let View::Answer { body, .. } = machine.ask(QueueShow::KIND, &body) else {
@@ -417,20 +424,20 @@ fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String
         from: 0,
         within_ms: 0,
         most: 1,
-        side: Side::Kept,
-        states: Stage::ANY,
+        side: SubQueue::Kept,
+        states: MessageState::ANY,
         group: b"",
         tag: b"",
         reader: READER,
         name,
     };
     let ((read, until), first) = (partition.position, machine.peek(&peek, now).0.pop());
-    let unread = partition.on(Side::Kept).map(|it| it.id).find(|id| *id > read);
+    let unread = partition.on(SubQueue::Kept).map(|it| it.id).find(|id| *id > read);
     hold!(
         until <= now.0 || first.map(|it| it.label.id) == unread,
         "a reader does not go on behind its position"
     );
-    for it in partition.messages.iter().filter(|it| it.side != Side::Kept) {
+    for it in partition.messages.iter().filter(|it| it.side != SubQueue::Kept) {
         (peek.from, peek.side, peek.reader) = (it.id, it.side, b"");
         let (stage, until) = it.stage();
         let due_ms = until.map_or(0, |until| (until - now.0) / millis(1));
@@ -449,7 +456,7 @@ fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String
             "id, delivery, failures, priority, stage and time are {theirs:?}, not {ours:?}"
         );
         hold!(
-            it.side == Side::Live || !label.history.is_empty(),
+            it.side == SubQueue::Live || !label.history.is_empty(),
             "dead letter {} does not say why",
             it.id
         );

@@ -6,7 +6,7 @@ use crate::workload::topics::Place;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::message::QueueReceive;
-use wire::queues::{Halt, OnFailure, Policy, Side, Stage, Standing, partition};
+use wire::queues::{Halt, MessageState, OnFailure, Policy, Standing, SubQueue, partition};
 
 pub(crate) const NEVER: u64 = u64::MAX;
 
@@ -24,7 +24,7 @@ pub(crate) enum State {
 #[derive(Clone)]
 pub(crate) struct Message {
     pub id: u64,
-    pub side: Side,
+    pub side: SubQueue,
     pub state: State,
     pub priority: u8,
     /// When it came to its side.
@@ -112,16 +112,16 @@ pub(crate) struct Partition {
 
 impl Message {
     /// What it waits for, and until when.
-    pub fn stage(&self) -> (Stage, Option<u64>) {
+    pub fn stage(&self) -> (MessageState, Option<u64>) {
         match self.state {
-            State::Ready => (Stage::Ready, None),
-            State::InFlight { until, .. } => (Stage::InFlight, Some(until)),
-            State::Delayed { until, .. } => (Stage::Delayed, Some(until)),
+            State::Ready => (MessageState::Ready, None),
+            State::InFlight { until, .. } => (MessageState::InFlight, Some(until)),
+            State::Delayed { until, .. } => (MessageState::Delayed, Some(until)),
         }
     }
 
     pub fn is_in_flight(&self) -> bool {
-        self.stage().0 == Stage::InFlight
+        self.stage().0 == MessageState::InFlight
     }
 
     /// Whether later ones of its group wait for it.
@@ -164,24 +164,24 @@ impl Partition {
         self.messages.is_empty() && self.schedule.is_none()
     }
 
-    pub fn on(&self, side: Side) -> impl Iterator<Item = &Message> {
+    pub fn on(&self, side: SubQueue) -> impl Iterator<Item = &Message> {
         self.messages.iter().filter(move |it| it.side == side)
     }
 
     pub fn of_group<'a>(&'a self, group: &'a [u8]) -> impl Iterator<Item = &'a Message> {
-        self.on(Side::Live).filter(move |it| !group.is_empty() && it.group == group)
+        self.on(SubQueue::Live).filter(move |it| !group.is_empty() && it.group == group)
     }
 
     pub fn find(&self, id: u64) -> Option<usize> {
         self.messages.iter().position(|it| it.id == id)
     }
 
-    pub fn count(&self, stage: Stage) -> u64 {
-        self.on(Side::Live).filter(|it| it.stage().0 == stage).count() as u64
+    pub fn count(&self, stage: MessageState) -> u64 {
+        self.on(SubQueue::Live).filter(|it| it.stage().0 == stage).count() as u64
     }
 
     pub fn bytes(&self) -> u64 {
-        self.on(Side::Live).map(|it| it.body.len() as u64).sum()
+        self.on(SubQueue::Live).map(|it| it.body.len() as u64).sum()
     }
 
     fn is_stray(&self, key: &[u8]) -> bool {
@@ -194,12 +194,12 @@ impl Partition {
 
     /// A group stays while it has live messages or dead letters.
     fn groups_kept(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.messages.iter().filter(|it| it.side != Side::Kept).map(|it| &it.group)
+        self.messages.iter().filter(|it| it.side != SubQueue::Kept).map(|it| &it.group)
     }
 
     /// Whether the dead letters that expired, or the others, are at their limit.
     pub fn is_dead_full(&self, expired: bool) -> bool {
-        let dead = self.on(Side::Dead).filter(|it| it.has_expired == expired);
+        let dead = self.on(SubQueue::Dead).filter(|it| it.has_expired == expired);
         dead.count() as u64 >= self.policy.dead_max
     }
 
@@ -239,7 +239,7 @@ impl Partition {
         self.messages[at].state = self.after(delay_ms);
         let it = &self.messages[at];
         if let Some(group) = self.groups.get_mut(&it.group)
-            && it.side == Side::Live
+            && it.side == SubQueue::Live
             && it.id <= group.doomed
         {
             group.rests_until = Some(self.now);
@@ -250,7 +250,7 @@ impl Partition {
     pub fn append(&mut self, message: Message) -> Result<(), String> {
         hold!(message.id > self.last_id, "id {} does not rise", message.id);
         self.last_id = message.id;
-        if message.side == Side::Live && !message.group.is_empty() {
+        if message.side == SubQueue::Live && !message.group.is_empty() {
             self.turns += 1;
             let new = Group {
                 turn: self.turns,
@@ -265,12 +265,12 @@ impl Partition {
     }
 
     /// A message goes to another side, under another id.
-    pub fn shift(&mut self, at: usize, side: Side, id: u64) -> Result<(), String> {
+    pub fn shift(&mut self, at: usize, side: SubQueue, id: u64) -> Result<(), String> {
         let mut was = self.messages.remove(at);
         match side {
-            Side::Dead => {}
-            Side::Kept => (was.failures, was.group, was.tag) = (0, Vec::new(), Vec::new()),
-            Side::Live => (was.failures, was.has_expired) = (0, false),
+            SubQueue::Dead => {}
+            SubQueue::Kept => (was.failures, was.group, was.tag) = (0, Vec::new(), Vec::new()),
+            SubQueue::Live => (was.failures, was.has_expired) = (0, false),
         }
         self.append(Message {
             id,
@@ -278,7 +278,7 @@ impl Partition {
             state: State::Ready,
             came: self.now,
             expires: match self.policy.ttl_ms {
-                ms @ 1.. if side == Side::Live => self.now + millis(ms),
+                ms @ 1.. if side == SubQueue::Live => self.now + millis(ms),
                 _ => NEVER,
             },
             delivery: 0,
@@ -290,10 +290,12 @@ impl Partition {
     /// Conservation: the machine has as many of everything.
     pub fn compare(&self, it: &Standing<'_>) -> Result<(), String> {
         let [ready, in_flight, delayed] =
-            [Stage::Ready, Stage::InFlight, Stage::Delayed].map(|stage| self.count(stage));
-        let [dead, kept] = [Side::Dead, Side::Kept].map(|side| self.on(side).count() as u64);
+            [MessageState::Ready, MessageState::InFlight, MessageState::Delayed]
+                .map(|stage| self.count(stage));
+        let [dead, kept] =
+            [SubQueue::Dead, SubQueue::Kept].map(|side| self.on(side).count() as u64);
         let waiters =
-            self.waiters.iter().filter(|((_, ask), _)| ask.side == Side::Live).count() as u64;
+            self.waiters.iter().filter(|((_, ask), _)| ask.side == SubQueue::Live).count() as u64;
         let ours = ([ready, in_flight, delayed, dead, kept, self.bytes(), waiters], self.halt());
         let theirs =
             ([it.ready, it.in_flight, it.delayed, it.dead, it.kept, it.bytes, it.waiters], it.halt);

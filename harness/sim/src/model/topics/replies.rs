@@ -6,7 +6,7 @@ use engine::ids::Index;
 use engine::machine::{Applied, Outcome};
 use wire::frames::Frame;
 use wire::message::{DetailedError, Done, Error, QueuePeek, QueueRequest, QueueRows};
-use wire::queues::{Configuring, Envelope, Receipt, Row};
+use wire::queues::{Envelope, PolicyAction, Receipt, Row};
 use wire::{Code, Request};
 
 impl Judge {
@@ -31,7 +31,7 @@ impl Judge {
             (None, Some(Outcome::Done { token }), _)
                 if Done::decode(answer.body).is_ok_and(|it| it.token == *token) =>
             {
-                let deletes = matches!(request, Request::Queue(QueueRequest::QueueConfigure(it)) if it.how == Configuring::Delete);
+                let deletes = matches!(request, Request::Queue(QueueRequest::QueueConfigure(it)) if it.how == PolicyAction::Delete);
                 vec![if deletes { "deleted" } else { "done" }.into()]
             }
             (None, Some(Outcome::Receipts(all)), Request::Queue(request)) => {
@@ -127,7 +127,7 @@ fn is_of_the_way(code: Code) -> bool {
 }
 
 fn describe(request: &QueueRequest<'_>, receipt: Receipt) -> String {
-    match (request, receipt.fate(), Code::from_number(receipt.number as u16)) {
+    match (request, receipt.send_status(), Code::from_number(receipt.number as u16)) {
         (QueueRequest::QueueSend(_), Some(fate), _) => format!("{fate:?}"),
         (QueueRequest::QueueSettle(_), _, Some(code)) => code.slug().into(),
         _ => "done".into(),

@@ -10,8 +10,8 @@ use wire::message::{
     QueueChange, QueueConfigure, QueueRequest, QueueSchedule, QueueSend, QueueSettle,
 };
 use wire::queues::{
-    Action, Configuring, Draft, Event, Fate, Policy, Receipt, Row, Settlement, Side, Stage, Unique,
-    WhenFull,
+    Action, Draft, Event, MessageState, Policy, PolicyAction, Receipt, Row, SendStatus, Settlement,
+    SubQueue, Unique, WhenFull,
 };
 
 /// A position is remembered so much longer than the retention, in milliseconds.
@@ -30,7 +30,7 @@ impl Partition {
             QueueRequest::QueueSend(it) => {
                 let drafts: Vec<_> = Draft::each(it.drafts)
                     .flatten()
-                    .filter(|it| self.fate(it).0 == Fate::Queued)
+                    .filter(|it| self.send_status(it).0 == SendStatus::Queued)
                     .collect();
                 if self.is_held && !drafts.is_empty() {
                     return Some(Code::Busy);
@@ -43,14 +43,14 @@ impl Partition {
                 Some(Code::QueueEmpty)
             }
             QueueRequest::QueueConfigure(it)
-                if it.how == Configuring::Set && it.version != self.version =>
+                if it.how == PolicyAction::Set && it.version != self.version =>
             {
                 Some(Code::TopicChanged)
             }
-            QueueRequest::QueueConfigure(it) if it.how == Configuring::Delete => {
+            QueueRequest::QueueConfigure(it) if it.how == PolicyAction::Delete => {
                 (!self.is_empty() && !self.is_newer_than(it.version)).then_some(Code::TopicInUse)
             }
-            QueueRequest::QueueConfigure(it) if it.how == Configuring::Adopt => {
+            QueueRequest::QueueConfigure(it) if it.how == PolicyAction::Adopt => {
                 let exists = self.version > 0 || self.is_held;
                 (exists && self.version < it.version).then_some(Code::Busy)
             }
@@ -62,8 +62,8 @@ impl Partition {
             QueueRequest::QueueMark(_) if !self.has_position() => self.room.refuses_rows(),
             QueueRequest::QueueChange(it)
                 if it.action == Action::Delay
-                    && self.is_there()
-                    && (it.amount > 0 || it.states & Stage::Ready.bit() > 0) =>
+                    && self.exists()
+                    && (it.amount > 0 || it.states & MessageState::Ready.bit() > 0) =>
             {
                 self.room.refuses_rows()
             }
@@ -76,12 +76,12 @@ impl Partition {
         let QueueRequest::QueueConfigure(it) = request else { return false };
         let partitions = self.policy.partitions;
         match it.how {
-            Configuring::Set => {
+            PolicyAction::Set => {
                 code == Code::Busy
                     && Policy::only(it.policy).is_ok_and(|it| it.partitions > partitions)
             }
-            Configuring::Delete => partitions > 1 && matches!(code, Code::Busy | Code::TopicInUse),
-            Configuring::Open | Configuring::Adopt => false,
+            PolicyAction::Delete => partitions > 1 && matches!(code, Code::Busy | Code::TopicInUse),
+            PolicyAction::Open | PolicyAction::Adopt => false,
         }
     }
 
@@ -117,8 +117,8 @@ impl Partition {
     }
 
     /// A plain queue that has nothing is not there. What asks to change it does nothing, and needs no room (seed 8880).
-    fn is_there(&self) -> bool {
-        let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == Side::Live);
+    fn exists(&self) -> bool {
+        let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == SubQueue::Live);
         self.version > 0 || self.is_held || is_awaited || self.room.has_rows()
     }
 
@@ -129,7 +129,7 @@ impl Partition {
     fn limit_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
         let bytes: u64 = drafts.iter().map(|it| it.body(0).bytes() as u64).sum();
         let has: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
-        let count = (self.on(Side::Live).count() + drafts.len()) as u64;
+        let count = (self.on(SubQueue::Live).count() + drafts.len()) as u64;
         match () {
             () if drafts.is_empty() => None,
             () if (self.messages.len() + drafts.len()) as u64 > self.quota => {
@@ -143,18 +143,18 @@ impl Partition {
     }
 
     /// What becomes of a message, and the one that it meets.
-    fn fate(&self, draft: &Draft<'_>) -> (Fate, Option<u64>) {
+    fn send_status(&self, draft: &Draft<'_>) -> (SendStatus, Option<u64>) {
         let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
         let queued = last
             .filter(|it| it.delivery == 0 && it.id > self.groups[draft.group].doomed)
             .map(|it| it.id);
         match (self.seen.get(draft.dedup), draft.unique) {
-            (Some((id, ..)), _) => (Fate::Duplicate, Some(*id)),
-            _ if self.has_moved(draft.key()) => (Fate::Moved, None),
-            (_, Unique::No) => (Fate::Queued, None),
-            (_, Unique::Refuse) if queued.is_some() => (Fate::Refused, queued),
-            (_, Unique::Coalesce) if queued.is_some() => (Fate::Coalesced, queued),
-            _ => (Fate::Queued, queued),
+            (Some((id, ..)), _) => (SendStatus::Duplicate, Some(*id)),
+            _ if self.has_moved(draft.key()) => (SendStatus::Moved, None),
+            (_, Unique::No) => (SendStatus::Queued, None),
+            (_, Unique::Refuse) if queued.is_some() => (SendStatus::Refused, queued),
+            (_, Unique::Coalesce) if queued.is_some() => (SendStatus::Coalesced, queued),
+            _ => (SendStatus::Queued, queued),
         }
     }
 
@@ -164,10 +164,13 @@ impl Partition {
         claims: &mut Claims<'_>,
     ) -> Result<Vec<Receipt>, String> {
         let each = Draft::each(send.drafts).flatten().map(|draft| {
-            let (fate, met) = self.fate(&draft);
-            let id =
-                if fate == Fate::Queued { self.push(&draft, claims)? } else { met.unwrap_or(0) };
-            if fate == Fate::Queued && met.is_some() {
+            let (fate, met) = self.send_status(&draft);
+            let id = if fate == SendStatus::Queued {
+                self.push(&draft, claims)?
+            } else {
+                met.unwrap_or(0)
+            };
+            if fate == SendStatus::Queued && met.is_some() {
                 let replaced = claims.take(Event::Removed, met)?;
                 self.messages.retain(|it| it.id != replaced.id);
             }
@@ -181,7 +184,7 @@ impl Partition {
         let ttl_ms = [draft.ttl_ms, self.policy.ttl_ms].into_iter().find(|ms| *ms > 0);
         self.append(Message {
             id,
-            side: Side::Live,
+            side: SubQueue::Live,
             state: self.after(draft.delay_ms),
             priority: draft.priority,
             came,
@@ -210,7 +213,7 @@ impl Partition {
 
     /// The message of which this delivery is in flight.
     pub fn in_flight(&self, id: u64, delivery: u32) -> Result<usize, Code> {
-        let at = self.find(id).filter(|at| self.messages[*at].side != Side::Kept);
+        let at = self.find(id).filter(|at| self.messages[*at].side != SubQueue::Kept);
         let at = at.ok_or(Code::MessageUnknown)?;
         let it = &self.messages[at];
         if it.is_in_flight() && it.delivery == delivery { Ok(at) } else { Err(Code::StaleDelivery) }
@@ -241,7 +244,7 @@ impl Partition {
         let State::InFlight { session, until, .. } = &mut it.state else {
             unreachable!("it is in flight")
         };
-        let policy = if it.side == Side::Live { &self.policy } else { &Policy::PLAIN };
+        let policy = if it.side == SubQueue::Live { &self.policy } else { &Policy::PLAIN };
         let (event, delay_ms) = match settle.how {
             _ if *session != settle.call.session => return Ok(Some(Code::NotConsumer)),
             Settlement::Ack => return self.ack(at, claims).map(|()| None),
@@ -249,7 +252,7 @@ impl Partition {
                 *until = self.now + millis(settle.time_ms);
                 return claims.take(Event::Extended, Some(it.id)).map(|_| None);
             }
-            Settlement::Reject if it.side == Side::Dead => return Ok(Some(Code::BadMessage)),
+            Settlement::Reject if it.side == SubQueue::Dead => return Ok(Some(Code::BadMessage)),
             Settlement::Reject => (Event::Rejected, 0),
             Settlement::GiveBack => (Event::GivenBack, 0),
             Settlement::Nack => (Event::Nacked, settle.time_ms),
@@ -261,10 +264,10 @@ impl Partition {
 
     fn ack(&mut self, at: usize, claims: &mut Claims<'_>) -> Result<(), String> {
         let acked = claims.take(Event::Acked, Some(self.messages[at].id))?;
-        if self.messages[at].side == Side::Live {
+        if self.messages[at].side == SubQueue::Live {
             self.count_for_breaker(false);
             if self.policy.retain_ms > 0 {
-                return self.shift(at, Side::Kept, acked.other);
+                return self.shift(at, SubQueue::Kept, acked.other);
             }
         }
         self.messages.remove(at);
@@ -296,7 +299,7 @@ impl Partition {
                 (self.find(id).expect("it was chosen"), claims.take(event, Some(id))?);
             match change.action {
                 Action::Remove => drop(self.messages.remove(at)),
-                Action::Redrive => self.shift(at, Side::Live, claim.other)?,
+                Action::Redrive => self.shift(at, SubQueue::Live, claim.other)?,
                 Action::Delay => self.reschedule(at, change.amount),
                 Action::Prioritize => self.messages[at].priority = change.amount as u8,
             }
@@ -316,16 +319,16 @@ impl Partition {
 
     fn configure(&mut self, it: &QueueConfigure<'_>, made: u64) -> Result<Outcome, String> {
         match it.how {
-            Configuring::Delete if self.is_newer_than(it.version) => return Ok(DONE),
-            Configuring::Delete => self.end_topic(),
-            Configuring::Set => {
+            PolicyAction::Delete if self.is_newer_than(it.version) => return Ok(DONE),
+            PolicyAction::Delete => self.end_topic(),
+            PolicyAction::Set => {
                 hold!(made > self.version, "a version does not rise");
                 let incarnation = if self.version == 0 { made } else { self.incarnation };
                 let policy = Policy::only(it.policy).expect("the band wrote it");
                 self.take_policy(incarnation, made, policy);
             }
             // Only mail brings a policy to another partition.
-            Configuring::Open | Configuring::Adopt => {}
+            PolicyAction::Open | PolicyAction::Adopt => {}
         }
         Ok(Outcome::Done { token: self.version })
     }

@@ -3,7 +3,7 @@
 use super::partition::{Breaker, Partition, Receive, State, millis};
 use crate::model::Id;
 use std::collections::BTreeMap;
-use wire::queues::{Event, OnFailure, Receipt, Side, Transition};
+use wire::queues::{Event, OnFailure, Receipt, SubQueue, Transition};
 
 /// A kept message ends at most so late, in milliseconds.
 const KEPT_LATE_MS: u32 = 100;
@@ -66,7 +66,7 @@ impl Partition {
                 self.fail(at, claim.event, 0, claims)?;
             }
             (Event::Expired, _)
-                if it.side == Side::Kept && it.came + millis(self.policy.retain_ms) <= now =>
+                if it.side == SubQueue::Kept && it.came + millis(self.policy.retain_ms) <= now =>
             {
                 self.shut_breaker(now);
                 self.messages.remove(at);
@@ -98,7 +98,7 @@ impl Partition {
         }
         for it in &self.messages {
             let due = match it.state {
-                _ if it.side == Side::Kept => {
+                _ if it.side == SubQueue::Kept => {
                     it.came + millis(self.policy.retain_ms + KEPT_LATE_MS)
                 }
                 State::Ready => it.expires,
@@ -170,7 +170,7 @@ impl Partition {
         let was_alone = matches!(self.messages[at].state, State::InFlight { is_alone: true, .. });
         let is_rejected = event == Event::Rejected;
         if event == Event::GivenBack
-            || self.messages[at].side == Side::Dead
+            || self.messages[at].side == SubQueue::Dead
             || !is_rejected && self.count_for_breaker(true)
         {
             self.come_back(at, delay_ms);
@@ -195,7 +195,7 @@ impl Partition {
 
     fn bury(&mut self, at: usize, claims: &mut Claims<'_>) -> Result<(), String> {
         let buried = claims.take(Event::Buried, Some(self.messages[at].id))?;
-        self.shift(at, Side::Dead, buried.other)
+        self.shift(at, SubQueue::Dead, buried.other)
     }
 }
 

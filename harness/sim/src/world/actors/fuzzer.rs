@@ -11,13 +11,13 @@ use crate::world::events::{Event, Incoming};
 use engine::ids::ConnId;
 use engine::time::Duration;
 use std::collections::BTreeMap;
+use wire::catalog::Row;
 use wire::limits::{FRAME_BYTES_MAX, NAME_BYTES_MAX};
 use wire::message::{
     BackupBegin, CacheBatch, CacheConfigure, CacheDelete, CacheRead, DetailedError, Error, FACTS,
     Hello, LockAcquireFor, LockGuarded, LockHandOver, LockTake, LockWatch, PushesRead,
     TopologyPush, Watch, Welcome,
 };
-use wire::messages::Row;
 use wire::random::Random;
 use wire::request::{Draw, Facts, Family};
 use wire::{Call, Code, Header, Kind, Request};

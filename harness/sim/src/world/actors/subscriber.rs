@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use wire::Code;
 use wire::frames::Frame;
-use wire::limits::{FRAME_BYTES_MAX, PUSH_READ_MS_MAX};
+use wire::limits::{FRAME_BYTES_MAX, NOTIFICATION_READ_MS_MAX};
 use wire::message::{Error, PushesRead, TopologyPush, Watch, Watching, Welcome};
 use wire::random::Random;
 use wire::topology::{read_placement, write_placement};
@@ -321,7 +321,7 @@ impl Subscription {
             return Err(format!("a reader is refused: {}", error.code));
         }
         let waited = self.stuck_since.map_or(Duration::ZERO, |since| now.since(since));
-        if waited < millis(PUSH_READ_MS_MAX) {
+        if waited < millis(NOTIFICATION_READ_MS_MAX) {
             return Err(format!("a reader is cut off after {waited:?}"));
         }
         self.stands = false;
@@ -347,7 +347,7 @@ impl Subscription {
             return false;
         }
         let seen_by = *self.stuck_seen_by.get_or_insert(now);
-        now >= seen_by + millis(PUSH_READ_MS_MAX) + LOOK_EVERY
+        now >= seen_by + millis(NOTIFICATION_READ_MS_MAX) + LOOK_EVERY
     }
 }
 
@@ -576,7 +576,7 @@ mod tests {
 
     #[test]
     fn a_reader_that_is_cut_off_early_or_for_another_reason_is_caught() {
-        let (since, waits) = (Time(5), millis(PUSH_READ_MS_MAX));
+        let (since, waits) = (Time(5), millis(NOTIFICATION_READ_MS_MAX));
         let just_before = Time((since + waits).0 - 1);
         assert!(!cut_off(&mut stuck(since), just_before, Code::PushesUnread));
         assert!(!cut_off(&mut stuck(since), since + waits, Code::Busy));
@@ -587,7 +587,7 @@ mod tests {
 
     #[test]
     fn a_reader_that_reads_nothing_and_is_not_cut_off_is_caught() {
-        let (since, waits) = (Time(5), millis(PUSH_READ_MS_MAX));
+        let (since, waits) = (Time(5), millis(NOTIFICATION_READ_MS_MAX));
         let seen = |by: Time| {
             let mut subscription = stuck(since);
             assert!(!subscription.is_stuck_too_long(by, false));
@@ -602,7 +602,7 @@ mod tests {
 
     #[test]
     fn an_engine_that_stood_still_has_its_patience_from_its_next_turn_on() {
-        let (since, waits) = (Time(5), millis(PUSH_READ_MS_MAX));
+        let (since, waits) = (Time(5), millis(NOTIFICATION_READ_MS_MAX));
         let resumed = since + Duration::from_millis(200);
         let mut subscription = stuck(since);
         assert!(!subscription.is_stuck_too_long(resumed, false));
