@@ -32,7 +32,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
         }
 
         /// Acknowledges a delivery, which removes the message from the queue. Answered with [`Done`], whose token is 0.
-        0x32 QueueAck<'a> "acknowledge in queue": level 1, gives_back -> Done {
+        0x32 QueueAck<'a> "ack in queue": level 1, gives_back -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(10, 9),
             /// The message's id.
@@ -44,7 +44,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
         }
 
         /// Negatively acknowledges a delivery, so that the message becomes ready again after a delay. Answered with [`Done`].
-        0x33 QueueNack<'a> "give back to queue": level 1, gives_back -> Done {
+        0x33 QueueNack<'a> "nack in queue": level 1, gives_back -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(11, 9),
             /// The message's id.
@@ -97,7 +97,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
 
         /// Acknowledges, returns, extends or dead-letters up to 256 of this session's deliveries. Answered with [`QueueRows`]: a
         /// `Receipt` for each, with the message's id and either 0 or an error code.
-        0x36 QueueSettle<'a> "settle in queue": level 12, gives_back -> QueueRows {
+        0x36 QueueSettle<'a> "ack or nack in queue": level 12, gives_back -> QueueRows {
             /// The identity of this call, which makes retries safe.
             call: call = call(35, 34),
             /// The delay of a nack, or the new visibility timeout of an extension, in milliseconds from now.
@@ -113,7 +113,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
 
         /// Applies an action to one page of messages, in id order. Answered with [`QueueRows`]: one `Receipt`, with the id at
         /// which to continue (0 = finished) and the number of messages changed.
-        0x37 QueueChange<'a> "change queue": level 12 -> QueueRows {
+        0x37 QueueChange<'a> "modify messages in queue": level 12 -> QueueRows {
             /// The identity of this call, which makes retries safe.
             call: call = call(36, 35),
             /// The lowest message id to include.
@@ -172,7 +172,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
 
         /// Reads one page of messages in id order, without consuming them. Answered with [`QueueRows`]: an `Envelope` for each
         /// message, and a cursor with the id at which to continue (0 = finished).
-        0x3a QueuePeek<'a> "peek into queue": level 12, reads -> QueueRows {
+        0x3a QueuePeek<'a> "peek at queue": level 12, reads -> QueueRows {
             /// The lowest message id to include.
             from: u64 = 1,
             /// A filter: only messages that arrived within this many milliseconds; 0 = any age.
@@ -204,7 +204,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
 
         /// Sets a schedule that pushes a message at each tick, replacing any schedule with the same label. Answered with
         /// [`Done`], whose token is 0.
-        0x3c QueueSchedule<'a> "schedule in queue": level 12 -> Done {
+        0x3c QueueSchedule<'a> "change schedule of queue": level 12 -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(38, 37),
             /// The priority of the messages.
@@ -225,7 +225,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
         }
 
         /// Stores a named reader's position in a partition's retained messages. Answered with [`Done`], whose token is 0.
-        0x3d QueueMark<'a> "mark position in queue": level 12 -> Done {
+        0x3d QueueMark<'a> "commit offset in queue": level 12 -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(39, 38),
             /// The id of the last message that the reader has read.
@@ -238,7 +238,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
 
         /// Sets the quota for a namespace's queues in one shard. The header selects the shard, so send the request to every
         /// shard. Answered with [`Done`], whose token is 0.
-        0x3e QueueQuota<'a> "set quota of queues": level 12 -> Done {
+        0x3e QueueQuota<'a> "set queue quota": level 12 -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(40, 39),
             /// The namespace: the part of a queue's name before the first `/`.

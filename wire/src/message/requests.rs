@@ -26,7 +26,7 @@ super::queues::requests_around! {[
     /// A request that concerns the connection itself.
     Connection ConnectionRequest<'a> {
         /// Starts a connection. It must be the first frame that the connecting side sends. Answered with [`Welcome`].
-        0x01 Hello<'a> "greet": level 1 -> Welcome {
+        0x01 Hello<'a> "open connection": level 1 -> Welcome {
             /// The id of the cluster that the client expects; all zero = any cluster.
             cluster: id = id(0x10),
             /// The client's id: the session id that its calls will carry, or all zero.
@@ -51,7 +51,7 @@ super::queues::requests_around! {[
         }
 
         /// Requests the topology: the nodes, and each shard's replicas and leader. Answered with [`TopologyReply`].
-        0x03 Topology "ask for the topology": level 1 -> TopologyReply {
+        0x03 Topology "get topology": level 1 -> TopologyReply {
             /// The placement epoch that the client knows; 0 = none.
             known: u64 = 0x0102_0304_0506_0708,
         }
@@ -59,7 +59,7 @@ super::queues::requests_around! {[
         /// Subscribes to the topology. The node sends the current state and then each change as [`TopologyPush`] notifications,
         /// which carry this request's id. The subscription ends with the connection, or with an error on the same id. Answered
         /// with [`Watching`].
-        0x05 Watch "watch the topology": level 1 -> Watching {
+        0x05 Watch "watch topology": level 1 -> Watching {
             /// The cursor of the last notification that the client read, on any connection; 0 = none.
             cursor: u64 = 0x0a0b_0c0d_0000_0007,
             /// The maximum number of unread notifications. At this limit, the node sends no more until the client acknowledges
@@ -70,7 +70,7 @@ super::queues::requests_around! {[
         /// Acknowledges a subscription's notifications up to a cursor, which returns their credit. A subscription is ended if the
         /// client reads nothing for [`crate::limits::NOTIFICATION_READ_MS_MAX`] while more notifications are pending. Answered with
         /// [`Watching`].
-        0x06 PushesRead "read pushes": level 1 -> Watching {
+        0x06 PushesRead "acknowledge notifications": level 1 -> Watching {
             /// The request id of the subscribing request.
             subscription: u64 = 5,
             /// The cursor of the last notification that the client read.
@@ -262,7 +262,7 @@ super::queues::requests_around! {[
         /// Revokes a grant and admits the next waiter. While the former holder's session lives, a release or write with that
         /// fencing token fails with `taken`. From feature level 14 on, the request also ends a minimum hold time, and reopens a
         /// lock that is closed by one. Answered with [`Done`], whose token is the revoked fencing token.
-        0x2a LockTake<'a> "take lock away": level 6 -> Done {
+        0x2a LockTake<'a> "revoke lock": level 6 -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(22, 21),
             /// The fencing token of a grant that [`LockShow`] lists; 0 = the oldest grant.
@@ -314,7 +314,7 @@ super::queues::requests_around! {[
 
         /// Releases an exclusive lock to a chosen waiter, ahead of the rest of the wait queue. If that waiter is not waiting, the
         /// caller keeps the lock. Answered with [`Done`], whose token is 0.
-        0x2d LockHandOver<'a> "hand lock over": level 7 -> Done {
+        0x2d LockHandOver<'a> "transfer lock": level 7 -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(24, 23),
             /// The grant's fencing token.
@@ -328,7 +328,7 @@ super::queues::requests_around! {[
 
         /// Reads the recent history of a shard's locks. The history is what the current leader has in memory; no log entry waits
         /// for it to be recorded. The header selects the shard. Answered with [`LockPast`].
-        0x2e LockJournal<'a> "read journal of locks": level 7, reads -> LockPast {
+        0x2e LockJournal<'a> "read lock history": level 7, reads -> LockPast {
             /// The report: 0 = the history of one lock, 1 = the busiest locks, 2 = deadlocks, 3 = revocations.
             told: HistoryReport = HistoryReport::Lock,
             /// The lock's name if `told` is 0, otherwise empty.
@@ -397,7 +397,7 @@ super::queues::requests_around! {[
 
         /// Lists one page of a shard's entries, in no particular order. The header selects the shard. An entry that exists
         /// throughout the listing appears exactly once. Answered with [`CacheRows`].
-        0x45 CacheList<'a> "list lines": level 9, reads -> CacheRows {
+        0x45 CacheList<'a> "list keys": level 9, reads -> CacheRows {
             /// The cursor returned with the previous page; 0 = start at the beginning.
             cursor: u64 = 0x0000_0005_0000_0400,
             /// The maximum number of rows. A page with fewer rows, or none, is not necessarily the last.
@@ -409,7 +409,7 @@ super::queues::requests_around! {[
         /// Reads the changes to a shard's entries after a cursor, in order, and waits if there are none yet. The header selects
         /// the shard. Changes are never skipped: if the node's history does not reach back to the cursor, the request fails with
         /// `changes-forgotten`. Answered with [`CacheChanges`].
-        0x46 CacheWatch<'a> "watch lines": level 9, reads, apart -> CacheChanges {
+        0x46 CacheWatch<'a> "watch keys": level 9, reads, apart -> CacheChanges {
             /// The cursor of the previous reply, from any node; 0 = return only the current cursor.
             cursor: u64 = 80,
             /// The maximum wait for something to report, in milliseconds; 0 = do not wait.
@@ -430,7 +430,7 @@ super::queues::requests_around! {[
         }
 
         /// Reads an entry, linearizably, for a near cache that intends to cache it. Answered with [`CacheCopy`].
-        0x48 CacheFill<'a> "fill copy": level 8, reads -> CacheCopy {
+        0x48 CacheFill<'a> "fill near cache": level 8, reads -> CacheCopy {
             /// The near cache's id, as in [`CacheFollow`].
             agent: session = id(0x60),
             /// The near cache's epoch for this shard, as in [`CacheFollow`].
@@ -442,7 +442,7 @@ super::queues::requests_around! {[
         /// Acknowledges a near cache's invalidations for one shard, and waits for the next ones. The reply renews the near
         /// cache's lease, so its entries stay valid only while replies arrive in time. The header selects the shard. Answered
         /// with [`CacheNews`].
-        0x49 CacheFollow "follow copies": level 8, reads, apart -> CacheNews {
+        0x49 CacheFollow "poll for invalidations": level 8, reads, apart -> CacheNews {
             /// The near cache's id, which it chooses at random.
             agent: session = id(0x60),
             /// The epoch of the near cache's entries from this shard. The near cache adds 1 whenever it drops all of them. A
@@ -471,7 +471,7 @@ super::queues::requests_around! {[
         /// [`CacheCheck`], [`QueuePush`], [`QueueSend`], [`QueueAck`] or [`QueueNack`], optionally guarded by a lock
         /// ([`LockGuarded`]). All names must have the batch's `{tag}`, and each entry or message may be addressed only once. If a
         /// write is rejected, the error's detail identifies it. Answered with [`Done`], whose token is 0.
-        0x4b CacheBatch<'a> "write together": level 10 -> Done {
+        0x4b CacheBatch<'a> "write batch": level 10 -> Done {
             /// The identity of this call. The call fields of the enclosed writes are ignored.
             call: call = call(28, 27),
             /// A name with the `{tag}` that all writes share.
@@ -495,7 +495,7 @@ super::queues::requests_around! {[
         /// 2 s lease. Other requests for the entry then get `busy`, and the owner receives an invalidation for its key. An entry
         /// that is not released before the lease expires is lost. Answered with [`Done`], whose token is the version under which
         /// the entry is owned, or 0 if it was written without ownership.
-        0x4d CacheOwn<'a> "put and own": level 11 -> Done {
+        0x4d CacheOwn<'a> "put with ownership": level 11 -> Done {
             /// The identity of this call, which makes retries safe.
             call: call = call(30, 29),
             /// The near cache's id, as in [`CacheFollow`].
@@ -528,7 +528,7 @@ super::queues::requests_around! {[
 
         /// Reports to a new leader that a near cache has dropped all entries that it received from earlier leaders. Writes resume
         /// once every near cache has reported this. The header selects the shard. Answered with [`Done`], whose token is 0.
-        0x4f CacheAnnounce "announce agent": level 11, reads -> Done {
+        0x4f CacheAnnounce "register near cache": level 11, reads -> Done {
             /// The near cache's id, as in [`CacheFollow`].
             agent: session = id(0x60),
             /// The new leader's `tenure`, from [`CacheNews`].
@@ -563,7 +563,7 @@ super::queues::requests_around! {[
 
         /// Reads which near caches hold an entry, and what a write to it is waiting for. It causes no invalidation or write-back.
         /// Answered with [`CacheState`].
-        0x72 CacheShow<'a> "show line": level 11, reads -> CacheState {
+        0x72 CacheShow<'a> "show key": level 11, reads -> CacheState {
             /// The entry's key.
             key: name = b"user/1",
         }
@@ -620,7 +620,7 @@ super::queues::requests_around! {[
     /// A cluster administration request.
     Admin AdminRequest<'a> {
         /// Requests a node's status. Answered with [`StatusReply`].
-        0x04 Status "ask for the status": level 1 -> StatusReply {
+        0x04 Status "get status": level 1 -> StatusReply {
             /// Reserved; must be 0.
             reserved: u32 in (0..=0) = 0,
         }
@@ -658,7 +658,7 @@ super::queues::requests_around! {[
         /// Asks a shard's leader to transfer leadership. Leadership eventually returns to the replica that the placement prefers.
         /// The request fails with `node-behind` if the target is unreachable or too far behind, and with `busy` within 1 s of the
         /// leader's election or of the last transfer. Answered with [`Done`] once the transfer has started.
-        0x53 LeaderMove "move leader": level 1 -> Done {
+        0x53 LeaderMove "transfer leadership": level 1 -> Done {
             /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
             group: u32 = 3,
             /// The node id of the target replica.
