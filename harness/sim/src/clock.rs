@@ -1,8 +1,7 @@
-//! A node's own clock: it began at another moment than the others and runs at another rate.
+//! A node's clock, which has its own origin and rate.
 //!
-//! The engine sees nothing but this; the oracles judge by the world's time. A machine that was suspended is a
-//! node that stood still, and whose clock did not: BOOTTIME passes meanwhile, and never goes back. A machine
-//! that starts anew counts from another beginning, perhaps an earlier one.
+//! An engine sees only this clock, while the checkers use the simulation's true time. Like BOOTTIME, it keeps running while the
+//! host is suspended and never goes back. After a reboot it counts from a new origin, which may be earlier.
 
 use engine::time::Time;
 use wire::random::Random;

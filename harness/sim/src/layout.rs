@@ -1,4 +1,6 @@
-//! HEADER
+//! The layout of the simulated cluster: its nodes, their engines, and the engine that hosts each shard.
+//!
+//! In some seeds a node has several engines, and the cluster has more shards than a node has engines.
 
 use crate::Shape;
 use engine::ids::{ClusterId, GroupId};
@@ -22,16 +24,16 @@ const SEVERAL_TWO_IN: u64 = 5;
 
 /// An engine of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct SeatId {
+pub(crate) struct EngineId {
     pub(crate) node: u32,
     pub(crate) engine: u32,
 }
 
 /// The engine of the node at an address.
-pub(crate) fn seat_at(address: &str, engine: u32) -> SeatId {
+pub(crate) fn seat_at(address: &str, engine: u32) -> EngineId {
     let node = address.strip_prefix("node").and_then(|rest| rest.strip_suffix(":7400"));
     let node: u32 = node.and_then(|id| id.parse().ok()).expect("a node's address");
-    SeatId { node: node - 1, engine }
+    EngineId { node: node - 1, engine }
 }
 
 /// How many engines each node has, and how many shards the cluster.
@@ -59,13 +61,13 @@ impl Layout {
     }
 
     /// The engine of a node that keeps a group, if the node does.
-    pub(crate) fn seat(self, node: u32, group: GroupId) -> SeatId {
-        SeatId { node, engine: engine_of_group(group.0, self.engines) }
+    pub(crate) fn seat(self, node: u32, group: GroupId) -> EngineId {
+        EngineId { node, engine: engine_of_group(group.0, self.engines) }
     }
 
     /// The engines of a node.
-    pub(crate) fn seats_of(self, node: u32) -> impl Iterator<Item = SeatId> {
-        (0..self.engines).map(move |engine| SeatId { node, engine })
+    pub(crate) fn seats_of(self, node: u32) -> impl Iterator<Item = EngineId> {
+        (0..self.engines).map(move |engine| EngineId { node, engine })
     }
 
     /// Some engine of a node. Nothing is drawn where there is one.
@@ -74,7 +76,7 @@ impl Layout {
     }
 
     /// The groups that an engine keeps, where they are kept.
-    pub(crate) fn groups_of(self, seat: SeatId) -> impl Iterator<Item = GroupId> {
+    pub(crate) fn groups_of(self, seat: EngineId) -> impl Iterator<Item = GroupId> {
         self.groups().filter(move |group| self.seat(seat.node, *group) == seat)
     }
 }

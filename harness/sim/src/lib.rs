@@ -1,4 +1,24 @@
-//! HEADER
+//! The deterministic simulator: a whole cluster in one thread. It runs the real [`Engine`](engine::engine::Engine) and the real
+//! client core on virtual time, a lossy network and disks that lose unsynced writes.
+//!
+//! The seed determines the whole run. Each run reports a hash of all its events in order, so two runs can be compared.
+//!
+//! # How it works
+//!
+//! A run has two phases. In the fault phase, nodes crash and restart, links are cut, and messages are lost, duplicated and
+//! reordered, while clients work and record what they observe. Then the faults stop, the cluster must converge, and the recorded
+//! history is checked. Each node has its own drifting clock. Clients and checkers use the simulation's true time.
+//!
+//! Each folder imports only those below it:
+//!
+//! | folder | contents |
+//! |---|---|
+//! | `world` | the event loop, nodes, disks, the network and faults |
+//! | `scenarios` | topic scenarios that run on state machines without consensus |
+//! | `clients` | the simulated clients |
+//! | `checkers` | invariants that are checked during a run, and checks of the final history |
+//! | `model` | the reference model of a shard |
+//! | `workload` | the calls that clients make, and their coverage |
 
 /// Fails with some words unless something is so.
 macro_rules! hold {
@@ -22,6 +42,6 @@ mod world;
 
 pub use options::{Options, Shape};
 pub use report::{Failure, Report};
-pub use workload::coverage::Cells;
+pub use workload::coverage::Coverage;
 pub use workload::topics::are_used as has_topics;
 pub use world::run;

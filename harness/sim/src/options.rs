@@ -1,39 +1,39 @@
-//! HEADER
+//! The parameters of a run.
 
 use engine::time::Duration;
 
-/// What a run is to be like.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Decides everything.
+    /// The seed, which determines the whole run.
     pub seed: u64,
-    /// How long faults happen, in virtual time.
+    /// The duration of the fault phase, in virtual time.
     pub faulty: Duration,
-    /// How long everything may take to come right afterwards.
+    /// The time that the cluster then has to converge.
     pub calm: Duration,
-    /// Which cluster, and how busy.
+    /// The cluster and its load.
     pub shape: Shape,
-    /// How far clocks may be off the world's rate, in millionths; none: as the seed says, within the bound.
+    /// The maximum clock rate error, in parts per million; `None` = drawn from the seed, within the safe bound.
     pub clocks_off_millionths: Option<i32>,
 }
 
-/// Which cluster a run simulates, and how busy it is.
+/// The cluster that a run simulates, and its load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
-    /// Members change in every third seed; six clients with pauses between their calls.
+    /// Drawn from the seed: membership changes in 1 seed of 3, and 6 clients pause between their calls.
     Drawn,
-    /// Three nodes whose members stay; clients make about a hundred calls a second: what `--speed` measures.
+    /// A fixed cluster of 3 nodes with about 100 calls per second, which `--speed` measures.
     Steady,
 }
 
 impl Options {
-    /// The options of `make test`: eight faulty seconds, thirty calm ones at most.
+    /// The options of `make test`: 8 s of faults, then at most 30 s to converge.
     pub fn small(seed: u64) -> Options {
         let (faulty, calm) = (Duration::from_secs(8), Duration::from_secs(30));
         Options { seed, faulty, calm, shape: Shape::Drawn, clocks_off_millionths: None }
     }
 
-    /// The options of `make sim-speed`: sixty faulty seconds.
+    /// The options of `make sim-speed`: 60 s of faults.
     pub fn steady(seed: u64) -> Options {
         let faulty = Duration::from_secs(60);
         Options { faulty, shape: Shape::Steady, ..Options::small(seed) }

@@ -1,9 +1,9 @@
-//! HEADER
+//! The result of a run: its statistics, or its failure.
 
-use crate::workload::coverage::Cells;
+use crate::workload::coverage::Coverage;
 use engine::time::Duration;
 
-/// What a run came to.
+/// The statistics of a run that passed.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The hash of every event in order.
@@ -14,51 +14,51 @@ pub struct Report {
     pub operations: u64,
     /// Crashes of nodes.
     pub crashes: u64,
-    /// How often a node stopped because a sync failed or its disk was full.
+    /// Node stops because a sync failed or its disk was full.
     pub stopped: u64,
     /// Snapshots made or installed.
     pub snapshots: u64,
-    /// How often a node's journal became full.
+    /// The number of times that a node's WAL became full.
     pub journals_full: u64,
-    /// Changes of a group's members that a leader took.
+    /// Membership changes that a leader accepted.
     pub changes: u64,
-    /// Replicas that were taken away.
+    /// Replicas that were removed.
     pub removed: u64,
-    /// Disks that were lost for good.
+    /// Disks that were lost permanently.
     pub lost: u64,
-    /// Disks that were found damaged, and begun anew.
+    /// Disks that were found damaged and reinitialized.
     pub damaged: u64,
-    /// Calls that were refused since a build, or a group's level, was too old for them.
+    /// Calls that were refused because a node's build or a shard's feature level was too old.
     pub too_new: u64,
-    /// Voters of the cluster's own group in the end.
+    /// The meta shard's voters at the end of the run.
     pub meta_voters: u64,
-    /// Groups that were backed up, and made another cluster's.
+    /// Shards that were backed up and restored into a new cluster.
     pub backups: u64,
-    /// Pushes to whoever watched where everything is.
+    /// Notifications sent to the topology subscriber.
     pub pushes: u64,
-    /// How often one was cut off who read nothing.
+    /// Subscriptions that were ended because the subscriber stopped reading.
     pub cut_off: u64,
-    /// Requests that waited for the end of a hand-over.
+    /// Requests that waited for the end of a leadership transfer.
     pub staged: u64,
-    /// Mail that groups wrote to each other.
+    /// Cross-shard messages.
     pub mail: u64,
-    /// Probes that came from one group's leader to another's.
+    /// Probes delivered from one shard's leader to another's.
     pub probes: u64,
-    /// Circles over several shards that were broken.
+    /// Cross-shard deadlocks that were broken.
     pub deadlocks: u64,
-    /// What clients asked for and were answered.
-    pub cells: Cells,
+    /// The requests, options and outcomes that occurred.
+    pub cells: Coverage,
     /// Virtual time that passed.
     pub elapsed: Duration,
 }
 
-/// How a run failed.
+/// The reason why a run failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Failure {
-    /// Something happened that must never happen.
+    /// An invariant was violated.
     #[error("safety: {0}")]
     Safety(String),
-    /// Something that must happen did not.
+    /// Required progress did not happen.
     #[error("liveness: {0}")]
     Liveness(String),
 }

@@ -1,7 +1,7 @@
 //! `tercet-sim`: runs simulated clusters by seed. See `--help`.
 
 use clap::Parser;
-use simulator::{self as sim, Cells, Failure, Options, Report};
+use simulator::{self as sim, Coverage, Failure, Options, Report};
 use std::cell::Cell;
 use std::io::Write;
 use std::num::NonZeroUsize;
@@ -74,7 +74,7 @@ struct Totals {
     simulated: Duration,
     on_cpu: Duration,
     operations: u64,
-    cells: Cells,
+    cells: Coverage,
 }
 
 impl Totals {

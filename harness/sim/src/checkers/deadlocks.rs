@@ -1,12 +1,12 @@
-//! Circles of transactions that go over several shards: the twins of all shards together know every one that stands.
+//! Checks cross-shard deadlock detection. Together, the models of all shards know every current deadlock cycle.
 //!
-//! - A wait ends as a deadlock only if its transaction was the youngest of a circle, a short while ago at most.
-//! - Once nothing goes wrong any more, each circle is broken in time.
+//! - A wait is aborted as a deadlock only if its transaction was recently the youngest member of a cycle.
+//! - Once the faults have stopped, every cycle is broken in time.
 //!
-//! A circle is looked for from its youngest member, by way of older ones alone. So it is found once, with the wait that is
-//! to end, and no other wait may.
+//! The search for a cycle starts at its youngest member and follows only older ones. It therefore finds each cycle once, together
+//! with the only wait that may be aborted.
 
-use crate::model::{Blocked, Id, Twin};
+use crate::model::{Blocked, Id, Model};
 use engine::limits::CIRCLE_AGE_MS_MAX;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
@@ -30,35 +30,35 @@ struct Standing {
 
 /// Every circle so far.
 #[derive(Default)]
-pub(crate) struct Circles {
+pub(crate) struct Deadlocks {
     standing: BTreeMap<Call, Standing>,
-    /// How many entries the twins had done when it was last looked.
+    /// How many entries the models had done when it was last looked.
     looked_at: u64,
     /// How many waits ended.
     pub(crate) broken: u64,
 }
 
-impl Circles {
-    /// A turn ended: the twins did what was committed in it.
+impl Deadlocks {
+    /// A turn ended: the models did what was committed in it.
     ///
     /// # Errors
     /// A wait ended that was in no circle, or not the youngest's.
-    pub(crate) fn on_turn(&mut self, now: Time, twins: &mut [Twin]) -> Result<(), String> {
-        let done = twins.iter().map(|twin| twin.index.0).sum();
+    pub(crate) fn on_turn(&mut self, now: Time, models: &mut [Model]) -> Result<(), String> {
+        let done = models.iter().map(|model| model.index.0).sum();
         if std::mem::replace(&mut self.looked_at, done) == done {
             return Ok(());
         }
-        for (twin, shard) in twins.iter_mut().zip(0..) {
-            let unable = twin.unable;
-            for call in twin.deadlocks.drain(..) {
+        for (model, shard) in models.iter_mut().zip(0..) {
+            let unable = model.unable;
+            for call in model.deadlocks.drain(..) {
                 self.broken += 1;
                 self.judge(now, (shard, call), unable)?;
             }
         }
-        let youngest = youngest_waits(twins);
+        let youngest = youngest_waits(models);
         for (call, standing) in &mut self.standing {
             if standing.until.is_none() && !youngest.contains(call) {
-                standing.until = Some((now, twins[call.0 as usize].unable));
+                standing.until = Some((now, models[call.0 as usize].unable));
             }
         }
         for call in youngest {
@@ -102,9 +102,9 @@ impl Circles {
 }
 
 /// The waits by which a transaction waits for others who are older, and wait for it.
-fn youngest_waits(twins: &[Twin]) -> Vec<Call> {
-    let shards = twins.iter().zip(0..);
-    let waits = shards.flat_map(|(twin, shard)| twin.blocked().map(move |wait| (shard, wait)));
+fn youngest_waits(models: &[Model]) -> Vec<Call> {
+    let shards = models.iter().zip(0..);
+    let waits = shards.flat_map(|(model, shard)| model.blocked().map(move |wait| (shard, wait)));
     let waits: Vec<(u32, Blocked)> = waits.collect();
     let is_youngest = |(_, wait): &&(u32, Blocked)| {
         let mut reached = wait.holders.clone();
@@ -136,7 +136,7 @@ mod tests {
     const YOUNGER: Id = [2; 16];
 
     /// Two shards. In each one of two transactions holds a lock by call 1, and the other one waits for it by call 2.
-    fn circle() -> [Twin; 2] {
+    fn circle() -> [Model; 2] {
         [(SESSION, YOUNGER), (YOUNGER, SESSION)].map(|(holds, waits)| {
             let mut log = Log::new();
             log.open(YOUNGER);
@@ -145,26 +145,26 @@ mod tests {
                 let acquire = Did::Acquire { lock: 0, by, wait_ms: 1_500, claim: Claim::ALONE };
                 log.call_of(session, sequence, &acquire);
             }
-            log.twin
+            log.model
         })
     }
 
     #[test]
     fn only_the_youngest_of_a_circle_is_refused() {
         for (session, shard, right) in [(YOUNGER, 0, true), (SESSION, 1, false)] {
-            let (mut circles, mut twins) = (Circles::default(), circle());
-            assert_eq!(circles.on_turn(Time(1), &mut twins), Ok(()));
+            let (mut circles, mut models) = (Deadlocks::default(), circle());
+            assert_eq!(circles.on_turn(Time(1), &mut models), Ok(()));
             circles.looked_at = 0;
-            twins[shard].deadlocks.push((session, 2));
-            assert_eq!(circles.on_turn(Time(2), &mut twins).is_ok(), right);
+            models[shard].deadlocks.push((session, 2));
+            assert_eq!(circles.on_turn(Time(2), &mut models).is_ok(), right);
         }
     }
 
     #[test]
     fn a_circle_that_stays_is_caught() {
-        let (mut circles, mut twins) = (Circles::default(), circle());
+        let (mut circles, mut models) = (Deadlocks::default(), circle());
         assert_eq!(circles.on_calm(BROKEN_WITHIN * 2), Ok(()), "none is known");
-        assert_eq!(circles.on_turn(Time(1), &mut twins), Ok(()));
+        assert_eq!(circles.on_turn(Time(1), &mut models), Ok(()));
         assert_eq!(circles.on_calm(BROKEN_WITHIN), Ok(()));
         assert!(circles.on_calm(Duration::from_millis(1)).is_err());
     }

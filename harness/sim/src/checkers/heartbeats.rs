@@ -1,8 +1,7 @@
-//! Signs of life: what a leader hears of a session, it renews, however much clients ask meanwhile.
+//! Checks that a leader renews every session whose heartbeat it received, whatever the client load.
 //!
-//! A leader that heard a sign of life has a while to propose the renewal: it may be handing over, its journal may be
-//! full. But once what a client asked later is applied, the renewal must be, too. And it vouches for nobody before it
-//! has committed something in its term.
+//! The leader may delay the renewal, for example during a leadership transfer or while its WAL is full. But once a later client
+//! request is applied, the renewal must be too. A leader confirms no session before it has committed an entry in its term.
 
 use engine::engine::Engine;
 use engine::entry::{is_own, kind};
@@ -27,9 +26,9 @@ struct Sign {
 
 /// By node, group and session.
 #[derive(Default)]
-pub(crate) struct Signs(BTreeMap<(u32, GroupId, [u8; 16]), Sign>);
+pub(crate) struct Heartbeats(BTreeMap<(u32, GroupId, [u8; 16]), Sign>);
 
-impl Signs {
+impl Heartbeats {
     /// A client's frame is about to be heard.
     pub(crate) fn on_request(&mut self, now: Time, node: u32, engine: &Engine, frame: &Frame<'_>) {
         if frame.header.kind != Heartbeat::KIND {

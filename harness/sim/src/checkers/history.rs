@@ -1,11 +1,11 @@
-//! Judges what clients saw, by oracles that are simpler than what they judge.
+//! The history that clients record, and the checks that run on it at the end of a run.
 
 use super::specs;
 use super::specs::Room;
 use crate::layout::SHARDS_MAX;
-use crate::model::{OwnedUse, Twin};
+use crate::model::{Model, OwnedUse};
 use crate::workload::calls::{Did, Hold, PERMITS_MAX, Record, Saw};
-use crate::workload::coverage::Cells;
+use crate::workload::coverage::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All that clients saw.
@@ -19,8 +19,8 @@ pub struct History {
     pub applied: [u64; SHARDS_MAX as usize],
     pub tokens: [u64; SHARDS_MAX as usize],
     /// What was asked for and answered, by kind.
-    pub cells: Cells,
-    /// Copies that were used since the twins were asked: of which shard.
+    pub cells: Coverage,
+    /// Copies that were used since the models were asked: of which shard.
     pub used: Vec<(u32, Record)>,
     /// The same of lines that are owned.
     pub owned: Vec<(u32, OwnedUse)>,
@@ -28,11 +28,11 @@ pub struct History {
 
 impl History {
     /// Whether each copy that was used showed the line as it was at that moment.
-    pub fn judge_used(&mut self, twins: &mut [Twin]) -> Result<(), String> {
-        self.owned.drain(..).try_for_each(|(shard, used)| twins[shard as usize].owns(&used))?;
-        twins.iter_mut().try_for_each(Twin::lost_no_write)?;
+    pub fn judge_used(&mut self, models: &mut [Model]) -> Result<(), String> {
+        self.owned.drain(..).try_for_each(|(shard, used)| models[shard as usize].owns(&used))?;
+        models.iter_mut().try_for_each(Model::lost_no_write)?;
         for (shard, record) in self.used.drain(..) {
-            let shows = twins[shard as usize].shows(&record);
+            let shows = models[shard as usize].shows(&record);
             shows.map_err(|why| format!("client {}, shard {shard}: {why}", record.client))?;
         }
         Ok(())

@@ -1,23 +1,22 @@
-//! Looks into the nodes after each turn, and at what they say: the invariants of Raft, held directly.
+//! Checks Raft's invariants directly, by inspecting an engine and its messages after each loop iteration.
 //!
-//! - A term of a group has one leader at most, and a node gives one vote in it.
-//! - What one node knows to be committed, no node knows otherwise: same index, same bytes.
-//! - What a leader commits by counting is of its own term, and durable on a majority at that moment.
-//! - Nobody is elected while the lease of an earlier term lasts.
-//! - Nobody's election sets the group's clock back.
-//! - A sign of life that a leader heard is no worse off than what clients ask ([`super::heartbeats`]).
-//! - No replica ends that votes by what is committed.
-//! - Equal states, equal clocks, and equal members, at equal index; and what a [`Twin`] of each shard makes of the same
-//!   entries.
+//! - A term has at most one leader, and a node votes once in it.
+//! - All nodes agree on a committed entry: the same index has the same bytes.
+//! - An entry that a leader commits by counting replicas is from its own term, and is durable on a majority at that moment.
+//! - No leader is elected while the lease of an earlier term lasts.
+//! - An election never sets the shard's clock back.
+//! - Heartbeats are not starved by client requests ([`super::heartbeats`]).
+//! - No replica is removed while the committed membership has it as a voter.
+//! - At the same index, replicas have equal states, clocks and members, and agree with the shard's [`Model`].
 //!
-//! All of it is cheap: only what changed in a turn is looked at.
+//! The checks are cheap, because they inspect only what changed in the iteration.
 
-use super::deadlocks::Circles;
-use super::heartbeats::Signs;
+use super::deadlocks::Deadlocks;
+use super::heartbeats::Heartbeats;
 use super::outbox::{Letter, Mail};
 use crate::clock::Clock;
-use crate::layout::{Layout, NODES_MAX, SHARDS_MAX, SeatId};
-use crate::model::{Id, Twin};
+use crate::layout::{EngineId, Layout, NODES_MAX, SHARDS_MAX};
+use crate::model::{Id, Model};
 use crc32c::crc32c;
 use engine::effects::Effects;
 use engine::engine::Engine;
@@ -63,10 +62,10 @@ impl Seen {
 }
 
 /// What was seen so far.
-pub(crate) struct Watch {
+pub(crate) struct Invariants {
     layout: Layout,
     /// What each shard's committed entries mean.
-    pub(crate) twins: Vec<Twin>,
+    pub(crate) models: Vec<Model>,
     /// By node and group.
     seen: [[Option<Seen>; GROUPS_MAX]; NODES_MAX as usize],
     /// What was seen of replicas whose disks were lost. What they answered before still counts.
@@ -84,11 +83,11 @@ pub(crate) struct Watch {
     /// Who belongs to each group by what is committed, up to where that is known.
     members: [Option<(Index, Configuration)>; GROUPS_MAX],
     /// The signs of life that leaders heard.
-    pub(crate) signs: Signs,
+    pub(crate) signs: Heartbeats,
     /// What groups write to each other.
     pub(crate) mail: Mail,
     /// Transactions that wait for each other over several shards.
-    pub(crate) circles: Circles,
+    pub(crate) circles: Deadlocks,
     scratch: Vec<u8>,
 }
 
@@ -103,18 +102,18 @@ pub(crate) struct Did {
     pub(crate) elected: Option<GroupId>,
 }
 
-impl Watch {
+impl Invariants {
     pub(crate) fn new(
         clocks_off_millionths_max: i32,
         lines_bytes_max: u64,
         layout: Layout,
-    ) -> Watch {
+    ) -> Invariants {
         let off_millionths = u64::from(clocks_off_millionths_max.unsigned_abs());
         let bytes = usize::try_from(lines_bytes_max).expect("it fits memory");
-        let twins = (0..layout.shards).map(|_| Twin::new(off_millionths, bytes));
-        Watch {
+        let models = (0..layout.shards).map(|_| Model::new(off_millionths, bytes));
+        Invariants {
             layout,
-            twins: twins.collect(),
+            models: models.collect(),
             seen: Default::default(),
             lost: Vec::new(),
             leaders: BTreeMap::new(),
@@ -123,9 +122,9 @@ impl Watch {
             clocks: BTreeMap::new(),
             states: BTreeMap::new(),
             members: Default::default(),
-            signs: Signs::default(),
+            signs: Heartbeats::default(),
             mail: Mail::default(),
-            circles: Circles::default(),
+            circles: Deadlocks::default(),
             scratch: Vec::new(),
         }
     }
@@ -139,11 +138,11 @@ impl Watch {
         call: Option<(u32, u64)>,
     ) {
         let Some(session) = sign else { return };
-        for twin in &mut self.twins {
-            twin.signs.insert(session, (arrives, twin.unable));
+        for model in &mut self.models {
+            model.signs.insert(session, (arrives, model.unable));
         }
         if let Some((shard, sequence)) = call {
-            self.twins[shard as usize].sent.entry((session, sequence)).or_insert(now);
+            self.models[shard as usize].sent.entry((session, sequence)).or_insert(now);
         }
     }
 
@@ -152,7 +151,7 @@ impl Watch {
         &mut self,
         at: Time,
         clocks: &[Clock],
-        seat: SeatId,
+        seat: EngineId,
         engine: &Engine,
     ) -> Result<(), String> {
         let node = seat.node;
@@ -178,7 +177,7 @@ impl Watch {
         &mut self,
         at: Time,
         clocks: &[Clock],
-        seat: SeatId,
+        seat: EngineId,
         engine: &Engine,
     ) -> Result<Did, String> {
         let (mut did, time, node) = (Did::default(), at, seat.node);
@@ -243,10 +242,10 @@ impl Watch {
                 self.on_clock(at, shard)?;
             }
             if now.applied > before.applied
-                && let Some(twin) = at.shard().map(|shard| &mut self.twins[shard as usize])
-                && twin.index == now.applied
+                && let Some(model) = at.shard().map(|shard| &mut self.models[shard as usize])
+                && model.index == now.applied
             {
-                let compared = twin.compare(&shard.state().status());
+                let compared = model.compare(&shard.state().status());
                 compared.map_err(|why| format!("group {at}, node {}: {why}", node + 1))?;
             }
             self.on_watches(at, node, shard)?;
@@ -260,7 +259,7 @@ impl Watch {
 
     /// Who waits for something to be told of a lock waits for a leader, and is told in the turn in which there is something.
     fn on_watches(&self, group: GroupId, node: u32, shard: &Shard) -> Result<(), String> {
-        let Some(twin) = group.shard().map(|shard| &self.twins[shard as usize]) else {
+        let Some(model) = group.shard().map(|shard| &self.models[shard as usize]) else {
             return Ok(());
         };
         let mut watches = shard.watches().peekable();
@@ -270,9 +269,9 @@ impl Watch {
                 "{who} leads no more, and keeps those who are to be told something"
             ));
         }
-        if twin.index == shard.applied() {
+        if model.index == shard.applied() {
             for watch in watches {
-                twin.holds_untold(watch).map_err(|why| format!("{who}: {why}"))?;
+                model.holds_untold(watch).map_err(|why| format!("{who}: {why}"))?;
             }
         }
         Ok(())
@@ -314,7 +313,7 @@ impl Watch {
     }
 
     /// Replicas that are here no more ended.
-    fn on_ends(&mut self, seat: SeatId, engine: &Engine) -> Result<(), String> {
+    fn on_ends(&mut self, seat: EngineId, engine: &Engine) -> Result<(), String> {
         let node = seat.node;
         let seen = &self.seen[node as usize];
         let of_engine =
@@ -348,7 +347,7 @@ impl Watch {
     }
 
     /// An engine's disk is lost, with all that it promised by it.
-    pub(crate) fn on_disk_lost(&mut self, seat: SeatId) {
+    pub(crate) fn on_disk_lost(&mut self, seat: EngineId) {
         let (node, seen) = (seat.node, &self.seen[seat.node as usize]);
         let of_engine = self.layout.groups_of(seat);
         let of_engine =
@@ -430,18 +429,18 @@ impl Watch {
         Ok(())
     }
 
-    /// The twin does what is committed, as soon as anybody knows that it is.
+    /// The model does what is committed, as soon as anybody knows that it is.
     fn on_entries(&mut self, at: GroupId, shard: &Shard, time: Time) -> Result<(), String> {
         let Some(number) = at.shard() else { return Ok(()) };
-        let (log, twin) = (shard.raft().log(), &mut self.twins[number as usize]);
-        while twin.index < shard.raft().commit() {
-            let next = twin.index.next();
+        let (log, model) = (shard.raft().log(), &mut self.models[number as usize]);
+        while model.index < shard.raft().commit() {
+            let next = model.index.next();
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-            twin.step(time, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
+            model.step(time, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
             self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
         }
-        crate::model::topics::control::topics_are_whole(&self.twins)
+        crate::model::topics::control::topics_are_whole(&self.models)
     }
 
     /// The clock follows from what was applied alone: whoever restarts or gets a snapshot has that of its index.
@@ -460,7 +459,7 @@ impl Watch {
         let state_at = self.scratch.len();
         shard.state().snapshot(&mut self.scratch);
         if let Some(number) = at.shard() {
-            self.twins[number as usize].compare_shadow(shard, &self.scratch[state_at..])?;
+            self.models[number as usize].compare_shadow(shard, &self.scratch[state_at..])?;
         }
         let (index, hash) = (shard.applied(), crc32c(&self.scratch));
         if *self.states.entry((at, index)).or_insert(hash) != hash {

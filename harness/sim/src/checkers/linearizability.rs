@@ -1,12 +1,12 @@
-//! Linearizability by search: is there an order of all calls, each within its call and its answer, in
-//! which a simple sequential thing would have answered the same?
+//! A linearizability checker. It searches for an order of all calls, each placed between its invocation and its reply, in which
+//! a sequential specification gives the same replies.
 //!
 //! # How it works
 //!
-//! The algorithm of Wing and Gong as improved by Lowe: calls and answers lie in a list in order of time. The
-//! first call whose step is possible is taken out with its answer; when an answer comes up whose call was
-//! not taken, the last choice is undone. A set of taken calls together with a state is tried once only. A call
-//! whose outcome nobody knows has its answer at the end of time: it may be taken anywhere, or never.
+//! This is Wing and Gong's algorithm with Lowe's improvements. Invocations and replies are in a list, ordered by time. The first
+//! call that the specification accepts is removed together with its reply. On reaching the reply of a call that was not removed,
+//! the search backtracks. Each combination of removed calls and state is tried only once. A call with an unknown outcome has its
+//! reply at the end of time, so it may take effect at any later point, or never.
 //!
 //! # Sources
 //!
@@ -20,7 +20,7 @@ use std::hash::Hash;
 const STEPS_MAX: u64 = 20_000_000;
 
 /// A sequential thing.
-pub trait Model: Clone + Eq + Hash {
+pub trait Spec: Clone + Eq + Hash {
     /// A call with its outcome.
     type Call: Debug;
     /// The thing after the call, if the call could have come to its outcome now.
@@ -42,7 +42,7 @@ pub struct Call<C> {
 ///
 /// # Errors
 /// The call that no order explains, in words.
-pub fn linearize<M: Model>(start: M, calls: &[Call<M::Call>]) -> Result<(), String> {
+pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), String> {
     let mut list = List::new(calls);
     let must = calls.iter().filter(|call| call.replied.is_some()).count();
     let (mut state, mut taken, mut taken_must) = (start, Taken::new(calls.len()), 0);
@@ -194,7 +194,7 @@ mod tests {
         Read(u64),
     }
 
-    impl Model for Register {
+    impl Spec for Register {
         type Call = Did;
         fn step(&self, call: &Did) -> Option<Register> {
             match *call {

@@ -1,4 +1,8 @@
-//! HEADER
+//! The checkers. Each is simpler than the code that it checks.
+//!
+//! [`invariants`] runs after each loop iteration of an engine, and feeds the reference model and the [`deadlocks`], [`heartbeats`]
+//! and [`outbox`] checkers. [`staging`] and [`timings`] also run during the simulation. [`history`] runs at its end, and uses
+//! [`linearizability`] with [`specs`].
 
 pub(crate) mod deadlocks;
 pub(crate) mod heartbeats;

@@ -1,13 +1,11 @@
-//! Mail from group to group: what one group writes, the other's takes, each once and in order, and none is lost.
-//! And probes: none comes that was not sent.
+//! Checks that cross-shard messages are delivered exactly once and in order, and that no probe arrives that was not sent.
 //!
-//! In every other seed somebody writes mail to some group, and sends probes, at whoever leads. Topics write mail too. The
-//! outboxes say what was written, the logs what was taken and forgotten, and each replica what its state took:
+//! The outboxes show what was sent, the logs what was received and discarded, and each replica what its state machine applied.
 //!
-//! - Replicas agree on what was written, and it is a topic's or what an entry said.
-//! - A state takes the next number of those that it did not take, and what was written under it.
-//! - Nothing is forgotten that was not taken.
-//! - In the end everything is taken, and everything is forgotten.
+//! - Replicas agree on what was sent, and each message comes from a topic or from a log entry.
+//! - A state machine applies the next number in sequence, with the contents that were sent under that number.
+//! - No message is discarded before it is received.
+//! - At the end of the run, every message has been received and discarded.
 
 use engine::entry::{Entry, kind};
 use engine::ids::GroupId;

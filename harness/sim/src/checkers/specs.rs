@@ -1,6 +1,6 @@
-//! What a cache line and a lock are, as sequential things, and the calls that clients made on each.
+//! The sequential specifications of a cache entry and of a lock, and the extraction of each one's calls from the history.
 
-use super::linearizability::{Call, Model, linearize};
+use super::linearizability::{Call, Spec, linearize};
 use crate::workload::calls::{Claim, Did, Expect, PERMITS_MAX, RULED, Record, Saw};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -76,7 +76,7 @@ pub fn lines(records: &[Record], off_millionths: u32, room: Room) -> Result<(), 
         }
         lines.entry(*key).or_default().push(call(record, what));
     }
-    // They end by their policy and with their owners. The twin knows when, and judges each answer.
+    // They end by their policy and with their owners. The model knows when, and judges each answer.
     lines.retain(|key, _| !RULED.contains(key));
     lines.values_mut().for_each(|calls| number_unseen_puts(calls, room));
     each("line", lines, || (Line { value: None, newest: 0 }, 0))
@@ -205,7 +205,7 @@ fn call<C>(record: &Record, what: C) -> Call<C> {
     Call { invoked: record.invoked.0, replied, what }
 }
 
-fn each<M: Model>(
+fn each<M: Spec>(
     name: &str,
     things: BTreeMap<u8, Vec<Call<M::Call>>>,
     start: impl Fn() -> M,
@@ -283,7 +283,7 @@ impl Line {
 }
 
 /// A key, and the number of unseen puts that took effect.
-impl Model for (Line, u32) {
+impl Spec for (Line, u32) {
     type Call = OnLine;
 
     fn step(&self, call: &OnLine) -> Option<(Line, u32)> {
@@ -385,7 +385,7 @@ enum OnLock {
     },
 }
 
-impl Model for Lock {
+impl Spec for Lock {
     type Call = OnLock;
 
     fn step(&self, call: &OnLock) -> Option<Lock> {

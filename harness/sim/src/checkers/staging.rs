@@ -1,9 +1,8 @@
-//! What waits in a leader before it is proposed: it is proposed in its order, or answered, and nothing else becomes of it.
+//! Checks the requests that a leader stages before proposing them. Each is either proposed in order or answered.
 //!
-//! - Nothing waits where nobody leads.
-//! - What waited after one turn and does not after the next is in the log, behind what waited longer for the same, or was
-//!   answered.
-//! - It is in the log only if the leader stayed the same.
+//! - Only a leader has staged requests.
+//! - A request that leaves the stage was answered, or is in the log after those staged earlier for the same reason.
+//! - It is in the log only if the leader did not change.
 
 use engine::engine::Engine;
 use engine::ids::{GroupId, Index, Term};
@@ -24,7 +23,7 @@ struct Seen {
 
 /// What waits in all leaders.
 #[derive(Default)]
-pub(crate) struct Stages {
+pub(crate) struct Staging {
     /// By node, its life, and group.
     seen: BTreeMap<(u32, u64, GroupId), Seen>,
     /// Requests that have to be answered in the turn that is under way.
@@ -33,7 +32,7 @@ pub(crate) struct Stages {
     pub(crate) staged: u64,
 }
 
-impl Stages {
+impl Staging {
     /// A turn of a node ended; its answers are not sent yet.
     pub(crate) fn on_turn(&mut self, node: (u32, u64), engine: &Engine) -> Result<(), String> {
         for shard in engine.shards() {

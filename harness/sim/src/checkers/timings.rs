@@ -1,4 +1,4 @@
-//! Every other seed has its engines time requests, and what they tell is judged. That draws nothing of the world's chance.
+//! Checks the request timings that engines report, which are enabled in every other seed. It draws no random numbers.
 
 use engine::time::{Duration, Time};
 use engine::timing::{Observed, TimePart, Timing, Trace, Traced};

@@ -1,12 +1,12 @@
-//! Calls that clients give up while they are open: what they bring stays with nobody.
+//! Cancelled and abandoned calls. Nothing that such a call acquires may leak.
 //!
-//! A call that waits may be cancelled: later calls say that it was answered, and its client hears what came of it. Any
-//! call may be abandoned: its client never hears of it again, and the core gives back what it brings. So a client that
-//! has nothing open and knows of nothing that it holds must hold nothing.
+//! A waiting call may be cancelled: later calls report it as answered, and its client learns the outcome. Any call may be abandoned:
+//! its client never learns the outcome, and the client core releases whatever it acquired. So a client that has no open call and
+//! knows of nothing that it holds must hold nothing.
 
 use super::driver::{Client, SESSION, moment};
 use crate::checkers::history::History;
-use crate::model::{Id, Twin};
+use crate::model::{Id, Model};
 use crate::workload::calls::{Did, Left, Record, Saw};
 use client::core::CallId;
 use engine::time::Time;
@@ -21,7 +21,7 @@ const ABANDONS_OTHERS_ONE_IN: u32 = 400;
 
 /// What a client gave up.
 #[derive(Default)]
-pub(crate) struct GivenUp {
+pub(crate) struct Cancellations {
     abandoned: BTreeSet<CallId>,
     /// What abandoned pops brought: shard, message and delivery.
     brought: Vec<(u32, u64, u32)>,
@@ -97,13 +97,13 @@ impl Client {
     ///
     /// # Errors
     /// What it holds.
-    pub(crate) fn holds_nothing_unknown(&mut self, twins: &[Twin]) -> Result<(), String> {
+    pub(crate) fn holds_nothing_unknown(&mut self, models: &[Model]) -> Result<(), String> {
         if !self.is_idle() || !self.knows_its_grants() {
             return Ok(());
         }
         let (id, session) = (self.id, self.core.session_id(SESSION));
-        for (twin, shard) in twins.iter().zip(0..) {
-            if let Some(lock) = twin.lock_of(session) {
+        for (model, shard) in models.iter().zip(0..) {
+            if let Some(lock) = model.lock_of(session) {
                 let lock = lock.escape_ascii();
                 return Err(format!(
                     "client {id}, shard {shard}: it holds {lock} and does not know"
@@ -111,9 +111,9 @@ impl Client {
             }
         }
         for (shard, message, delivery) in self.given_up.brought.drain(..) {
-            let twin = &twins[shard as usize];
-            let token = twin.told.get(&message);
-            if token.is_some_and(|token| twin.is_in_flight(*token, delivery)) {
+            let model = &models[shard as usize];
+            let token = model.told.get(&message);
+            if token.is_some_and(|token| model.is_in_flight(*token, delivery)) {
                 let what = "is kept from others, and whoever popped it is gone";
                 return Err(format!("client {id}, shard {shard}: message {message} {what}"));
             }
@@ -155,15 +155,15 @@ mod tests {
         let (mut client, mut log) = (client(), Log::new());
         let session = client.core.session_id(SESSION);
         log.open(session);
-        let twins = |log: Log| [log.twin, Log::new().twin];
+        let models = |log: Log| [log.model, Log::new().model];
         let by = Transaction::default();
         let acquire = Did::Acquire { lock: 0, by, wait_ms: 0, claim: Claim::ALONE };
         log.call_of(session, 1, &acquire);
-        let twins = twins(log);
-        let held = client.holds_nothing_unknown(&twins);
+        let models = models(log);
+        let held = client.holds_nothing_unknown(&models);
         assert!(held.unwrap_err().contains("does not know"));
         client.note_unknown(&acquire);
-        assert_eq!(client.holds_nothing_unknown(&twins), Ok(()));
+        assert_eq!(client.holds_nothing_unknown(&models), Ok(()));
     }
 
     #[test]
@@ -174,15 +174,15 @@ mod tests {
         log.call_of(session, 1, &Did::Push { queue: 0, value: 7, priority: 0 });
         let pop = Did::Pop { queue: 0, wait_ms: 0, visibility_ms: 1_000 };
         log.call_of(session, 2, &pop);
-        let made = log.twin.messages[0].id;
-        log.twin.told.insert(5, made);
-        log.twin.numbers.insert(made, 5);
+        let made = log.model.messages[0].id;
+        log.model.told.insert(5, made);
+        log.model.numbers.insert(made, 5);
         client.given_up.brought.push((0, 5, 1));
-        let mut twins = [log.twin, Log::new().twin];
-        let kept = client.holds_nothing_unknown(&twins);
+        let mut models = [log.model, Log::new().model];
+        let kept = client.holds_nothing_unknown(&models);
         assert!(kept.unwrap_err().contains("kept from others"));
         client.given_up.brought.push((0, 5, 1));
-        twins[0].messages[0].place = crate::model::Place::Ready;
-        assert_eq!(client.holds_nothing_unknown(&twins), Ok(()));
+        models[0].messages[0].place = crate::model::Place::Ready;
+        assert_eq!(client.holds_nothing_unknown(&models), Ok(()));
     }
 }

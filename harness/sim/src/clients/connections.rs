@@ -1,8 +1,8 @@
-//! A simulated client's connections, and what crosses them.
+//! A simulated client's connections, and the frames that cross them.
 
 use super::driver::{Open, Send, Sent};
 use super::requests::Want;
-use crate::layout::SeatId;
+use crate::layout::EngineId;
 use crate::workload::calls::Did;
 use client::core::{Ask, CallId, Core, LinkId};
 use engine::ids::ConnId;
@@ -36,9 +36,9 @@ pub(crate) struct Asked {
 }
 
 /// The connections of one client.
-pub(crate) struct Lines {
+pub(crate) struct Connections {
     client: u32,
-    lines: BTreeMap<SeatId, Line>,
+    lines: BTreeMap<EngineId, Line>,
     generation: u32,
     /// By generation and request.
     asked: BTreeMap<(u32, u64), Asked>,
@@ -46,12 +46,12 @@ pub(crate) struct Lines {
     opened: BTreeSet<([u8; 16], u32)>,
     sends: Vec<Send>,
     /// Connections that broke, and to whom they were.
-    broken: Vec<(SeatId, ConnId)>,
+    broken: Vec<(EngineId, ConnId)>,
 }
 
-impl Lines {
-    pub fn new(client: u32) -> Lines {
-        Lines {
+impl Connections {
+    pub fn new(client: u32) -> Connections {
+        Connections {
             client,
             lines: BTreeMap::new(),
             generation: 0,
@@ -63,12 +63,12 @@ impl Lines {
     }
 
     /// To whom there are connections.
-    pub fn all(&self) -> Vec<SeatId> {
+    pub fn all(&self) -> Vec<EngineId> {
         self.lines.keys().copied().collect()
     }
 
     /// The generation of the connection to an engine, while it stands.
-    pub fn connected(&self, to: SeatId) -> Option<u32> {
+    pub fn connected(&self, to: EngineId) -> Option<u32> {
         Some(self.lines.get(&to)?.generation)
     }
 
@@ -91,7 +91,7 @@ impl Lines {
     }
 
     /// A connection to an engine is made.
-    pub fn open(&mut self, to: SeatId, link: LinkId, welcome_by: Time) {
+    pub fn open(&mut self, to: EngineId, link: LinkId, welcome_by: Time) {
         assert!(!self.lines.contains_key(&to), "one connection to each engine");
         self.generation += 1;
         let (generation, welcome_by) = (self.generation, Some(welcome_by));
@@ -114,7 +114,7 @@ impl Lines {
     }
 
     /// The connection to an engine breaks.
-    pub fn close(&mut self, to: SeatId) -> Option<LinkId> {
+    pub fn close(&mut self, to: EngineId) -> Option<LinkId> {
         let Line { link, generation, .. } = self.lines.remove(&to)?;
         let conn = ConnId { index: self.client, generation };
         self.asked.retain(|(of, _), _| *of != generation);
@@ -134,13 +134,13 @@ impl Lines {
     }
 
     /// To whom a connection is.
-    fn of_link(&self, link: LinkId) -> Option<SeatId> {
+    fn of_link(&self, link: LinkId) -> Option<EngineId> {
         let (to, _) = self.lines.iter().find(|(_, line)| line.link == link)?;
         Some(*to)
     }
 
     /// The engine is gone: nobody there hears that the connection broke.
-    pub fn forget(&mut self, at: SeatId) -> Option<LinkId> {
+    pub fn forget(&mut self, at: EngineId) -> Option<LinkId> {
         let link = self.close(at);
         self.broken.retain(|(to, _)| *to != at);
         link
@@ -150,7 +150,7 @@ impl Lines {
         std::mem::take(&mut self.sends)
     }
 
-    pub fn take_broken(&mut self) -> Vec<(SeatId, ConnId)> {
+    pub fn take_broken(&mut self) -> Vec<(EngineId, ConnId)> {
         std::mem::take(&mut self.broken)
     }
 
@@ -195,7 +195,7 @@ impl Lines {
     fn send_frame(
         &mut self,
         now: Time,
-        to: SeatId,
+        to: EngineId,
         link: LinkId,
         frame: &Frame<'_>,
         (core, open): (&Core<Want>, &mut [Open]),

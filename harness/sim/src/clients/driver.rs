@@ -1,11 +1,10 @@
-//! One seeded client: it drives the client's own core (`client::core`), and writes down what it asked for and saw.
+//! One simulated client. It drives the real client core (`client::core`), and records its calls and their results.
 //!
-//! The core has the session, the windows, the retries, the routes and the heartbeats. What is here wants things
-//! (`wants.rs`), does harm (connections that break, sleep, beliefs that are wrong, calls that are asked twice), and
-//! looks at each frame that comes and goes (`lines.rs`).
+//! The core handles the session, windows, retries, routing and heartbeats. The driver issues calls ([`super::generator`]), injects
+//! faults (broken connections, pauses, wrong routes, duplicated calls), and inspects every frame ([`super::connections`]).
 
-use super::cancellation::GivenUp;
-use super::connections::Lines;
+use super::cancellation::Cancellations;
+use super::connections::Connections;
 use super::generator::Memory;
 use super::handoff::Lent;
 use super::inspection::Reading;
@@ -15,9 +14,9 @@ use super::requests::Want;
 use super::watches::Watching;
 use super::{Confusion, Load, PATIENCE};
 use crate::checkers::history::History;
-use crate::layout::{FOUNDERS, Layout, SHARDS_MAX, SeatId, seat_at};
+use crate::layout::{EngineId, FOUNDERS, Layout, SHARDS_MAX, seat_at};
 use crate::workload::calls::{Claim, Did, Hold, KEYS, Record, Saw, Transaction, key_name};
-use crate::workload::coverage::Cells;
+use crate::workload::coverage::Coverage;
 use client::core::{
     CallId, Caller, Core, Event, Failure, Finished, Moment, Order, Outcome, SessionKey, Settings,
     Trouble,
@@ -41,7 +40,7 @@ const CONFUSED_PAUSE_MILLIS_MAX: u64 = 4;
 
 /// A frame that a client sends, or a connection that it makes.
 pub struct Send {
-    pub to: SeatId,
+    pub to: EngineId,
     pub conn: ConnId,
     pub what: Sent,
 }
@@ -119,7 +118,7 @@ impl Held {
 pub(crate) struct Client {
     pub(crate) id: u32,
     pub(crate) core: Core<Want>,
-    pub(crate) lines: Lines,
+    pub(crate) lines: Connections,
     /// Whether it knows where everything is.
     pub(crate) ready: bool,
     pub(crate) open: Vec<Open>,
@@ -127,7 +126,7 @@ pub(crate) struct Client {
     pub(crate) holding: Vec<Held>,
     pub(crate) messages: Vec<Kept>,
     pub(crate) memory: Memory,
-    pub(crate) given_up: GivenUp,
+    pub(crate) given_up: Cancellations,
     /// Those that go on, and how many there were.
     pub(crate) transactions: [Transaction; 2],
     pub(crate) transactions_begun: u64,
@@ -188,14 +187,14 @@ impl Client {
         Client {
             id,
             core: Core::new(moment(Time(0)), settings),
-            lines: Lines::new(id),
+            lines: Connections::new(id),
             ready: false,
             open: Vec::new(),
             next_at: Time(0),
             holding: Vec::new(),
             messages: Vec::new(),
             memory: Memory::default(),
-            given_up: GivenUp::default(),
+            given_up: Cancellations::default(),
             transactions: [Transaction::default(); 2],
             transactions_begun: 0,
             gathers: None,
@@ -689,7 +688,7 @@ impl Client {
     }
 
     /// Counts an answer for the table of what was seen.
-    pub(crate) fn count(&self, call: CallId, did: &Did, saw: Saw, cells: &mut Cells) {
+    pub(crate) fn count(&self, call: CallId, did: &Did, saw: Saw, cells: &mut Coverage) {
         cells.count(did, saw, self.left(call));
     }
 

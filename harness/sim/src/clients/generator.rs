@@ -1,4 +1,4 @@
-//! What a client wants next: every kind of request, with every option, right ones and wrong ones.
+//! Chooses a client's next call: every kind of request with every option, both valid and invalid.
 
 use super::driver::{Client, Held, Open, SESSION};
 use super::handoff::Lent;

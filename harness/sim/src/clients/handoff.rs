@@ -1,7 +1,7 @@
-//! What clients leave to others: messages that anybody may acknowledge, and locks that anybody may go on with.
+//! Resources that clients hand to each other: deliveries that any client may ack, and locks that any client may resume.
 //!
-//! A process that was restarted is another client, which knows what the one before held. Here that is any client: it is told
-//! of a lock by who holds it, and resumes it while that one goes on as if nothing had happened.
+//! This models a restarted process, which is a new client that knows what its predecessor held. Here any client may learn of a
+//! lock from its holder and resume it, while that holder carries on unaware.
 
 use super::driver::{Client, Held, SESSION};
 use crate::model::Id;

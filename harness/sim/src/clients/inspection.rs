@@ -1,11 +1,11 @@
-//! Clients look at locks: at one, or at all that a shard has, page by page. So they do with lines.
+//! Clients that inspect a lock, or list a shard's locks or keys page by page.
 //!
-//! The shard's twin remembers how each lock was after every entry (`twin/looks.rs`). What a client is shown must have been
-//! so at some moment between its question and the answer: who holds the lock and under which fence, and who waits, in
-//! order. A list that was read to its end has each lock once that one grant held all the while.
+//! The model records each lock's state after every entry (`model/inspection.rs`). A reply must match that state at some moment
+//! during the call: the holders, their fencing tokens, and the waiters in order. A complete listing contains, exactly once, each
+//! lock that a single grant held throughout.
 
 use super::driver::Client;
-use crate::model::Twin;
+use crate::model::Model;
 use crate::model::compare::Answered;
 use crate::workload::calls::{Did, Saw};
 use engine::time::Time;
@@ -43,7 +43,7 @@ impl Client {
     ///
     /// # Errors
     /// What it lacks, or has twice.
-    pub(crate) fn on_page(&mut self, call: &Answered<'_>, twin: &Twin) -> Result<(), String> {
+    pub(crate) fn on_page(&mut self, call: &Answered<'_>, model: &Model) -> Result<(), String> {
         let (Did::List { shard, cursor, lines }, Saw::Page { .. }) = (call.did, call.saw) else {
             return Ok(());
         };
@@ -72,8 +72,8 @@ impl Client {
         }
         let span = (reading.begun, call.replied);
         let there: Vec<&[u8]> = match lines {
-            true => twin.there_throughout(span).collect(),
-            false => twin.held_throughout(span).collect(),
+            true => model.there_throughout(span).collect(),
+            false => model.held_throughout(span).collect(),
         };
         for name in there {
             let times = reading.names.iter().filter(|listed| *listed == name).count();

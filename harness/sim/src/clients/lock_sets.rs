@@ -1,12 +1,12 @@
-//! Clients that want several locks at a time, all of them or none, and acquire them as `client::core::Together` says.
+//! Clients that acquire a set of locks, all or none, with the client core's algorithm (`client::core::Together`).
 //!
-//! - Whoever does not get all of them holds none: `given_up.rs` sees what is left.
-//! - Transactions that acquire nothing but such sets never wait for each other in a circle.
+//! - A client that does not get the whole set holds none of it. [`super::cancellation`] checks for leftovers.
+//! - Transactions that acquire only such sets never deadlock with each other.
 
 use super::driver::{Client, Held, moment};
 use super::handoff::Lent;
 use crate::workload::calls::{Claim, Did, LOCKS, Transaction};
-use crate::workload::coverage::Cells;
+use crate::workload::coverage::Coverage;
 use client::core::{CallId, Together};
 use engine::time::{Duration, Time};
 use wire::Detail;
@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// Goes on once the last acquire was answered: with the next lock, with all of them, or with none.
-    pub(crate) fn gather_on(&mut self, now: Time, lent: &mut Lent, cells: &mut Cells) {
+    pub(crate) fn gather_on(&mut self, now: Time, lent: &mut Lent, cells: &mut Coverage) {
         let Some(gathers) = &self.gathers else { return };
         if let Some(asked) = gathers.asked {
             if !self.open.iter().any(|open| open.call == asked) {

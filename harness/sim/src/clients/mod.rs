@@ -1,5 +1,7 @@
-//! Seeded clients: each has a session and a few calls open at a time, and writes down what it saw. What one is like is in
-//! `client.rs`, what they ask for in `wants.rs`.
+//! The simulated clients. Each has a session and a few concurrent calls, and records what it observes.
+//!
+//! This file runs the set of clients, [`driver`] is one client, and [`generator`] chooses its calls. Most other files add one
+//! feature to a client. [`topics`] has the separate clients of the topic workload.
 
 pub(crate) mod cancellation;
 pub(crate) mod connections;
@@ -15,8 +17,8 @@ pub(crate) mod topics;
 pub(crate) mod watches;
 
 use crate::checkers::history::History;
-use crate::layout::{Layout, SeatId};
-use crate::model::Twin;
+use crate::layout::{EngineId, Layout};
+use crate::model::Model;
 use crate::model::compare::Answered;
 use crate::workload::calls::{Did, QUEUES, Saw, read_answer};
 use client::core::Ask;
@@ -158,7 +160,7 @@ impl Clients {
         format!("clients wait: {:?}; {} queues drained", open.collect::<Vec<_>>(), self.drained)
     }
 
-    pub fn connected(&self, client: u32, to: SeatId) -> Option<u32> {
+    pub fn connected(&self, client: u32, to: EngineId) -> Option<u32> {
         // The operator does not wait for an answer.
         self.clients.get(client as usize)?.lines.connected(to)
     }
@@ -187,7 +189,7 @@ impl Clients {
         }
     }
 
-    pub fn take_broken(&mut self, client: u32) -> Vec<(SeatId, ConnId)> {
+    pub fn take_broken(&mut self, client: u32) -> Vec<(EngineId, ConnId)> {
         self.clients[client as usize].lines.take_broken()
     }
 
@@ -298,13 +300,13 @@ impl Clients {
         id: u32,
         generation: u32,
         mut bytes: &[u8],
-        twins: &mut [Twin],
+        models: &mut [Model],
     ) -> Result<(), String> {
         while !bytes.is_empty() {
             let frame = split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())?;
             let frame = frame.ok_or("a node sent half a frame")?;
             bytes = &bytes[frame.used..];
-            self.on_frame(now, id, generation, &frame, twins)?;
+            self.on_frame(now, id, generation, &frame, models)?;
             self.settle(now, id)?;
         }
         Ok(())
@@ -316,7 +318,7 @@ impl Clients {
         id: u32,
         generation: u32,
         frame: &Frame<'_>,
-        twins: &mut [Twin],
+        models: &mut [Model],
     ) -> Result<(), String> {
         let (header, body) = (&frame.header, frame.body);
         let client = &mut self.clients[id as usize];
@@ -328,21 +330,21 @@ impl Clients {
             client.core.on_connected(moment(now), link, &welcome);
             return Ok(());
         }
-        self.history.judge_used(twins)?;
+        self.history.judge_used(models)?;
         let mut saw = Saw::Unknown;
         if let Some(asked) = client.lines.answered(generation, header.request) {
             let stood;
             (saw, stood) = read_answer(header.kind, body)?;
-            self.explain(now, id, &asked, (saw, stood, body), twins)?;
+            self.explain(now, id, &asked, (saw, stood, body), models)?;
             self.clients[id as usize].on_copies(now, &asked, (header.kind, body))?;
         }
         let client = &mut self.clients[id as usize];
         let finished = client.core.on_frame(moment(now), link, header, body);
         // An answer is by the session that is there after it.
         client.settle_all(now, &mut self.history, &mut self.lent)?;
-        let Some(finished) = finished else { return client.holds_nothing_unknown(twins) };
+        let Some(finished) = finished else { return client.holds_nothing_unknown(models) };
         let settled = client.settle(now, finished, saw, &mut self.history, &mut self.lent)?;
-        client.holds_nothing_unknown(twins)?;
+        client.holds_nothing_unknown(models)?;
         if let (Phase::Drain, Some((Did::Pop { .. }, Saw::Refused(_)))) = (self.phase, settled) {
             self.drained += 1;
         }
@@ -356,7 +358,7 @@ impl Clients {
         id: u32,
         asked: &Asked,
         (saw, stood, body): (Saw, Option<Detail<'_>>, &[u8]),
-        twins: &mut [Twin],
+        models: &mut [Model],
     ) -> Result<(), String> {
         if let Saw::Refused(
             Code::NotLeader
@@ -387,16 +389,16 @@ impl Clients {
             stood,
             body,
         };
-        let explained = twins[*shard as usize].explain(&answered);
-        let explained = explained.and_then(|()| twins[*shard as usize].none_is_expired(&answered));
+        let explained = models[*shard as usize].explain(&answered);
+        let explained = explained.and_then(|()| models[*shard as usize].none_is_expired(&answered));
         let explained = explained.and_then(|()| lock_sets::vet_circle(answered.stood.as_ref()));
         explained.map_err(|why| {
             format!("client {id}, shard {shard}: {why}, by {did:?} seen as {saw:?}")
         })?;
         let client = &mut self.clients[id as usize];
-        let page = client.on_page(&answered, &twins[*shard as usize]);
+        let page = client.on_page(&answered, &models[*shard as usize]);
         page.map_err(|why| format!("client {id}, shard {shard}: {why}"))?;
-        let changes = client.on_changes(&answered, &mut twins[*shard as usize]);
+        let changes = client.on_changes(&answered, &mut models[*shard as usize]);
         changes.map_err(|why| format!("client {id}, shard {shard}: {why}"))?;
         client.note_brought(*call, *shard, saw);
         client.count(*call, did, saw, &mut self.history.cells);

@@ -1,7 +1,7 @@
-//! Clients that keep copies of lines, and read them without asking, as `client::core::Copies` says.
+//! Clients with a near cache (`client::core::Copies`), which they read without a request, even while they are partitioned.
 //!
-//! What such a client reads is written down as if a node had answered at that very moment. So a copy that is used when somebody
-//! may have seen a newer version is caught by whoever checks all reads. Clients read their copies also while they are cut off.
+//! A local read is recorded as if a node had answered it at that instant. The checker of all reads therefore catches a cached
+//! entry that is used after a newer version could have been observed.
 
 use super::connections::Asked;
 use super::driver::{Client, moment};

@@ -1,6 +1,6 @@
-//! Clients that set the policy of a namespace, own its lines as `client::core::Owned` says, and read from any replica.
+//! Clients that set a namespace policy, own its entries (`client::core::Owned`), and read from any replica.
 //!
-//! They read and write what they own also while they are cut off. The twin judges each such use (`twin/owners.rs`).
+//! They read and write their owned entries even while they are partitioned. The model checks each use (`model/ownership.rs`).
 
 use super::driver::{Client, Open, moment};
 use crate::checkers::history::History;

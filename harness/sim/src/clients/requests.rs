@@ -1,4 +1,4 @@
-//! What a simulated client asks for, as the client's core keeps it.
+//! A simulated client's call, in the form that the client core stores and encodes.
 
 use crate::workload::calls::{Did, Stamp, mark, payload, read_beside, together};
 use client::core::{Ask, Reply, SessionId};

@@ -1,11 +1,10 @@
-//! Clients that watch lines: each change is told once, in order, and in time.
+//! Clients that watch keys. Each change must be reported once, in order and in time.
 //!
-//! Such a client asks what changed, again and again, from where it was told to go on. It may fall asleep, lose its connections,
-//! and find another leader. What it is told must be the shard's changes as its twin has them, without a gap; or it is told that
-//! some are forgotten, and begins anew.
+//! A watcher polls for changes from its cursor. It may pause, lose its connections and find a new leader. It must receive the
+//! model's changes without a gap, or else be told that some were discarded, in which case it starts again.
 
 use super::driver::Client;
-use crate::model::Twin;
+use crate::model::Model;
 use crate::model::compare::Answered;
 use crate::workload::calls::{Did, Saw, WATCHED};
 use engine::time::{Duration, Time};
@@ -25,7 +24,7 @@ pub(crate) struct Watching {
     /// Which lines, of [`WATCHED`].
     watched: usize,
     cursor: u64,
-    /// Where it may be among the twin's changes: what it is told next is the first one behind that.
+    /// Where it may be among the model's changes: what it is told next is the first one behind that.
     places: BTreeSet<usize>,
     rests_until: Time,
 }
@@ -62,7 +61,7 @@ impl Client {
     pub(crate) fn on_changes(
         &mut self,
         call: &Answered<'_>,
-        twin: &mut Twin,
+        model: &mut Model,
     ) -> Result<(), String> {
         let Did::Changes { cursor, watched, .. } = *call.did else { return Ok(()) };
         // It may be answered twice.
@@ -77,15 +76,15 @@ impl Client {
         let changes = read_changes(told.rows).map_err(|e| e.to_string())?;
         let prefix = WATCHED[watched];
         if cursor == 0 {
-            watching.places = twin.places_during((call.invoked, call.replied)).collect();
+            watching.places = model.places_during((call.invoked, call.replied)).collect();
         }
         for change in &changes {
-            watching.places = twin.explain_change(change, prefix, &watching.places)?;
+            watching.places = model.explain_change(change, prefix, &watching.places)?;
         }
         if cursor > 0 {
             let waited = call.replied.since(call.invoked).saturating_sub(GRACE);
             let last = watching.places.last().expect("it is somewhere");
-            twin.none_untold(*last, prefix, call.invoked + waited)?;
+            model.none_untold(*last, prefix, call.invoked + waited)?;
         }
         watching.cursor = told.cursor;
         let rests = if self.chance.u32(..4) == 0 { self.chance.u64(..1_500) } else { 0 };

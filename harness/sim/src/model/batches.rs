@@ -1,13 +1,13 @@
-//! Writes that are done together, as the twin has them: each is looked at, and then all are done.
+//! Atomic batches in the model: every write is validated first, and then all are applied.
 
-use super::{Answer, Id, LINE_OVERHEAD_BYTES, Stood, Twin};
+use super::{Answer, Id, LINE_OVERHEAD_BYTES, Model, Stood};
 use crate::workload::calls::Expect;
 use wire::message::{CacheBatch, CacheRequest};
 use wire::{Code, Request, batch};
 
-impl Twin {
+impl Model {
     pub(super) fn write_together(&mut self, by: (Id, u64), m: &CacheBatch<'_>) -> Answer {
-        // Only a stranger sends what can't be read, or nothing.
+        // Only the fuzzer sends what can't be read, or nothing.
         let writes: Result<Vec<Request<'_>>, Code> = batch::read(m.writes).collect();
         let Some(writes) = writes.ok().filter(|writes| !writes.is_empty()) else {
             return Answer::Refused(Code::BadMessage, None);

@@ -1,8 +1,8 @@
-//! A shard's lines, as the twin has them: in the order in which they were written, which is that of eviction.
+//! The model's cache entries, kept in write order, which is also the eviction order.
 
 use super::changes::Is;
 use super::{
-    Answer, DETAILS, Id, LINE_OVERHEAD_BYTES, Line, Span, Stood, Token, Twin, WATCHED, number,
+    Answer, DETAILS, Id, LINE_OVERHEAD_BYTES, Line, Model, Span, Stood, Token, WATCHED, number,
 };
 use crate::workload::calls::Expect;
 use engine::machine::read_victims;
@@ -34,7 +34,7 @@ fn cost(block: Option<usize>, length: usize) -> usize {
     48 + block + if 42 + length <= block { 0 } else { length.next_multiple_of(step) }
 }
 
-impl Twin {
+impl Model {
     /// What a call of the cache does, and what it is answered.
     pub(super) fn answer_of_lines(&mut self, by: (Id, u64), request: CacheRequest<'_>) -> Answer {
         let key = Request::Cache(request).name();
@@ -61,8 +61,8 @@ impl Twin {
             CacheRequest::CacheSetPolicy(m) => {
                 self.configure(m.namespace, Policy::set_by(&m), Some(m.on_full))
             }
-            // No call, or one that the twin has to learn before the clients use it.
-            other => unreachable!("the twin does not know how to {}", Request::Cache(other)),
+            // No call, or one that the model has to learn before the clients use it.
+            other => unreachable!("the model does not know how to {}", Request::Cache(other)),
         }
     }
 
@@ -164,8 +164,8 @@ impl Twin {
 
     /// The lines that were written longest ago go until there is room for the others.
     pub(super) fn make_room(&mut self) {
-        let is_over = |twin: &Twin, line: &Line| {
-            twin.taken_of(line.pool.as_deref()) > twin.budget(line.pool.as_deref())
+        let is_over = |model: &Model, line: &Line| {
+            model.taken_of(line.pool.as_deref()) > model.budget(line.pool.as_deref())
         };
         while !self.is_batch
             && self.level < EVICTION

@@ -1,7 +1,7 @@
-//! All that became of the twin's lines, and what of that whoever watches them is to be told.
+//! The model's log of cache changes, and the part of it that a watcher must receive.
 
 use super::compare::{Answered, during};
-use super::{Token, Twin, number};
+use super::{Model, Token, number};
 use engine::limits::LINES_LOOKED_MAX;
 use engine::time::Time;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ impl Is {
     }
 }
 
-impl Twin {
+impl Model {
     pub(super) fn note_change(
         &mut self,
         key: &[u8],

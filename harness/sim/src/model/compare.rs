@@ -1,13 +1,13 @@
-//! Compares a shard's [`Twin`] with what clients were told, with what replicas hold, and with the world's time.
+//! Compares a shard's [`Model`] with the replies that clients got, with the replicas' state, and with the true time.
 //!
-//! - A call is answered as the log says: nothing else is a linearization that its clients could not dispute, since an
-//!   entry is committed between a call and its answer.
-//! - A read shows its line as it was at some moment between the question and the answer.
-//! - Equal index, equal sums: sessions, locks, waiters, messages in each place, lines.
-//! - What ends by itself is gone by the world's time, too: at most as late as docs/reference/protocol.md says.
+//! - A call's reply is the one that the log determines. The log order is a valid linearization, because an entry is committed
+//!   between its call and its reply.
+//! - A read returns the state of its key at some moment between the request and the reply.
+//! - At the same index, a replica and the model have equal counts of sessions, locks, waiters, messages in each state and keys.
+//! - Anything that expires is gone in true time too, within the bound that docs/reference/protocol.md gives.
 
-use super::{Answer, Ask, Id, Place, Span, Stood, Token, Twin};
-use crate::workload::calls::{Did, Record, Saw, is_strange};
+use super::{Answer, Ask, Id, Model, Place, Span, Stood, Token};
+use crate::workload::calls::{Did, Record, Saw, is_fuzzed};
 use engine::shard::Shard;
 use engine::status::MachineStatus;
 use engine::time::{Duration, Time};
@@ -33,7 +33,7 @@ pub struct Answered<'a> {
     pub body: &'a [u8],
 }
 
-impl Twin {
+impl Model {
     /// Whether the log explains an answer.
     ///
     /// # Errors
@@ -306,7 +306,7 @@ impl Twin {
             && self.waits.is_empty()
             && self.leases.is_empty()
             && self.judge.as_ref().is_none_or(|judge| judge.is_empty())
-            && self.messages.iter().all(|message| is_strange(&message.queue))
+            && self.messages.iter().all(|message| is_fuzzed(&message.queue))
             && self.messages.iter().all(|message| matches!(message.place, Place::Ready))
             && self.lines.iter().all(|line| line.span.lasts_ms == 0)
             && self.keeps_budgets()
@@ -402,9 +402,9 @@ pub(crate) mod tests {
     const OTHER: Id = [2; 16];
     const SECOND: u64 = 1_000_000_000;
 
-    /// A twin and a machine that did these calls, an entry each, `millis` apart in every time.
+    /// A model and a machine that did these calls, an entry each, `millis` apart in every time.
     pub struct Log {
-        pub twin: Twin,
+        pub model: Model,
         machine: Machine,
         wakes: Vec<Wake>,
         at: u64,
@@ -415,7 +415,7 @@ pub(crate) mod tests {
             let secret = Secret::new([7; 16]);
             let machine =
                 Machine::new(MachineConfig { cluster: 1, cache_bytes_max: 1 << 20, secret });
-            let mut log = Log { twin: Twin::new(0, 1 << 20), machine, wakes: Vec::new(), at: 0 };
+            let mut log = Log { model: Model::new(0, 1 << 20), machine, wakes: Vec::new(), at: 0 };
             log.open(SESSION);
             log
         }
@@ -428,13 +428,13 @@ pub(crate) mod tests {
 
         fn entry(&mut self, millis: u64, kind: wire::Kind, body: &[u8]) -> Applied {
             self.at += millis * 1_000_000;
-            let index = self.twin.index.next();
+            let index = self.model.index.next();
             let (group, term, time) = (GroupId(1), Term(1), Elapsed(self.at));
             let header = EntryHeader { group, kind, term, index, time, principal: 0 };
             let mut bytes = Vec::new();
             entry::write(&header, body, &mut bytes);
             let entry = entry::read(&bytes).unwrap();
-            self.twin.step(Time(self.at), &entry).unwrap();
+            self.model.step(Time(self.at), &entry).unwrap();
             let (time, kind) = (entry.header.time, entry.header.kind);
             self.machine.apply(time, kind, entry.payload, &mut self.wakes)
         }
@@ -455,7 +455,7 @@ pub(crate) mod tests {
             let (invoked, replied) = (Time(0), Time(self.at));
             let session = SESSION;
             let stood = None;
-            self.twin.explain(&Answered {
+            self.model.explain(&Answered {
                 did,
                 session,
                 sequence,
@@ -505,7 +505,7 @@ pub(crate) mod tests {
             let (did, session, replied) = (&Did::Get { key: 0 }, SESSION, Time(invoked + 1));
             let invoked = Time(invoked);
             let (sequence, stood) = (0, None);
-            log.twin.explain(&Answered {
+            log.model.explain(&Answered {
                 did,
                 session,
                 sequence,
@@ -528,10 +528,10 @@ pub(crate) mod tests {
         let lease_ms = 100;
         let (by, claim) = (Transaction::default(), Claim { lease_ms, ..Claim::ALONE });
         log.call(1, &Did::Acquire { lock: 0, by, wait_ms: 0, claim });
-        assert_eq!(log.twin.none_is_late(Time(SECOND)), Ok(()));
-        assert!(log.twin.none_is_late(Time(2 * SECOND)).unwrap_err().contains("lease"));
-        log.twin.unable = Duration::from_secs(1);
-        assert_eq!(log.twin.none_is_late(Time(2 * SECOND)), Ok(()));
+        assert_eq!(log.model.none_is_late(Time(SECOND)), Ok(()));
+        assert!(log.model.none_is_late(Time(2 * SECOND)).unwrap_err().contains("lease"));
+        log.model.unable = Duration::from_secs(1);
+        assert_eq!(log.model.none_is_late(Time(2 * SECOND)), Ok(()));
     }
 
     #[test]
@@ -562,7 +562,7 @@ pub(crate) mod tests {
             let (invoked, replied) = (Time(0), Time(log.at));
             let stood = None;
             let call = Answered { did, session, sequence, invoked, replied, saw, stood, body: &[] };
-            assert_eq!(log.twin.explain(&call), Ok(()), "at {level:?}");
+            assert_eq!(log.model.explain(&call), Ok(()), "at {level:?}");
         }
     }
 
@@ -571,8 +571,8 @@ pub(crate) mod tests {
         let mut log = Log::new();
         log.call(1, &Did::Push { queue: 0, value: 7, priority: 0 });
         let mut holds = MachineStatus { sessions: 1, messages_ready: 1, ..Default::default() };
-        assert_eq!(log.twin.compare(&holds), Ok(()));
+        assert_eq!(log.model.compare(&holds), Ok(()));
         holds.messages_ready = 0;
-        assert!(log.twin.compare(&holds).is_err());
+        assert!(log.model.compare(&holds).is_err());
     }
 }

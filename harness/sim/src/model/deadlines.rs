@@ -5,7 +5,7 @@
 //! entry's term.
 
 use super::compare::Answered;
-use super::{Token, Twin};
+use super::{Model, Token};
 use crate::workload::calls::{Did, Saw};
 use engine::entry::Entry;
 use engine::time::Time;
@@ -29,7 +29,7 @@ pub(super) struct Deadlines {
     entries: Vec<(Time, u64)>,
 }
 
-impl Twin {
+impl Model {
     /// Records an entry that was just applied.
     pub(super) fn note_deadlines(&mut self, entry: &Entry<'_>) {
         let deadlines = &mut self.deadlines;
@@ -95,9 +95,9 @@ mod tests {
         let mut log = Log::new();
         // Committed at 1 ms.
         log.call_of(SESSION, 1, &Did::Put { key: 0, value: 7, ttl_ms: 100, expect: Expect::Any });
-        log.twin.learn(log.twin.lines[0].version, 5).unwrap();
+        log.model.learn(log.model.lines[0].version, 5).unwrap();
         let read_at = |millis: u64| {
-            log.twin.none_is_expired(&Answered {
+            log.model.none_is_expired(&Answered {
                 did: &Did::Get { key: 0 },
                 session: SESSION,
                 sequence: 0,

@@ -1,7 +1,7 @@
-//! How the twin's locks were after each entry, and what of that a client may be shown.
+//! The state of the model's locks after each entry, against which lock inspections and listings are checked.
 
 use super::compare::{Answered, during};
-use super::{Ask, Claim, Grant, Owner, Span, Token, Twin, Wait, number};
+use super::{Ask, Claim, Grant, Model, Owner, Span, Token, Wait, number};
 use engine::time::Time;
 use std::collections::BTreeSet;
 use wire::locks::{Party, Row, read_parties, read_rows};
@@ -68,13 +68,13 @@ impl Claimant {
     }
 
     /// Whether a client was shown the same, at some moment of a time.
-    fn is(&self, party: &Party<'_>, twin: &Twin, during: (Time, Time)) -> bool {
+    fn is(&self, party: &Party<'_>, model: &Model, during: (Time, Time)) -> bool {
         let same = (self.owner, self.transaction, self.mode, self.weight, self.acquires)
             == (party.owner, party.transaction, party.mode, party.weight, party.acquires);
-        let fence = self.fence.is_none_or(|made| twin.doubt(made, party.number).is_none());
+        let fence = self.fence.is_none_or(|made| model.doubt(made, party.number).is_none());
         let since = match self.began {
             None => party.since_ms == 0,
-            Some(began) => twin.lasted(began, party.since_ms, during),
+            Some(began) => model.lasted(began, party.since_ms, during),
         };
         same && fence && since && self.note == party.note && self.ends == (party.left_ms > 0)
     }
@@ -84,12 +84,12 @@ impl LockWas {
     fn is(
         &self,
         seen: &LockState<'_>,
-        twin: &Twin,
+        model: &Model,
         during: (Time, Time),
     ) -> Result<bool, WireError> {
         let same = |were: &[Claimant], are: &[Party<'_>]| {
             were.len() == are.len()
-                && were.iter().zip(are).all(|(was, is)| was.is(is, twin, during))
+                && were.iter().zip(are).all(|(was, is)| was.is(is, model, during))
         };
         let taken: u32 = self.held.iter().map(|claimant| claimant.weight).sum();
         let rest = (self.permits, taken, self.closed, self.value)
@@ -98,18 +98,18 @@ impl LockWas {
         Ok(rest && same(&self.held, &held) && same(&self.line, &line))
     }
 
-    fn is_row(&self, row: &Row<'_>, twin: &Twin, during: (Time, Time)) -> bool {
+    fn is_row(&self, row: &Row<'_>, model: &Model, during: (Time, Time)) -> bool {
         let counts = (self.held.len(), self.line.len());
         let same = counts == (row.holders as usize, row.waiters as usize);
         let party = match self.held.first() {
-            Some(oldest) => oldest.is(&row.party, twin, during),
+            Some(oldest) => oldest.is(&row.party, model, during),
             None => self.closed && row.party.owner == 0 && row.party.left_ms > 0,
         };
         same && party
     }
 }
 
-impl Twin {
+impl Model {
     /// Remembers each lock that the last entry changed.
     pub(super) fn note_locks(&mut self) {
         let held = self.grants.iter().map(|grant| &grant.lock[..]);

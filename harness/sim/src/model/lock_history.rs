@@ -1,10 +1,10 @@
-//! What happened to the twin's locks, and what of that a client may be shown.
+//! The model's lock history, against which history replies are checked.
 //!
-//! A node remembers the last of it, from some moment on: so what it shows of a lock is what happened there, without a gap, up
-//! to some moment of the call. What it says to reach back to is whole.
+//! A node keeps only a recent suffix of the history. Its reply must be a contiguous part of the model's, ending at some moment
+//! during the call, and complete for the period that it claims to cover.
 
 use super::compare::Answered;
-use super::{Answer, Ask, Claim, Grant, Owner, Token, Twin, Wait};
+use super::{Answer, Ask, Claim, Grant, Model, Owner, Token, Wait};
 use crate::workload::calls::{Did, lock_name};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
@@ -33,15 +33,15 @@ pub struct Over {
 
 impl Over {
     /// Whether a client was shown that.
-    fn is(&self, stay: &GrantOrWait<'_>, twin: &Twin) -> bool {
-        let fence = self.fence.is_none_or(|made| twin.doubt(made, stay.number).is_none());
+    fn is(&self, stay: &GrantOrWait<'_>, model: &Model) -> bool {
+        let fence = self.fence.is_none_or(|made| model.doubt(made, stay.number).is_none());
         let told = (stay.owner, stay.transaction, stay.mode, stay.end);
         let Owner { session, transaction, .. } = self.owner;
         fence && told == (detail::owner(session), transaction, self.mode, self.end)
     }
 }
 
-impl Twin {
+impl Model {
     /// A grant is over.
     pub(super) fn note_held(&mut self, grant: &Grant, end: EndReason) {
         let &Grant { owner, exclusive, weight, fence, .. } = grant;

@@ -1,7 +1,7 @@
-//! The twin's locks: who holds them, who waits, and which transactions wait for each other.
+//! The model's locks: their holders, their waiters, and the wait-for relation between transactions.
 
 use super::{
-    Answer, Ask, Claim, DETAILS, Grant, Id, MENDED, Owner, Span, Stood, Token, Twin, Wait, number,
+    Answer, Ask, Claim, DETAILS, Grant, Id, MENDED, Model, Owner, Span, Stood, Token, Wait, number,
 };
 use engine::machine::Deadlock;
 use engine::time::Time;
@@ -40,8 +40,8 @@ impl Taken {
     }
 
     /// Whether it was taken by force, so far as that is known of a fence.
-    pub(super) fn is_forced(&self, twin: &Twin, fence: u64) -> bool {
-        self.reason.is_some() && twin.doubt(self.fence, fence).is_none()
+    pub(super) fn is_forced(&self, model: &Model, fence: u64) -> bool {
+        self.reason.is_some() && model.doubt(self.fence, fence).is_none()
     }
 }
 
@@ -54,7 +54,7 @@ pub struct Closed {
     fence: Token,
 }
 
-impl Twin {
+impl Model {
     pub(super) fn acquire_in(&mut self, by: (Id, u64), m: &LockAcquireIn<'_>) -> Answer {
         let &LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, .. } = m;
         let &LockAcquireIn { ahead_max, mode, name, .. } = m;
@@ -522,7 +522,7 @@ impl Twin {
     }
 }
 
-// ---- Circles ----
+// ---- Deadlocks ----
 
 impl Owner {
     pub(super) fn is(self, other: Owner) -> bool {
@@ -564,7 +564,7 @@ pub struct Blocked {
     pub holders: Vec<Owner>,
 }
 
-impl Twin {
+impl Model {
     /// Somebody began to wait, or was granted something: that may have closed a circle.
     fn suspect(&mut self, owner: Owner) {
         let holds = self.grants.iter().any(|grant| grant.owner.is(owner));

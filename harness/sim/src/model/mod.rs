@@ -1,14 +1,13 @@
-//! A shard's services once more, as lists that are searched from end to end: what the committed log means.
+//! The reference model of a shard: its services implemented with lists and linear search. It defines what the committed log means.
 //!
 //! # How it works
 //!
-//! [`Twin::step`] takes each committed entry, in order, as soon as one node knows that it is committed. It ends what
-//! is due by the entry's time, the earliest first, and does what the entry asks for. There is no table, no timer, no
-//! window and no snapshot here, and nothing is ever forgotten. `witness.rs` compares with what clients were told, with
-//! what replicas hold, and with the world's time.
+//! [`Model::step`] applies each committed entry in order, as soon as any node knows that it is committed. It first expires what
+//! is due by the entry's time, earliest first, and then executes the entry. The model has no tables, timers, windows or snapshots,
+//! and discards nothing. [`compare`] checks replies, replicas and expiry times against it.
 //!
-//! Numbers (fences, ids, versions) are not foretold: the twin knows which entry made one, learns it from whoever is
-//! told first, and holds that later entries make higher ones.
+//! The model does not predict fencing tokens, ids or versions. It knows which entry created each number, learns the value from
+//! the first reply that reveals it, and checks that later entries create higher ones.
 
 mod batches;
 mod cache;
@@ -40,7 +39,7 @@ use inspection::LockWas;
 use lock_history::Over;
 use ownership::{Lease, Ownership};
 use std::collections::{BTreeMap, BTreeSet};
-use topics::Judge;
+use topics::TopicModel;
 use wire::cache::ChangeKind;
 use wire::cache::namespaces::Policy;
 use wire::locks::history::EndReason;
@@ -253,7 +252,7 @@ enum Left {
 }
 
 /// The services of one shard.
-pub struct Twin {
+pub struct Model {
     /// The entry that was done last.
     pub index: Index,
     /// The group's clock.
@@ -329,13 +328,13 @@ pub struct Twin {
     /// How many there are of everything, once somebody has counted.
     pub sums: Option<[u64; 8]>,
     /// Who judges topics, in the seeds that have them.
-    pub judge: Option<Box<Judge>>,
+    pub judge: Option<Box<TopicModel>>,
 }
 
-impl Twin {
+impl Model {
     /// An empty one. Clocks may be off by so many millionths, and lines may take so many bytes.
-    pub fn new(off_millionths: u64, lines_bytes_max: usize) -> Twin {
-        Twin {
+    pub fn new(off_millionths: u64, lines_bytes_max: usize) -> Model {
+        Model {
             index: Index::ZERO,
             clock: 0,
             downtime: 0,
@@ -444,7 +443,7 @@ impl Twin {
         let request = Request::decode(entry.header.kind, entry.payload);
         let request = request.map_err(|code| format!("{}: {}", entry.header.index, code.slug()))?;
         if let Some(call) = request.call() {
-            self.call(call, |twin| twin.answer((call.session, call.sequence), request));
+            self.call(call, |model| model.answer((call.session, call.sequence), request));
             return Ok(());
         }
         match request {
@@ -458,8 +457,8 @@ impl Twin {
     /// What a call does, and what it is answered.
     fn answer(&mut self, by: (Id, u64), request: Request<'_>) -> Answer {
         match request {
-            // Topics have a judge of their own. The stranger's never get a message.
-            _ if workload::topics::is_of_band(&request)
+            // Topics have a judge of their own. The fuzzer's never get a message.
+            _ if workload::topics::is_topic_workload(&request)
                 || request.facts().level == workload::topics::LEVEL =>
             {
                 Answer::Done(None)
@@ -496,8 +495,8 @@ impl Twin {
                 self.nack(m.name, m.id, m.delivery, m.delay_ms)
             }
             Request::Cache(request) => self.answer_of_lines(by, request),
-            // No call, or one that the twin has to learn before the clients use it.
-            other => unreachable!("the twin does not know how to {other}"),
+            // No call, or one that the model has to learn before the clients use it.
+            other => unreachable!("the model does not know how to {other}"),
         }
     }
 
@@ -617,7 +616,7 @@ impl Twin {
     fn call(
         &mut self,
         Call { session, sequence, answered_below }: Call,
-        op: impl FnOnce(&mut Twin) -> Answer,
+        op: impl FnOnce(&mut Model) -> Answer,
     ) {
         if let Some(sent) = self.sent.get(&(session, sequence)) {
             self.earliest = self.earliest.max(*sent);

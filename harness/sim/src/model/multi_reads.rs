@@ -1,13 +1,13 @@
-//! Lines that are read together: there was one moment at which all were so, and it is as fresh as was asked for.
+//! Checks multi-key reads: all values were current at one moment, which is at least as recent as the request demanded.
 
 use super::compare::{Answered, during};
-use super::{Twin, number};
+use super::{Model, number};
 use crate::workload::calls::{Did, key_name, read_beside};
 use engine::time::Time;
 use wire::cache::read_values;
 use wire::message::CacheLines;
 
-impl Twin {
+impl Model {
     /// Whether there was such a moment.
     ///
     /// # Errors

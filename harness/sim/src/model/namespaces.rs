@@ -1,8 +1,8 @@
-//! The policies of a shard's namespaces, as the twin has them.
+//! The model's cache namespace policies.
 
 use super::cache::EVICTION;
 use super::compare::{Answered, during};
-use super::{Answer, Line, Twin};
+use super::{Answer, Line, Model};
 use engine::machine::{Adoption, read_victims};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::namespaces::{Policy, read_rows};
@@ -17,7 +17,7 @@ pub(super) struct Budgets {
     covering: BTreeSet<Vec<u8>>,
 }
 
-impl Twin {
+impl Model {
     /// Whether the policies were as they are listed, at a moment between the question and the answer.
     ///
     /// # Errors
@@ -146,7 +146,7 @@ mod tests {
         let set = Policy { ttl_ms: 100, ..Policy::DEFAULT };
         for (sequence, policy, listed) in [(1, set, 1), (2, Policy::DEFAULT, 0)] {
             log.call_of(SESSION, sequence, &Did::Configure { policy, on_full: None });
-            let (_, policies) = log.twin.policies_past.last().unwrap();
+            let (_, policies) = log.model.policies_past.last().unwrap();
             assert_eq!(policies.len(), listed);
         }
     }

@@ -1,14 +1,14 @@
-//! What the holder of a lock is to be told, and when: neither before it is so, nor after the turn in which it became so.
+//! Checks notifications to lock holders. Each is sent no earlier than its cause, and no later than the same loop iteration.
 
 use super::compare::{Answered, during};
 use super::inspection::{Claimant, LockWas};
-use super::{Ask, Twin, number};
-use crate::workload::calls::{Did, Saw, is_strange};
+use super::{Ask, Model, number};
+use crate::workload::calls::{Did, Saw, is_fuzzed};
 use engine::time::Duration;
 use wire::message::{LockNotice, LockWatch};
 use wire::{Code, Detail, detail};
 
-impl Twin {
+impl Model {
     /// Whether there is something to tell to whoever asked this, and still waits for it in a leader that did as much of the
     /// log.
     ///
@@ -17,8 +17,8 @@ impl Twin {
     pub fn holds_untold(&self, body: &[u8]) -> Result<(), String> {
         let watch = LockWatch::decode(body).map_err(|e| e.to_string())?;
         let LockWatch { session, fence, waiters_min, name, .. } = watch;
-        // The twin does not know which fences a stranger was told.
-        if is_strange(name) || !self.lives(session) {
+        // The model does not know which fences the fuzzer was told.
+        if is_fuzzed(name) || !self.lives(session) {
             return Ok(());
         }
         let who = || format!("who holds {} under {fence}", name.escape_ascii());
@@ -118,9 +118,9 @@ mod tests {
         let mut log = Log::new();
         log.open(OTHER);
         log.call_of(SESSION, 1, &acquire(0));
-        let made = log.twin.grants[0].fence;
-        log.twin.told.insert(FENCE, made);
-        log.twin.numbers.insert(made, FENCE);
+        let made = log.model.grants[0].fence;
+        log.model.told.insert(FENCE, made);
+        log.model.numbers.insert(made, FENCE);
         for (sequence, other) in (1..).zip(others) {
             log.call_of(OTHER, sequence, other);
         }
@@ -136,7 +136,7 @@ mod tests {
         let (session, fence, waiters_min, wait_ms) = (SESSION, FENCE, 1, 50);
         let mut body = Vec::new();
         LockWatch { session, fence, waiters_min, wait_ms, name }.encode(&mut body);
-        log.twin.holds_untold(&body)
+        log.model.holds_untold(&body)
     }
 
     /// Whether it may be told within a second that so many wait.
@@ -154,7 +154,7 @@ mod tests {
             stood: None,
             body: &body,
         };
-        log.twin.explain_notice(&call).is_ok()
+        log.model.explain_notice(&call).is_ok()
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Outages in the reference model. It has one clock, so it moves the deadlines of TTLs and delays.
 
-use super::{NEVER, Place, Twin};
+use super::{Model, NEVER, Place};
 
-impl Twin {
+impl Model {
     /// The expiry clock shows at least `time`: ends what has expired by it.
     pub(super) fn count_outage(&mut self, time: u64) -> Result<(), String> {
         let outage = time.saturating_sub(self.clock + self.downtime);

@@ -1,11 +1,11 @@
-//! Lines that agents own, as the twin has them.
+//! The model's owned cache entries (write-back mode).
 //!
-//! - An agent uses a line only while the log says that it owns it, and reads what it wrote last.
-//! - Meanwhile the line has a value that nobody wrote: so no read of another, and no copy, is explained.
-//! - A line that is given up has what its owner wrote last. One that is not given up in time is gone.
+//! - A near cache uses an entry only while the log says that it is the owner, and reads its own last write.
+//! - While an entry is owned, the model gives it a value that nobody wrote, so any other read or cached copy fails the check.
+//! - A released entry has its owner's last write. An entry that is not released in time is deleted.
 
 use super::compare::{Answered, during};
-use super::{Answer, Id, Span, Token, Twin, number};
+use super::{Answer, Id, Model, Span, Token, number};
 use crate::workload::calls::Expect;
 use engine::time::Time;
 use wire::Code;
@@ -53,7 +53,7 @@ pub struct OwnedUse {
     pub wrote: Option<u64>,
 }
 
-impl Twin {
+impl Model {
     /// Whether an agent owned a line when it used it.
     ///
     /// # Errors

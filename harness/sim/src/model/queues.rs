@@ -1,12 +1,12 @@
-//! A shard's queues, as the twin has them: one list of all messages.
+//! The model's plain queues: a single list of all the shard's messages.
 
 use super::topics::capacity::Room;
-use super::{Answer, Ask, Id, Message, Place, Span, Token, Twin, Wait};
+use super::{Answer, Ask, Id, Message, Model, Place, Span, Token, Wait};
 use wire::Code;
 use wire::message::QueuePush;
 use wire::queues::Draft;
 
-impl Twin {
+impl Model {
     pub(super) fn push(&mut self, m: &QueuePush<'_>) -> Answer {
         // Only beside topics is room short.
         let room = self.judge.as_ref().map_or(Room::AMPLE, |it| Room::of(&it.shadow, m.name));

@@ -1,10 +1,10 @@
-//! The twin's sessions: when they end, and what is given back with them.
+//! The model's sessions: their expiry, and the resources that are released with them.
 
-use super::{BOUNDED, Id, Left, Place, Session, Span, Twin, Wait};
+use super::{BOUNDED, Id, Left, Model, Place, Session, Span, Wait};
 use wire::locks::history::EndReason;
 use wire::{Call, Code};
 
-impl Twin {
+impl Model {
     pub(super) fn open(&mut self, id: Id, ttl_ms: u32) {
         if self.sessions.iter().any(|session| session.id == id) {
             return self.renew(id);

@@ -1,7 +1,7 @@
-//! The state machines of a few shards, and the mail between them, without consensus.
+//! The state machines of a few shards and their cross-shard messages, without consensus.
 //!
-//! A whole simulated cluster makes a few hundred calls in a seed, is never restored, and goes from level 1 straight to the newest.
-//! These machines are cheap enough for thousands of calls, upgrades from level 13, and backups.
+//! A fully simulated cluster makes a few hundred calls per seed, is never restored, and upgrades from feature level 1 directly to
+//! the newest. These state machines are cheap enough for thousands of calls, upgrades from level 13, and backups.
 
 use engine::entry::kind;
 use engine::ids::GroupId;

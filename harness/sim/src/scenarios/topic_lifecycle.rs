@@ -1,8 +1,9 @@
-//! A topic is created, grown, paused and deleted by clients that give up at any step, while mail is late and shards restart.
+//! A scenario in which a topic is created, grown, paused and deleted. Clients give up at any step, cross-shard messages are
+//! delayed, and shards restart.
 //!
-//! A run has an upgrade from level 13 shard by shard, and a restore from a backup whose shards were read at different moments.
-//! After either, the servers alone must make the topic whole and lose no message. In between, the topic is whole after every step,
-//! and stays away from the plain queues that have the names of its partitions.
+//! A run includes an upgrade from feature level 13, shard by shard, and a restore from a backup whose shards were read at different
+//! times. After either, the servers must repair the topic without help and without losing a message. Otherwise the topic is
+//! consistent after every step, and never touches plain queues that have the names of its partitions.
 
 use super::shards::{COORDINATED, Shards};
 use engine::level::Level;

@@ -1,7 +1,7 @@
-//! More consumers wait at one queue than an entry serves, so messages are ready beside them for some entries.
+//! A scenario in which more consumers wait on a queue than one entry serves, so that ready messages and waiters briefly coexist.
 //!
-//! They are served in their order, and whoever comes meanwhile stands behind them. A delivery is settled only under the name of its
-//! own queue. Both must hold for a plain queue and for a topic.
+//! Waiters are served in order, and a new consumer queues behind them. A delivery can be acked or nacked only under the name of
+//! its own queue. Both rules are checked for a plain queue and for a topic.
 
 use super::shards::{COORDINATED, SESSIONS, Shards};
 use engine::entry::kind;

@@ -1,4 +1,4 @@
-//! What clients ask for, with every option, and what they are told.
+//! The calls that clients make, with all their options, and the results that they record.
 
 use engine::time::Time;
 use wire::cache::namespaces::Policy;
@@ -39,8 +39,8 @@ const ROWS_MAX: u32 = 1;
 /// The most permits that a semaphore has.
 pub(crate) const PERMITS_MAX: u32 = 3;
 
-/// Whether a lock, a queue or a line is the stranger's.
-pub(crate) fn is_strange(name: &[u8]) -> bool {
+/// Whether a lock, a queue or a line is the fuzzer's.
+pub(crate) fn is_fuzzed(name: &[u8]) -> bool {
     name.starts_with(b"stray/")
 }
 

@@ -1,5 +1,6 @@
-//! Which requests were made, with which options, and what came of them: a cell that no seed reaches is a gap in what is
-//! proved, and fails.
+//! The coverage table, which counts each combination of request, options and outcome.
+//!
+//! A cell that no seed reaches is a gap in what the simulator verifies, and fails a long run.
 
 use super::calls::{Claim, Did, Expect, Left, Saw, Second};
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use wire::message::{FACTS, HistoryReport, WriteBackAction};
 
 /// How often each was seen.
 #[derive(Clone, Default, Debug)]
-pub struct Cells(BTreeMap<String, u64>);
+pub struct Coverage(BTreeMap<String, u64>);
 
 /// Every cell: what is asked for, and each outcome that it has.
 const ALL: &[(&str, &[&str])] = &[
@@ -138,7 +139,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("ran out", &["a line's stay in the common budget"]),
 ];
 
-impl Cells {
+impl Coverage {
     /// Counts an answer.
     pub fn count(&mut self, did: &Did, saw: Saw, left: Left) {
         let outcome = match saw {
@@ -186,7 +187,7 @@ impl Cells {
         self.add("several locks", if all { "all" } else { "none" });
     }
 
-    /// A stranger's request, right or wrong, was answered.
+    /// The fuzzer's request, right or wrong, was answered.
     pub fn drawn(&mut self, kind: &str, how: &str) {
         self.add(&format!("drawn {kind}"), how);
     }
@@ -202,7 +203,7 @@ impl Cells {
     }
 
     /// Adds what another run saw.
-    pub fn join(&mut self, other: &Cells) {
+    pub fn join(&mut self, other: &Coverage) {
         for (cell, times) in &other.0 {
             *self.0.entry(cell.clone()).or_default() += times;
         }

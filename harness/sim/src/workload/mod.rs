@@ -1,4 +1,4 @@
-//! HEADER
+//! The workload's vocabulary, shared by the clients that issue calls and by the model and checkers that verify them.
 
 pub(crate) mod calls;
 pub(crate) mod coverage;

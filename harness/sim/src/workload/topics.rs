@@ -1,4 +1,4 @@
-//! HEADER
+//! The topic workload's names and constants, shared by the topic clients and the topic model.
 
 use crate::{Options, Shape};
 use wire::Request;
@@ -27,7 +27,7 @@ pub fn are_used(Options { seed, shape, .. }: &Options) -> bool {
 }
 
 /// Whether a request is the band's.
-pub(crate) fn is_of_band(request: &Request<'_>) -> bool {
+pub(crate) fn is_topic_workload(request: &Request<'_>) -> bool {
     request.name().is_some_and(|name| name.starts_with(b"topic/"))
 }
 

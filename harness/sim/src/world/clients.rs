@@ -1,15 +1,15 @@
-//! HEADER
+//! Connects the simulated clients to the network: it sends their frames and delivers their replies.
 
 use super::World;
 use super::events::{Event, Incoming};
 use crate::clients::driver::{Send, Sent};
-use crate::clients::topics::BAND;
-use crate::layout::SeatId;
+use crate::clients::topics::FIRST_TOPIC_CLIENT;
+use crate::layout::EngineId;
 use engine::time::Duration;
 
 impl World {
     /// The generation of a client's connection to an engine, while it stands.
-    pub(super) fn connected(&self, client: u32, to: SeatId) -> Option<u32> {
+    pub(super) fn connected(&self, client: u32, to: EngineId) -> Option<u32> {
         self.clients.connected(client, to).or_else(|| self.band.connected(client, to))
     }
 
@@ -19,10 +19,10 @@ impl World {
         generation: u32,
         bytes: &[u8],
     ) -> Result<(), String> {
-        if client >= BAND {
+        if client >= FIRST_TOPIC_CLIENT {
             return self.on_band_bytes(client, generation, bytes);
         }
-        self.clients.on_bytes(self.now, client, generation, bytes, &mut self.watch.twins)?;
+        self.clients.on_bytes(self.now, client, generation, bytes, &mut self.watch.models)?;
         self.step_client(client);
         Ok(())
     }

@@ -1,9 +1,9 @@
-//! The end of a run: whether everything came right.
+//! The checks at the end of a run: the cluster has converged, and nothing is left over.
 
 use super::World;
 use crate::Failure;
-use crate::layout::{FOUNDERS, SeatId};
-use crate::model::Twin;
+use crate::layout::{EngineId, FOUNDERS};
+use crate::model::Model;
 use crate::workload::calls::lock_name;
 use engine::engine::Engine;
 use engine::ids::{GroupId, NodeId};
@@ -24,7 +24,7 @@ impl World {
             && self.page_left().is_none()
             && !self.reader_waits()
             && self.stranger_waits().is_none()
-            && self.watch.twins.iter().all(Twin::is_at_rest)
+            && self.watch.models.iter().all(Model::is_at_rest)
             && self.watch.mail.is_delivered()
             && self.groups().all(|group| self.is_whole(group) && self.is_balanced(group))
             && self.ignorance().is_none()
@@ -38,7 +38,7 @@ impl World {
         let leader = |group| Some(NodeId(leads(group)?.0 + 1));
         let mut members =
             self.engines().filter(|(at, _)| nodes.node(NodeId(at.node + 1)).is_some());
-        members.find_map(|(SeatId { node, engine }, it)| {
+        members.find_map(|(EngineId { node, engine }, it)| {
             let who = format!("engine {engine} of node {} does not know", node + 1);
             if it.nodes().epoch() != nodes.epoch() {
                 return Some(format!("{who} the cluster's nodes"));
@@ -106,7 +106,7 @@ impl World {
         let ignorance = self.ignorance().map(|what| format!("{what}; ")).unwrap_or_default();
         let mut text = ignorance + &self.clients.unfinished();
         if let Some(request) = self.stranger_waits() {
-            text.push_str(&format!("\n  request {request} of a stranger is not answered"));
+            text.push_str(&format!("\n  request {request} of the fuzzer is not answered"));
         }
         text.push_str(&self.watch.mail.undelivered());
         text.push_str(&self.undrained());
@@ -146,7 +146,8 @@ impl World {
     pub(super) fn end_taken_holds(&mut self) {
         for hold in &mut self.clients.history.holds {
             let name = lock_name(hold.lock);
-            let mut taken = self.watch.twins.iter().filter_map(|it| it.taken_at(&name, hold.fence));
+            let mut taken =
+                self.watch.models.iter().filter_map(|it| it.taken_at(&name, hold.fence));
             hold.to = taken.next().map_or(hold.to, |at| hold.to.min(at));
         }
     }
@@ -157,10 +158,10 @@ impl World {
             let left = shard.state().status();
             let things =
                 [left.locks, left.lock_waiters, left.messages_ready, left.messages_in_flight];
-            let twin = shard.group().shard().map(|shard| &self.watch.twins[shard as usize]);
+            let model = shard.group().shard().map(|shard| &self.watch.models[shard as usize]);
             // What strangers pushed nobody takes, and locks keep their values.
-            let strange = twin.map_or(0, |twin| twin.messages.len() as u64);
-            let values = twin.map_or(0, |twin| twin.values.len() as u64);
+            let strange = model.map_or(0, |model| model.messages.len() as u64);
+            let values = model.map_or(0, |model| model.values.len() as u64);
             if things != [values, 0, strange, 0] {
                 return Err(Failure::Safety(format!("something is left: {left:?}")));
             }
@@ -180,12 +181,12 @@ impl World {
             let (at, able) = (shard as usize, self.is_able(GroupId::of_shard(shard)));
             let was_able = std::mem::replace(&mut self.able[at], able);
             if !(able && was_able) {
-                self.watch.twins[at].unable += passed;
+                self.watch.models[at].unable += passed;
                 calm = false;
             }
             if able {
                 let lost = self.clock_lost(shard);
-                self.watch.twins[at].unable += lost;
+                self.watch.models[at].unable += lost;
             }
         }
         if calm {
@@ -206,8 +207,8 @@ impl World {
     }
 
     pub(super) fn none_is_late(&self) -> Result<(), Failure> {
-        for (twin, shard) in self.watch.twins.iter().zip(0..) {
-            let late = twin.none_is_late(self.now);
+        for (model, shard) in self.watch.models.iter().zip(0..) {
+            let late = model.none_is_late(self.now);
             late.map_err(|why| Failure::Safety(format!("shard {shard}, late: {why}")))?;
         }
         Ok(())
@@ -281,8 +282,8 @@ impl World {
             for (id, shard) in self.replicas(group) {
                 let mut bytes = Vec::new();
                 shard.state().snapshot(&mut bytes);
-                if let Some(twin) = group.shard().map(|shard| &self.watch.twins[shard as usize]) {
-                    twin.compare_shadow(shard, &bytes).map_err(Failure::Safety)?;
+                if let Some(model) = group.shard().map(|shard| &self.watch.models[shard as usize]) {
+                    model.compare_shadow(shard, &bytes).map_err(Failure::Safety)?;
                 }
                 let (other, known) = first.get_or_insert_with(|| (id, bytes.clone()));
                 if *known != bytes {

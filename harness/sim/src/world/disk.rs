@@ -1,5 +1,7 @@
-//! A simulated disk: what is durable, and what is on its way. A crash keeps any subset of the 4 KiB
-//! pages of the write under way, or any part of the copy of the witness under way, and any prefix of nothing else.
+//! A simulated disk, with its durable contents and the writes in progress.
+//!
+//! A crash keeps any subset of the 4 KiB pages of the WAL write in progress, or any part of the high-water mark copy in progress.
+//! No other write survives partially.
 
 use super::pages::Pages;
 use crc32c::crc32c;

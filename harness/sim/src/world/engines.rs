@@ -1,13 +1,12 @@
-//! Seats: the engines of the nodes. A node has several in a part of the seeds, and the cluster more shards than that.
+//! The engines of a node, and the messages between them.
 //!
-//! Engines of one node fall and start together and share clock, build and manifest. Each has its own journal, inbox
-//! and links: engine k speaks to engine k. What one learns that concerns the others it tells them ([`News`]), and that
-//! arrives later, in order.
+//! A node's engines crash and start together, and share its clock, build and manifest. Each has its own WAL, inbox and links:
+//! engine k talks to engine k of each peer. Updates for the node's other engines ([`News`]) arrive after a delay, in order.
 
 use super::World;
 use super::disk::Disk;
 use super::events::{Event, Incoming};
-use crate::layout::{Layout, SeatId};
+use crate::layout::{EngineId, Layout};
 use engine::effects::{Effects, News};
 use engine::engine::Engine;
 use engine::ids::{GroupId, Incarnation};
@@ -23,7 +22,7 @@ const NEWS_LATE_MICROS_MAX: u64 = 20_000;
 const ACROSS_LOST_ONE_IN: u32 = 20;
 
 /// An engine, and what it has for itself.
-pub(super) struct Seat {
+pub(super) struct EngineSlot {
     pub(super) engine: Option<Engine>,
     /// In a box: it is taken out and put back in every turn.
     pub(super) effects: Option<Box<Effects>>,
@@ -41,19 +40,19 @@ pub(super) struct Seat {
     news_at: Time,
 }
 
-impl Seat {
+impl EngineSlot {
     /// The engines of a node. What the first one draws does not depend on how many there are.
     pub(super) fn of_node(
         layout: Layout,
         (first, others): (&mut Random, &mut Random),
         segment_bytes: u64,
-    ) -> Vec<Seat> {
+    ) -> Vec<EngineSlot> {
         let seeds = iter::once(first.u64(..)).chain((1..layout.engines).map(|_| others.u64(..)));
-        seeds.map(|seed| Seat::new(Disk::new(seed, segment_bytes))).collect()
+        seeds.map(|seed| EngineSlot::new(Disk::new(seed, segment_bytes))).collect()
     }
 
-    fn new(disk: Disk) -> Seat {
-        Seat {
+    fn new(disk: Disk) -> EngineSlot {
+        EngineSlot {
             engine: None,
             effects: Some(Box::default()),
             disk,
@@ -68,16 +67,16 @@ impl Seat {
 }
 
 impl World {
-    pub(super) fn seat(&self, at: SeatId) -> &Seat {
+    pub(super) fn seat(&self, at: EngineId) -> &EngineSlot {
         &self.nodes[at.node as usize].seats[at.engine as usize]
     }
 
-    pub(super) fn seat_mut(&mut self, at: SeatId) -> &mut Seat {
+    pub(super) fn seat_mut(&mut self, at: EngineId) -> &mut EngineSlot {
         &mut self.nodes[at.node as usize].seats[at.engine as usize]
     }
 
     /// The engine at a seat, while it runs.
-    pub(super) fn engine(&self, at: SeatId) -> Option<&Engine> {
+    pub(super) fn engine(&self, at: EngineId) -> Option<&Engine> {
         self.seat(at).engine.as_ref()
     }
 
@@ -87,13 +86,13 @@ impl World {
     }
 
     /// Every engine that runs, and where.
-    pub(super) fn engines(&self) -> impl Iterator<Item = (SeatId, &Engine)> {
+    pub(super) fn engines(&self) -> impl Iterator<Item = (EngineId, &Engine)> {
         let seats = self.all().flat_map(|node| self.layout.seats_of(node));
         seats.filter_map(|at| Some((at, self.engine(at)?)))
     }
 
     /// An engine tells the others of its node what it learned.
-    pub(super) fn tell_siblings(&mut self, from: SeatId, news: &News) {
+    pub(super) fn tell_siblings(&mut self, from: EngineId, news: &News) {
         let life = self.nodes[from.node as usize].life;
         for to in self.layout.seats_of(from.node).filter(|to| *to != from) {
             let takes = self.way_to_sibling();
@@ -105,9 +104,9 @@ impl World {
     }
 
     /// An engine sends a frame to another of its node. It may be lost, and overtake others.
-    pub(super) fn send_across(&mut self, from: SeatId, engine: u32, frame: Vec<u8>) {
+    pub(super) fn send_across(&mut self, from: EngineId, engine: u32, frame: Vec<u8>) {
         let life = self.nodes[from.node as usize].life;
-        let (to, takes) = (SeatId { engine, ..from }, self.way_to_sibling());
+        let (to, takes) = (EngineId { engine, ..from }, self.way_to_sibling());
         let is_lost = self.siblings.u32(..ACROSS_LOST_ONE_IN) == 0;
         if !is_lost || !self.is_faulty() {
             self.plan(takes, Event::Across { to, life, frame });
@@ -115,7 +114,7 @@ impl World {
     }
 
     /// Something of another engine of the node arrives, unless the node was started anew.
-    pub(super) fn arrive(&mut self, to: SeatId, life: u64, incoming: Incoming) {
+    pub(super) fn arrive(&mut self, to: EngineId, life: u64, incoming: Incoming) {
         if self.nodes[to.node as usize].life == life {
             self.deliver(to, incoming);
         }

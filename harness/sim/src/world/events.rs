@@ -1,7 +1,7 @@
-//! HEADER
+//! The events that the scheduler orders, and the inputs that wait in an engine's inbox.
 
 use crate::checkers::outbox::Letter;
-use crate::layout::SeatId;
+use crate::layout::EngineId;
 use engine::effects::News;
 use engine::ids::{ConnId, GroupId, Incarnation, Index, Position};
 use engine::raft::MemberChange;
@@ -10,25 +10,25 @@ use engine::time::Time;
 /// Something that happens at a moment.
 pub(super) enum Event {
     /// A peer's frame arrives.
-    Peer { from: u32, to: SeatId, life: u64, frame: Vec<u8> },
+    Peer { from: u32, to: EngineId, life: u64, frame: Vec<u8> },
     /// A client's frame arrives on its connection.
-    Request { to: SeatId, conn: ConnId, life: u64, frame: Vec<u8> },
+    Request { to: EngineId, conn: ConnId, life: u64, frame: Vec<u8> },
     /// A node's answers arrive at a client.
     Reply { client: u32, generation: u32, bytes: Vec<u8> },
     /// A write is on the disk.
-    Written { seat: SeatId, life: u64, position: Position },
+    Written { seat: EngineId, life: u64, position: Position },
     /// A segment is ready.
-    Segment { seat: SeatId, life: u64, slot: u32 },
+    Segment { seat: EngineId, life: u64, slot: u32 },
     /// A snapshot is on the disk.
-    Saved { seat: SeatId, life: u64, group: GroupId, index: Index },
+    Saved { seat: EngineId, life: u64, group: GroupId, index: Index },
     /// What another engine of the node learned arrives.
-    News { to: SeatId, life: u64, news: News },
+    News { to: EngineId, life: u64, news: News },
     /// A frame of another engine of the node arrives.
-    Across { to: SeatId, life: u64, frame: Vec<u8> },
+    Across { to: EngineId, life: u64, frame: Vec<u8> },
     /// A node stands still, as if it were not scheduled.
     Pause { node: u32, until: Time },
     /// An engine of a node stands still, and the node's others go on.
-    Stall { seat: SeatId, until: Time },
+    Stall { seat: EngineId, until: Time },
     /// The link between two nodes' engines of a number breaks, and is made anew.
     Relink { engine: u32, nodes: [u32; 2] },
     /// A node loses its power.
@@ -59,16 +59,16 @@ pub(super) enum Event {
     Subscribe,
     /// A node's pushes arrive there.
     Pushed { generation: u32, bytes: Vec<u8> },
-    /// A stranger sends something.
+    /// The fuzzer sends something.
     Stray,
     /// Somebody writes mail from group to group.
     Letters,
     /// One of those who work on topics looks what there is to do.
-    Hand { id: u32 },
+    TopicClient { id: u32 },
     /// A page's file is saved or removed.
-    PageWritten { seat: SeatId, life: u64 },
+    PageWritten { seat: EngineId, life: u64 },
     /// A page's file was read.
-    PageRead { seat: SeatId, life: u64, group: GroupId, page: u64 },
+    PageRead { seat: EngineId, life: u64, group: GroupId, page: u64 },
 }
 
 /// Something in a node's inbox.

@@ -1,11 +1,11 @@
-//! What goes wrong, and when.
+//! Fault injection: the faults that a seed has, and their schedule.
 
 use super::World;
 use super::events::{Event, Incoming};
 use crate::checkers::invariants::Did;
 use crate::checkers::specs::Room;
 use crate::clients::{Confusion, Load};
-use crate::layout::SeatId;
+use crate::layout::EngineId;
 use crate::model::LINE_OVERHEAD_BYTES;
 use crate::workload::topics;
 use crate::{Options, Shape};
@@ -314,7 +314,7 @@ impl World {
             let (node, engine) = (self.siblings.u32(..nodes), self.siblings.u32(..engines));
             if self.siblings.bool() {
                 let lasts = Duration::from_millis(self.siblings.u64(1..500));
-                let seat = SeatId { node, engine };
+                let seat = EngineId { node, engine };
                 self.plan(at, Event::Stall { seat, until: Time(0) + at + lasts });
             } else {
                 let peer = (node + self.siblings.u32(1..nodes)) % nodes;

@@ -1,4 +1,10 @@
-//! HEADER
+//! The simulated world: nodes, disks, the network and the faults that hit them.
+//!
+//! [`World`] is the state of a run, and each file here adds the methods for one job. Start with `run.rs`, which has the phases of a
+//! run, and `scheduler.rs`, which has the event loop.
+//!
+//! Each source of randomness has its own stream. The order of draws and of scheduled events determines the trace hash, so a
+//! refactoring must preserve both.
 
 mod actors;
 mod clients;
@@ -20,20 +26,20 @@ mod upgrades;
 pub use run::run;
 
 use crate::Options;
-use crate::checkers::invariants::Watch;
-use crate::checkers::staging::Stages;
+use crate::checkers::invariants::Invariants;
+use crate::checkers::staging::Staging;
 use crate::clients::Clients;
-use crate::clients::topics::Band;
+use crate::clients::topics::TopicClients;
 use crate::clock::Clock;
 use crate::layout::{FOUNDERS, Layout, NODES_MAX, SHARDS_MAX};
 use actors::backups::Backups;
 use actors::flood::Flood;
-use actors::fuzzer::Stranger;
+use actors::fuzzer::Fuzzer;
 use actors::misdirected::Misdirected;
-use actors::subscriber::Reader;
+use actors::subscriber::Subscriber;
 use engine::ids::{GroupId, Incarnation};
 use engine::time::{Duration, Elapsed, Time};
-use engines::Seat;
+use engines::EngineSlot;
 use events::Event;
 use faults::Temper;
 use std::cmp::Reverse;
@@ -47,7 +53,7 @@ const FIRST_LOOK: Duration = Duration::from_millis(5);
 
 struct Node {
     /// Its engines.
-    seats: Vec<Seat>,
+    seats: Vec<EngineSlot>,
     /// How often it was started: events of an earlier life are void.
     life: u64,
     /// Its next sync fails.
@@ -110,18 +116,18 @@ struct World {
     /// How many there were.
     flooded: u32,
     backups: Backups,
-    reader: Reader,
-    stranger: Stranger,
+    reader: Subscriber,
+    fuzzer: Fuzzer,
     misdirected: Misdirected,
-    stages: Stages,
-    band: Band,
+    stages: Staging,
+    band: TopicClients,
     paging: pages::Paging,
     outages: outages::Outages,
     /// Decides who writes mail to whom.
     letters: Random,
     /// How many were written.
     letter: u64,
-    watch: Watch,
+    watch: Invariants,
     /// When it was last looked at whether groups can commit, and which could.
     looked_at: Time,
     able: [bool; SHARDS_MAX as usize],
@@ -153,7 +159,7 @@ impl World {
         let layout = Layout::of(options.seed, options.shape);
         let mut siblings = Random::new(options.seed ^ 0x656e_6769_6e65_7300);
         let nodes = (0..count).map(|id| Node {
-            seats: Seat::of_node(layout, (&mut seeds, &mut siblings), temper.segment_bytes),
+            seats: EngineSlot::of_node(layout, (&mut seeds, &mut siblings), temper.segment_bytes),
             life: 0,
             sync_fails: false,
             full_until: Time(0),
@@ -202,16 +208,16 @@ impl World {
             siblings,
             flooded: 0,
             backups: Backups::new(options.seed),
-            reader: Reader::new(options.seed),
-            stranger: Stranger::new(options.seed),
+            reader: Subscriber::new(options.seed),
+            fuzzer: Fuzzer::new(options.seed),
             misdirected: Misdirected::new(options.seed),
-            stages: Stages::default(),
-            band: Band::new(&options),
+            stages: Staging::default(),
+            band: TopicClients::new(&options),
             paging: pages::Paging::new(&options),
             outages: outages::Outages::new(options.seed),
             letters: World::letters_of(options.seed),
             letter: 0,
-            watch: Watch::new(off, lines_bytes_max, layout),
+            watch: Invariants::new(off, lines_bytes_max, layout),
             looked_at: Time(0),
             able: [false; SHARDS_MAX as usize],
             leaders_clocks: [Elapsed::ZERO; SHARDS_MAX as usize],

@@ -1,18 +1,20 @@
-//! Nodes: their turns, what they ask of the world, how they start and how they lose their power.
+//! The nodes: their startup, their crashes, their loop iterations and the execution of their effects.
+//!
+//! Like the server's event loop, an iteration feeds the whole inbox to the engine, calls `end_turn`, and performs the effects.
 
 use super::World;
 use super::actors::backups::BACKER;
-use super::actors::fuzzer::STRANGER;
+use super::actors::fuzzer::FUZZER;
 use super::actors::misdirected::MISDIRECTED;
 use super::actors::subscriber::{READER, keep_last_words};
 use super::disk::Progress;
 use super::events::{Event, Incoming};
 use super::faults::HEARTBEAT;
 use crate::Failure;
-use crate::checkers::heartbeats::Signs;
+use crate::checkers::heartbeats::Heartbeats;
 use crate::checkers::invariants::Did;
 use crate::checkers::timings;
-use crate::layout::{CLUSTER, FOUNDERS, SeatId};
+use crate::layout::{CLUSTER, EngineId, FOUNDERS};
 use engine::effects::{Effects, News, Note};
 use engine::engine::{Engine, EngineConfig, Founder, Input, OpenError};
 use engine::ids::{GroupId, Incarnation, NodeId, Position};
@@ -32,7 +34,7 @@ const PROBES_LATE_ONE_IN: u32 = 3;
 const LATER_MILLIS_MAX: u64 = 800;
 
 impl World {
-    pub(super) fn deliver(&mut self, to: SeatId, incoming: Incoming) {
+    pub(super) fn deliver(&mut self, to: EngineId, incoming: Incoming) {
         let seat = self.seat_mut(to);
         if seat.engine.is_none() {
             return;
@@ -42,19 +44,19 @@ impl World {
         self.plan_turn(to, at);
     }
 
-    pub(super) fn plan_turn(&mut self, to: SeatId, at: Time) {
+    pub(super) fn plan_turn(&mut self, to: EngineId, at: Time) {
         let earliest = at.max(self.now);
         let seat = self.seat_mut(to);
         seat.turn_at = seat.turn_at.min(earliest);
     }
 
     /// The engine whose turn is next, and when: the first one of several.
-    pub(super) fn next_turn(&self) -> (Time, SeatId) {
-        let mut next = (Time::MAX, SeatId { node: u32::MAX, engine: 0 });
+    pub(super) fn next_turn(&self) -> (Time, EngineId) {
+        let mut next = (Time::MAX, EngineId { node: u32::MAX, engine: 0 });
         for (node, of) in (0..).zip(&self.nodes) {
             for (engine, seat) in (0..).zip(&of.seats) {
                 if seat.turn_at < next.0 {
-                    next = (seat.turn_at, SeatId { node, engine });
+                    next = (seat.turn_at, EngineId { node, engine });
                 }
             }
         }
@@ -62,7 +64,7 @@ impl World {
     }
 
     /// An engine takes in what has arrived, as one turn of the server's loop does.
-    pub(super) fn turn(&mut self, at: SeatId) -> Result<(), Failure> {
+    pub(super) fn turn(&mut self, at: EngineId) -> Result<(), Failure> {
         let id = at.node;
         let now = self.clocks[id as usize].read(self.now);
         let node = &mut self.nodes[id as usize];
@@ -135,19 +137,19 @@ impl World {
     }
 
     /// A turn of an engine ended, and what it asks for is not carried out yet.
-    fn look_at(&mut self, at: SeatId) -> Result<Did, String> {
+    fn look_at(&mut self, at: EngineId) -> Result<Did, String> {
         let node = &mut self.nodes[at.node as usize];
         let engine = node.seats[at.engine as usize].engine.as_mut().expect("it had a turn");
         let did = self.watch.on_turn(self.now, &self.clocks, at, engine)?;
         self.watch.on_mail(at.node, engine)?;
-        self.watch.circles.on_turn(self.now, &mut self.watch.twins)?;
+        self.watch.circles.on_turn(self.now, &mut self.watch.models)?;
         self.stages.on_turn((at.node, node.life), engine)?;
         self.check_pages(at)?;
         Ok(did)
     }
 
     /// Carries out what an engine asks for.
-    pub(super) fn perform(&mut self, at: SeatId) -> Result<(), Failure> {
+    pub(super) fn perform(&mut self, at: EngineId) -> Result<(), Failure> {
         let id = at.node;
         let effects = self.seat_mut(at).effects.take();
         let mut effects = effects.expect("it is there between turns");
@@ -168,7 +170,7 @@ impl World {
         effects.clients.drain(|index, bytes| {
             self.stages.on_answers(index, bytes);
             if let Some(engine) = self.engine(at) {
-                let all = Signs::on_answers(id, engine, bytes);
+                let all = Heartbeats::on_answers(id, engine, bytes);
                 vouched = std::mem::replace(&mut vouched, Ok(())).and(all);
             }
             if index == READER {
@@ -179,8 +181,8 @@ impl World {
                     Ok(None) => {}
                     Err(why) => vouched = std::mem::replace(&mut vouched, Ok(())).and(Err(why)),
                 }
-            } else if index == STRANGER {
-                let said = self.stranger.on_sent((at, life), bytes);
+            } else if index == FUZZER {
+                let said = self.fuzzer.on_sent((at, life), bytes);
                 vouched = std::mem::replace(&mut vouched, Ok(())).and(said);
             } else if index == MISDIRECTED {
                 let all = self.misdirected.on_answers(at, self.layout, bytes);
@@ -224,7 +226,7 @@ impl World {
     }
 
     /// What an engine has for its own node.
-    fn tell_node(&mut self, at: SeatId, effects: &mut Effects) {
+    fn tell_node(&mut self, at: EngineId, effects: &mut Effects) {
         if let Some(nodes) = effects.nodes.take() {
             self.keep_roster(at.node, &nodes);
             self.tell_siblings(at, &News::Nodes(nodes.into()));
@@ -243,7 +245,7 @@ impl World {
     }
 
     /// What an engine tells people and its siblings.
-    fn on_notes(&mut self, at: SeatId, notes: &mut Vec<Note>) {
+    fn on_notes(&mut self, at: EngineId, notes: &mut Vec<Note>) {
         for note in notes.drain(..) {
             if let Some(news) = News::of(&note) {
                 self.tell_siblings(at, &news);
@@ -267,7 +269,7 @@ impl World {
     }
 
     /// A write, or a copy of its witness, is on the disk.
-    pub(super) fn on_written(&mut self, at: SeatId, life: u64, position: Position) {
+    pub(super) fn on_written(&mut self, at: EngineId, life: u64, position: Position) {
         let node = &mut self.nodes[at.node as usize];
         if node.life != life {
             return;
@@ -284,7 +286,7 @@ impl World {
     }
 
     /// The write of an engine takes its time.
-    fn sync(&mut self, at: SeatId, position: Position) {
+    fn sync(&mut self, at: EngineId, position: Position) {
         let life = self.nodes[at.node as usize].life;
         let slow = if self.temper.slow_node == Some(at.node) { 20 } else { 1 };
         let most = self.temper.sync_micros_max * slow;
@@ -293,14 +295,14 @@ impl World {
     }
 
     /// A segment was opened: its witness is written before that is reported. Power may fail just then.
-    fn attest(&mut self, at: SeatId, position: Position) {
+    fn attest(&mut self, at: EngineId, position: Position) {
         self.sync(at, position);
         self.aim_at_opening(at.node);
     }
 
-    /// Sends frames to an engine's twin one by one: each is lost, doubled or late by itself.
-    fn send_frames(&mut self, from: SeatId, to: u32, mut bytes: &[u8]) -> Result<(), String> {
-        let (from, to) = (from.node, SeatId { node: to, ..from });
+    /// Sends frames to an engine's model one by one: each is lost, doubled or late by itself.
+    fn send_frames(&mut self, from: EngineId, to: u32, mut bytes: &[u8]) -> Result<(), String> {
+        let (from, to) = (from.node, EngineId { node: to, ..from });
         while !bytes.is_empty() {
             let frame = wire::split(bytes, PEER_FRAME_BYTES_MAX);
             let frame = frame.expect("an engine sends frames").expect("whole ones");
@@ -345,7 +347,7 @@ impl World {
             return Ok(());
         }
         self.choose_build(id);
-        let seats: Vec<SeatId> = self.layout.seats_of(id).collect();
+        let seats: Vec<EngineId> = self.layout.seats_of(id).collect();
         let configs: Vec<EngineConfig> = seats.iter().map(|at| self.config(*at)).collect();
         self.nodes[id as usize].life += 1;
         self.clocks[id as usize].restart(self.now, &mut self.ticks);
@@ -378,7 +380,7 @@ impl World {
     /// Opens an engine on its disk, on an empty one if it is damaged.
     fn open(
         &mut self,
-        at: SeatId,
+        at: EngineId,
         config: EngineConfig,
     ) -> Result<Result<Engine, OpenError>, Failure> {
         let now = self.clocks[at.node as usize].read(self.now);
@@ -397,12 +399,12 @@ impl World {
         Ok(opened)
     }
 
-    /// The links between an engine and its twins stand.
-    fn link_up(&mut self, at: SeatId) {
+    /// The links between an engine and its models stand.
+    fn link_up(&mut self, at: EngineId) {
         for node in self.all().filter(|other| *other != at.node) {
-            let twin = SeatId { node, ..at };
-            self.deliver(twin, Incoming::PeerUp(at.node));
-            if self.engine(twin).is_some() {
+            let model = EngineId { node, ..at };
+            self.deliver(model, Incoming::PeerUp(at.node));
+            if self.engine(model).is_some() {
                 self.deliver(at, Incoming::PeerUp(node));
             }
         }
@@ -411,7 +413,7 @@ impl World {
     /// The link between two nodes' engines of a number breaks, and is made anew. What is under way may still arrive.
     pub(super) fn relink(&mut self, engine: u32, [a, b]: [u32; 2]) {
         for (node, peer) in [(a, b), (b, a)] {
-            let at = SeatId { node, engine };
+            let at = EngineId { node, engine };
             self.deliver(at, Incoming::PeerDown(peer));
             self.deliver(at, Incoming::PeerUp(peer));
         }
@@ -423,7 +425,7 @@ impl World {
     }
 
     /// Another one for each life of each engine: nothing that replicas have in common may depend on it.
-    pub(super) fn secret(&self, SeatId { node, engine }: SeatId) -> Secret {
+    pub(super) fn secret(&self, EngineId { node, engine }: EngineId) -> Secret {
         let (life, mut bits) = (self.nodes[node as usize].life, [0; 16]);
         let of_engine = u64::from(node) << 32 | u64::from(engine) << 24 | life;
         bits[..8].copy_from_slice(&self.options.seed.to_le_bytes());
@@ -431,7 +433,7 @@ impl World {
         Secret::new(bits)
     }
 
-    pub(super) fn config(&mut self, at: SeatId) -> EngineConfig {
+    pub(super) fn config(&mut self, at: EngineId) -> EngineConfig {
         let id = at.node;
         let election_timeout_min = self.temper.draw_timeout(&mut self.timeouts);
         let member = |n: u32| Founder {
@@ -511,9 +513,9 @@ impl World {
         self.disconnect_clients(id);
         for at in self.layout.seats_of(id) {
             for node in self.all().filter(|other| *other != id) {
-                let twin = SeatId { node, ..at };
-                self.deliver(twin, Incoming::PeerDown(id));
-                self.deliver(twin, Incoming::PeerUp(id));
+                let model = EngineId { node, ..at };
+                self.deliver(model, Incoming::PeerDown(id));
+                self.deliver(model, Incoming::PeerUp(id));
             }
         }
     }

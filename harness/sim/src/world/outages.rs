@@ -1,13 +1,13 @@
-//! Wall clocks, stamps, and outages of the whole cluster.
+//! Wall clocks, persisted timestamps, and outages of the whole cluster.
 //!
-//! Every start is a reboot, so nodes measure outages by their wall clocks. A stamp that was just written may be lost
-//! with the power. In some seeds all nodes are down for seconds while clients work, and one node's wall clock jumps
-//! ahead at each boot: the other checkers see to it that nothing ends early. After the run those seeds have one long
-//! outage, which the expiry clocks must count and the groups' clocks must not.
+//! Every start is a reboot, so nodes measure outages with their wall clocks. A crash may lose the latest timestamp. In some seeds
+//! all nodes are down for seconds while clients work, and one node's wall clock jumps ahead at each boot. The other checkers verify
+//! that nothing expires early. Those seeds end with one long outage, which the expiry clocks must count and the shards' clocks must
+//! not.
 
 use super::World;
 use super::events::Event;
-use crate::layout::{FOUNDERS, SeatId};
+use crate::layout::{EngineId, FOUNDERS};
 use crate::{Failure, Shape};
 use engine::effects::Effects;
 use engine::engine::{Engine, Input};
@@ -58,7 +58,7 @@ impl Outages {
         Outages { chance, are_long: seed % OUTAGES_ONE_IN == 6, wrong, engines: BTreeMap::new() }
     }
 
-    fn kept(&mut self, at: SeatId) -> &mut Kept {
+    fn kept(&mut self, at: EngineId) -> &mut Kept {
         self.engines.entry((at.node, at.engine)).or_default()
     }
 
@@ -66,7 +66,7 @@ impl Outages {
     pub(super) fn tell_wall_clock(
         &mut self,
         (world, now): (Time, Time),
-        at: SeatId,
+        at: EngineId,
         engine: &mut Engine,
         effects: &mut Effects,
     ) {
@@ -80,7 +80,7 @@ impl Outages {
         }
     }
 
-    pub(super) fn save(&mut self, now: Time, at: SeatId, stamp: Vec<u8>) {
+    pub(super) fn save(&mut self, now: Time, at: EngineId, stamp: Vec<u8>) {
         let kept = self.kept(at);
         kept.older = Some((std::mem::replace(&mut kept.stamp, stamp), now + SAVE_MAX));
     }
@@ -100,7 +100,7 @@ impl Outages {
 
 impl World {
     /// Gives an engine that was just opened the wall clock and its stamp.
-    pub(super) fn tell_start(&mut self, at: SeatId) {
+    pub(super) fn tell_start(&mut self, at: EngineId) {
         let now = self.clocks[at.node as usize].read(self.now);
         let seat = &mut self.nodes[at.node as usize].seats[at.engine as usize];
         let (Some(engine), Some(effects)) = (&mut seat.engine, &mut seat.effects) else { return };

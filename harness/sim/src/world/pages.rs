@@ -1,14 +1,15 @@
-//! The files in which bodies of messages lie: slow, on a disk that may be full, and on one node not always readable.
+//! The page files that store message bodies. They are slow, their disk may be full, and on one node reads sometimes fail.
 //!
-//! - Each page that a recorded snapshot names, and that is still in use, is on that disk.
-//! - In the end no file is left of a page that is not in use.
+//! - Each page that a recorded snapshot refers to, and that is still in use, is on that node's disk.
+//! - At the end of the run, no file remains for a page that is not in use.
 //!
-//! Permanent damage loses messages by design, which the other checkers forbid. It has runs of its own (`pages/drills.rs`).
+//! Permanent damage loses messages by design, which the other checkers forbid, so it is tested separately
+//! ([`super::page_damage`]).
 
 use super::World;
 use super::events::{Event, Incoming};
 use crate::Options;
-use crate::layout::{FOUNDERS, SeatId};
+use crate::layout::{EngineId, FOUNDERS};
 use crate::workload::topics;
 use engine::effects::PageJob;
 use engine::engine::{PageFile, QueueBudget};
@@ -93,7 +94,7 @@ impl Pages {
 }
 
 impl World {
-    pub(super) fn begin_page_job(&mut self, seat: SeatId, job: PageJob) {
+    pub(super) fn begin_page_job(&mut self, seat: EngineId, job: PageJob) {
         let (now, life) = (self.now, self.nodes[seat.node as usize].life);
         let is_slow = self.paging.chance.u32(..SLOW_ONE_IN) == 0 && self.is_faulty();
         let most = if is_slow { self.paging.slow_micros_max } else { QUICK_MICROS_MAX };
@@ -108,7 +109,7 @@ impl World {
         self.plan(done.since(now), Event::PageWritten { seat, life });
     }
 
-    pub(super) fn on_page_written(&mut self, at: SeatId, life: u64) {
+    pub(super) fn on_page_written(&mut self, at: EngineId, life: u64) {
         let saves = matches!(self.seat(at).disk.pages.jobs.front(), Some(PageJob::Save { .. }));
         if self.nodes[at.node as usize].life == life
             && (!saves || self.has_space(at.node))
@@ -119,7 +120,7 @@ impl World {
         }
     }
 
-    pub(super) fn read_page(&mut self, at: SeatId, life: u64, group: GroupId, page: u64) {
+    pub(super) fn read_page(&mut self, at: EngineId, life: u64, group: GroupId, page: u64) {
         let mut file = self.seat(at).disk.pages.files.get(&(group, page)).cloned();
         let may_fail = self.is_faulty() && at.node == self.paging.reads_badly;
         let chance = &mut self.paging.chance;
@@ -141,11 +142,11 @@ impl World {
 
     /// The pages of a group that are in use, each with the index that sealed it.
     fn pages_of(&self, group: GroupId) -> Option<&BTreeMap<u64, engine::ids::Index>> {
-        Some(&self.watch.twins[group.shard()? as usize].judge.as_ref()?.pages)
+        Some(&self.watch.models[group.shard()? as usize].judge.as_ref()?.pages)
     }
 
     /// Holds that an engine has the pages of its snapshots.
-    pub(super) fn check_pages(&self, at: SeatId) -> Result<(), String> {
+    pub(super) fn check_pages(&self, at: EngineId) -> Result<(), String> {
         let files = &self.seat(at).disk.pages.files;
         for shard in self.engine(at).into_iter().flat_map(|engine| engine.shards()) {
             let (group, index, node) = (shard.group(), shard.snapshot_index(), at.node + 1);
@@ -160,7 +161,7 @@ impl World {
         Ok(())
     }
 
-    /// A file that is still there, of a page that is not in use. One may be: nobody drains the stranger's queues.
+    /// A file that is still there, of a page that is not in use. One may be: nobody drains the fuzzer's queues.
     pub(super) fn page_left(&self) -> Option<String> {
         self.engines().find_map(|(at, _)| {
             let is_spent = |(group, page): &&(GroupId, u64)| {

@@ -1,9 +1,9 @@
-//! HEADER
+//! The phases of a run: faults, convergence, and the final checks.
 
 use super::World;
 use super::actors::backups::Backups;
-use super::actors::fuzzer::Stranger;
-use super::actors::subscriber::Reader;
+use super::actors::fuzzer::Fuzzer;
+use super::actors::subscriber::Subscriber;
 use super::events::Event;
 use crate::checkers::history;
 use crate::workload::topics;
@@ -11,10 +11,10 @@ use crate::{Failure, Options, Report, Shape};
 use engine::ids::GroupId;
 use engine::time::{Duration, Time};
 
-/// Runs a cluster by `options` and judges it.
+/// Simulates a cluster and checks the run.
 ///
 /// # Errors
-/// [`Failure`], which tells safety from liveness.
+/// A [`Failure`] of safety or of liveness.
 pub fn run(options: Options) -> Result<Report, Failure> {
     let mut world = World::new(options);
     world.all().for_each(|node| world.plan(Duration::ZERO, Event::Start { node }));
@@ -42,9 +42,9 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.end_taken_holds();
     history::judge(&world.clients.history, off, room).map_err(Failure::Safety)?;
     let mut cells = std::mem::take(&mut world.clients.history.cells);
-    world.watch.twins.iter().flat_map(|twin| &twin.ran_out).for_each(|what| cells.ran_out(what));
-    world.stranger.answered.iter().for_each(|(kind, how)| cells.drawn(kind, how));
-    let judges = world.watch.twins.iter().filter_map(|twin| twin.judge.as_ref());
+    world.watch.models.iter().flat_map(|model| &model.ran_out).for_each(|what| cells.ran_out(what));
+    world.fuzzer.answered.iter().for_each(|(kind, how)| cells.drawn(kind, how));
+    let judges = world.watch.models.iter().filter_map(|model| model.judge.as_ref());
     judges.flat_map(|judge| &judge.cells).for_each(|(what, how)| cells.add(what, how));
     world.compare_states()?;
     world.check_empty()?;
@@ -78,7 +78,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
 }
 
 impl World {
-    /// Whoever is no client of the usual kind comes in some seeds.
+    /// Schedules the first event of each actor that this seed has.
     fn plan_visitors(&mut self) {
         let Options { seed, shape, .. } = self.options;
         if self.temper.members_change {
@@ -91,10 +91,10 @@ impl World {
         if Backups::are_taken(seed) || has_topics && seed % 2 == 1 {
             self.plan(Duration::from_millis(500), Event::BackUp);
         }
-        if Reader::watches(seed) {
+        if Subscriber::watches(seed) {
             self.plan(Duration::from_millis(100), Event::Subscribe);
         }
-        if Stranger::comes(seed) && shape == Shape::Drawn {
+        if Fuzzer::comes(seed) && shape == Shape::Drawn {
             self.plan(Duration::from_millis(100), Event::Stray);
         }
         if self.has_mail() {

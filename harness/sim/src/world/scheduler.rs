@@ -1,10 +1,12 @@
-//! HEADER
+//! The event loop. It advances virtual time to the next event, engine iteration or client step.
+//!
+//! Events are kept in a heap, ordered by time and then by the order in which they were scheduled.
 
 use super::World;
 use super::events::{Event, Incoming};
 use super::trace::{LOOK, TURN, number_of};
 use crate::Failure;
-use crate::clients::topics::BAND;
+use crate::clients::topics::FIRST_TOPIC_CLIENT;
 use engine::time::{Duration, Time};
 use std::cmp::Reverse;
 
@@ -69,7 +71,8 @@ impl World {
             }
             Event::Request { to, conn, life, frame } => {
                 // What is on its way over a connection that breaks is lost.
-                let has_core = !(self.temper.load.clients..BAND).contains(&conn.index);
+                let has_core =
+                    !(self.temper.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
                 if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
                     self.arrive(to, life, Incoming::Request(conn, frame));
                 }
@@ -116,7 +119,7 @@ impl World {
             Event::Pushed { generation, bytes } => self.on_pushed(generation, &bytes)?,
             Event::Stray => self.stray(),
             Event::Letters => self.write_letters(),
-            Event::Hand { id } => self.on_hand(id),
+            Event::TopicClient { id } => self.on_hand(id),
             Event::PageWritten { seat, life } => self.on_page_written(seat, life),
             Event::PageRead { seat, life, group, page } => self.read_page(seat, life, group, page),
         }

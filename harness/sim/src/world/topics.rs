@@ -1,11 +1,11 @@
-//! HEADER
+//! Runs the topic workload: it connects the topic clients to the network, and gives each shard a [`TopicModel`].
 
 use super::events::{Event, Incoming};
 use super::{FIRST_LOOK, World};
 use crate::clients::driver::{Send, Sent};
-use crate::clients::topics::BAND;
+use crate::clients::topics::FIRST_TOPIC_CLIENT;
 use crate::layout::CLUSTER;
-use crate::model::topics::{Judge, partitions};
+use crate::model::topics::{TopicModel, partitions};
 use crate::scenarios::{topic_lifecycle, waiting_consumers};
 use crate::workload::topics::are_used;
 use engine::time::Duration;
@@ -19,11 +19,11 @@ impl World {
     pub(super) fn plan_band(&mut self) {
         let config = self.rebirth(CLUSTER).machine();
         let may_miss_ticks = self.has_wall_clock_jumps();
-        for twin in &mut self.watch.twins {
-            twin.judge = Some(Box::new(Judge::new(config, may_miss_ticks)));
+        for model in &mut self.watch.models {
+            model.judge = Some(Box::new(TopicModel::new(config, may_miss_ticks)));
         }
-        for id in (BAND..).take(self.band.hands.len()) {
-            self.plan(FIRST_LOOK, Event::Hand { id });
+        for id in (FIRST_TOPIC_CLIENT..).take(self.band.hands.len()) {
+            self.plan(FIRST_LOOK, Event::TopicClient { id });
         }
     }
 
@@ -41,23 +41,23 @@ impl World {
     /// A hand looks what there is to do.
     pub(super) fn on_hand(&mut self, id: u32) {
         let (works, is_busy) = (self.is_faulty(), self.band.calls() > 0);
-        let hand = &mut self.band.hands[(id - BAND) as usize];
+        let hand = &mut self.band.hands[(id - FIRST_TOPIC_CLIENT) as usize];
         let next = Duration::from_millis(hand.chance.u64(1..LOOK_MILLIS_MAX));
-        let left: Vec<_> = partitions(&self.watch.twins).filter(|it| !it.is_empty()).collect();
+        let left: Vec<_> = partitions(&self.watch.models).filter(|it| !it.is_empty()).collect();
         if (works || is_busy || !left.is_empty()) && hand.tick(self.now, works) {
             if works {
-                hand.work(self.watch.twins.len() as u32)
+                hand.work(self.watch.models.len() as u32)
             } else {
                 hand.drain(&left)
             }
             self.step_hand(id);
         }
-        self.plan(next, Event::Hand { id });
+        self.plan(next, Event::TopicClient { id });
     }
 
     /// What is left in topics, in words.
     pub(super) fn undrained(&self) -> String {
-        let left = partitions(&self.watch.twins).filter(|it| !it.is_empty());
+        let left = partitions(&self.watch.models).filter(|it| !it.is_empty());
         left.map(|it| {
             format!("\n  {} has {} messages", it.place.name().escape_ascii(), it.messages.len())
         })
@@ -71,8 +71,8 @@ impl World {
         generation: u32,
         bytes: &[u8],
     ) -> Result<(), String> {
-        let hand = &mut self.band.hands[(id - BAND) as usize];
-        hand.on_bytes(self.now, generation, bytes, &mut self.watch.twins)?;
+        let hand = &mut self.band.hands[(id - FIRST_TOPIC_CLIENT) as usize];
+        hand.on_bytes(self.now, generation, bytes, &mut self.watch.models)?;
         self.step_hand(id);
         Ok(())
     }
@@ -86,8 +86,8 @@ impl World {
 
     /// Sends what a hand wants to send.
     fn step_hand(&mut self, id: u32) {
-        let at = (id - BAND) as usize;
-        let sends = self.band.hands[at].take_sends(&self.watch.twins);
+        let at = (id - FIRST_TOPIC_CLIENT) as usize;
+        let sends = self.band.hands[at].take_sends(&self.watch.models);
         for (to, conn) in self.band.hands[at].lines.take_broken() {
             self.deliver(to, Incoming::Closed(conn));
         }

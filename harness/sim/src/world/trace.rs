@@ -1,7 +1,7 @@
-//! HEADER
+//! The trace hash, which covers every step of a run in order. Two runs with the same hash behaved identically.
 
 use super::events::Event;
-use crate::layout::SeatId;
+use crate::layout::EngineId;
 use engine::time::Time;
 
 /// What is written into the trace for an engine's turn, and for a client's look: no event's number and kind.
@@ -53,7 +53,7 @@ impl Event {
             Event::Pushed { bytes, .. } => (18, 0, size(bytes.len())),
             Event::Stray => (19, 0, 0),
             Event::Letters => (20, 0, 0),
-            Event::Hand { id } => (26, *id, 0),
+            Event::TopicClient { id } => (26, *id, 0),
             Event::PageWritten { seat, .. } => (27, number_of(*seat), 0),
             Event::PageRead { seat, page, .. } => (28, number_of(*seat), *page),
             Event::Flood { shard } => (16, shard.unwrap_or(u32::MAX), 0),
@@ -62,6 +62,6 @@ impl Event {
 }
 
 /// An engine, as the trace names it.
-pub(super) fn number_of(seat: SeatId) -> u32 {
+pub(super) fn number_of(seat: EngineId) -> u32 {
     seat.engine << 4 | seat.node
 }

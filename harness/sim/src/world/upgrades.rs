@@ -1,13 +1,13 @@
-//! Builds: a cluster that is upgraded node by node, while everything else goes on.
+//! A rolling upgrade under load and faults.
 //!
-//! In some seeds the nodes begin with a build that knows the oldest feature level alone. Whenever one starts it may
-//! have been given the newer build, or the older one back.
+//! In some seeds, the nodes start with a build that supports only the oldest feature level. At each restart a node may get the
+//! newer build, or be rolled back to the older one.
 //!
-//! The older build really does not know something: as if deletes of lines had come with the newest level. It refuses
-//! one, as a client's request and as an entry of the log, while the newer one does it once its group is at the level.
+//! The older build lacks a real feature, as if cache deletes had been added in the newest level. It refuses a delete both as a
+//! request and as a log entry. The newer build executes it once its shard has reached that level.
 //!
-//! A node that is told that the cluster has left its build behind must have run the newer one before: the cluster
-//! goes to a level only once every node said that it knows it.
+//! A node that is told that its build is too old must have run the newer one before, because the cluster moves to a level only
+//! after every node has reported support for it.
 
 use super::World;
 use super::events::Event;

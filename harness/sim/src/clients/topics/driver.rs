@@ -1,13 +1,14 @@
-//! One of the band: it drives the client's own core, and shows each answer to its shard's judge. What it wants is in `roles.rs`.
+//! One topic client. It drives the real client core, and passes each reply to its shard's topic model. [`super::roles`] chooses
+//! its calls.
 
 use super::encoded::Encoded;
 use super::generator::Habits;
 use super::roles::{Mind, Role};
-use crate::clients::connections::Lines;
+use crate::clients::connections::Connections;
 use crate::clients::driver::{SESSION, Send, Sent, WELCOME_MAX, moment};
-use crate::layout::{FOUNDERS, SeatId, seat_at};
-use crate::model::Twin;
-use crate::workload::topics::is_of_band;
+use crate::layout::{EngineId, FOUNDERS, seat_at};
+use crate::model::Model;
+use crate::workload::topics::is_topic_workload;
 use client::core::{CallId, Caller, Core, Event, Order, Settings, Trouble};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
@@ -22,13 +23,13 @@ const SESSION_TTL: Duration = Duration::from_secs(1);
 /// A call is given up after so long.
 const CALL_MAX: Duration = Duration::from_secs(2);
 
-pub(crate) struct Hand {
+pub(crate) struct TopicClient {
     pub id: u32,
     pub role: Role,
     pub habits: Habits,
     pub mind: Mind,
     pub core: Core<Encoded>,
-    pub lines: Lines,
+    pub lines: Connections,
     pub chance: Random,
     pub now: Time,
     /// Frames of a connection don't overtake each other.
@@ -40,8 +41,8 @@ pub(crate) struct Hand {
     asleep_until: Time,
 }
 
-impl Hand {
-    pub fn new(id: u32, role: Role, habits: Habits, mut chance: Random) -> Hand {
+impl TopicClient {
+    pub fn new(id: u32, role: Role, habits: Habits, mut chance: Random) -> TopicClient {
         let addresses = (1..=FOUNDERS).map(|node| Arc::from(format!("node{node}:7400"))).collect();
         let settings = Settings {
             addresses,
@@ -54,13 +55,13 @@ impl Hand {
             seed: chance.id(),
         };
         let now = Time(0);
-        Hand {
+        TopicClient {
             id,
             role,
             habits,
             mind: Mind::default(),
             core: Core::new(moment(now), settings),
-            lines: Lines::new(id),
+            lines: Connections::new(id),
             chance,
             now,
             last_arrival: now,
@@ -97,7 +98,7 @@ impl Hand {
     }
 
     /// An engine is gone, and with it the connection to it.
-    pub fn forget(&mut self, now: Time, at: SeatId) {
+    pub fn forget(&mut self, now: Time, at: EngineId) {
         if let Some(link) = self.lines.forget(at) {
             self.core.on_closed(moment(now), link, Trouble::world("the node is gone"));
         }
@@ -134,7 +135,7 @@ impl Hand {
         }
     }
 
-    pub fn take_sends(&mut self, twins: &[Twin]) -> Vec<Send> {
+    pub fn take_sends(&mut self, models: &[Model]) -> Vec<Send> {
         self.settle();
         self.lines.send_unnoted(&mut self.core);
         let sends = if self.now < self.asleep_until { Vec::new() } else { self.lines.take_sends() };
@@ -142,10 +143,10 @@ impl Hand {
             if let Sent::Frame { frame, .. } = what
                 && let Ok(Some(frame)) = wire::split(frame, FRAME_BYTES_MAX)
                 && let Ok(request) = Request::decode(frame.header.kind, frame.body)
-                && is_of_band(&request)
+                && is_topic_workload(&request)
             {
                 let shard = frame.header.shard as usize;
-                let tried = (shard, twins[shard].index, Encoded::of(request));
+                let tried = (shard, models[shard].index, Encoded::of(request));
                 self.tries.insert((conn.generation, frame.header.request), tried);
             }
         }
@@ -157,14 +158,14 @@ impl Hand {
         now: Time,
         generation: u32,
         mut bytes: &[u8],
-        twins: &mut [Twin],
+        models: &mut [Model],
     ) -> Result<(), String> {
         self.now = now;
         while let Some(frame) = wire::split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())? {
             bytes = &bytes[frame.used..];
             if let Some((shard, since, ask)) =
                 self.tries.remove(&(generation, frame.header.request))
-                && let Some(judge) = &mut twins[shard].judge
+                && let Some(judge) = &mut models[shard].judge
             {
                 let request = ask.request();
                 let explained = judge.explain(&request, since, &frame);

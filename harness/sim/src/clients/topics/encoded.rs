@@ -1,4 +1,4 @@
-//! What a hand asks for, as the client's core keeps it: the request's bytes.
+//! A topic client's call, in the form that the client core stores: the encoded request.
 
 use crate::workload::topics::{receipt, rows};
 use client::core::{Ask, Reply, SessionId};

@@ -1,6 +1,6 @@
-//! What the band draws: its habits, policies and messages.
+//! Generates the topic workload's parameters, policies and messages.
 
-use super::driver::Hand;
+use super::driver::TopicClient;
 use wire::queues::{Draft, Header, OnFailure, Policy, Row, Unique, WhenFull};
 use wire::random::Random;
 
@@ -71,7 +71,7 @@ pub(crate) fn open_policy(of: &Policy) -> Policy {
     Policy { partitions: of.partitions, settled: of.settled, ..Policy::DEFAULT }
 }
 
-impl Hand {
+impl TopicClient {
     pub fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
         one_of(&mut self.chance, all)
     }

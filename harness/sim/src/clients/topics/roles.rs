@@ -1,6 +1,6 @@
-//! What producers, consumers and the operator ask for, and what they make of the answers.
+//! The calls that producers, consumers and the operator make, and their handling of the replies.
 
-use super::driver::Hand;
+use super::driver::TopicClient;
 use super::encoded::Encoded;
 use super::generator::{self, GROUPS};
 use crate::model::topics::partition::Partition;
@@ -53,7 +53,7 @@ pub(crate) struct Mind {
     clean: BTreeSet<(Place, u64)>,
 }
 
-impl Hand {
+impl TopicClient {
     /// Begins the next thing.
     pub fn work(&mut self, shards: u32) {
         while let Some(due) = self.mind.held.iter().position(|(at, ..)| *at <= self.now) {

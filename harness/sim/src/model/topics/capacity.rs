@@ -1,6 +1,6 @@
-//! The nodes' limits of memory and disk: a queue grows only while it has less than eight times what is free.
+//! The nodes' memory and disk limits: a queue may grow only while it uses less than 8 times the free space.
 //!
-//! The figures are the shadow's, after an entry's timers and before its call. `Machine::verify` holds that they are counted right.
+//! The figures are the shadow's, taken after an entry's timers and before its call. `Machine::verify` checks their accounting.
 
 use engine::machine::Machine;
 use wire::Code;

@@ -1,8 +1,8 @@
-//! What a topic's partition 0 tells its other partitions by mail, and what must hold between them.
+//! The control messages that a topic's partition 0 sends to its other partitions, and the invariants across partitions.
 
 use super::partition::{Breaker, Partition};
 use super::partitions;
-use crate::model::Twin;
+use crate::model::Model;
 use crate::workload::topics::{Place, TOPICS};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::bytes::Reader;
@@ -73,8 +73,8 @@ impl Partition {
 
 /// Holds that each topic is whole: it has every partition that it names, names every partition that has messages, and no two of
 /// its partitions have one group.
-pub fn topics_are_whole(twins: &[Twin]) -> Result<(), String> {
-    let used = partitions(twins).filter(|it| it.version > 0 || it.is_held);
+pub fn topics_are_whole(models: &[Model]) -> Result<(), String> {
+    let used = partitions(models).filter(|it| it.version > 0 || it.is_held);
     let all: BTreeMap<Place, &Partition> = used.map(|it| (it.place, it)).collect();
     let mut groups = BTreeSet::new();
     for (&Place(topic, number), it) in &all {

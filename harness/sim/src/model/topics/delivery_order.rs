@@ -1,4 +1,4 @@
-//! Which message may be delivered, and to whom: "Order" and "Consuming" of docs/guide/queues.md.
+//! The rules for which message may be delivered, and to which consumer: "Order" and "Consuming" in docs/guide/queues.md.
 
 use super::partition::{Message, Partition, State, millis};
 use super::transitions::Claims;

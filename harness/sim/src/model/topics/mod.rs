@@ -1,8 +1,8 @@
-//! Judges what one shard's log does to topics, entry by entry.
+//! The reference model of a shard's topics, which checks the guarantees of docs/guide/queues.md entry by entry.
 //!
-//! A *shadow* machine applies each committed entry, and knows of no snapshot and no disk. Its transitions are claims: the judge
-//! follows them on lists of its own, where each must be legal. Then nothing may be owed, and both have the same messages.
-//! Replicas are compared with the shadow, and so are the answers that the band gets (`answers.rs`).
+//! A *shadow* state machine, which has no snapshots and no disk, applies each committed entry and reports its message transitions.
+//! The model replays them on its own lists, where each must be legal. Afterwards no transition may be overdue, and both must have
+//! the same messages. Replicas and replies ([`replies`]) are compared with the shadow.
 
 pub(crate) mod capacity;
 pub(crate) mod control;
@@ -12,8 +12,8 @@ pub(crate) mod replies;
 pub(crate) mod requests;
 pub(crate) mod transitions;
 
-use super::{Id, Twin};
-use crate::workload::topics::{Place, READER, is_of_band};
+use super::{Id, Model};
+use crate::workload::topics::{Place, READER, is_topic_workload};
 use capacity::Room;
 use control::Order;
 use engine::entry::{Entry, kind};
@@ -33,7 +33,7 @@ use wire::queues::{
 use wire::{Code, Request, batch};
 
 /// The judge of one shard.
-pub struct Judge {
+pub struct TopicModel {
     pub shadow: Machine,
     /// The pages that are in use, each with the index that sealed it.
     pub pages: BTreeMap<u64, Index>,
@@ -66,14 +66,17 @@ struct Step<'a> {
 }
 
 /// The partitions of all shards.
-pub(crate) fn partitions(twins: &[Twin]) -> impl Iterator<Item = &Partition> {
-    twins.iter().filter_map(|twin| twin.judge.as_ref()).flat_map(|judge| judge.partitions.values())
+pub(crate) fn partitions(models: &[Model]) -> impl Iterator<Item = &Partition> {
+    models
+        .iter()
+        .filter_map(|model| model.judge.as_ref())
+        .flat_map(|judge| judge.partitions.values())
 }
 
-impl Judge {
-    pub fn new(config: MachineConfig, may_miss_ticks: bool) -> Judge {
+impl TopicModel {
+    pub fn new(config: MachineConfig, may_miss_ticks: bool) -> TopicModel {
         let (pages, cells, partitions, outcomes, wakes, deadlines, bodies) = Default::default();
-        Judge {
+        TopicModel {
             shadow: Machine::new(config),
             pages,
             cells,
@@ -212,7 +215,8 @@ impl Judge {
         }
         let may_miss_ticks = self.may_miss_ticks;
         let mut step = Step { writes: Vec::new(), orders, strike, may_miss_ticks, applied, made };
-        let request = Request::decode(entry.header.kind, entry.payload).ok().filter(is_of_band);
+        let request =
+            Request::decode(entry.header.kind, entry.payload).ok().filter(is_topic_workload);
         let Some((request, call)) = request.and_then(|it| Some((it, it.call()?))) else {
             return step;
         };
@@ -383,7 +387,7 @@ fn obey(it: &mut Partition, orders: &[Order], mut claims: Claims<'_>) -> Result<
 /// What a request asks of the band's partitions.
 fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
     let all = match request {
-        _ if !is_of_band(&request) => Vec::new(),
+        _ if !is_topic_workload(&request) => Vec::new(),
         Request::Cache(CacheRequest::CacheBatch(it)) => batch::read(it.writes).flatten().collect(),
         _ => vec![request],
     };

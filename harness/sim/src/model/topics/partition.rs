@@ -1,4 +1,4 @@
-//! A partition as the judge has it: one list of all its messages, searched from end to end. Times are the shard's, in nanoseconds.
+//! A partition in the model: a single list of its messages, searched linearly. Times are in nanoseconds of the shard's clock.
 
 use super::capacity::Room;
 use crate::model::Id;

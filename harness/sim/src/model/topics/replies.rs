@@ -1,6 +1,6 @@
-//! Holds what the band is told against what the shadow came to, and against the bytes that were pushed.
+//! Checks the topic clients' replies against the shadow's outcomes and the bytes that were sent.
 
-use super::Judge;
+use super::TopicModel;
 use crate::workload::topics::{Place, receipt, rows};
 use engine::ids::Index;
 use engine::machine::{Applied, Outcome};
@@ -9,7 +9,7 @@ use wire::message::{DetailedError, Done, Error, QueuePeek, QueueRequest, QueueRo
 use wire::queues::{Envelope, PolicyAction, Receipt, Row};
 use wire::{Code, Request};
 
-impl Judge {
+impl TopicModel {
     /// Whether the log explains the answer to a request that was sent when it had come so far.
     pub(crate) fn explain(
         &mut self,

@@ -1,4 +1,4 @@
-//! What a request must do to a partition, and what it must be answered.
+//! The required effect of each request on a partition, and its required reply.
 
 use super::capacity::Room;
 use super::partition::{Message, NEVER, Partition, Schedule, State, millis};

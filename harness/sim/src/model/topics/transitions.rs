@@ -1,4 +1,4 @@
-//! What the machine says that an entry did to messages. Each claim must be legal, and nothing that is due may be left out.
+//! Checks the message transitions that the shadow reports for an entry. Each must be legal, and none that is due may be missing.
 
 use super::partition::{Breaker, Partition, Receive, State, millis};
 use crate::model::Id;

@@ -1,10 +1,10 @@
-//! Somebody takes backups while everything goes on, and makes another cluster of each.
+//! Takes backups under load and faults, and restores each into a new cluster.
 //!
-//! Nodes are asked that lead by their own word, deposed ones too, and others. What comes back must be at least as new as
-//! all that was acknowledged when it was asked for, must be whole, and what is made of it must give out no number that
-//! anybody was given, before the backup or since.
+//! It asks nodes that believe that they lead, including deposed leaders, and other nodes too. A backup must be complete, and must
+//! include everything that was acknowledged before it was requested. The restored cluster must never issue a number that the
+//! original issued, whether before or after the backup.
 
-use crate::layout::{CLUSTER, SeatId};
+use crate::layout::{CLUSTER, EngineId};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
@@ -35,7 +35,7 @@ pub(in crate::world) struct Backups {
 
 /// A group's snapshot that was asked for.
 struct Asked {
-    at: SeatId,
+    at: EngineId,
     life: u64,
     conn: ConnId,
     group: GroupId,
@@ -57,7 +57,7 @@ impl Backups {
     }
 
     /// The generation of the connection to an engine's life, if that is the one that was asked.
-    pub(in crate::world) fn connected(&self, at: SeatId, life: u64) -> Option<u32> {
+    pub(in crate::world) fn connected(&self, at: EngineId, life: u64) -> Option<u32> {
         let asked = self.asked.as_ref().filter(|asked| (asked.at, asked.life) == (at, life));
         asked.map(|asked| asked.conn.generation)
     }
@@ -184,7 +184,7 @@ impl World {
                 standing: Standing::In,
                 address: "other:7400".into(),
             },
-            secret: self.secret(SeatId { node: 0, engine: 0 }),
+            secret: self.secret(EngineId { node: 0, engine: 0 }),
         }
     }
 

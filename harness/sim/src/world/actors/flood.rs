@@ -1,8 +1,7 @@
-//! More than a shard takes: somebody writes to it in every turn of whoever leads it, until that one refuses.
+//! Overloads a shard, by writing to its leader in every loop iteration until the leader refuses.
 //!
-//! Nobody knows the session by which they write: what they write goes into the log, and changes nothing. So clients'
-//! entries fill their limit, or the journal, most of the time, and what a leader has to write by itself must find room
-//! beside them.
+//! The writes use an unknown session, so they enter the log but change nothing. Client entries then fill their limit, or the WAL,
+//! most of the time, and the leader's own entries must still find space.
 
 use crate::Shape;
 use crate::workload::calls::{Did, Stamp};

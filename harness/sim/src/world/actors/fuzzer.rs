@@ -1,10 +1,10 @@
-//! A stranger: it has no core, and sends requests that are drawn from their declarations, right ones and wrong ones.
+//! A request fuzzer. It has no client core, and sends valid and invalid requests generated from their declarations.
 //!
-//! Each is answered once. A wrong one is refused with what its vetting says. A right one gets the answer that its kind
-//! declares, or a reason that its family has. What the stranger asks for has names and sessions of its own: so what comes
-//! of it is in the log, and no client notices.
+//! Each request must be answered exactly once. An invalid one is refused with the code that its validation gives. A valid one gets
+//! the reply that its kind declares, or an error of its family. The fuzzer uses its own names and sessions, so its requests reach
+//! the log without affecting other clients.
 
-use crate::layout::SeatId;
+use crate::layout::EngineId;
 use crate::workload::topics;
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
@@ -22,9 +22,9 @@ use wire::random::Random;
 use wire::request::{Draw, Facts, Family};
 use wire::{Call, Code, Header, Kind, Request};
 
-/// The connections of the stranger: an index that no client has.
-pub(in crate::world) const STRANGER: u32 = 904;
-/// There is a stranger in one seed of so many.
+/// The connections of the fuzzer: an index that no client has.
+pub(in crate::world) const FUZZER: u32 = 904;
+/// There is the fuzzer in one seed of so many.
 const STRANGERS_ONE_IN: u64 = 4;
 /// The longest pause between two requests, in milliseconds.
 const PAUSE_MILLIS_MAX: u64 = 90;
@@ -42,7 +42,7 @@ const MILLIS_MAX: u64 = 600;
 const NO_KIND: Kind = Kind(0x7f);
 
 const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
-/// What it makes topics of: the twin knows only plain queues.
+/// What it makes topics of: the model knows only plain queues.
 const TOPIC_NAMES: [&[u8]; 2] = [b"stray/t", b"stray/{c}/u"];
 const NAME_TOO_LONG: &[u8] = &[b'n'; NAME_BYTES_MAX + 1];
 
@@ -71,10 +71,10 @@ struct Asked {
 }
 
 /// Whoever sends what no client would.
-pub(in crate::world) struct Stranger {
+pub(in crate::world) struct Fuzzer {
     chance: Random,
     /// The engine to which it is connected, in which life, and how.
-    at: Option<(SeatId, u64, ConnId)>,
+    at: Option<(EngineId, u64, ConnId)>,
     generation: u32,
     /// The last request's number; that before the first of this connection.
     request: u64,
@@ -87,13 +87,13 @@ pub(in crate::world) struct Stranger {
     pub(in crate::world) answered: Vec<(&'static str, &'static str)>,
 }
 
-impl Stranger {
-    pub(in crate::world) fn new(seed: u64) -> Stranger {
+impl Fuzzer {
+    pub(in crate::world) fn new(seed: u64) -> Fuzzer {
         let chance = Random::new(seed ^ 0x7374_7261_6e67_6500);
         let (asked, answered) = (BTreeMap::new(), Vec::new());
         let (generation, request, before, sequence) = (0, 0, 0, 0);
         let (at, last_call) = (None, None);
-        Stranger { chance, at, generation, request, before, sequence, asked, last_call, answered }
+        Fuzzer { chance, at, generation, request, before, sequence, asked, last_call, answered }
     }
 
     /// Whether there is one with this seed.
@@ -118,8 +118,7 @@ impl Stranger {
         let header = Header { shard, deadline_ms, ..Header::new(kind, 0) };
         let whole = body.len();
         self.spoil(kind, &mut body);
-        let asked =
-            Asked { is_cut: body.len() < whole, ..Stranger::expect(&header, &body, shards) };
+        let asked = Asked { is_cut: body.len() < whole, ..Fuzzer::expect(&header, &body, shards) };
         (header, body, asked)
     }
 
@@ -174,13 +173,13 @@ impl Stranger {
         open.find(|(_, asked)| !asked.subscribes).map(|(request, _)| *request)
     }
 
-    /// An engine sends something to the stranger.
+    /// An engine sends something to the fuzzer.
     ///
     /// # Errors
     /// What is wrong with it.
     pub(in crate::world) fn on_sent(
         &mut self,
-        from: (SeatId, u64),
+        from: (EngineId, u64),
         mut bytes: &[u8],
     ) -> Result<(), String> {
         if self.at.is_none_or(|(at, life, _)| (at, life) != from) {
@@ -194,7 +193,7 @@ impl Stranger {
                 continue;
             }
             let Some(asked) = self.asked.remove(&request) else {
-                return Err(format!("a stranger is answered twice: {kind:?} to {request}"));
+                return Err(format!("the fuzzer is answered twice: {kind:?} to {request}"));
             };
             let code = match kind {
                 Error::KIND => {
@@ -217,7 +216,7 @@ impl Stranger {
                 let name = asked.facts.map_or("no kind", |facts| facts.message.name);
                 let expected = asked.expected;
                 return Err(format!(
-                    "a stranger's {name} is answered {kind:?} {code:?} and not {expected:?}"
+                    "the fuzzer's {name} is answered {kind:?} {code:?} and not {expected:?}"
                 ));
             }
             if let Some(facts) = asked.facts {
@@ -324,7 +323,7 @@ impl<'a> Draw<'a> for Whim<'_> {
         match field {
             // What it is told of the cluster must change nothing.
             "node" | "engines" => self.chance.u64(NOWHERE..NOWHERE + 10),
-            // The twin knows no fence that only a stranger was told.
+            // The model knows no fence that only the fuzzer was told.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
             "group" if self.kind == BackupBegin::KIND => NOWHERE,
             "group" => self.chance.u64(0..u64::from(self.shards) + 2),
@@ -358,63 +357,63 @@ impl<'a> Draw<'a> for Whim<'_> {
 }
 
 impl World {
-    /// The stranger sends the next request.
+    /// The fuzzer sends the next request.
     pub(in crate::world) fn stray(&mut self) {
         if !self.is_faulty() {
             return;
         }
-        let pause = Duration::from_millis(self.stranger.chance.u64(1..PAUSE_MILLIS_MAX));
+        let pause = Duration::from_millis(self.fuzzer.chance.u64(1..PAUSE_MILLIS_MAX));
         self.plan(pause, Event::Stray);
-        let stands = self.stranger.at.filter(|at| self.nodes[at.0.node as usize].life == at.1);
-        let moves = self.stranger.chance.u32(..MOVES_ONE_IN) == 0;
+        let stands = self.fuzzer.at.filter(|at| self.nodes[at.0.node as usize].life == at.1);
+        let moves = self.fuzzer.chance.u32(..MOVES_ONE_IN) == 0;
         let Some((at, life, conn)) = stands.filter(|_| !moves) else {
             return self.stray_to_another();
         };
-        let stranger = &mut self.stranger;
-        let repeats = stranger.chance.u32(..REPEATS_ONE_IN) == 0;
-        let (header, body, asked) = match stranger.last_call.take().filter(|_| repeats) {
+        let fuzzer = &mut self.fuzzer;
+        let repeats = fuzzer.chance.u32(..REPEATS_ONE_IN) == 0;
+        let (header, body, asked) = match fuzzer.last_call.take().filter(|_| repeats) {
             Some(last) => last,
-            None => stranger.draw(self.layout.shards),
+            None => fuzzer.draw(self.layout.shards),
         };
-        stranger.request += 1;
+        fuzzer.request += 1;
         let mut frame = Vec::new();
-        let numbered = Header { request: stranger.request, ..header };
+        let numbered = Header { request: fuzzer.request, ..header };
         wire::frame(&mut frame, &numbered, |out| out.extend_from_slice(&body));
         if asked.call.is_some() {
-            let same = stranger.asked.values_mut().filter(|earlier| earlier.call == asked.call);
+            let same = fuzzer.asked.values_mut().filter(|earlier| earlier.call == asked.call);
             same.for_each(|earlier| earlier.is_replaced = true);
-            stranger.last_call = Some((header, body, asked));
+            fuzzer.last_call = Some((header, body, asked));
         }
-        stranger.asked.insert(stranger.request, asked);
+        fuzzer.asked.insert(fuzzer.request, asked);
         let takes = self.delay();
         self.plan(takes, Event::Request { to: at, conn, life, frame });
     }
 
     /// It goes to some engine.
     fn stray_to_another(&mut self) {
-        if let Some((at, _, conn)) = self.stranger.at.take() {
+        if let Some((at, _, conn)) = self.fuzzer.at.take() {
             self.deliver(at, Incoming::Closed(conn));
         }
-        let stranger = &mut self.stranger;
-        stranger.asked.clear();
-        stranger.before = stranger.request;
-        let node = stranger.chance.u32(..self.nodes.len() as u32);
-        let at = SeatId { node, engine: self.layout.draw_engine(&mut stranger.chance) };
+        let fuzzer = &mut self.fuzzer;
+        fuzzer.asked.clear();
+        fuzzer.before = fuzzer.request;
+        let node = fuzzer.chance.u32(..self.nodes.len() as u32);
+        let at = EngineId { node, engine: self.layout.draw_engine(&mut fuzzer.chance) };
         if self.engine(at).is_none() {
             return;
         }
-        let stranger = &mut self.stranger;
-        stranger.generation += 1;
-        let conn = ConnId { index: STRANGER, generation: stranger.generation };
-        stranger.at = Some((at, self.nodes[node as usize].life, conn));
+        let fuzzer = &mut self.fuzzer;
+        fuzzer.generation += 1;
+        let conn = ConnId { index: FUZZER, generation: fuzzer.generation };
+        fuzzer.at = Some((at, self.nodes[node as usize].life, conn));
         self.deliver(at, Incoming::Opened(conn));
     }
 
-    /// The number of a request of the stranger's that is still to be answered.
+    /// The number of a request of the fuzzer's that is still to be answered.
     pub(in crate::world) fn stranger_waits(&self) -> Option<u64> {
-        let at = self.stranger.at;
+        let at = self.fuzzer.at;
         at.filter(|at| self.nodes[at.0.node as usize].life == at.1)?;
-        self.stranger.waits_for()
+        self.fuzzer.waits_for()
     }
 }
 
@@ -423,25 +422,25 @@ mod tests {
     use super::*;
     use wire::message::{Done, Status, Topology};
 
-    const AT: SeatId = SeatId { node: 0, engine: 0 };
+    const AT: EngineId = EngineId { node: 0, engine: 0 };
 
-    /// A stranger that asked an engine for this.
-    fn asked(kind: Kind, body: &[u8]) -> Stranger {
-        let mut stranger = Stranger::new(1);
-        stranger.at = Some((AT, 1, ConnId { index: STRANGER, generation: 1 }));
-        stranger.asked.insert(1, Stranger::expect(&Header::new(kind, 1), body, 2));
-        stranger
+    /// The fuzzer that asked an engine for this.
+    fn asked(kind: Kind, body: &[u8]) -> Fuzzer {
+        let mut fuzzer = Fuzzer::new(1);
+        fuzzer.at = Some((AT, 1, ConnId { index: FUZZER, generation: 1 }));
+        fuzzer.asked.insert(1, Fuzzer::expect(&Header::new(kind, 1), body, 2));
+        fuzzer
     }
 
-    fn answer(stranger: &mut Stranger, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> bool {
+    fn answer(fuzzer: &mut Fuzzer, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> bool {
         let mut frame = Vec::new();
         wire::frame(&mut frame, &Header::new(kind, 1), body);
-        stranger.on_sent((AT, 1), &frame).is_ok()
+        fuzzer.on_sent((AT, 1), &frame).is_ok()
     }
 
-    fn refuse(stranger: &mut Stranger, code: Code) -> bool {
+    fn refuse(fuzzer: &mut Fuzzer, code: Code) -> bool {
         let error = Error { code: code.number(), retry_ms: 0, node: 0, engine: 0, text: b"" };
-        answer(stranger, Error::KIND, |b| error.encode(b))
+        answer(fuzzer, Error::KIND, |b| error.encode(b))
     }
 
     #[test]
@@ -450,10 +449,10 @@ mod tests {
         Topology { known: 0 }.encode(&mut body);
         let done = |b: &mut Vec<u8>| Done { token: 0, index: 0 }.encode(b);
         assert!(!answer(&mut asked(Topology::KIND, &body), Done::KIND, done));
-        let mut stranger = asked(Topology::KIND, &body);
+        let mut fuzzer = asked(Topology::KIND, &body);
         let facts = Request::facts_of(Topology::KIND).unwrap();
-        assert!(answer(&mut stranger, facts.answer, |_| ()));
-        assert!(!answer(&mut stranger, facts.answer, |_| ()), "the same once more");
+        assert!(answer(&mut fuzzer, facts.answer, |_| ()));
+        assert!(!answer(&mut fuzzer, facts.answer, |_| ()), "the same once more");
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! Who joins and who leaves: what an operator does, and somebody who meddles.
+//! Membership changes, made by an operator and by an adversary.
 //!
-//! The operator adds nodes, drains them and forgets them, as `tercet cluster` does; the groups follow by themselves.
-//! Whoever meddles asks leaders for changes that nobody wants: the groups have to find back from them. It keeps
-//! to the rules that the engine states for its callers: a life is given to one replica only.
+//! The operator adds, drains and forgets nodes, as `tercet cluster` does, and the shards follow automatically. The adversary asks
+//! leaders for unwanted changes, from which the shards must recover. It obeys the engine's rule for callers: an incarnation is
+//! given to only one replica.
 
 use crate::Failure;
-use crate::layout::{FOUNDERS, SeatId};
+use crate::layout::{EngineId, FOUNDERS};
 use crate::world::World;
 use crate::world::convergence::voters_of;
 use crate::world::disk::Disk;
@@ -157,7 +157,7 @@ impl World {
         let lives = self.lives_of(id);
         self.crash(id);
         let engine = self.layout.draw_engine(&mut self.movers);
-        let at = SeatId { node: id, engine };
+        let at = EngineId { node: id, engine };
         // A bit is enough: the node finds it when it starts, if it matters.
         if self.movers.bool() && self.seat_mut(at).disk.rot() {
             let layout = self.layout;
@@ -220,7 +220,7 @@ impl World {
     }
 
     /// An engine gets an empty disk.
-    fn begin_anew(&mut self, at: SeatId) {
+    fn begin_anew(&mut self, at: EngineId) {
         self.watch.on_disk_lost(at);
         let (seed, segment_bytes) = (self.movers.u64(..), self.temper.segment_bytes);
         self.seat_mut(at).disk = Disk::new(seed, segment_bytes);
@@ -230,7 +230,7 @@ impl World {
     /// else it knows all that was durable, and what was wrong is as it was. Says whether the disk rotted.
     pub(in crate::world) fn on_rotten(
         &mut self,
-        at: SeatId,
+        at: EngineId,
         opened: &Result<Engine, OpenError>,
     ) -> Result<bool, Failure> {
         let Some(lives) = self.seat_mut(at).rotten.take() else { return Ok(false) };

@@ -1,9 +1,8 @@
-//! Somebody asks engines for shards that another engine of their node keeps.
+//! Sends requests to the wrong engine of a node, which real clients never do.
 //!
-//! Clients know which engine keeps what, and never ask so. Whoever does must be told the right engine, and to whom to go
-//! if that is known. Nothing is done.
+//! The reply must name the right engine, and the node to contact if that is known. The request must have no effect.
 
-use crate::layout::{Layout, SeatId};
+use crate::layout::{EngineId, Layout};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use engine::ids::{ConnId, GroupId};
@@ -24,7 +23,7 @@ pub(in crate::world) struct Misdirected {
     chance: Random,
     generation: u32,
     /// What was asked last, and over which connection.
-    asked: Option<(SeatId, ConnId, GroupId)>,
+    asked: Option<(EngineId, ConnId, GroupId)>,
 }
 
 impl Misdirected {
@@ -39,7 +38,7 @@ impl Misdirected {
     /// What is wrong with the answer.
     pub(in crate::world) fn on_answers(
         &self,
-        at: SeatId,
+        at: EngineId,
         layout: Layout,
         mut bytes: &[u8],
     ) -> Result<(), String> {
@@ -88,7 +87,7 @@ impl World {
         }
         let (nodes, layout) = (self.nodes.len() as u32, self.layout);
         let it = &mut self.misdirected;
-        let at = SeatId { node: it.chance.u32(..nodes), engine: it.chance.u32(..layout.engines) };
+        let at = EngineId { node: it.chance.u32(..nodes), engine: it.chance.u32(..layout.engines) };
         let shard = it.chance.u32(..layout.shards);
         let group = GroupId::of_shard(shard);
         if layout.seat(at.node, group) == at {

@@ -1,4 +1,4 @@
-//! HEADER
+//! Actors other than the ordinary clients. Each takes part in some seeds only, and has its own random stream.
 
 pub(super) mod backups;
 pub(super) mod flood;

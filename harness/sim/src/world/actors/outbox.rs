@@ -1,4 +1,4 @@
-//! HEADER
+//! Makes leaders send cross-shard messages and probes, in every other seed. [`crate::checkers::outbox`] checks their delivery.
 
 use crate::Shape;
 use crate::checkers::outbox::Letter;

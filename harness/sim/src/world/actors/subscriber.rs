@@ -1,18 +1,18 @@
-//! Somebody watches where everything is, at one engine after the other, and reads slowly.
+//! A slow subscriber to the topology, which moves from engine to engine. The engine that serves it is what is checked.
 //!
-//! The reader is a client's core that makes no call (`client::core`): it subscribes, gives credit back, and goes on
-//! elsewhere when its connection breaks. What is judged here is the engine that serves it. What the reader knows once it has read a push must be what the engine knew when it sent it. While it has credit it is
-//! told within a look; beyond its credit it is told nothing. It comes back with its cursor, to the same node or to
-//! another, and must then be told what changed meanwhile.
+//! The subscriber is a client core that makes no calls: it subscribes, returns credit, and reconnects when its connection breaks.
 //!
-//! Now and then it stops reading. Then it must be cut off once it has read nothing for as long as the protocol says while
-//! more waited, and not before. It is given nothing more until it has read what it left. Whoever comes back to the same
-//! engine must go on from its cursor.
+//! - After reading a notification, it knows what the engine knew when sending it.
+//! - It is notified promptly while it has credit, and never beyond its credit.
+//! - When it reconnects with its cursor, to any node, it receives what changed in the meantime. On the same engine, the
+//!   subscription resumes from that cursor.
+//! - Sometimes it stops reading. It must be dropped once it has read nothing for the protocol's timeout while notifications were
+//!   pending, and no earlier. It then gets nothing more until it has read its backlog.
 
 use crate::Failure;
 use crate::clients::driver::moment;
 use crate::clients::requests::Want;
-use crate::layout::{FOUNDERS, SeatId, seat_at};
+use crate::layout::{EngineId, FOUNDERS, seat_at};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use client::core::{
@@ -74,7 +74,7 @@ impl View {
 
 /// A subscription, as the engine that serves it must see it.
 struct Subscription {
-    at: SeatId,
+    at: EngineId,
     life: u64,
     conn: ConnId,
     /// The request that subscribed, and what it asked for.
@@ -97,7 +97,7 @@ struct Subscription {
 
 /// A connection of the reader's.
 struct Line {
-    at: SeatId,
+    at: EngineId,
     life: u64,
     conn: ConnId,
     link: LinkId,
@@ -116,13 +116,13 @@ struct Watcher {
 }
 
 /// Whoever watches, and what it must be told.
-pub(in crate::world) struct Reader {
+pub(in crate::world) struct Subscriber {
     chance: Random,
     watcher: Option<Watcher>,
     subscription: Option<Subscription>,
     generation: u32,
     /// What is known at each cursor, and which engine's life sent it.
-    known: BTreeMap<u64, (SeatId, u64, View)>,
+    known: BTreeMap<u64, (EngineId, u64, View)>,
     /// The last that it was given.
     cursor: u64,
     /// What the engine that serves it knew when it sent something: at the end of a turn, before it went on with its work.
@@ -133,10 +133,10 @@ pub(in crate::world) struct Reader {
     pub(in crate::world) cut_off: u64,
 }
 
-impl Reader {
-    pub(in crate::world) fn new(seed: u64) -> Reader {
+impl Subscriber {
+    pub(in crate::world) fn new(seed: u64) -> Subscriber {
         let chance = Random::new(seed ^ 0x7265_6164_6572_7300);
-        Reader {
+        Subscriber {
             chance,
             watcher: None,
             subscription: None,
@@ -155,7 +155,7 @@ impl Reader {
     }
 
     /// An engine takes a frame in, perhaps the reader's.
-    pub(in crate::world) fn on_request(&mut self, at: SeatId, conn: ConnId, frame: &Frame<'_>) {
+    pub(in crate::world) fn on_request(&mut self, at: EngineId, conn: ConnId, frame: &Frame<'_>) {
         // None: it has let the connection go meanwhile.
         let lines = self.watcher.iter().flat_map(|watcher| &watcher.lines);
         let Some(line) = lines.into_iter().find(|line| line.conn == conn) else { return };
@@ -177,7 +177,11 @@ impl Reader {
     }
 
     /// An engine has taken in what came, and is about to send what it says.
-    pub(in crate::world) fn on_end_of_turn(&mut self, (at, life): (SeatId, u64), engine: &Engine) {
+    pub(in crate::world) fn on_end_of_turn(
+        &mut self,
+        (at, life): (EngineId, u64),
+        engine: &Engine,
+    ) {
         if self.subscription.as_ref().is_some_and(|s| (s.at, s.life) == (at, life)) {
             self.knew = View::of(engine);
         }
@@ -189,7 +193,7 @@ impl Reader {
     /// What is wrong with it.
     pub(in crate::world) fn on_sent(
         &mut self,
-        (at, life): (SeatId, u64),
+        (at, life): (EngineId, u64),
         now: Time,
         mut bytes: &[u8],
     ) -> Result<Option<(u32, Time)>, String> {
@@ -253,7 +257,7 @@ impl Reader {
     /// When the reader should have been told something by now.
     pub(in crate::world) fn on_turn(
         &mut self,
-        (at, life): (SeatId, u64),
+        (at, life): (EngineId, u64),
         now: Time,
     ) -> Result<(), String> {
         let of_it = |s: &&mut Subscription| (s.at, s.life) == (at, life);
@@ -279,7 +283,7 @@ impl Reader {
 }
 
 /// An engine that stood still may have heard in one turn that a connection of the reader's is gone and that the next one
-/// is there. A server keeps them apart (`engine/src/edge/net.rs`). Here what was said to the first is taken away.
+/// is there. A server keeps them apart (`node/src/net.rs`). Here what was said to the first is taken away.
 pub(in crate::world) fn keep_last_words(bytes: &mut Vec<u8>) {
     let (mut at, mut last) = (0, 0);
     while let Ok(Some(frame)) = wire::split(&bytes[at..], FRAME_BYTES_MAX) {
@@ -292,7 +296,7 @@ pub(in crate::world) fn keep_last_words(bytes: &mut Vec<u8>) {
 }
 
 impl Subscription {
-    fn new((at, life): (SeatId, u64), conn: ConnId, request: u64, asked: Watch) -> Subscription {
+    fn new((at, life): (EngineId, u64), conn: ConnId, request: u64, asked: Watch) -> Subscription {
         Subscription {
             at,
             life,
@@ -385,7 +389,7 @@ impl World {
         let now = moment(self.now);
         let reader = &mut self.reader;
         let before = reader.subscription.take().map(|s| s.at).filter(|_| reader.chance.bool());
-        let at = before.unwrap_or_else(|| SeatId {
+        let at = before.unwrap_or_else(|| EngineId {
             node: reader.chance.u32(..FOUNDERS),
             engine: self.layout.draw_engine(&mut reader.chance),
         });
@@ -559,7 +563,7 @@ mod tests {
         let conn = ConnId { index: READER, generation: 1 };
         let asked = Watch { cursor: 0, credit: 1 };
         let mut subscription =
-            Subscription::new((SeatId { node: 0, engine: 0 }, 1), conn, REQUEST, asked);
+            Subscription::new((EngineId { node: 0, engine: 0 }, 1), conn, REQUEST, asked);
         (subscription.stands, subscription.sent) = (true, 1);
         subscription.unread.push_back(1);
         assert!(!subscription.is_stuck_too_long(since, false));

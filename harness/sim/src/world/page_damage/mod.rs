@@ -1,15 +1,15 @@
-//! Permanent damage to pages, on a small cluster of its own, after the main run of some seeds.
+//! Tests of permanent page damage. They run on a separate small cluster, after the main run of some seeds.
 //!
-//! - *Rot*: a page is damaged on every node, or on all but one that is down. Consumers get every other message. A message is lost
-//!   only if no copy was left, and then it is logged and counted.
+//! - *Bit rot*: a page is damaged on every node, or on all but one that is down. Consumers get all other messages. A message is
+//!   lost only if no intact copy remained, and the loss is then logged and counted.
 //! - *Recovery*: the cluster dies with logs of different lengths and contents, and two survivors with damaged pages are merged. No
-//!   body is wrong, none is dropped that a survivor has intact, and the others are named.
+//!   body is wrong, no body is dropped that a survivor has intact, and the lost ones are reported.
 
 mod rig;
 
 use super::World;
-use crate::layout::SeatId;
-use crate::workload::coverage::Cells;
+use crate::layout::EngineId;
+use crate::workload::coverage::Coverage;
 use crate::{Failure, Shape};
 use engine::engine::{EngineConfig, QueueBudget};
 use engine::ids::{Incarnation, NodeId};
@@ -35,7 +35,7 @@ type Payloads = BTreeMap<(u64, usize), Vec<u8>>;
 
 impl World {
     /// Runs this seed's drill, if it has one.
-    pub(super) fn drill_pages(&mut self, cells: &mut Cells) -> Result<(), Failure> {
+    pub(super) fn drill_pages(&mut self, cells: &mut Coverage) -> Result<(), Failure> {
         let mut chance = Random::new(self.options.seed ^ 0x6472_696c_6c73_0000);
         let done = match self.options.seed % DRILL_ONE_IN {
             _ if self.options.shape == Shape::Steady => Ok(()),
@@ -55,7 +55,7 @@ impl World {
 
     /// Nodes of the newest level that keep no sealed page in memory.
     fn drill_configs(&mut self, nodes: u32) -> Vec<EngineConfig> {
-        let mut base = self.config(SeatId { node: 0, engine: 0 });
+        let mut base = self.config(EngineId { node: 0, engine: 0 });
         base.founders.truncate(nodes as usize);
         let config = |node: u32| EngineConfig {
             node: NodeId(node),
@@ -120,7 +120,7 @@ fn damage(file: &mut Vec<u8>, chance: &mut Random) {
     if chance.bool() { file[at] ^= 1 << chance.u32(..8) } else { file.truncate(at) }
 }
 
-fn rot(mut rig: Rig, cells: &mut Cells) -> Result<(), String> {
+fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
     let (count, nodes) = (rig.chance.u32(20..70), rig.members.len());
     let pushed = fill(&mut rig, count)?;
     rig.pass(Duration::from_millis(500))?;
@@ -224,7 +224,7 @@ fn merged(config: MachineConfig, all: &[Survivor]) -> Result<(Merged, Payloads),
     Ok((merged.map_err(|why| why.to_string())?, payloads))
 }
 
-fn recover(mut rig: Rig, config: MachineConfig, cells: &mut Cells) -> Result<(), String> {
+fn recover(mut rig: Rig, config: MachineConfig, cells: &mut Coverage) -> Result<(), String> {
     let mut chance = rig.chance.fork();
     let mut all = survivors(rig)?;
     if chance.bool() {

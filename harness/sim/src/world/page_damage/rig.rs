@@ -1,4 +1,4 @@
-//! A small cluster of one shard for the drills: real engines, disks that work at once, a lossy network, and one client.
+//! The cluster for the page damage tests: one shard, real engines, instantaneous disks, a lossy network and one client.
 
 use crate::world::disk::{Disk, Progress};
 use engine::effects::{Effects, Note, PageJob};
