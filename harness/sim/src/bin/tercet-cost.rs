@@ -1,4 +1,4 @@
-//! `tercet-cost`: makes operations of one kind on one engine, for callgrind to count. See `make cost`.
+//! `tercet-cost`: runs operations of one kind on one engine, so that callgrind can count their instructions. See `make cost`.
 
 use clap::{Parser, ValueEnum};
 use engine::effects::Effects;
@@ -16,41 +16,41 @@ use wire::message::*;
 use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, SubQueue};
 use wire::{Call, Header, Kind};
 
-/// Makes operations on one engine that leads alone, and whose disk works at once.
+/// Runs operations on a single-node engine with an instantaneous disk, for instruction counting.
 ///
-/// Requests are encoded, split, taken in, logged, applied and answered as in a node, without its sockets and disk.
-/// Two runs that differ in `--rounds` alone differ by what the rounds between them cost.
+/// Requests are encoded, decoded, logged, applied and answered as in a node, but without I/O.
+/// The difference between 2 runs that differ only in `--rounds` is the cost of the extra rounds.
 #[derive(Parser)]
 #[command(version)]
 struct Args {
-    /// What each operation is.
+    /// The kind of operation.
     #[arg(long)]
     operation: Operation,
-    /// How many operations a turn takes in.
+    /// The number of operations per event loop iteration.
     #[arg(long)]
     batch: u64,
-    /// How many turns there are of each of an operation's steps.
+    /// The number of iterations for each step of the operation.
     #[arg(long)]
     rounds: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Operation {
-    /// Writes a line of 128 bytes.
+    /// Writes a cache entry of 128 bytes.
     Put,
-    /// Reads one.
+    /// Reads a cache entry.
     Get,
     /// Acquires a lock and releases it.
     Lock,
     /// Pushes a message of 128 bytes, pops it and acknowledges it.
     Queue,
-    /// Sends 64 such messages together, receives them and acknowledges them.
+    /// Sends a batch of 64 messages, receives them and acknowledges them.
     Messages,
-    /// The same with 8 messages, each of another group.
+    /// Like `messages`, with 8 messages in different message groups.
     Groups,
-    /// Releases a lock that 15 others wait for, and waits for it behind them. One in a turn.
+    /// Releases a lock that has 15 waiters, and rejoins its wait queue. Requires `--batch 1`.
     Line,
-    /// The same, by transactions that may come to wait for each other in a circle.
+    /// Like `line`, in transactions, so that deadlock detection runs.
     WatchedLine,
 }
 
@@ -89,7 +89,10 @@ fn main() {
     }
     node.answers();
     if let Operation::Line | Operation::WatchedLine = operation {
-        assert_eq!(batch, 1, "who releases a lock was granted it a turn before");
+        assert_eq!(
+            batch, 1,
+            "--batch must be 1: each release needs the grant of the previous iteration"
+        );
         return node.go_round(rounds, operation == Operation::WatchedLine);
     }
     for round in 0..rounds {
@@ -351,7 +354,7 @@ impl Node {
                 if let Some(refused) =
                     (frame.header.kind == Error::KIND).then(|| Error::decode(frame.body))
                 {
-                    panic!("nothing is refused: {refused:?}");
+                    panic!("a request was refused: {refused:?}");
                 }
                 answers.push((frame.header.request, frame.body.to_vec()));
                 if bytes.is_empty() {

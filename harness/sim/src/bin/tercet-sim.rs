@@ -14,51 +14,51 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs whole clusters on virtual time, each in one thread and decided by its seed alone.
+/// Simulates whole clusters deterministically, in virtual time.
 ///
-/// One seed replays everything: the same seed prints the same trace hash. Exit codes: 0 all seeds
-/// passed, 1 a liveness failure, 2 wrong usage, 3 a safety failure; a crash of the engine itself
-/// aborts with its own message after the seed was printed.
+/// A seed determines the whole run: the same seed prints the same trace hash. Exit codes: 0 all seeds
+/// passed, 1 a liveness failure or a coverage gap, 2 a usage error, 3 a safety failure. A failed
+/// assertion prints its message and the seed, then aborts.
 #[derive(Parser)]
 #[command(version, after_help = "Examples:\n  tercet-sim --seed 42\n  tercet-sim --count 2000")]
 struct Args {
-    /// Run this seed alone, and say what happened.
+    /// Run only this seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// How many seeds to run.
+    /// The number of seeds to run.
     #[arg(long, default_value_t = 200)]
     count: u64,
-    /// How many seeds to run at once [default: one on each core]. With more than one, they are printed as they end.
+    /// The number of seeds to run in parallel [default: 1 per core]. Results are printed in order of completion.
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Run three nodes whose members stay, for 60 faulty seconds a seed with about 100 calls a second, and
-    /// say how much faster than real time that is.
+    /// Measure the simulation speed relative to real time: a fixed cluster of 3 nodes, about 100 calls per
+    /// second, and 60 s of faults per seed.
     #[arg(long)]
     speed: bool,
-    /// How far clocks may be off the world's rate, in millionths. Without it the seed decides, within the 50,000
-    /// that leases bear.
+    /// The maximum clock rate error, in parts per million [default: drawn from the seed, up to the 50,000
+    /// that leases tolerate].
     #[arg(long)]
     clocks_off: Option<i32>,
-    /// Print how often each request was made with each option, and what came of it.
+    /// Print the coverage table: the count of each combination of request, options and outcome.
     #[arg(long)]
     cells: bool,
-    /// Run and count only the seeds that have topics: one in five has.
+    /// Run and count only the seeds that use topics (1 in 5).
     #[arg(long, conflicts_with_all = ["seed", "speed"])]
     topics: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Plant this bug, and stop at the first seed that catches it (only in a build of `make mutants`).
+    /// Enable this planted bug, and stop at the first seed that catches it (only in the build of `make mutants`).
     #[cfg(tercet_mutants)]
     #[arg(long)]
     mutant: Option<String>,
-    /// Plant every bug, one after the other, each in a process of its own, and print a table.
+    /// Enable each planted bug in a process of its own, and print a table of the results.
     #[cfg(tercet_mutants)]
     #[arg(long, conflicts_with_all = ["mutant", "seed"])]
     mutants: bool,
 }
 
-/// After so many seeds, each cell of the table of requests, options and outcomes was reached.
+/// The number of seeds from which a run must reach every cell of the coverage table.
 const CELLS_AFTER: u64 = 1_000;
 
 thread_local! {
@@ -120,7 +120,7 @@ fn main() -> ExitCode {
     // Not part of what a second run must print too.
     let simulated = simulated.as_secs_f64();
     eprintln!(
-        "{operations} operations in {simulated:.0} simulated seconds, {:.0} a second: {:.0} times as fast as real time, {:.0} times by the time on the CPU",
+        "{operations} operations in {simulated:.0} simulated seconds ({:.0} per second): {:.0} times as fast as real time, {:.0} times by CPU time",
         operations as f64 / simulated,
         simulated / began.elapsed().as_secs_f64(),
         simulated / on_cpu.as_secs_f64()
@@ -130,7 +130,7 @@ fn main() -> ExitCode {
     }
     let is_full = args.seed.is_none() && !args.speed && !args.topics && !stops;
     let missing = if is_full && args.count >= CELLS_AFTER { cells.missing() } else { Vec::new() };
-    missing.iter().for_each(|cell| println!("no client ever saw: {cell}"));
+    missing.iter().for_each(|cell| println!("coverage gap: {cell}"));
     if !failed.is_empty() {
         failed.sort_unstable();
         println!("failed seeds: {failed:?}");
@@ -193,7 +193,7 @@ fn name_seed_on_panic() {
 /// Says what a run came to.
 fn say_passed(report: &Report) {
     println!(
-        "  passed: trace {:016x}, {} operations, {} events, {} crashes, {} stopped, {} snapshots, {} times full, {} changes, {} replicas removed, {} disks lost, {} damaged, {} voters of group 0, {} backups, {} pushes, {} readers cut off, {} staged, {} mails, {} probes, {} circles over shards, {:?}",
+        "  passed: trace {:016x}, {} operations, {} events, {} crashes, {} stops on disk errors, {} snapshots, {} full WALs, {} membership changes, {} replicas removed, {} disks lost, {} disks damaged, {} meta shard voters, {} backups, {} notifications, {} subscribers dropped, {} requests staged, {} cross-shard messages, {} probes, {} cross-shard deadlocks, {:?}",
         report.trace,
         report.operations,
         report.events,
@@ -226,7 +226,7 @@ fn on_cpu() -> Duration {
 
 #[cfg(tercet_mutants)]
 mod mutants {
-    //! Planted bugs: one a process, since what one plants stays.
+    //! Planted bugs. Each runs in its own process, because a bug cannot be disabled again.
 
     use engine::mutant::{self, Mutant};
     use std::process::{Command, ExitCode};
@@ -238,7 +238,7 @@ mod mutants {
         let found = Mutant::ALL.iter().find(|(_, known, _)| *known == name);
         match found {
             Some((bug, _, _)) => mutant::plant(*bug),
-            None => eprintln!("no such mutant: {name}"),
+            None => eprintln!("unknown mutant {name:?}; wire/src/mutant.rs lists the names"),
         }
         found.is_some()
     }
@@ -285,7 +285,7 @@ mod mutants {
         let how = match run.status.code() {
             Some(0) => None,
             Some(_) => seeds.lines().find_map(|line| line.trim().strip_prefix("FAILED, ")),
-            None => Some("an assertion of the engine"),
+            None => Some("an engine assertion"),
         };
         let why = String::from_utf8_lossy(&run.stderr);
         let assertion = why.lines().find(|line| !line.is_empty() && !line.contains("panicked"));
