@@ -20,7 +20,7 @@
 //! | `model` | the reference model of a shard |
 //! | `workload` | the calls that clients make, and their coverage |
 
-/// Fails with some words unless something is so.
+/// Returns an error with the formatted message unless the condition is true.
 macro_rules! hold {
     ($is:expr, $($words:tt)+) => {
         if !$is {

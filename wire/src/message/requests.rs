@@ -1,5 +1,7 @@
 //! The requests that a client sends to a node.
 
+#[cfg(doc)]
+use super::TopologyPush;
 use super::replies::*;
 use crate::choices::{
     Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, WriteBackAction,
