@@ -3,7 +3,7 @@
 //! An order and its announcement are one entry of one shard. A relay carries announcements to a topic that spans all shards. A worker
 //! mails them. What it can't mail becomes a dead letter, and is redriven once the cause is gone.
 
-use client::topic::{ConsumerOptions, NewMessage, Outgoing, Policy, Selection, Side};
+use client::topic::{ConsumerOptions, NewMessage, Outgoing, Policy, Selection, SubQueue};
 use client::{Client, Error};
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub fn work(client: &Client, mut mail: impl FnMut(&NewMessage) -> bool) -> Resul
 
 /// The redrive: a customer's dead letters are tried again, gently. Says how many.
 pub fn redrive(client: &Client, customer: &str) -> Result<u64, Error> {
-    let theirs = Selection::of(Side::Dead).group(customer);
+    let theirs = Selection::of(SubQueue::Dead).group(customer);
     client.topic(MAIL).redrive(theirs, NonZeroU32::new(100)).wait()
 }
 

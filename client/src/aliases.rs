@@ -25,7 +25,7 @@ pub mod guest {
 
 #[doc(hidden)]
 pub mod lines {
-    pub use crate::cache::{Became, Change, List, Listed, Page, Position, Watch};
+    pub use crate::cache::{Change, ChangeKind as Became, List, Listed, Page, Position, Watch};
 }
 
 #[doc(hidden)]

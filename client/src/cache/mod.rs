@@ -32,7 +32,7 @@ pub use list::{List, Listed, Page};
 pub use near::{NearCache, NearStats};
 pub use position::Position;
 pub use watch::{Change, Watch};
-pub use wire::lines::Became;
+pub use wire::cache::ChangeKind;
 
 #[doc(hidden)]
 pub use near::EntryTable;

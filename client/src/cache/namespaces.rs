@@ -10,8 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::{LEASE_MS_MAX, LINE_TTL_MS_MAX};
 use wire::message::{CacheNamespaces, CacheNeverEvicting};
-pub use wire::message::{Eviction, OnFull, Sharing};
+pub use wire::message::{Eviction, NearCacheMode, OnFull};
 pub use wire::namespaces::Policy;
+// The name of released versions.
+#[doc(hidden)]
+pub use NearCacheMode as Sharing;
 use wire::namespaces::{Row, read_rows};
 use wire::{Call, Code};
 
@@ -19,10 +22,10 @@ use wire::{Call, Code};
 /// [`Cache::namespaces`](crate::Cache::namespaces). Needs feature level 11.
 ///
 /// ```no_run
-/// use client::namespaces::{Policy, Sharing};
+/// use client::namespaces::{NearCacheMode, Policy};
 /// # fn main() -> Result<(), client::Error> {
 /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
-/// let policy = Policy { sharing: Sharing::WriteBack, ttl_ms: 60_000, ..Policy::DEFAULT };
+/// let policy = Policy { sharing: NearCacheMode::WriteBack, ttl_ms: 60_000, ..Policy::DEFAULT };
 /// client.cache().namespaces().set("visits", policy).wait()?;
 /// # Ok(())
 /// # }

@@ -1,7 +1,7 @@
 //! Watches: the changes to all keys with a prefix, from one long poll per shard.
 
 use super::list::LOOKED_AT;
-use super::{Became, Position};
+use super::{ChangeKind, Position};
 use crate::runtime::call::{Given, Op};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -30,7 +30,7 @@ pub struct Change {
     /// The key.
     pub key: Vec<u8>,
     /// The kind of change.
-    pub became: Became,
+    pub became: ChangeKind,
     /// The change's number, which increases within a shard. For a write, it is the new version.
     pub number: u64,
     /// The written value. It is empty if the key has changed again since; that change follows.

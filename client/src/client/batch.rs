@@ -196,7 +196,7 @@ impl Batch {
                 return self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop));
             }
         };
-        Pending::failed(Error::Invalid { subject: "write together".into(), what: what.into() })
+        Pending::failed(Error::Invalid { subject: "write batch".into(), what: what.into() })
     }
 
     /// Sends the batch and blocks until it is applied.

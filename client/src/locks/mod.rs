@@ -32,7 +32,7 @@ pub use inspect::{
 };
 pub use inspect::{List, Listed, LockInfo, Locks, Page, Party, owner};
 pub use watch::Contention;
-pub use wire::past::Ended;
+pub use wire::locks::history::EndReason;
 
 // Names of released versions.
 #[doc(hidden)]
@@ -40,5 +40,7 @@ pub use self::{
     Activity as Busy, Cycle as Circle, Explanation as Why, Finding as Found, History as Journal,
     HistoryRecord as Stay, LockInfo as Seen, PartyId as Who, Revocation as Forced,
 };
+#[doc(hidden)]
+pub use EndReason as Ended;
 
 pub(crate) use acquire::{Owner, multi};

@@ -1,6 +1,6 @@
 //! Human-readable descriptions of locks, holders and waiters.
 
-use super::{Ended, LockInfo, Party};
+use super::{EndReason, LockInfo, Party};
 use crate::runtime::text::format_duration;
 use wire::message::LockMode;
 
@@ -37,21 +37,21 @@ pub fn party_mode(party: &Party) -> String {
 }
 
 /// Describes how a grant or a wait ended.
-pub fn end_reason(end: Ended) -> &'static str {
+pub fn end_reason(end: EndReason) -> &'static str {
     match end {
-        Ended::Released => "released",
-        Ended::Lapsed => "lease expired",
-        Ended::Orphaned => "session ended",
-        Ended::Taken => "revoked",
-        Ended::Upgraded => "upgraded, with a new fence",
-        Ended::Resumed => "resumed by its owner",
-        Ended::HandedOver => "handed over",
-        Ended::Granted => "granted",
-        Ended::TimedOut => "timed out",
-        Ended::GivenUp => "cancelled",
-        Ended::LeftLine => "session ended",
-        Ended::Deadlocked => "refused to break a deadlock",
-        Ended::Refused => "refused",
-        Ended::Other => "ended for a reason unknown to this version",
+        EndReason::Released => "released",
+        EndReason::Lapsed => "lease expired",
+        EndReason::Orphaned => "session ended",
+        EndReason::Taken => "revoked",
+        EndReason::Upgraded => "upgraded, with a new fence",
+        EndReason::Resumed => "resumed by its owner",
+        EndReason::HandedOver => "handed over",
+        EndReason::Granted => "granted",
+        EndReason::TimedOut => "timed out",
+        EndReason::GivenUp => "cancelled",
+        EndReason::LeftLine => "session ended",
+        EndReason::Deadlocked => "refused to break a deadlock",
+        EndReason::Refused => "refused",
+        EndReason::Other => "ended for a reason unknown to this version",
     }
 }

@@ -127,7 +127,7 @@ impl Queue {
     pub fn nack(&self, id: u64, delivery: u32, delay: Duration) -> Pending<()> {
         let delay_ms = millis(delay);
         if delay_ms > LEASE_MS_MAX {
-            let subject = format!("give back to queue \"{}\"", self.name.readable());
+            let subject = format!("nack in queue \"{}\"", self.name.readable());
             let what = format!("the delay must be at most {LEASE_MS_MAX} ms; got {delay_ms} ms");
             return Pending::failed(Error::Invalid { subject, what });
         }

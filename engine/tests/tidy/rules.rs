@@ -14,10 +14,10 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
     ("server/src/control/mod.rs", "run", 80),
     ("harness/src/chaos/run.rs", "stage", 72),
     ("harness/src/load/core.rs", "new", 82),
-    ("harness/sim/src/nodes.rs", "perform", 80),
-    ("harness/sim/src/nodes.rs", "turn", 90),
-    ("harness/sim/src/lib.rs", "new", 85),
-    ("harness/sim/src/watch.rs", "on_turn", 87),
+    ("harness/sim/src/world/nodes.rs", "perform", 80),
+    ("harness/sim/src/world/nodes.rs", "turn", 90),
+    ("harness/sim/src/world/mod.rs", "new", 85),
+    ("harness/sim/src/checkers/invariants.rs", "on_turn", 87),
     ("harness/sim/src/bin/tercet-sim.rs", "main", 80),
 ];
 /// What the parts of the pure core state, at least: assertions for a hundred functions. It does not fall.
@@ -29,7 +29,7 @@ const MUTANT_LINES_MAX: usize = 12;
 
 /// Where numbers become bytes by hand: the one reader and the one writer, and the layout of messages, on whose every
 /// field they would cost a call.
-const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/layout.rs"];
+const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/schema/layout.rs"];
 
 /// Where `unsafe` may stand: the `node` crate, and the one test that forks.
 const UNSAFE_MAY: &[&str] = &["node/src/", "harness/tests/common/fork.rs"];

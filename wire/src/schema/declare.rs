@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! /// Negatively acknowledges a delivery. Answered with [`Done`].
-//! 0x33 QueueNack<'a> "give back to queue": level 1, gives_back -> Done {
+//! 0x33 QueueNack<'a> "nack in queue": level 1, gives_back -> Done {
 //!     call: call = call(11, 9),
 //!     delay_ms: u32 in (0..=LEASE_MS_MAX) = 1_000,
 //!     name: name = b"mail",

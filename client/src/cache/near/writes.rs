@@ -78,7 +78,7 @@ impl NearCache {
     /// level 11.
     ///
     /// The write is durable on return, unless the namespace is
-    /// [write-back](crate::namespaces::Sharing::WriteBack). In that case the first write makes this
+    /// [write-back](crate::namespaces::NearCacheMode::WriteBack). In that case the first write makes this
     /// near cache the key's owner, and later writes stay in memory for up to 0.4 s. If this process
     /// crashes, pauses or is disconnected for 2 s, the cluster removes the keys that it owns, so
     /// that no client reads a stale value. This near cache's next call for such a key fails with

@@ -6,8 +6,9 @@ use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::time::Duration;
 use wire::detail::Detail;
+use wire::locks::history::{EndReason, Rows};
 use wire::message::{LockJournal, LockMode, Told};
-use wire::past::{self, Ended, Rows};
+use wire::past;
 
 /// A lock's recent history of finished grants and waits. For current ones, see
 /// [`LockInfo`](super::LockInfo).
@@ -59,7 +60,7 @@ pub struct HistoryRecord {
     /// The mode held or requested.
     pub mode: LockMode,
     /// The way in which it ended.
-    pub end: Ended,
+    pub end: EndReason,
     /// The first 47 bytes of the client's note.
     pub note: Vec<u8>,
 }
@@ -241,7 +242,7 @@ mod tests {
     fn held(began: u64, ended: u64) -> HistoryRecord {
         let ms = Duration::from_millis;
         let (ended, lasted) = (ms(ended), Some(ms(began - ended)));
-        let (mode, end, note) = (LockMode::Shared, Ended::Released, Vec::new());
+        let (mode, end, note) = (LockMode::Shared, EndReason::Released, Vec::new());
         HistoryRecord {
             ended,
             lasted,

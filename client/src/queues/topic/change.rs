@@ -1,7 +1,7 @@
 //! Selecting a topic's messages, and purging, cancelling, rescheduling, reprioritizing or redriving
 //! them.
 
-use super::{MessageId, Side, Stage, Topic, partly};
+use super::{MessageId, MessageState, SubQueue, Topic, partly};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
@@ -19,7 +19,7 @@ const STEPS_A_SECOND: u32 = 10;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use = "it only says which messages are meant"]
 pub struct Selection {
-    pub(super) side: Side,
+    pub(super) side: SubQueue,
     pub(super) id: Option<MessageId>,
     pub(super) states: u8,
     pub(super) group: Vec<u8>,
@@ -28,8 +28,8 @@ pub struct Selection {
 
 impl Selection {
     /// Selects all messages of a sub-queue: live, dead-letter or retained.
-    pub fn of(side: Side) -> Selection {
-        Selection { side, id: None, states: Stage::ANY, group: Vec::new(), tag: Vec::new() }
+    pub fn of(side: SubQueue) -> Selection {
+        Selection { side, id: None, states: MessageState::ANY, group: Vec::new(), tag: Vec::new() }
     }
 
     /// Selects only the message with this id.
@@ -39,7 +39,7 @@ impl Selection {
     }
 
     /// Selects only messages in this state.
-    pub fn stage(mut self, stage: Stage) -> Self {
+    pub fn stage(mut self, stage: MessageState) -> Self {
         self.states &= stage.bit();
         self
     }
@@ -71,7 +71,7 @@ impl Topic {
 
     /// Removes the selected messages that are not in flight, and returns their number.
     pub fn cancel(&self, which: Selection) -> Operation<u64> {
-        self.purge(Selection { states: which.states & !Stage::InFlight.bit(), ..which })
+        self.purge(Selection { states: which.states & !MessageState::InFlight.bit(), ..which })
     }
 
     /// Makes the selected messages that are not in flight ready after `delay` from now, and returns
@@ -88,7 +88,7 @@ impl Topic {
     /// Moves the selected dead letters to the end of their queue, at most `rate` per second, and
     /// returns their number.
     pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Operation<u64> {
-        let which = Selection { side: Side::Dead, ..which };
+        let which = Selection { side: SubQueue::Dead, ..which };
         self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
     }
 
@@ -100,7 +100,9 @@ impl Topic {
         rate: Option<NonZeroU32>,
     ) -> Result<u64, Error> {
         if amount > DELAY_MS_MAX {
-            return Err(self.invalid("change queue", "the delay must be at most 30 days"));
+            return Err(
+                self.invalid("modify messages in queue", "the delay must be at most 30 days")
+            );
         }
         let most = rate
             .map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND)
@@ -131,7 +133,11 @@ impl Topic {
                 };
                 let page = self.ask(change).await.map_err(|error| match count {
                     0 => error,
-                    _ => partly(self.subject("change queue"), &format!("{count} changed"), &error),
+                    _ => partly(
+                        self.subject("modify messages in queue"),
+                        &format!("{count} changed"),
+                        &error,
+                    ),
                 })?;
                 let Receipt { id: next, number } = page.only()?;
                 (from, count) = (next, count + u64::from(number));

@@ -1,7 +1,7 @@
 //! Consumers, which receive from all partitions of a topic.
 
 use super::lanes::{Lanes, Wish};
-use super::{Fill, Received, Side, Topic};
+use super::{Fill, Received, SubQueue, Topic};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
@@ -28,7 +28,7 @@ pub struct ConsumerOptions {
     /// Nothing is prefetched.
     pub overflow: bool,
     /// The sub-queue to consume: `Live`, or `Dead` for dead letters.
-    pub side: Side,
+    pub side: SubQueue,
 }
 
 impl ConsumerOptions {
@@ -38,7 +38,7 @@ impl ConsumerOptions {
         prefetch: 0,
         fill: Fill::Spread,
         overflow: false,
-        side: Side::Live,
+        side: SubQueue::Live,
     };
 }
 

@@ -1,7 +1,7 @@
 //! Inspection of topics: listings, statistics and message transitions. Also the quotas of
 //! namespaces.
 
-use super::{Event, Halt, MessageId, Page, Quota, Standing, Topic, Transition, all};
+use super::{Event, Halt, MessageId, Page, QueueState, Quota, Topic, Transition, all};
 use crate::runtime::call::Op;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use wire::Call;
 use wire::message::{QueueList, QueueQuota};
-use wire::queues::{Row, Shown, Tally, partition};
+use wire::queues::{QueueReport, Row, Tally, partition};
 
 /// A handle for listing queues and topics and for managing namespace quotas. Created by
 /// [`Client::topics`](crate::Client::topics).
@@ -27,9 +27,9 @@ pub struct Stats {
     pub name: Vec<u8>,
     /// The totals over all partitions, with the first partition's policy, the greatest age, and the
     /// reason why delivery is halted in any partition.
-    pub total: Standing<'static>,
+    pub total: QueueState<'static>,
     /// The statistics of each partition, without its name.
-    pub partitions: Vec<Standing<'static>>,
+    pub partitions: Vec<QueueState<'static>>,
 }
 
 /// The statistics of the messages of one priority, consumer or group.
@@ -78,7 +78,7 @@ impl Topics {
                 let op = Op::new(QueueList { cursor, prefix: &prefix });
                 let page =
                     handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of)).await?;
-                for row in page.rows::<Standing<'_>>()? {
+                for row in page.rows::<QueueState<'_>>()? {
                     let topic = partition::topic(row.name, row.partition).to_vec();
                     found.entry(topic).or_default().insert(row.partition, nameless(row));
                     partitions += 1;
@@ -95,7 +95,7 @@ impl Topics {
     /// Reads a namespace's per-shard queue quota from one shard.
     pub fn quota(&self, namespace: impl AsRef<[u8]>) -> Operation<Quota> {
         let any = Topic::new(Arc::clone(&self.handle), &[namespace.as_ref(), b"/"].concat());
-        Operation::new(async move { any.show(0, Shown::Quota, 0).await?.only() })
+        Operation::new(async move { any.show(0, QueueReport::Quota, 0).await?.only() })
     }
 
     /// Sets a namespace's queue quota in all shards. [`Quota::NONE`] removes it. After a failure
@@ -119,7 +119,7 @@ impl Topics {
 }
 
 impl Stats {
-    fn of(name: Vec<u8>, partitions: Vec<Standing<'static>>) -> Stats {
+    fn of(name: Vec<u8>, partitions: Vec<QueueState<'static>>) -> Stats {
         let mut total = partitions[0];
         for part in &partitions[1..] {
             total.ready += part.ready;
@@ -150,18 +150,18 @@ impl Topic {
 
     /// Counts the ready messages by priority.
     pub fn priorities(&self) -> Operation<BTreeMap<u64, Breakdown>> {
-        self.shares(Shown::Priorities, |tally| tally.number)
+        self.shares(QueueReport::Priorities, |tally| tally.number)
     }
 
     /// Counts the messages in flight by consumer, identified by its session's owner number. Large
     /// counts take several reads, so they are not a snapshot.
     pub fn consumers(&self) -> Operation<BTreeMap<u64, Breakdown>> {
-        self.shares(Shown::Consumers, |tally| tally.number)
+        self.shares(QueueReport::Consumers, |tally| tally.number)
     }
 
     /// Reads the statistics of every group that has messages.
     pub fn groups(&self) -> Operation<BTreeMap<Vec<u8>, Breakdown>> {
-        self.shares(Shown::Groups, |tally| tally.name.to_vec())
+        self.shares(QueueReport::Groups, |tally| tally.name.to_vec())
     }
 
     /// Reads a message's state transitions, including those under its later ids, as far as its
@@ -187,14 +187,18 @@ impl Topic {
         Tail { topic: self.clone(), cursors: Arc::default() }
     }
 
-    pub(super) async fn standings(&self, partitions: u32) -> Result<Vec<Standing<'static>>, Error> {
-        let pages = all((0..partitions).map(|it| self.show(it, Shown::Standing, 0))).await?;
+    pub(super) async fn standings(
+        &self,
+        partitions: u32,
+    ) -> Result<Vec<QueueState<'static>>, Error> {
+        let pages =
+            all((0..partitions).map(|it| self.show(it, QueueReport::QueueState, 0))).await?;
         pages.iter().map(|page| page.only().map(nameless)).collect()
     }
 
     fn shares<K: Ord + 'static>(
         &self,
-        shown: Shown,
+        shown: QueueReport,
         key: fn(&Tally<'_>) -> K,
     ) -> Operation<BTreeMap<K, Breakdown>> {
         self.steps(|topic| async move {
@@ -209,7 +213,7 @@ impl Topic {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
                     // A group that emptied and came back between two reads is told twice.
-                    let before = if shown == Shown::Groups { 0 } else { share.messages };
+                    let before = if shown == QueueReport::Groups { 0 } else { share.messages };
                     share.messages = before + tally.messages;
                     share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
                     share.dwell = share.dwell.max(Duration::from_micros(tally.dwell_us));
@@ -220,7 +224,12 @@ impl Topic {
     }
 
     /// All pages of a partition's tallies from its first one on, as one leader gave them.
-    async fn tallies(&self, partition: u32, shown: Shown, first: Page) -> Result<Vec<Page>, Error> {
+    async fn tallies(
+        &self,
+        partition: u32,
+        shown: QueueReport,
+        first: Page,
+    ) -> Result<Vec<Page>, Error> {
         let mut pages = vec![first];
         while let Some(cursor @ 1..) = pages.last().map(|it| it.cursor) {
             let page = self.show(partition, shown, cursor).await?;
@@ -239,7 +248,7 @@ impl Topic {
     ) -> Result<Vec<Transition>, Error> {
         let mut all = Vec::new();
         for _ in 0..crate::limits::TRANSITION_PAGES_MAX {
-            let page = self.show(partition, Shown::Transitions, *cursor).await?;
+            let page = self.show(partition, QueueReport::Transitions, *cursor).await?;
             all.extend(page.rows::<Transition>()?);
             *cursor = page.cursor;
             if page.bytes.is_empty() {
@@ -269,11 +278,11 @@ impl Tail {
     }
 }
 
-fn nameless(standing: Standing<'_>) -> Standing<'static> {
-    let Standing { version, partition, policy, halt, has_strays, mark, totals, .. } = standing;
-    let Standing { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = standing;
-    let Standing { waiters, oldest_ms, .. } = standing;
-    Standing {
+fn nameless(standing: QueueState<'_>) -> QueueState<'static> {
+    let QueueState { version, partition, policy, halt, has_strays, mark, totals, .. } = standing;
+    let QueueState { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = standing;
+    let QueueState { waiters, oldest_ms, .. } = standing;
+    QueueState {
         version,
         partition,
         policy,

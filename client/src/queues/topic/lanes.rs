@@ -11,7 +11,7 @@
 //! - A taken message is handed out alone or given back, so a suspect never shares a batch.
 //! - A lane pauses after a failure. No lane waits for another for longer than [`TAKE_TIMEOUT`].
 
-use super::{AckKind, ConsumerOptions, Fill, NewMessage, Page, Received, Side, Topic};
+use super::{AckKind, ConsumerOptions, Fill, NewMessage, Page, Received, SubQueue, Topic};
 use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
 use crate::runtime::call::Op;
 use crate::runtime::clock::{Moment, millis};
@@ -151,7 +151,7 @@ impl Lanes {
     fn vet(&self, wish: Wish) -> Result<(), Error> {
         let what = match millis(self.how.visibility) {
             _ if wish.most == 0 => "request at least 1 message",
-            _ if self.how.side == Side::Kept => {
+            _ if self.how.side == SubQueue::Kept => {
                 "retained messages cannot be consumed. Read them with a replay"
             }
             1..=LEASE_MS_MAX => return Ok(()),

@@ -1,6 +1,6 @@
 //! Messages as they are read or received, and the acks and nacks that end a delivery.
 
-use super::{Failure, Page, Stage, Topic};
+use super::{Failure, MessageState, Page, Topic};
 use crate::runtime::call::Op;
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
@@ -17,7 +17,7 @@ use wire::message::{QueueAck, QueueSettle};
 use wire::queues::{Envelope, Header, Receipt, Row, Settlement};
 use wire::{Call, Code};
 
-const SETTLE: &str = "settle in queue";
+const SETTLE: &str = "ack or nack in queue";
 
 /// The id of a message in a topic. Its text form is `PARTITION:ID`, or just `ID` in partition 0.
 ///
@@ -48,7 +48,7 @@ pub struct NewMessage {
     /// The priority; 0 is delivered first.
     pub priority: u8,
     /// The delivery state.
-    pub stage: Stage,
+    pub stage: MessageState,
     /// The time spent in its current sub-queue, or zero if that is unknown.
     pub age: Duration,
     /// The remaining delay or visibility timeout.

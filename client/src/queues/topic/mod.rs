@@ -39,14 +39,15 @@ pub use schedule::{Schedule, Scheduled};
 pub(crate) use send::Routed;
 pub use send::Sent;
 pub use wire::queues::{
-    Event, Failure, Fate, Fill, Halt, Missed, OnFailure, Policy, Quota, Side, Stage, Standing,
-    Totals, Transition, Unique, WhenFull,
+    Event, Failure, Fill, Halt, MessageState, Missed, OnFailure, Policy, QueueState, Quota,
+    SendStatus, SubQueue, Totals, Transition, Unique, WhenFull,
 };
 
 // Names of released versions.
 #[doc(hidden)]
 pub use self::{
-    AckKind as Verdict, Breakdown as Share, ConsumerOptions as Consume, NewMessage as Letter,
+    AckKind as Verdict, Breakdown as Share, ConsumerOptions as Consume, MessageState as Stage,
+    NewMessage as Letter, QueueState as Standing, SendStatus as Fate, SubQueue as Side,
 };
 
 use crate::runtime::call::{Answer, Given, Op};
@@ -58,7 +59,7 @@ use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wire::message::QueueShow;
-use wire::queues::{Row, Shown, partition};
+use wire::queues::{QueueReport, Row, partition};
 use wire::text::Readable;
 use wire::{Code, Request};
 
@@ -118,7 +119,7 @@ impl Topic {
         self.handle.call(Op::new(request), Duration::ZERO, None, |_, it| it.map(drop))
     }
 
-    fn show(&self, partition: u32, shown: Shown, cursor: u64) -> Pending<Page> {
+    fn show(&self, partition: u32, shown: QueueReport, cursor: u64) -> Pending<Page> {
         self.ask(QueueShow { cursor, shown, name: &self.partition(partition) })
     }
 

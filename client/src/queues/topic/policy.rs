@@ -4,7 +4,7 @@
 //! partition, or delete it there. From level 14 on the servers do that, and the same requests wait
 //! until it is done.
 
-use super::{Page, Policy, Quota, Selection, Side, Standing, Topic, all, partly};
+use super::{Page, Policy, QueueState, Quota, Selection, SubQueue, Topic, all, partly};
 use crate::limits::{POLICY_CHANGES_MAX, POLICY_READ_EVERY};
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
@@ -17,7 +17,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use wire::message::{QueueConfigure, QueueShow};
-use wire::queues::{Configuring, Row, Shown, partition};
+use wire::queues::{PolicyAction, QueueReport, Row, partition};
 use wire::text::Readable;
 use wire::{Call, Code};
 
@@ -43,7 +43,7 @@ impl Known {
     pub const PLAIN: Known = Known { version: 0, policy: Policy::PLAIN };
 
     fn of(page: &Page) -> Result<Known, Error> {
-        let Standing { version, partition, policy, .. } = page.only()?;
+        let QueueState { version, partition, policy, .. } = page.only()?;
         // A later partition that is used by its own name is one queue.
         Ok(if partition == 0 { Known { version, policy } } else { Known::PLAIN })
     }
@@ -59,7 +59,7 @@ impl Topic {
     /// Reads the topic's policy. Returns `None` if the name is not a topic, which is always the
     /// case below feature level 12.
     pub fn policy(&self) -> Pending<Option<Policy>> {
-        let op = Op::new(QueueShow { cursor: 0, shown: Shown::Standing, name: &self.name });
+        let op = Op::new(QueueShow { cursor: 0, shown: QueueReport::QueueState, name: &self.name });
         let topic = self.clone();
         self.handle.call(op.at_present_level(), Duration::ZERO, None, move |_, outcome| {
             if let Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) = outcome
@@ -141,11 +141,11 @@ impl Topic {
             for schedule in topic.schedules().await? {
                 topic.unschedule(schedule.label).await?;
             }
-            for side in Side::ALL {
+            for side in SubQueue::ALL {
                 topic.purge(Selection::of(*side)).await?;
             }
             let known = topic.read().await?;
-            let delete = |partition| topic.order(partition, Configuring::Delete, known);
+            let delete = |partition| topic.order(partition, PolicyAction::Delete, known);
             let standings = topic.standings(known.policy.partitions).await?;
             // Another topic may have the name of a partition.
             let own =
@@ -173,9 +173,9 @@ impl Topic {
             let what = "its name leaves no room for a partition's number. Use a shorter name, or fewer partitions";
             return Err(self.invalid("configure topic", what));
         }
-        let pages = all(added.clone().map(|it| self.show(it, Shown::Standing, 0))).await?;
+        let pages = all(added.clone().map(|it| self.show(it, QueueReport::QueueState, 0))).await?;
         for (at, page) in added.zip(&pages) {
-            let Standing { version, partition, bytes, name, .. } = page.only()?;
+            let QueueState { version, partition, bytes, name, .. } = page.only()?;
             if if version == 0 { bytes > 0 } else { partition != at } {
                 let (subject, node) = (self.subject("configure topic"), format!("partition {at}"));
                 let text = format!(
@@ -196,7 +196,8 @@ impl Topic {
 
     /// Refuses to delete a partition of another topic by its own name.
     async fn vet_no_partition(&self) -> Result<(), Error> {
-        let at = self.show(0, Shown::Standing, 0).await?.only::<Standing<'_>>()?.partition;
+        let at =
+            self.show(0, QueueReport::QueueState, 0).await?.only::<QueueState<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
         if at > 0 && at < owner.read().await?.policy.partitions {
             let owner = owner.name.readable();
@@ -210,8 +211,8 @@ impl Topic {
 
     /// Whether a plain queue has neither messages nor consumers that wait.
     async fn is_unused(&self) -> Result<bool, Error> {
-        let page = self.show(0, Shown::Standing, 0).await?;
-        let Standing { bytes, waiters, .. } = page.only()?;
+        let page = self.show(0, QueueReport::QueueState, 0).await?;
+        let QueueState { bytes, waiters, .. } = page.only()?;
         Ok(bytes == 0 && waiters == 0)
     }
 
@@ -253,7 +254,8 @@ impl Topic {
                 memory.reading = None;
             }
         } else if now.since(memory.read_at) >= POLICY_READ_EVERY {
-            (memory.read_at, memory.reading) = (now, Some(self.show(0, Shown::Standing, 0)));
+            (memory.read_at, memory.reading) =
+                (now, Some(self.show(0, QueueReport::QueueState, 0)));
         }
         memory.known
     }
@@ -266,7 +268,7 @@ impl Topic {
 
     /// The policy as partition 0 has it now.
     pub(super) async fn read(&self) -> Result<Known, Error> {
-        self.remember(&self.show(0, Shown::Standing, 0).await?)
+        self.remember(&self.show(0, QueueReport::QueueState, 0).await?)
     }
 
     /// The same, after the topic was made if it is to be.
@@ -275,11 +277,11 @@ impl Topic {
         if known.version > 0 || !self.creates {
             return Ok(known);
         }
-        let quota: Quota = self.show(0, Shown::Quota, 0).await?.only()?;
+        let quota: Quota = self.show(0, QueueReport::Quota, 0).await?.only()?;
         if quota.creates {
             self.vet_names(1..quota.policy.partitions).await?;
         }
-        self.order(0, Configuring::Open, known).await?;
+        self.order(0, PolicyAction::Open, known).await?;
         self.spread().await
     }
 
@@ -287,7 +289,7 @@ impl Topic {
     pub(super) async fn repair(&self, partitions: &[u32]) -> Result<Known, Error> {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
-        all(later.map(|partition| self.order(*partition, Configuring::Adopt, known))).await?;
+        all(later.map(|partition| self.order(*partition, PolicyAction::Adopt, known))).await?;
         // If it was deleted before they adopted it, nobody would read them.
         self.open().await
     }
@@ -302,7 +304,7 @@ impl Topic {
 
     async fn spread(&self) -> Result<Known, Error> {
         let known = self.read().await?;
-        let adopt = |partition| self.order(partition, Configuring::Adopt, known);
+        let adopt = |partition| self.order(partition, PolicyAction::Adopt, known);
         all((1..known.policy.partitions).map(adopt)).await?;
         Ok(known)
     }
@@ -330,10 +332,10 @@ impl Topic {
     }
 
     async fn set(&self, known: Known) -> Result<(), Error> {
-        self.order(0, Configuring::Set, known).await
+        self.order(0, PolicyAction::Set, known).await
     }
 
-    fn order(&self, partition: u32, how: Configuring, known: Known) -> Pending<()> {
+    fn order(&self, partition: u32, how: PolicyAction, known: Known) -> Pending<()> {
         let (name, policy) = (&self.partition(partition), &known.policy.to_bytes());
         self.tell(QueueConfigure {
             call: Call::NONE,

@@ -1,6 +1,6 @@
 //! Reading messages without consuming them: peeks, and replays of retained messages.
 
-use super::{MessageId, NewMessage, Selection, Side, Topic, all};
+use super::{MessageId, NewMessage, Selection, SubQueue, Topic, all};
 use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
@@ -47,7 +47,7 @@ impl Topic {
     /// Creates a reader of the acknowledged messages that are retained for the policy's
     /// `retain_ms`.
     pub fn replay(&self) -> Reader {
-        self.peek(Selection::of(Side::Kept))
+        self.peek(Selection::of(SubQueue::Kept))
     }
 }
 
@@ -93,9 +93,9 @@ impl Reader {
         let Source { topic, name: reader, which, .. } = self.source.clone();
         let passed = self.source.place().passed.clone();
         Operation::new(async move {
-            if reader.is_empty() || which.side != Side::Kept {
+            if reader.is_empty() || which.side != SubQueue::Kept {
                 return Err(topic.invalid(
-                    "mark position in queue",
+                    "commit offset in queue",
                     "only a named replay can commit a position",
                 ));
             }

@@ -8,7 +8,7 @@ use crate::runtime::pending::Pending;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 use wire::message::QueueSchedule;
-use wire::queues::{self, Shown};
+use wire::queues::{self, QueueReport};
 use wire::{Call, Code};
 
 /// Where the system keeps its time zones, unless `TZDIR` says otherwise.
@@ -103,7 +103,7 @@ impl Topic {
         self.steps(|topic| async move {
             if schedule.when.is_empty() {
                 return Err(topic.invalid(
-                    "schedule in queue",
+                    "change schedule of queue",
                     "the schedule is empty. Give a cron expression or an interval",
                 ));
             }
@@ -146,7 +146,7 @@ impl Topic {
         self.steps(|topic| async move {
             let (mut all, mut cursor) = (Vec::new(), 0);
             loop {
-                let page = topic.show(0, Shown::Schedules, cursor).await?;
+                let page = topic.show(0, QueueReport::Schedules, cursor).await?;
                 all.extend(page.rows()?.into_iter().map(scheduled));
                 cursor = page.cursor;
                 if cursor == 0 {

@@ -1,7 +1,7 @@
 //! Sending: each message is routed by its key, and rerouted until a partition accepts it.
 
 use super::policy::Known;
-use super::{Fate, MessageId, Outgoing, Page, Topic, unreadable};
+use super::{MessageId, Outgoing, Page, SendStatus, Topic, unreadable};
 use crate::limits::{BACKOFF_MAX, POLICY_CHANGES_MAX};
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
@@ -22,7 +22,7 @@ pub struct Sent {
     /// The message's id or, for a duplicate or coalesced message, the existing message's id.
     pub id: MessageId,
     /// The send status: `Queued`, `Duplicate` or `Coalesced`.
-    pub fate: Fate,
+    pub fate: SendStatus,
 }
 
 /// Messages on their way.
@@ -138,14 +138,14 @@ impl Sending {
             for (row, at) in places.into_iter().enumerate() {
                 self.results[at] = match receipts.as_ref().map(|all| (all[row].id, all[row].fate()))
                 {
-                    Ok((_, Some(Fate::Moved))) => {
+                    Ok((_, Some(SendStatus::Moved))) => {
                         let key = self.messages[at].draft().key();
                         if let Some(next) = partition::next(key, &known.policy, partition) {
                             moved.entry(next).or_default().push(at);
                         }
                         None
                     }
-                    Ok((_, Some(Fate::Refused))) => {
+                    Ok((_, Some(SendStatus::Refused))) => {
                         Some(Err(self.topic.refused(SEND, partition, Code::NotUnique)))
                     }
                     Ok((id, Some(fate))) => {

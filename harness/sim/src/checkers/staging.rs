@@ -6,9 +6,9 @@
 
 use engine::engine::Engine;
 use engine::ids::{GroupId, Index, Term};
+use engine::shard::Awaited;
 use engine::shard::Shard;
 use engine::shard::{CallId, Caller};
-use engine::shard::Awaited;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::Request;
 use wire::limits::FRAME_BYTES_MAX;

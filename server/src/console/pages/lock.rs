@@ -88,7 +88,7 @@ fn take(name: &[u8], fence: u64) -> Option<Action> {
         consequence: "The next waiter gets the lock. The holder keeps running until it notices: make sure that it has stopped, or that the protected resource rejects stale fencing tokens.",
         method: "POST",
         url: format!("{}/break?fence={fence}", in_api("locks", name)?),
-        command: format!("lock break --fence {fence}"),
+        command: format!("lock revoke --fence {fence}"),
         last_words: show::argument(name),
         care: Care::NeedsReason,
     })

@@ -131,7 +131,7 @@ async fn broken(look: &Look<'_>) -> Card {
     Card::table("Deadlocks broken", &["Refused at", "Members", "When"], rows)
         .missing(found.missing)
         .or_empty("None recently. When transactions wait for each other, the youngest is refused.")
-        .command("lock journal --deadlocks")
+        .command("lock history --deadlocks")
 }
 
 /// The graph as a picture of clients, and as a table of waits.
