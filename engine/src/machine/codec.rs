@@ -1,7 +1,7 @@
 //! How the rows of a snapshot are written and read: integers little-endian, bytes behind their length.
 
-use super::restore::Corrupt;
-use super::walk::Owed;
+use super::collections::walk::Owed;
+use super::snapshot::restore::Corrupt;
 use crate::ids::SessionId;
 use crate::time::Elapsed;
 use alloc::vec::Vec;

@@ -1,10 +1,10 @@
 //! What only the simulator and the tests ask of a machine, or look at.
 
 use super::codec::{begin_row, end_row};
-use super::ledger::Census;
 use super::queues::QueueTable;
-use super::restore::Corrupt;
+use super::sessions::Census;
 use super::snapshot::SECTIONS;
+use super::snapshot::restore::Corrupt;
 use super::{Applied, Machine, MachineConfig, ReadAsk, ReadAt, Turn, View, Wake};
 use crate::time::Elapsed;
 use alloc::vec::Vec;

@@ -1,6 +1,6 @@
 //! A table alone, for `cargo bench`.
 
-use super::table::{Row, Table};
+use super::collections::table::{Row, Table};
 use crate::secret::Secret;
 use alloc::vec::Vec;
 

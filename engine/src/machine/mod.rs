@@ -45,64 +45,52 @@
 //! Exactly-once calls: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. Fencing: Kleppmann,
 //! How to do distributed locking, 2016.
 
-mod request;
-mod guarded;
-mod batch;
-mod ledger;
+mod apply;
+mod collections;
 mod sessions;
-mod steps;
-mod oldest;
 mod locks;
 mod queues;
-mod bodies;
+mod queue_access;
 pub mod cache;
-mod circles;
 mod outbox;
-mod mail;
 #[cfg(feature = "simulator")]
 pub mod measure;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 pub mod meta;
 mod snapshot;
-mod restore;
 mod codec;
-mod reborn;
-mod page;
-mod table;
-mod walk;
-mod slab;
-mod small;
+mod pagination;
 
 #[cfg(test)]
 mod tests;
 
+#[cfg(any(test, feature = "simulator"))]
+pub use apply::cross_shard::Took;
+pub use apply::deadlocks::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
 pub use cache::LINE_OVERHEAD_BYTES;
 pub use cache::adoption::Adoption;
-pub use cache::cost::new_line_cost;
+pub use cache::entry::cost::new_line_cost;
+pub use cache::prefetch::{WARM_MAX, Warm};
 pub use cache::replacement::{EvictionRound, read_victims};
-pub use cache::warm::{WARM_MAX, Warm};
-pub use circles::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
-#[cfg(any(test, feature = "simulator"))]
-pub use mail::Took;
+pub(crate) use collections::table::Probe;
 pub use queues::bodies::lost::{LossCursor, LostMessages, PageLoss};
 pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageNews, PageUse};
-pub use queues::control::is_topic_mail;
-pub use queues::receipts::Receipts;
-pub use queues::room::QueueRoom;
+pub use queues::capacity::QueueRoom;
+pub use queues::delivery::receipts::Receipts;
 pub use queues::schedules::Strike;
 pub use queues::show::MessageView;
-pub use reborn::{TOKENS_SKIPPED, Times};
-pub use restore::{Checksum, Corrupt, Restore, Restored};
+pub use queues::topics::control::is_topic_mail;
+pub use snapshot::backup::{TOKENS_SKIPPED, Times};
+pub use snapshot::restore::{Checksum, Corrupt, Restore, Restored};
 pub use snapshot::{Slice, SliceProgress};
-pub(crate) use table::Probe;
 
+use self::apply::deferred::Turn;
 use self::cache::Cache;
-use self::ledger::Ledger;
 use self::locks::Locks;
 use self::outbox::Mails;
 use self::queues::Queues;
-use self::steps::Turn;
+use self::sessions::Ledger;
 use crate::entry::kind;
 use crate::ids::SessionId;
 use crate::level::Level;

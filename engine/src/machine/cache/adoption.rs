@@ -14,7 +14,7 @@
 use super::replacement::{put_victim, read_victims};
 use super::{COMMON, Cache};
 use crate::limits::{LINES_EVICTED_BYTES_MAX, LINES_LOOKED_MAX};
-use crate::machine::table::Row as _;
+use crate::machine::collections::table::Row as _;
 use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};

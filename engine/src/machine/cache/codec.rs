@@ -8,15 +8,15 @@
 //!
 //! A row has the fields in brackets only if they say something, which none does below level 14.
 
-use super::cost::Charge;
+use super::entry::cost::Charge;
 use super::namespaces::Namespace;
 use super::owners::LineOwner;
 use super::{Blocks, Cache, HitCounts, Line};
 use crate::machine::codec::{RowReader, kept, put_bytes, put_owed};
-use crate::machine::ledger::Ledger;
-use crate::machine::restore::{Corrupt, Part};
+use crate::machine::collections::table::Row;
+use crate::machine::sessions::Ledger;
+use crate::machine::snapshot::restore::{Corrupt, Part};
 use crate::machine::snapshot::{Slice, SliceProgress, walk};
-use crate::machine::table::Row;
 use alloc::vec::Vec;
 use wire::bytes::Put;
 use wire::message::OnFull;

@@ -3,9 +3,9 @@
 use super::codec::{put_line, put_namespace, put_owner};
 use super::{Cache, LineTable, Pool};
 use crate::level::Level;
+use crate::machine::collections::table::Row;
 use crate::machine::inspect::{put_sorted, row};
-use crate::machine::ledger::Census;
-use crate::machine::table::Row;
+use crate::machine::sessions::Census;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 

@@ -20,37 +20,36 @@
 pub(super) mod adoption;
 mod changes;
 mod codec;
-pub(super) mod cost;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
-mod line;
+mod entry;
 mod namespaces;
 mod order;
 mod owners;
 mod recency;
 pub(super) mod replacement;
-pub(super) mod room;
+pub(super) mod budget;
 mod shadow;
 mod show;
-mod together;
-pub(super) mod warm;
+mod batch;
+pub(super) mod prefetch;
 
 pub(super) use self::show::keys_of;
 
 use self::adoption::AdoptionCursor;
+use self::budget::writes_evict;
 use self::changes::Changes;
-use self::cost::Charge;
-use self::line::{Blocks, Line, LineTable};
+use self::entry::cost::Charge;
+use self::entry::{Blocks, Line, LineTable};
 use self::namespaces::Namespace;
 use self::order::{LINES_MAX, LineOrder};
 use self::owners::LineOwner;
 use self::recency::Recency;
 use self::replacement::Replacement;
-use self::room::writes_evict;
+use super::apply::sessions::Verdict;
+use super::collections::table::{Probe, Row, Table};
+use super::sessions::{Ledger, Timer};
 use crate::level::Level;
-use crate::machine::ledger::{Ledger, Timer};
-use crate::machine::sessions::Verdict;
-use crate::machine::table::{Probe, Row, Table};
 use crate::machine::{Outcome, View};
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
@@ -302,7 +301,7 @@ impl Cache {
             }
             CacheRequest::CacheCheck(it) => {
                 let found = self.live_line(ledger, &self.lines.probe(it.key), it.key);
-                let refused = self.refusal(ledger, found, together::checked(it.expect, it.version));
+                let refused = self.refusal(ledger, found, batch::checked(it.expect, it.version));
                 let token = found.map_or(0, |slot| self.lines[slot].version);
                 refused.unwrap_or(Outcome::Done { token })
             }

@@ -9,13 +9,13 @@
 //! - Where no namespace has a policy, no key is looked up here.
 
 use super::adoption::covers_older_lines;
-use super::room::writes_evict;
+use super::budget::writes_evict;
 use super::{COMMON, Cache, HitCounts, Pool, line_deadline};
 use crate::level::Level;
 use crate::limits::NAMESPACES_MAX;
-use crate::machine::ledger::Ledger;
-use crate::machine::small::SmallBytes;
-use crate::machine::table::{Row, Table};
+use crate::machine::collections::small_bytes::SmallBytes;
+use crate::machine::collections::table::{Row, Table};
+use crate::machine::sessions::Ledger;
 use crate::machine::{Outcome, View};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;

@@ -8,7 +8,7 @@
 //! About 17 bytes a line where lines are written at random, and 78 where each is alone in its run. So runs are merged once they have
 //! fewer than three lines on average and take a thirteenth of the budget.
 
-use crate::machine::slab::{Linked, Links, List, Slab};
+use crate::machine::collections::slab::{Linked, Links, List, Slab};
 use crate::machine::snapshot::Slice;
 use alloc::vec::Vec;
 

@@ -3,7 +3,7 @@
 //! # How it works
 //!
 //! - Reads are in no log, so replicas can't agree on them. The leader chooses, and names the lines that are to go in an entry
-//!   ([`kind::EVICT`](crate::entry::kind::EVICT)). When to do so is decided in [`room`](super::room).
+//!   ([`kind::EVICT`](crate::entry::kind::EVICT)). When to do so is decided in [`room`](super::budget).
 //! - It is S3-FIFO on the one list that there is, that of versions. The last tenth of the budget is *young*. A line that nobody read
 //!   while it was young goes. A *hand* walks round the old ones, and takes those that were not read since it last came by.
 //! - A key whose line went young is remembered for a while. If it is written again, that counts as a read.
@@ -26,13 +26,13 @@
 //!
 //! Yang, Zhang, Qiu, Yue, Rashmi: FIFO queues are all you need for cache eviction, 2023.
 
+use super::budget::{CROWDED, ROOMY};
 use super::recency::READS_MAX;
-use super::room::{CROWDED, ROOMY};
 use super::shadow::Shadow;
 use super::{Became, COMMON, Cache, Line, LineOrder, LineTable, Pool};
 use crate::limits::{LINES_EVICTED_BYTES_MAX, LINES_LOOKED_MAX};
-use crate::machine::ledger::Ledger;
-use crate::machine::table::{Probe, Row as _};
+use crate::machine::collections::table::{Probe, Row as _};
+use crate::machine::sessions::Ledger;
 use crate::mutant::{self, Mutant};
 use crate::status::ShadowStatus;
 use alloc::boxed::Box;

@@ -9,7 +9,7 @@
 
 use super::recency::READS_MAX;
 use super::replacement::YOUNG;
-use crate::machine::table::Probe;
+use crate::machine::collections::table::Probe;
 use crate::status::ShadowStatus;
 use alloc::collections::BTreeMap;
 use wire::message::Eviction;

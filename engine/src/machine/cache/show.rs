@@ -5,9 +5,9 @@
 use super::changes::Noted;
 use super::{Became, Cache};
 use crate::limits::{LINES_LOOKED_MAX, LINES_TOLD_BYTES_MAX};
-use crate::machine::ledger::{Ledger, left_ms};
-use crate::machine::page::{ListPage, PageLimits};
-use crate::machine::table::Row as _;
+use crate::machine::collections::table::Row as _;
+use crate::machine::pagination::{ListPage, PageLimits};
+use crate::machine::sessions::{Ledger, left_ms};
 use crate::machine::{ReadAsk, ReadAt, View};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;

@@ -12,17 +12,17 @@
 //! Grants come in their order. There may be as many as sessions: so they are written and read one by one, and what is
 //! left of them is kept when one is about to change.
 
-use super::remains::Remains;
+use super::retained::Remains;
 use super::{Grant, Lock, Locks};
 use crate::level::Level;
 use crate::machine::codec::{
     LENGTH_BYTES, RowReader, begin_row, end_row_after, kept, put_bytes, put_count,
 };
-use crate::machine::ledger::{Ledger, Owner, Resource, Transaction, Wait};
-use crate::machine::restore::{Corrupt, Part, shed_map};
-use crate::machine::slab::Slab;
+use crate::machine::collections::slab::Slab;
+use crate::machine::collections::walk::{Owed, WalkStep};
+use crate::machine::sessions::{Ledger, Owner, Resource, Transaction, Wait};
+use crate::machine::snapshot::restore::{Corrupt, Part, shed_map};
 use crate::machine::snapshot::{Slice, SliceProgress, VERSION_MAIL, VERSION_TRANSACTIONS, skipped};
-use crate::machine::walk::{Owed, WalkStep};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;

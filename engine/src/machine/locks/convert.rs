@@ -7,12 +7,12 @@
 //! - A grant that stands for several acquires is not converted: whoever made the others counts on its mode, and on its
 //!   fence. For the same reason nothing is granted again to whoever waits to have it alone.
 
-use super::circles::member_of;
+use super::deadlocks::member_of;
 use super::{Grant, Locks, owner_of};
 use crate::level::Level;
-use crate::machine::ledger::{Ask, Ledger, Owner};
-use crate::machine::request::SessionCall;
-use crate::machine::sessions::Verdict;
+use crate::machine::apply::request::SessionCall;
+use crate::machine::apply::sessions::Verdict;
+use crate::machine::sessions::{Ask, Ledger, Owner};
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use wire::message::{LockConvert, LockMode};

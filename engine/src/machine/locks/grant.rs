@@ -3,9 +3,9 @@
 //! There are millions of them, and each release and each acquire looks at one. So a grant is a cache line, and what only
 //! some have lies apart.
 
-use crate::machine::ledger::{Owner, Transaction};
-use crate::machine::slab::{Linked, Links};
-use crate::machine::small::SmallBytes;
+use crate::machine::collections::slab::{Linked, Links};
+use crate::machine::collections::small_bytes::SmallBytes;
+use crate::machine::sessions::{Owner, Transaction};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use core::num::NonZeroU64;

@@ -8,8 +8,8 @@
 use super::rules::keeps_value;
 use super::{Grant, Locks, owner_of};
 use crate::limits::LOCK_PARTIES_SHOWN_MAX;
-use crate::machine::ledger::{Ask, Claim, Ledger, Owner};
-use crate::machine::request::SessionCall;
+use crate::machine::apply::request::SessionCall;
+use crate::machine::sessions::{Ask, Claim, Ledger, Owner};
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use wire::message::LockHandOver;

@@ -37,13 +37,13 @@
 
 mod grant;
 mod convert;
-mod circles;
+mod deadlocks;
 mod hand_over;
 mod permits;
-mod remains;
+mod retained;
 mod resume;
 mod rules;
-mod settle;
+mod expiry;
 mod show;
 mod notice;
 mod take;
@@ -54,23 +54,23 @@ mod inspect;
 use self::codec::OpenLock;
 use self::grant::Grant;
 use self::permits::Permits;
-use self::remains::{Remains, held_until};
+use self::retained::{Remains, held_until};
 use self::rules::{
     after_release, covers, excludes, given_back, is_any_fence_right, is_next, is_try, keeps_value,
     lapsed, lease_deadline, longer_lease, most_ahead,
 };
 
-use self::settle::Settled;
-use crate::level::Level;
-use crate::limits::{GRANTS_MAX, LOCKS_MAX, WAITERS_MAX};
-use crate::machine::ledger::{
+use self::expiry::Settled;
+use super::apply::request::SessionCall;
+use super::apply::sessions::Verdict;
+use super::collections::slab::{List, Slab};
+use super::collections::small_bytes::SmallBytes;
+use super::collections::table::{Probe, Row, Table};
+use super::sessions::{
     Ask, Claim, EndsNow, Ledger, Owned, Owner, Resource, Timer, Transaction, Wait, Waiter, Waitlist,
 };
-use crate::machine::request::SessionCall;
-use crate::machine::sessions::Verdict;
-use crate::machine::slab::{List, Slab};
-use crate::machine::small::SmallBytes;
-use crate::machine::table::{Probe, Row, Table};
+use crate::level::Level;
+use crate::limits::{GRANTS_MAX, LOCKS_MAX, WAITERS_MAX};
 use crate::machine::{Outcome, Turn};
 use crate::secret::Secret;
 use crate::status::MachineStatus;

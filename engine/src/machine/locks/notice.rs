@@ -6,7 +6,7 @@
 use super::show::{count, since_ms};
 use super::{Locks, owner_of};
 use crate::ids::SessionId;
-use crate::machine::ledger::{Ask, Ledger, Waiter};
+use crate::machine::sessions::{Ask, Ledger, Waiter};
 use crate::machine::{Outcome, ReadAsk, ReadAt, View};
 use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;

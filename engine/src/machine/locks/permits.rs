@@ -9,7 +9,7 @@
 
 use super::{Lock, Locks};
 use crate::machine::Turn;
-use crate::machine::ledger::{Claim, Ledger};
+use crate::machine::sessions::{Claim, Ledger};
 use crate::mutant::{self, Mutant};
 use wire::Code;
 use wire::message::LockMode;

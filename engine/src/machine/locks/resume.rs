@@ -10,8 +10,8 @@
 use super::rules::lease_deadline;
 use super::{Grant, Locks};
 use crate::ids::SessionId;
-use crate::machine::ledger::{Ledger, Owner, Transaction};
-use crate::machine::request::SessionCall;
+use crate::machine::apply::request::SessionCall;
+use crate::machine::sessions::{Ledger, Owner, Transaction};
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use wire::Code;

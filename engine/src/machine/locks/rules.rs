@@ -1,6 +1,6 @@
 //! The rules of locks, each a function of its own: a bug may be planted in any of them.
 
-use crate::machine::ledger::Waitlist;
+use crate::machine::sessions::Waitlist;
 use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
 use wire::Code;

@@ -14,8 +14,8 @@
 use super::permits::Permits;
 use super::{Grant, Lock, Locks, owner_of};
 use crate::limits::{LOCK_LIST_BYTES_MAX, LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
-use crate::machine::ledger::{Ask, Ledger, Owner, Resource, Waiter, left_ms, millis_since};
-use crate::machine::page::{ListPage, PageLimits};
+use crate::machine::pagination::{ListPage, PageLimits};
+use crate::machine::sessions::{Ask, Ledger, Owner, Resource, Waiter, left_ms, millis_since};
 use crate::machine::{ReadAsk, ReadAt, View};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;

@@ -8,12 +8,12 @@
 //!   is reopened. Below that level the lock stays closed.
 
 use super::Locks;
-use super::settle::Settled;
+use super::expiry::Settled;
 use crate::level::Level;
 use crate::limits::LOCK_PARTIES_SHOWN_MAX;
-use crate::machine::ledger::Ledger;
-use crate::machine::request::SessionCall;
-use crate::machine::sessions::Verdict;
+use crate::machine::apply::request::SessionCall;
+use crate::machine::apply::sessions::Verdict;
+use crate::machine::sessions::Ledger;
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use wire::Code;

@@ -11,7 +11,7 @@
 use super::{Mails, Sent};
 use crate::ids::GroupId;
 use crate::machine::codec::{RowReader, begin_row, end_row, put_bytes};
-use crate::machine::restore::{Corrupt, Part, shed_bytes};
+use crate::machine::snapshot::restore::{Corrupt, Part, shed_bytes};
 use crate::machine::snapshot::{Slice, SliceProgress};
 use crate::mutant::{self, Mutant};
 use alloc::collections::{BTreeMap, VecDeque};

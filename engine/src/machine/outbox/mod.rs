@@ -24,12 +24,12 @@ mod codec;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 
+use self::codec::Rows;
 use crate::ids::GroupId;
 use crate::limits::{MAIL_BYTES_MAX, MAIL_MAX, MAIL_WAITING_BYTES_MAX};
 use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
-use codec::Rows;
 
 /// The mail of one group: what it wrote and was not taken yet, and what it took.
 #[derive(Default)]

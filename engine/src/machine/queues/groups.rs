@@ -9,14 +9,14 @@
 //!   so a new policy looks at none.
 //! - A group that has no message and does not rest has no row.
 
+use super::capacity::GROUP_BYTES;
 use super::messages::{MessageState, QueueMessage};
-use super::room::GROUP_BYTES;
-use super::sorted::Sorted;
 use super::{LabelKey, Queues};
-use crate::machine::ledger::{Ledger, QueueTimer, Timer};
-use crate::machine::slab::NIL;
-use crate::machine::small::SmallBytes;
-use crate::machine::table::Row;
+use crate::machine::collections::slab::NIL;
+use crate::machine::collections::small_bytes::SmallBytes;
+use crate::machine::collections::sorted::Sorted;
+use crate::machine::collections::table::Row;
+use crate::machine::sessions::{Ledger, QueueTimer, Timer};
 use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Elapsed};
 use wire::queues::{Draft, Event, Unique};

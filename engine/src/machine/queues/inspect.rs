@@ -1,15 +1,15 @@
 //! What only the simulator and the tests look at: the queues' invariants, and their rows in one order.
 
 use super::bodies::BodyAt;
+use super::capacity::{DOSSIER_BYTES, GROUP_BYTES, HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
 use super::codec::{Places, QueueTable, put_group, put_memo, put_queue, put_schedule};
-use super::dead::DeadLetters;
 use super::messages::MessageState;
-use super::room::{DOSSIER_BYTES, GROUP_BYTES, HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
+use super::topics::dead_letters::DeadLetters;
 use super::{Counts, Queue, Queues};
 use crate::machine::codec::{LENGTH_BYTES, put_bytes};
+use crate::machine::collections::slab::NIL;
 use crate::machine::inspect::{put_sorted, row};
-use crate::machine::ledger::{Census, Ledger, Owned, Resource};
-use crate::machine::slab::NIL;
+use crate::machine::sessions::{Census, Ledger, Owned, Resource};
 use crate::time::Elapsed;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -3,12 +3,12 @@
 //! Whoever changes a message unlinks it, changes it, and links it again or takes it out.
 
 use super::bodies::BodyAt;
-use super::room::{DOSSIER_BYTES, HANDLE_BYTES};
-use super::sorted::Ranked;
+use super::capacity::{DOSSIER_BYTES, HANDLE_BYTES};
 use super::{Queue, Queues};
-use crate::machine::ledger::{Ledger, Owned, Timer};
-use crate::machine::slab::NIL;
-use crate::machine::table::Row;
+use crate::machine::collections::slab::NIL;
+use crate::machine::collections::sorted::Ranked;
+use crate::machine::collections::table::Row;
+use crate::machine::sessions::{Ledger, Owned, Timer};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;

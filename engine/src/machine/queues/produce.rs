@@ -1,13 +1,13 @@
 //! How messages come: alone or several at once, unless they were seen before, are not unique, or belong elsewhere by now.
 
 use super::bodies::BodyAt;
-use super::memos::MemoKind;
+use super::labels::MemoKind;
 use super::messages::{MessageHandle, MessageState, Rare};
-use super::warm::warm_rows;
+use super::prefetch::warm_rows;
 use super::{Pushed, Queues};
 use crate::level::Level;
-use crate::machine::ledger::Ledger;
-use crate::machine::slab::NIL;
+use crate::machine::collections::slab::NIL;
+use crate::machine::sessions::Ledger;
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};

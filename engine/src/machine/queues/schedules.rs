@@ -3,13 +3,14 @@
 //! The machine has no calendar, and does not read what a schedule says. Whoever leads works the ticks out, and says each in a
 //! [`Strike`]. That is taken only if it names the tick that is next here: so each tick is taken once, whatever clocks say.
 
-use super::room::SCHEDULE_BYTES;
+use super::capacity::SCHEDULE_BYTES;
 use super::{LabelKey, Pushed, Queues};
 use crate::limits::SCHEDULES_MAX;
 use crate::machine::Turn;
-use crate::machine::ledger::Ledger;
-use crate::machine::small::SmallBytes;
-use crate::machine::table::{self, Table};
+use crate::machine::collections::small_bytes::SmallBytes;
+use crate::machine::collections::table;
+use crate::machine::collections::table::Table;
+use crate::machine::sessions::Ledger;
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;

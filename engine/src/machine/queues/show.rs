@@ -2,13 +2,13 @@
 
 use super::bodies::BodyAt;
 use super::change::Choice;
-use super::deliver::AnswerLoad;
-use super::memos::MemoKind;
+use super::delivery::AnswerLoad;
+use super::labels::MemoKind;
 use super::messages::{MessageState, QueueMessage};
 use super::{Queue, Queues};
 use crate::limits::QUEUE_ROWS_SHOWN_MAX;
-use crate::machine::ledger::Ledger;
-use crate::machine::page::{ListPage, PageLimits};
+use crate::machine::pagination::{ListPage, PageLimits};
+use crate::machine::sessions::Ledger;
 use crate::machine::{NOTHING, ReadAsk, ReadAt, View};
 use crate::status::MachineStatus;
 use crate::time::{Elapsed, millis};

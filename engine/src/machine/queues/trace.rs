@@ -3,8 +3,8 @@
 use super::Queues;
 use super::messages::{MessageHandle, MessageState, QueueMessage};
 use crate::limits::{MESSAGES_LOOKED_MAX, TRANSITIONS_MAX};
-use crate::machine::ledger::Ledger;
-use crate::machine::slab::NIL;
+use crate::machine::collections::slab::NIL;
+use crate::machine::sessions::Ledger;
 use crate::time::Elapsed;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -5,8 +5,8 @@
 
 use super::BodyAt;
 use crate::machine::Turn;
-use crate::machine::ledger::Ledger;
 use crate::machine::queues::Queues;
+use crate::machine::sessions::Ledger;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;

@@ -1,0 +1,10 @@
+//! Applies log entries, and runs the operations that involve more than one service.
+
+mod batch;
+mod compat;
+pub(super) mod cross_shard;
+pub(super) mod deadlocks;
+pub(super) mod deferred;
+mod guarded;
+pub(super) mod request;
+pub(super) mod sessions;

@@ -1,0 +1,113 @@
+//! Requests to a shard: which service each is asked of.
+//!
+//! [`wire::Request`] is vetted: what is deterministic on a request alone is checked there and nowhere else. The gateway
+//! vets a request before it proposes it. Applying vets the same bytes again, which costs a few nanoseconds and means
+//! that no entry, from whatever leader, can bring a value out of range into the machine.
+//!
+//! Each service has a `request` that says what it does for each kind of its family.
+
+use super::sessions::Verdict;
+use crate::ids::SessionId;
+use crate::level::Level;
+use crate::machine::{Applied, Machine, Outcome, Turn};
+use wire::message::{CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest};
+use wire::{Code, Request};
+
+/// A call, and whose it is.
+#[derive(Clone, Copy)]
+pub(in crate::machine) struct SessionCall {
+    /// The session's slot.
+    pub(in crate::machine) session: u32,
+    /// The call's number.
+    pub(in crate::machine) sequence: u64,
+}
+
+impl Machine {
+    /// Does what a request asks for.
+    pub(in crate::machine) fn request(
+        &mut self,
+        request: &Request<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Applied {
+        if let Some(call) = request.call() {
+            return self.call(call, turn, |machine, session, turn| {
+                let asked = SessionCall { session, sequence: call.sequence };
+                machine.operate(asked, request, turn)
+            });
+        }
+        Applied::Done(match *request {
+            Request::Session(SessionRequest::SessionOpen(it)) => {
+                self.open(SessionId(it.session), it.ttl_ms, turn)
+            }
+            Request::Session(SessionRequest::SessionClose(it)) => {
+                self.close(SessionId(it.session), turn)
+            }
+            // A read is never proposed; one that is all the same reads nothing. Nor is what is no shard's.
+            _ => Outcome::refused(Code::UnknownKind),
+        })
+    }
+
+    fn operate(
+        &mut self,
+        asked: SessionCall,
+        request: &Request<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Verdict {
+        if self.ledger.level() < Level::BOUNDED
+            && let Some(code) = self.settle_at_once(*request, turn)
+        {
+            return Verdict::Now(Outcome::refused(code));
+        }
+        match request {
+            Request::Lock(LockRequest::LockGuarded(it)) => self.operate_guarded(asked, it, turn),
+            Request::Cache(CacheRequest::CacheBatch(it)) => {
+                match self.write_together(asked, it, turn) {
+                    Outcome::Refused { code: Code::Busy, .. } => Verdict::NotYet,
+                    outcome => Verdict::Now(outcome),
+                }
+            }
+            _ => self.serve(asked, request, turn),
+        }
+    }
+
+    /// Does what a lock guards, if the lock is held.
+    #[cold]
+    fn operate_guarded(
+        &mut self,
+        asked: SessionCall,
+        guarded: &LockGuarded<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Verdict {
+        match self.guarded(guarded) {
+            // A send has receipts to tell, and this answer has no room for them.
+            Ok(Request::Queue(QueueRequest::QueueSend(_))) => {
+                Verdict::Now(Outcome::refused(Code::BadMessage))
+            }
+            Ok(write) => self.serve(asked, &write, turn),
+            Err(code @ Code::GuardStale) => {
+                Verdict::Now(self.ledger.refused_under(asked.session, guarded.fence, code))
+            }
+            Err(code) => Verdict::Now(Outcome::refused(code)),
+        }
+    }
+
+    #[inline(always)]
+    pub(in crate::machine) fn serve(
+        &mut self,
+        asked: SessionCall,
+        request: &Request<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Verdict {
+        match request {
+            Request::Lock(request) => self.locks.request(&mut self.ledger, asked, request, turn),
+            Request::Queue(request) => self.queues.request(&mut self.ledger, asked, request, turn),
+            Request::Cache(request) => self.cache.request(&mut self.ledger, *request),
+            Request::Session(SessionRequest::CallCancel(it)) => {
+                Verdict::Now(self.cancel(asked.session, it.waits, turn))
+            }
+            Request::Session(_) | Request::Connection(_) | Request::Admin(_) => {
+                Verdict::Now(Outcome::refused(Code::UnknownKind))
+            }
+        }
+    }
+}

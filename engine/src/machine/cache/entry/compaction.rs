@@ -1,0 +1,216 @@
+//! Compaction: makes the memory of removed entries usable for entries of other sizes.
+//!
+//! Memory that an entry frees serves only its own size class, as long as one neighbour stays in its chunk or in the allocator's page.
+//! Where value sizes drift and a few entries of each size stay, each class would keep all the memory that it ever had.
+//!
+//! # How it works
+//!
+//! - For each class, [`Idle`] counts the bytes that were freed and not used again.
+//! - An allocation that finds nothing idle in its class grows the heap. If an eighth of the budget is idle in other classes, a
+//!   sweep over all slots begins.
+//! - The sweep allocates the survivors of those classes again, so that they lie together and their old pages become free. A chunk
+//!   with free blocks becomes a packed one, which has only the blocks in use. No entry changes its slot.
+//! - Each byte of growth pays for eight bytes of the sweep. So it ends before the heap has grown by another eighth of the budget.
+//!
+//! None of this is state. A steady mix of sizes causes no sweep.
+
+use super::cost::allocated;
+use super::{Blocks, CHUNK, FETCHED, ROOMS};
+use alloc::boxed::Box;
+
+/// A sweep begins when one part in so many of the budget is idle.
+const IDLE_PART: u64 = 8;
+/// The sizes of blocks, then four classes for each power of two up to that of the largest value.
+const CLASSES: usize = ROOMS.len() + 4 * 21;
+/// A chunk with so many free blocks is packed.
+const PACKED_FROM: u32 = 4;
+
+/// Memory that was freed and not used again.
+pub(super) struct Idle {
+    by_class: [u64; CLASSES],
+    bytes: u64,
+    bytes_max: u64,
+    sweep: Option<Sweep>,
+}
+
+#[derive(Clone, Copy)]
+struct Sweep {
+    /// A bit for each class that is moved.
+    classes: u128,
+    /// The next slot.
+    slot: usize,
+    /// The bytes that it may still copy or inspect. The last step may overdraw it.
+    credit: i64,
+}
+
+/// A size class, and the bytes of one allocation in it.
+#[derive(Clone, Copy)]
+pub(super) struct Class {
+    number: usize,
+    bytes: u64,
+}
+
+impl Class {
+    /// The class of a block, by its index in [`ROOMS`].
+    #[inline]
+    pub(super) fn of_block(size: usize) -> Class {
+        Class { number: size, bytes: ((size + 1) * FETCHED) as u64 }
+    }
+
+    /// The class of a key and a value that lie apart.
+    pub(super) fn of_apart(length: usize) -> Class {
+        let bytes = allocated(length);
+        let power = bytes.ilog2() as usize;
+        Class { number: ROOMS.len() + 4 * power + (bytes >> (power - 2) & 3), bytes: bytes as u64 }
+    }
+}
+
+impl Idle {
+    pub(super) fn new(budget: u64) -> Idle {
+        Idle { by_class: [0; CLASSES], bytes: 0, bytes_max: budget / IDLE_PART, sweep: None }
+    }
+
+    #[inline]
+    pub(super) fn on_freed(&mut self, class: Class) {
+        self.by_class[class.number] += class.bytes;
+        self.bytes += class.bytes;
+    }
+
+    /// Chooses the classes that hold at least half of what is idle, and counts them as compacted.
+    fn begin_sweep(&mut self) -> Sweep {
+        let (least, mut classes) = (self.bytes / (2 * CLASSES as u64), 0);
+        for (number, idle) in self.by_class.iter_mut().enumerate() {
+            if *idle > least {
+                classes |= 1 << number;
+                self.bytes -= core::mem::take(idle);
+            }
+        }
+        assert!(classes != 0, "some class has its share of what is idle");
+        Sweep { classes, slot: 0, credit: 0 }
+    }
+}
+
+impl Sweep {
+    fn moves(&self, class: Class) -> bool {
+        self.classes & (1 << class.number) != 0
+    }
+}
+
+impl Blocks {
+    /// Counts an allocation. One that grows the heap pays for a part of the sweep.
+    #[inline]
+    pub(super) fn on_allocated(&mut self, class: Class) {
+        let idle = &mut self.idle;
+        let reused = idle.by_class[class.number].min(class.bytes);
+        idle.by_class[class.number] -= reused;
+        idle.bytes -= reused;
+        if reused < class.bytes && (idle.bytes > idle.bytes_max || idle.sweep.is_some()) {
+            self.sweep(class.bytes - reused);
+        }
+    }
+
+    #[cold]
+    fn sweep(&mut self, grown: u64) {
+        let mut sweep = self.idle.sweep.take().unwrap_or_else(|| self.idle.begin_sweep());
+        sweep.credit += (grown * IDLE_PART).cast_signed();
+        while sweep.slot < self.chunks.len() * CHUNK {
+            if sweep.credit <= 0 {
+                self.idle.sweep = Some(sweep);
+                return;
+            }
+            sweep.credit -= self.sweep_step(&mut sweep).cast_signed();
+        }
+    }
+
+    /// Moves the chunk that begins at the sweep's slot, and what its next entry has apart. Returns the bytes of work.
+    fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
+        let (number, from) = (sweep.slot / CHUNK, sweep.slot % CHUNK);
+        let ahead = self.chunks[number].taken >> from;
+        if ahead == 0 {
+            sweep.slot = (number + 1) * CHUNK;
+            return 1;
+        }
+        let slot = sweep.slot + ahead.trailing_zeros() as usize;
+        sweep.slot = slot + 1;
+        let slot = u32::try_from(slot).expect("slots have 32 bits");
+        let (size, mut work) = (self[slot].size(), FETCHED as u64);
+        if from == 0 && sweep.moves(Class::of_block(size)) {
+            let taken = self.chunks[number].taken;
+            self.move_chunk(number, size, taken.count_zeros() >= PACKED_FROM);
+            work += u64::from(taken.count_ones()) * (size * FETCHED) as u64;
+        }
+        if let Some(apart) = &mut self[slot].apart
+            && sweep.moves(Class::of_apart(apart.len()))
+        {
+            *apart = Box::from(&apart[..]);
+            work += apart.len() as u64;
+        }
+        work
+    }
+}
+
+const _: () = assert!(CLASSES <= u128::BITS as usize);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::cache::entry::cost::{Charge, new_line_cost};
+    use crate::time::Elapsed;
+    use alloc::vec;
+    use alloc::vec::Vec;
+
+    const BUDGET: u64 = 1 << 20;
+
+    /// Fills three quarters of the budget with values of one length, each made of its slot's low byte.
+    fn fill(blocks: &mut Blocks, length: usize) -> Vec<u32> {
+        let insert = |_| {
+            let slot = blocks.insert(b"k", &vec![0; length], 1, Elapsed::MAX, Charge::FLAT);
+            blocks[slot].set_value(0, &vec![slot as u8; length]);
+            slot
+        };
+        (0..BUDGET * 3 / 4 / new_line_cost(1 + length)).map(insert).collect()
+    }
+
+    fn block_bytes(blocks: &Blocks) -> u64 {
+        let chunks = blocks.chunks.iter().filter_map(|chunk| chunk.blocks.as_deref());
+        chunks.map(|blocks| blocks.bytes() as u64).sum()
+    }
+
+    fn addresses(blocks: &Blocks, slots: &[u32]) -> Vec<*const u8> {
+        slots.iter().map(|slot| blocks[*slot].value().as_ptr()).collect()
+    }
+
+    #[test]
+    fn survivors_of_earlier_sizes_keep_their_slots_and_not_their_chunks() {
+        let (mut blocks, mut survivors) = (Blocks::new(BUDGET), Vec::new());
+        for length in [200, 140, 70, 10, 200, 70] {
+            let slots = fill(&mut blocks, length);
+            assert!(block_bytes(&blocks) <= BUDGET, "{} at {length}", block_bytes(&blocks));
+            for (nth, slot) in slots.into_iter().enumerate() {
+                if nth % 61 == 0 { survivors.push((slot, length)) } else { blocks.remove(slot) }
+            }
+        }
+        for (slot, length) in survivors {
+            assert_eq!(blocks[slot].value(), vec![slot as u8; length]);
+            blocks.remove(slot);
+        }
+        assert_eq!(block_bytes(&blocks), 0);
+    }
+
+    #[test]
+    fn values_are_moved_when_another_size_needs_memory_and_not_when_their_own_does() {
+        let mut blocks = Blocks::new(BUDGET);
+        let mut slots = fill(&mut blocks, 1_000);
+        let survivors = slots.split_off(slots.len() - 8);
+        let before = addresses(&blocks, &survivors);
+        for length in [1_000, 3_000] {
+            assert_eq!(addresses(&blocks, &survivors), before);
+            slots.into_iter().for_each(|slot| blocks.remove(slot));
+            slots = fill(&mut blocks, length);
+            slots.truncate(slots.len() - 8);
+        }
+        let after = addresses(&blocks, &survivors);
+        assert!(before.iter().zip(after).all(|(before, after)| *before != after));
+        assert!(survivors.iter().all(|slot| blocks[*slot].value() == [*slot as u8; 1_000]));
+    }
+}

@@ -1,0 +1,63 @@
+//! Looking ahead: brings the lines that a turn is about to read and write into the CPU's cache.
+//!
+//! The way to a line has four steps, each of which knows where the next one leads: its bucket, its
+//! place there, its block, and its place in the order of eviction. With a hundred
+//! thousand lines each is a wait for memory, and half of a node's time at depth was spent on them.
+//! So a group of keys goes through one step together before any goes to the next: a core waits for some
+//! tens of loads as long as for one. Nothing is changed.
+
+use super::Cache;
+use crate::machine::collections::table::Probe;
+use alloc::vec::Vec;
+use core::hint::black_box;
+
+/// Keys that go together, at most: about as many loads as a core keeps under way.
+pub const WARM_MAX: usize = 32;
+
+/// Where keys that were looked at are found, in their order: so that none is hashed twice.
+#[derive(Default)]
+pub struct Warm(Vec<Probe>);
+
+impl Warm {
+    /// Where the key number `nth` is found, if it was looked at.
+    #[inline]
+    pub(crate) fn probe(&self, nth: usize) -> Option<Probe> {
+        self.0.get(nth).copied()
+    }
+}
+
+impl Cache {
+    /// Looks at the first [`WARM_MAX`] of some lines. Says in `warm` where their keys are found.
+    pub(in crate::machine) fn warm<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        warm: &mut Warm,
+    ) {
+        warm.0.clear();
+        warm.0.extend(keys.take(WARM_MAX).map(|key| self.lines.probe(key)));
+        // A few are not worth it: what is asked for next waits as long.
+        if warm.0.len() > 2 {
+            self.fetch(&warm.0);
+        }
+    }
+
+    /// Each loop is short and waits for nothing that it loads: so all of its loads are under way together.
+    fn fetch(&self, probes: &[Probe]) {
+        black_box(probes.iter().map(|probe| self.lines.touch_bucket(probe)).sum::<usize>());
+        let (mut slots, mut lines) = ([None; WARM_MAX], [None; WARM_MAX]);
+        for (slot, probe) in slots.iter_mut().zip(probes) {
+            *slot = self.lines.guess(probe);
+        }
+        let slots = slots[..probes.len()].iter().flatten().map(|slot| **slot);
+        black_box(slots.clone().fold(0, |all, slot| all ^ slot));
+        for (line, slot) in lines.iter_mut().zip(slots) {
+            *line = self.lines.get(slot);
+        }
+        let lines = lines[..probes.len()].iter().flatten();
+        black_box(lines.clone().fold(0, |all, line| all ^ line.touch_block()));
+        black_box(lines.fold(0, |all, line| {
+            all ^ line.touch_apart()
+                ^ self.pools[usize::from(line.pool)].by_version.touch(line.rank)
+        }));
+    }
+}

@@ -1,0 +1,307 @@
+//! Rows at places that never move, and lists threaded through them.
+//!
+//! A [`Slab`] grows by chunks, so that growth copies nothing, and a row keeps its slot from its birth
+//! to its end. A [`List`] links rows of one slab, first to last, with O(1) insertion at the end and
+//! removal anywhere. Slots depend on the history of insertions: nothing that a replica answers or
+//! orders may depend on one, nor what a snapshot says; only in which order it says it.
+
+use crate::machine::snapshot::Slice;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::ops::{Index, IndexMut};
+
+/// No row.
+pub(in crate::machine) const NIL: u32 = u32::MAX;
+/// Rows in one chunk.
+const CHUNK_ROWS: u32 = 256;
+
+/// Where a table's rows lie. Each keeps its slot.
+pub(in crate::machine) trait Slots: IndexMut<u32> {
+    fn len(&self) -> usize;
+    /// Every row's slot is below this.
+    fn slots(&self) -> usize;
+    /// The row at `slot`, if there is one.
+    fn get(&self, slot: u32) -> Option<&Self::Output>;
+}
+
+/// Rows of one size by slot.
+pub(in crate::machine) struct Slab<T> {
+    /// Each is whole from its birth: the way to a row has one bound to check.
+    chunks: Vec<Box<[Cell<T>; CHUNK_ROWS as usize]>>,
+    /// How many were used so far. Those behind are free, and on no list.
+    slots: u32,
+    /// The slot that was freed last, or [`NIL`].
+    free: u32,
+    len: u32,
+}
+
+enum Cell<T> {
+    Row(T),
+    /// The slot that was freed before this one, or [`NIL`].
+    Free(u32),
+}
+
+impl<T> Slab<T> {
+    pub(in crate::machine) const fn new() -> Slab<T> {
+        Slab { chunks: Vec::new(), slots: 0, free: NIL, len: 0 }
+    }
+
+    pub(in crate::machine) fn len(&self) -> usize {
+        self.len as usize
+    }
+
+    /// How many slots were used so far: every row's slot is below.
+    pub(in crate::machine) fn slots(&self) -> usize {
+        self.slots as usize
+    }
+
+    /// Frees the last rows, each once `empty` has emptied it of what it holds itself and spent what that
+    /// costs. The slab is of no use afterwards. True: no row is left.
+    pub(in crate::machine) fn shed(
+        &mut self,
+        slice: &mut Slice,
+        empty: fn(&mut T, &mut Slice) -> bool,
+    ) -> bool {
+        while let Some(last) = self.slots.checked_sub(1) {
+            let cell = self.cell_mut(last);
+            if let Cell::Row(row) = cell
+                && !empty(row, slice)
+            {
+                return false;
+            }
+            (*cell, self.slots) = (Cell::Free(NIL), last);
+            self.chunks.truncate(last.div_ceil(CHUNK_ROWS) as usize);
+            if !slice.spend(1, 0) {
+                return false;
+            }
+        }
+        true
+    }
+
+    #[inline]
+    pub(in crate::machine) fn insert(&mut self, row: T) -> u32 {
+        let slot = if self.free == NIL { self.unused() } else { self.free };
+        let cell = self.cell_mut(slot);
+        let Cell::Free(next) = *cell else { unreachable!("a slot on the free list is free") };
+        *cell = Cell::Row(row);
+        (self.free, self.len) = (next, self.len + 1);
+        slot
+    }
+
+    /// A slot that was never used.
+    fn unused(&mut self) -> u32 {
+        assert_eq!(self.len, self.slots, "one that was freed is used first");
+        assert!(self.slots < NIL, "limits keep rows under 2^32");
+        if self.slots.is_multiple_of(CHUNK_ROWS) {
+            let cells: Vec<_> = (0..CHUNK_ROWS).map(|_| Cell::Free(NIL)).collect();
+            let Ok(chunk) = cells.try_into() else { unreachable!("they are so many") };
+            self.chunks.push(chunk);
+        }
+        self.slots += 1;
+        self.slots - 1
+    }
+
+    #[inline]
+    pub(in crate::machine) fn remove(&mut self, slot: u32) -> T {
+        let free = self.free;
+        match core::mem::replace(self.cell_mut(slot), Cell::Free(free)) {
+            Cell::Row(row) => {
+                self.free = slot;
+                self.len -= 1;
+                row
+            }
+            Cell::Free(_) => panic!("slot {slot} is removed once"),
+        }
+    }
+
+    /// The row at `slot`, if there is one.
+    pub(in crate::machine) fn get(&self, slot: u32) -> Option<&T> {
+        let chunk = self.chunks.get((slot / CHUNK_ROWS) as usize)?;
+        match &chunk[(slot % CHUNK_ROWS) as usize] {
+            Cell::Row(row) => Some(row),
+            Cell::Free(_) => None,
+        }
+    }
+
+    /// Every row with its slot.
+    pub(in crate::machine) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
+        let cells = (0..).zip(self.chunks.iter().flat_map(|chunk| chunk.iter()));
+        cells.filter_map(|(slot, cell)| match cell {
+            Cell::Row(row) => Some((slot, row)),
+            Cell::Free(_) => None,
+        })
+    }
+
+    #[inline]
+    fn cell_mut(&mut self, slot: u32) -> &mut Cell<T> {
+        &mut self.chunks[(slot / CHUNK_ROWS) as usize][(slot % CHUNK_ROWS) as usize]
+    }
+}
+
+impl<T> Slots for Slab<T> {
+    fn len(&self) -> usize {
+        Slab::len(self)
+    }
+    fn slots(&self) -> usize {
+        Slab::slots(self)
+    }
+    fn get(&self, slot: u32) -> Option<&T> {
+        Slab::get(self, slot)
+    }
+}
+
+impl<T> Index<u32> for Slab<T> {
+    type Output = T;
+    #[inline]
+    fn index(&self, slot: u32) -> &T {
+        match &self.chunks[(slot / CHUNK_ROWS) as usize][(slot % CHUNK_ROWS) as usize] {
+            Cell::Row(row) => row,
+            Cell::Free(_) => panic!("slot {slot} is free"),
+        }
+    }
+}
+
+impl<T> IndexMut<u32> for Slab<T> {
+    #[inline]
+    fn index_mut(&mut self, slot: u32) -> &mut T {
+        match self.cell_mut(slot) {
+            Cell::Row(row) => row,
+            Cell::Free(_) => panic!("slot {slot} is free"),
+        }
+    }
+}
+
+/// A row's neighbours in the one list that it is in.
+#[derive(Clone, Copy)]
+pub(in crate::machine) struct Links {
+    prev: u32,
+    next: u32,
+}
+
+impl Links {
+    /// In no list.
+    pub(in crate::machine) const NONE: Links = Links { prev: NIL, next: NIL };
+
+    /// The next one's slot.
+    pub(in crate::machine) fn next(&self) -> Option<u32> {
+        (self.next != NIL).then_some(self.next)
+    }
+
+    /// The previous one's slot.
+    pub(in crate::machine) fn prev(&self) -> Option<u32> {
+        (self.prev != NIL).then_some(self.prev)
+    }
+}
+
+/// A row that a [`List`] can hold.
+pub(in crate::machine) trait Linked {
+    fn links(&self) -> &Links;
+    fn links_mut(&mut self) -> &mut Links;
+}
+
+/// Rows of one slab in an order of their own.
+#[derive(Clone, Copy)]
+pub(in crate::machine) struct List {
+    head: u32,
+    tail: u32,
+    len: u32,
+}
+
+impl List {
+    pub(in crate::machine) const EMPTY: List = List { head: NIL, tail: NIL, len: 0 };
+
+    pub(in crate::machine) fn len(&self) -> usize {
+        self.len as usize
+    }
+
+    pub(in crate::machine) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The first row's slot.
+    pub(in crate::machine) fn first(&self) -> Option<u32> {
+        (self.head != NIL).then_some(self.head)
+    }
+
+    /// The last row's slot.
+    pub(in crate::machine) fn last(&self) -> Option<u32> {
+        (self.tail != NIL).then_some(self.tail)
+    }
+
+    /// Every slot, first to last.
+    pub(in crate::machine) fn iter<'a, T>(
+        &self,
+        rows: &'a impl Index<u32, Output = T>,
+    ) -> impl Iterator<Item = u32> + 'a
+    where
+        T: Linked + 'a,
+    {
+        List::iter_from(self.first(), rows)
+    }
+
+    /// The slot `first`, which is in a list, and every slot behind it.
+    pub(in crate::machine) fn iter_from<'a, T>(
+        first: Option<u32>,
+        rows: &'a impl Index<u32, Output = T>,
+    ) -> impl Iterator<Item = u32> + 'a
+    where
+        T: Linked + 'a,
+    {
+        core::iter::successors(first, |slot| {
+            let next = rows[*slot].links().next;
+            (next != NIL).then_some(next)
+        })
+    }
+
+    /// Appends the row at `slot`, which is in no list.
+    #[inline]
+    pub(in crate::machine) fn push<T: Linked>(
+        &mut self,
+        rows: &mut impl IndexMut<u32, Output = T>,
+        slot: u32,
+    ) {
+        *rows[slot].links_mut() = Links { prev: self.tail, next: NIL };
+        match self.tail {
+            NIL => self.head = slot,
+            tail => rows[tail].links_mut().next = slot,
+        }
+        self.tail = slot;
+        self.len += 1;
+    }
+
+    /// Puts the row at `slot`, which is in no list, ahead of all others.
+    pub(in crate::machine) fn push_first<T: Linked>(
+        &mut self,
+        rows: &mut impl IndexMut<u32, Output = T>,
+        slot: u32,
+    ) {
+        *rows[slot].links_mut() = Links { prev: NIL, next: self.head };
+        match self.head {
+            NIL => self.tail = slot,
+            head => rows[head].links_mut().prev = slot,
+        }
+        self.head = slot;
+        self.len += 1;
+    }
+
+    /// Takes the row at `slot`, which is in this list, out of it.
+    #[inline]
+    pub(in crate::machine) fn unlink<T: Linked>(
+        &mut self,
+        rows: &mut impl IndexMut<u32, Output = T>,
+        slot: u32,
+    ) {
+        assert!(self.len > 0, "the row is in this list");
+        let Links { prev, next } = core::mem::replace(rows[slot].links_mut(), Links::NONE);
+        match prev {
+            NIL => self.head = next,
+            prev => rows[prev].links_mut().next = next,
+        }
+        match next {
+            NIL => self.tail = prev,
+            next => rows[next].links_mut().prev = prev,
+        }
+        self.len -= 1;
+        assert!((self.len == 0) == (self.head == NIL), "an empty list has no first row");
+    }
+}

@@ -1,0 +1,110 @@
+//! Messages that only wait, in a snapshot: each says how it differs from what the one before it suggests. That is a few bytes.
+//!
+//! ```text
+//! run:      0 u64, which is no id | queue u32 | message...
+//! message:  a bit for each field that differs u8 | id, body, pushed, size and priority: those that do, by XOR, as varints
+//!             | group, if it does
+//! ```
+//!
+//! A run counts as one row for each of its messages.
+
+use crate::machine::codec::{RowReader, put_bytes, put_varint};
+use crate::machine::collections::slab::NIL;
+use crate::machine::queues::Queues;
+use crate::machine::queues::bodies::BodyAt;
+use crate::machine::queues::messages::{ID_BITS, MessageHandle, QueueMessage};
+use crate::machine::sessions::Ledger;
+use crate::machine::snapshot::restore::{Corrupt, Part};
+use crate::mutant::{self, Mutant};
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use wire::bytes::Put;
+
+/// Messages in one run.
+const RUN_MESSAGES_MAX: usize = 32;
+const GROUP_DIFFERS: u8 = 1 << 4;
+/// What the first one is compared with.
+const BEFORE_FIRST: MessageHandle =
+    MessageHandle { id: 0, body: BodyAt(0), pushed: Elapsed::ZERO, group: NIL, packed: 0 };
+
+impl MessageHandle {
+    /// The numbers of the message so many behind it, if they came with one send and are alike.
+    fn numbers(&self, behind: u64) -> [u64; 4] {
+        [self.id + behind, self.body.0.wrapping_add(behind), self.pushed.0, self.packed.into()]
+    }
+}
+
+impl Queues {
+    /// Appends a run, with as many of the others as it takes. Says how many it has, and its last id.
+    pub(in crate::machine::queues) fn put_run(
+        &self,
+        out: &mut Vec<u8>,
+        first: QueueMessage,
+        others: impl Iterator<Item = QueueMessage>,
+    ) -> (usize, u64) {
+        out.put_u64(0);
+        out.put_u32(first.queue);
+        let (mut count, mut before) = (0, BEFORE_FIRST);
+        for message in [first].into_iter().chain(others).take(RUN_MESSAGES_MAX) {
+            assert!(message.dossier.is_none(), "its handle says all");
+            assert!(message.handle.id > before.id, "ids rise");
+            let (handle, bits_at) = (message.handle, out.len());
+            out.put_u8(0);
+            for (bit, (is, guess)) in
+                handle.numbers(0).into_iter().zip(before.numbers(1)).enumerate()
+            {
+                if is != guess {
+                    out[bits_at] |= 1 << bit;
+                    put_varint(out, is ^ guess);
+                }
+            }
+            if names_group(&handle, &before) {
+                out[bits_at] |= GROUP_DIFFERS;
+                put_bytes(out, self.group_name(&message));
+            }
+            (count, before) = (count + 1, handle);
+        }
+        (count, before.id)
+    }
+
+    /// Reads the messages of a run.
+    pub(in crate::machine::queues) fn read_run(
+        &mut self,
+        ledger: &mut Ledger,
+        queue: u32,
+        from: &mut RowReader<'_>,
+    ) -> Result<Part, Corrupt> {
+        let mut handle = BEFORE_FIRST;
+        for more in 0..RUN_MESSAGES_MAX as u32 {
+            let (bits, mut numbers) = (from.u8()?, handle.numbers(1));
+            for (_, number) in numbers.iter_mut().enumerate().filter(|(bit, _)| bits >> bit & 1 > 0)
+            {
+                *number ^= from.varint()?;
+            }
+            let [id, body, pushed, packed] = numbers;
+            if id <= handle.id || id >> ID_BITS > 0 || BodyAt(body) == BodyAt::INLINE {
+                break;
+            }
+            let group = if bits & GROUP_DIFFERS > 0 {
+                self.read_group_name(queue, from)?
+            } else {
+                handle.group
+            };
+            let packed = packed.try_into().map_err(|_| Corrupt::Malformed)?;
+            handle =
+                MessageHandle { id, body: BodyAt(body), pushed: Elapsed(pushed), group, packed };
+            self.bodies.hold(handle.body, handle.bytes());
+            let message = self.insert(queue, handle);
+            self.link(ledger, &message);
+            if from.left() == 0 {
+                return Ok(Part::LastWith(more));
+            }
+        }
+        Err(Corrupt::Malformed)
+    }
+}
+
+/// A message says so if it is not of the group before it, also if it is of none.
+fn names_group(handle: &MessageHandle, before: &MessageHandle) -> bool {
+    handle.group != before.group && !(handle.group == NIL && mutant::on(Mutant::RunKeepsGroup))
+}

@@ -1,0 +1,85 @@
+//! What a call that is about several messages was told of each. A session remembers it.
+
+use crate::machine::queues::Queues;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use wire::queues::Receipt;
+
+/// Receipts, which never change. Mostly their ids are in a row and their numbers alike: those cost no allocation. A copy never does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Receipts(Packed);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Packed {
+    InRow { first: u64, number: u32, count: u16 },
+    Listed(Arc<[Receipt]>),
+}
+
+impl From<&[Receipt]> for Receipts {
+    #[inline]
+    fn from(all: &[Receipt]) -> Receipts {
+        let Receipt { id: first, number } =
+            all.first().copied().unwrap_or(Receipt { id: 0, number: 0 });
+        let in_row =
+            u16::try_from(all.len()).map(|count| Receipts(Packed::InRow { first, number, count }));
+        let in_row = in_row.ok().filter(|it| it.iter().eq(all.iter().copied()));
+        in_row.unwrap_or_else(|| Receipts(Packed::Listed(all.into())))
+    }
+}
+
+impl Receipts {
+    /// Whether they take memory of their own.
+    #[inline]
+    pub(in crate::machine) fn is_listed(&self) -> bool {
+        matches!(self.0, Packed::Listed(_))
+    }
+
+    /// Each of them, in their order.
+    #[inline]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = Receipt> {
+        let count = match &self.0 {
+            Packed::InRow { count, .. } => usize::from(*count),
+            Packed::Listed(all) => all.len(),
+        };
+        (0..count).map(|nth| match self.0 {
+            // A client names any ids.
+            Packed::InRow { first, number, .. } => {
+                Receipt { id: first.wrapping_add(nth as u64), number }
+            }
+            Packed::Listed(ref all) => all[nth],
+        })
+    }
+}
+
+impl Queues {
+    /// The receipts that `gather` appends, to room that is used again.
+    #[inline]
+    pub(in crate::machine::queues) fn gather(
+        &mut self,
+        gather: impl FnOnce(&mut Queues, &mut Vec<Receipt>),
+    ) -> Receipts {
+        let mut all = core::mem::take(&mut self.gathered);
+        all.clear();
+        gather(self, &mut all);
+        self.gathered = all;
+        self.gathered[..].into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receipts_are_given_as_they_were_taken_and_those_in_a_row_are_not_listed() {
+        let in_row: [&[(u64, u32)]; 4] =
+            [&[], &[(7, 1)], &[(7, 1), (8, 1), (9, 1)], &[(u64::MAX, 0), (0, 0)]];
+        let listed: [&[(u64, u32)]; 3] = [&[(7, 1), (9, 1)], &[(7, 1), (8, 2)], &[(7, 0), (7, 0)]];
+        for rows in in_row.into_iter().chain(listed) {
+            let all: Vec<_> = rows.iter().map(|&(id, number)| Receipt { id, number }).collect();
+            let kept = Receipts::from(&all[..]);
+            assert!(kept.iter().eq(all), "{rows:?}");
+            assert_eq!(kept.is_listed(), listed.contains(&rows), "{rows:?}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Control messages: the mail between a topic's coordinator (partition 0) and its other partitions.
+//!
+//! ```text
+//! message:  kind u8 | topic | place u32 | what the kind adds
+//! reserve:  attempt u64                                  0x81, to a partition
+//! seal:     attempt u64                                  0x82, to a partition
+//! adopt:    incarnation u64 | version u64 | `Policy`     0x83, to a partition
+//! release:                                               0x84, to a partition
+//! vote:     attempt u64 | error code u16, or 0           0x85, to the coordinator
+//! inquire:  incarnation u64 | empty u8 | `Policy`        0x86, to the coordinator
+//! ```
+
+use alloc::vec::Vec;
+use wire::Code;
+use wire::bytes::{Put, Reader};
+use wire::limits::PARTITIONS_MAX;
+use wire::name;
+use wire::queues::{Policy, Row, partition};
+
+const RESERVE: u8 = 0x81;
+const SEAL: u8 = 0x82;
+const ADOPT: u8 = 0x83;
+const RELEASE: u8 = 0x84;
+const VOTE: u8 = 0x85;
+const INQUIRE: u8 = 0x86;
+
+/// A message about one partition of a topic, other than partition 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::machine) struct Control<'a> {
+    pub(in crate::machine::queues) topic: &'a [u8],
+    pub(in crate::machine::queues) place: u32,
+    pub(in crate::machine::queues) verb: Verb,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::machine::queues) enum Verb {
+    /// Hold the partition's name, unless another queue has it.
+    Reserve { attempt: u64 },
+    /// Hold the partition, unless it has messages or schedules.
+    Seal { attempt: u64 },
+    /// The partition belongs to the topic, with this policy. Ends a hold.
+    Adopt { incarnation: u64, version: u64, policy: Policy },
+    /// The topic has no such partition. Ends a hold.
+    Release,
+    /// The answer to `Reserve` or `Seal`.
+    Vote { attempt: u64, refusal: Option<Code> },
+    /// The partition does not know whether its topic still has it.
+    Inquire { incarnation: u64, is_empty: bool, policy: Policy },
+}
+
+/// Whether a mail is a control message. A shard takes none below level 14.
+pub fn is_topic_mail(mail: &[u8]) -> bool {
+    mail.first().is_some_and(|kind| (RESERVE..=INQUIRE).contains(kind))
+}
+
+impl<'a> Control<'a> {
+    /// The name of the partition that the message is about.
+    pub(in crate::machine::queues) fn partition(&self) -> Vec<u8> {
+        partition::name(self.topic, self.place)
+    }
+
+    /// The shard that the message goes to.
+    pub(in crate::machine) fn shard(&self, shards: u32) -> u32 {
+        match self.verb {
+            Verb::Vote { .. } | Verb::Inquire { .. } => name::shard(self.topic, shards),
+            _ => name::shard(&self.partition(), shards),
+        }
+    }
+
+    pub(in crate::machine) fn encode(&self) -> Vec<u8> {
+        assert!(self.place > 0, "partition 0 sends nothing to itself");
+        let mut out = alloc::vec![0];
+        self.topic.write(&mut out);
+        out.put_u32(self.place);
+        out[0] = match self.verb {
+            Verb::Reserve { attempt } => {
+                out.put_u64(attempt);
+                RESERVE
+            }
+            Verb::Seal { attempt } => {
+                out.put_u64(attempt);
+                SEAL
+            }
+            Verb::Adopt { incarnation, version, policy } => {
+                out.put_u64(incarnation);
+                out.put_u64(version);
+                policy.write(&mut out);
+                ADOPT
+            }
+            Verb::Release => RELEASE,
+            Verb::Vote { attempt, refusal } => {
+                out.put_u64(attempt);
+                out.put_u16(refusal.map_or(0, Code::number));
+                VOTE
+            }
+            Verb::Inquire { incarnation, is_empty, policy } => {
+                out.put_u64(incarnation);
+                is_empty.write(&mut out);
+                policy.write(&mut out);
+                INQUIRE
+            }
+        };
+        out
+    }
+
+    /// `None`: the mail is no valid control message.
+    pub(in crate::machine) fn decode(mail: &'a [u8]) -> Option<Control<'a>> {
+        let from = &mut Reader::new(mail);
+        let (kind, topic, place) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
+        let policy = |from: &mut Reader<'_>| {
+            Policy::read(from).ok().filter(|it| it.is_fit() && place < it.partitions)
+        };
+        let verb = match kind {
+            RESERVE => Verb::Reserve { attempt: from.u64().ok()? },
+            SEAL => Verb::Seal { attempt: from.u64().ok()? },
+            ADOPT => Verb::Adopt {
+                incarnation: from.u64().ok()?,
+                version: from.u64().ok().filter(|version| *version > 0)?,
+                policy: policy(from)?,
+            },
+            RELEASE => Verb::Release,
+            VOTE => Verb::Vote {
+                attempt: from.u64().ok()?,
+                refusal: Code::from_number(from.u16().ok()?),
+            },
+            INQUIRE => Verb::Inquire {
+                incarnation: from.u64().ok()?,
+                is_empty: bool::read(from).ok()?,
+                policy: policy(from)?,
+            },
+            _ => return None,
+        };
+        let is_named = name::is_valid(topic) && (1..partitions_named(topic)).contains(&place);
+        (is_named && from.is_empty()).then_some(Control { topic, place, verb })
+    }
+}
+
+/// The most partitions that a topic can have: the name of each, with its number, must be valid.
+pub(in crate::machine::queues) fn partitions_named(topic: &[u8]) -> u32 {
+    let fits = |count: &u32| name::is_valid(&partition::name(topic, count - 1));
+    [PARTITIONS_MAX, 100, 10].into_iter().find(fits).unwrap_or(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_control_message_is_read_as_it_was_written_and_not_when_it_is_cut_short() {
+        let policy = Policy::DEFAULT;
+        for verb in [
+            Verb::Reserve { attempt: 7 },
+            Verb::Seal { attempt: 7 },
+            Verb::Adopt { incarnation: 3, version: 9, policy },
+            Verb::Release,
+            Verb::Vote { attempt: 7, refusal: None },
+            Verb::Vote { attempt: 7, refusal: Some(Code::TopicInUse) },
+            Verb::Inquire { incarnation: 3, is_empty: true, policy },
+        ] {
+            let message = Control { topic: b"mail", place: 5, verb };
+            let bytes = message.encode();
+            assert!(is_topic_mail(&bytes));
+            assert_eq!(Control::decode(&bytes), Some(message));
+            assert!((0..bytes.len()).all(|end| Control::decode(&bytes[..end]).is_none()));
+        }
+    }
+
+    #[test]
+    fn a_long_name_leaves_room_for_fewer_partitions() {
+        let counts = [508, 509, 510, 511].map(|length| partitions_named(&[b'n'; 511][..length]));
+        assert_eq!(counts, [256, 100, 10, 1]);
+    }
+}

@@ -1,0 +1,333 @@
+//! Partition 0 coordinates its topic: it creates, grows and deletes it atomically, and sends its policy to the other partitions.
+//!
+//! # How it works
+//!
+//! Creation, growth and deletion are two-phase commits over mail (`control.rs`):
+//!
+//! 1. The call starts a [`Change`] and is answered `busy`. Its client retries.
+//! 2. Each affected partition votes, and if it agrees, *holds* its name: it takes no message (`participant.rs`).
+//! 3. Once all have agreed, the retried call commits. After a refusal it is refused. Without a retry the change times out.
+//! 4. However the change ended, the coordinator *announces* the result: each partition adopts the policy, or is released.
+//!
+//! Any other change of the policy needs step 4 only. Calls write no mail: they mark work as due, and a
+//! [`TOPICS`](crate::entry::kind::TOPICS) entry does it when the outbox has room.
+//!
+//! # Invariants
+//!
+//! - A policy names a partition only after that partition was reserved. So no client uses another queue as a partition.
+//! - A topic is deleted only while all its partitions are empty and held.
+//! - A topic has one change at a time, and the next starts after the result was announced. Mail keeps that order.
+//! - Nothing but a change's own result ends its holds.
+
+use super::control::{Control, Verb, partitions_named};
+use super::{Partition, PolicyId};
+use crate::limits::{TOPIC_CHANGE_MS_MAX, TOPIC_CHANGES_MAX};
+use crate::machine::Turn;
+use crate::machine::queues::Queues;
+use crate::machine::sessions::Ledger;
+use crate::mutant::{self, Mutant};
+use crate::time::{Elapsed, millis};
+use core::ops::Range;
+use wire::Code;
+use wire::message::QueueConfigure;
+use wire::queues::{Policy, Side};
+
+/// A creation, growth or deletion in progress.
+pub(in crate::machine::queues) struct Change {
+    /// Tells this change's votes from those of an earlier one.
+    pub(in crate::machine::queues) attempt: u64,
+    pub(in crate::machine::queues) deletes: bool,
+    /// The partitions that vote.
+    pub(in crate::machine::queues) places: Range<u32>,
+    pub(in crate::machine::queues) phase: Phase,
+    /// When the coordinator sends the requests, or else the result.
+    pub(in crate::machine::queues) due: Elapsed,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::machine::queues) enum Phase {
+    Unsent,
+    Voting {
+        missing: u32,
+    },
+    /// The next call for this change gets the code.
+    Refused(Code),
+    /// Committed or aborted; the result is still to be announced.
+    Ended,
+}
+
+impl Queues {
+    /// Partition 0 of a topic, with its slot.
+    fn coordinator(&self, topic: &[u8]) -> Option<(u32, &Partition)> {
+        let queue = self.queues.find(topic)?;
+        Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
+    }
+
+    /// Creates a topic, or gives it another policy. Returns the new version. `incarnation`: that of a topic that is brought back.
+    ///
+    /// # Errors
+    /// [`Code::Busy`] while new partitions are being reserved, and whatever one of them refuses with.
+    pub(in crate::machine::queues) fn decide(
+        &mut self,
+        ledger: &mut Ledger,
+        (topic, policy): (&[u8], Policy),
+        incarnation: Option<u64>,
+        turn: &mut Turn<'_>,
+    ) -> Result<u64, Code> {
+        let before = self.coordinator(topic).map(|(_, it)| (it.incarnation, it.policy.partitions));
+        if policy.partitions > partitions_named(topic) {
+            return Err(Code::PolicyUnfit);
+        }
+        if self.is_held(topic) {
+            return Err(Code::Busy);
+        }
+        if before.is_none() {
+            self.vet_partition()?;
+        }
+        let added = before.map_or(1, |(_, partitions)| partitions)..policy.partitions;
+        if !added.is_empty() {
+            self.agree(ledger, topic, false, added)?;
+        }
+        let (queue, version) = (self.queue(topic, Side::Live), ledger.issue());
+        let incarnation = before.map(|it| it.0).or(incarnation).unwrap_or(version);
+        self.set_policy(ledger, queue, PolicyId { incarnation, version, place: 0 }, policy);
+        let announces = policy.partitions > 1 && !self.will_announce(topic);
+        self.set_due(queue, if announces { ledger.clock() } else { Elapsed::MAX });
+        self.advance(ledger, queue, turn);
+        Ok(version)
+    }
+
+    /// Deletes a topic whose partitions are all empty.
+    ///
+    /// # Errors
+    /// [`Code::Busy`] while its partitions are being sealed, and [`Code::TopicInUse`].
+    pub(in crate::machine::queues) fn delete_topic(
+        &mut self,
+        ledger: &mut Ledger,
+        it: &QueueConfigure<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Result<u64, Code> {
+        let Some((queue, topic)) = self.coordinator(it.name) else { return Ok(0) };
+        if topic.is_newer_than(it.version) {
+            return Ok(0);
+        }
+        let others = 1..topic.policy.partitions.min(partitions_named(it.name));
+        if self.is_in_use(queue) {
+            if self.changes.get(it.name).is_some_and(|change| change.deletes) {
+                self.end_change(ledger, it.name);
+            }
+            return Err(Code::TopicInUse);
+        }
+        if !others.is_empty() {
+            self.agree(ledger, it.name, true, others)?;
+        }
+        self.delete(ledger, queue, turn)
+    }
+
+    /// Starts or polls a change. After `Ok` the caller must commit it in the same entry.
+    fn agree(
+        &mut self,
+        ledger: &mut Ledger,
+        topic: &[u8],
+        deletes: bool,
+        places: Range<u32>,
+    ) -> Result<(), Code> {
+        assert!(places.start > 0 && !places.is_empty(), "other partitions vote");
+        let Some(change) = self.changes.get(topic) else {
+            if self.changes.len() < TOPIC_CHANGES_MAX {
+                let (attempt, phase, due) = (ledger.issue(), Phase::Unsent, ledger.clock());
+                self.changes.insert(topic.into(), Change { attempt, deletes, places, phase, due });
+            }
+            return Err(Code::Busy);
+        };
+        let result = match change.phase {
+            _ if (change.deletes, &change.places) != (deletes, &places) => return Err(Code::Busy),
+            Phase::Voting { missing: 0 } => Ok(()),
+            Phase::Refused(code) => Err(code),
+            Phase::Unsent | Phase::Voting { .. } | Phase::Ended => return Err(Code::Busy),
+        };
+        self.end_change(ledger, topic);
+        result
+    }
+
+    fn end_change(&mut self, ledger: &Ledger, topic: &[u8]) {
+        let change = self.changes.get_mut(topic).expect("the caller found it");
+        (change.phase, change.due) = (Phase::Ended, change.due.min(ledger.clock()));
+    }
+
+    /// Whether a change will announce the topic's policy. During a deletion nothing else may: that would end the holds.
+    fn will_announce(&self, topic: &[u8]) -> bool {
+        self.changes.get(topic).is_some_and(|it| it.deletes || it.phase == Phase::Ended)
+    }
+
+    pub(in crate::machine::queues) fn on_vote(
+        &mut self,
+        now: Elapsed,
+        topic: &[u8],
+        attempt: u64,
+        refusal: Option<Code>,
+    ) {
+        if let Some(change) = self.changes.get_mut(topic).filter(|it| it.attempt == attempt)
+            && let Phase::Voting { missing: missing @ 1.. } = change.phase
+        {
+            change.phase = refusal.map_or(Phase::Voting { missing: missing - 1 }, Phase::Refused);
+            assert!(missing as usize <= change.places.len(), "each partition votes once");
+            // A change on a slow cluster is not aborted while it makes progress.
+            change.due = now + millis(TOPIC_CHANGE_MS_MAX);
+        }
+    }
+
+    /// Answers a partition's inquiry. One that has messages gets its topic back, or the topic grows to include it.
+    /// The partition repeats its inquiry as a client retries its call, so that change commits like any other.
+    pub(in crate::machine::queues) fn on_inquiry(
+        &mut self,
+        ledger: &mut Ledger,
+        (topic, place): (&[u8], u32),
+        orphan: Option<(u64, Policy)>,
+        turn: &mut Turn<'_>,
+    ) -> Option<Verb> {
+        let current = self.coordinator(topic).map(|(_, it)| it.policy);
+        if current.is_some_and(|policy| place < policy.partitions) {
+            // Whatever makes a partition inquire also makes its coordinator announce.
+            return None;
+        }
+        let is_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
+        if let Some((incarnation, theirs)) = orphan.filter(|_| adopts_orphans())
+            && (current.is_some() || is_free)
+        {
+            let partitions = theirs.partitions.min(partitions_named(topic));
+            let policy = Policy { partitions, ..current.unwrap_or(theirs) };
+            let policy = Policy { settled: policy.settled.min(partitions), ..policy };
+            if let Ok(_) | Err(Code::Busy) =
+                self.decide(ledger, (topic, policy), Some(incarnation), turn)
+            {
+                return None;
+            }
+        }
+        (!self.changes.contains_key(topic)).then_some(Verb::Release)
+    }
+
+    /// When a [`TOPICS`](crate::entry::kind::TOPICS) entry next has work; [`Elapsed::MAX`] = never.
+    #[inline]
+    pub(in crate::machine) fn topics_due(&self) -> Elapsed {
+        if self.agenda.is_empty() && self.changes.is_empty() {
+            return Elapsed::MAX;
+        }
+        let first = self.agenda.keys().next().map_or(Elapsed::MAX, |(due, _)| *due);
+        self.changes.values().map(|it| it.due).fold(first, Elapsed::min)
+    }
+
+    /// Does one piece of work that is due, which sends at most one message to each partition of a topic. False: none is due.
+    /// Changes go first, since clients wait for them.
+    pub(in crate::machine) fn tend_next(
+        &mut self,
+        ledger: &mut Ledger,
+        send: &mut impl FnMut(Control<'_>),
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let now = ledger.clock();
+        let due = self.changes.iter().filter(|(_, it)| it.due <= now);
+        if let Some(topic) = due.min_by_key(|(_, it)| it.attempt).map(|(topic, _)| topic.clone()) {
+            self.tend_change(now, &topic, send);
+            return true;
+        }
+        let Some((_, &queue)) = self.agenda.first_key_value().filter(|(at, _)| at.0 <= now) else {
+            return false;
+        };
+        match self.partition(queue).place {
+            0 => self.tend_coordinator(ledger, queue, send, turn),
+            _ => self.inquire(now, queue, send),
+        }
+        true
+    }
+
+    fn tend_change(&mut self, now: Elapsed, topic: &[u8], send: &mut impl FnMut(Control<'_>)) {
+        let change = self.changes.get_mut(topic).expect("the caller found it");
+        assert!(change.due <= now, "no change is aborted early");
+        let (attempt, places) = (change.attempt, change.places.clone());
+        if change.phase == Phase::Unsent {
+            change.phase = Phase::Voting { missing: places.end - places.start };
+            change.due = now + millis(TOPIC_CHANGE_MS_MAX);
+            let verb =
+                if change.deletes { Verb::Seal { attempt } } else { Verb::Reserve { attempt } };
+            return places.for_each(|place| send(Control { topic, place, verb }));
+        }
+        let is_announced = change.phase == Phase::Ended || announces_timeouts();
+        self.changes.remove(topic);
+        if is_announced {
+            self.announce(topic, places.end, send);
+        }
+    }
+
+    fn tend_coordinator(
+        &mut self,
+        ledger: &mut Ledger,
+        queue: u32,
+        send: &mut impl FnMut(Control<'_>),
+        turn: &mut Turn<'_>,
+    ) {
+        let (topic, it) = (self.queues[queue].name.clone(), self.partition(queue));
+        assert!(it.place == 0, "only partition 0 announces");
+        if !it.is_managed {
+            // Clients spread its policy so far, and may have left it half done: a new version overrides whatever partitions have.
+            let partitions = it.policy.partitions.min(partitions_named(&topic));
+            let policy =
+                Policy { partitions, settled: it.policy.settled.min(partitions), ..it.policy };
+            let id = PolicyId { incarnation: it.incarnation, version: ledger.issue(), place: 0 };
+            self.set_policy(ledger, queue, id, policy);
+            self.advance(ledger, queue, turn);
+        }
+        self.set_due(queue, Elapsed::MAX);
+        if !self.will_announce(&topic) {
+            self.announce(&topic, 0, send);
+        }
+    }
+
+    /// Sends the policy to each of the topic's partitions, and releases the other names below `end`.
+    fn announce(&self, topic: &[u8], end: u32, send: &mut impl FnMut(Control<'_>)) {
+        let current = self.coordinator(topic).map(|(_, it)| it);
+        let partitions = current.map_or(1, |it| it.policy.partitions.min(partitions_named(topic)));
+        for place in 1..end.max(partitions) {
+            let verb = match current.filter(|_| place < partitions) {
+                Some(&Partition { incarnation, version, policy, .. }) => {
+                    Verb::Adopt { incarnation, version, policy }
+                }
+                None => Verb::Release,
+            };
+            send(Control { topic, place, verb });
+        }
+    }
+
+    /// The state was restored from a backup, whose shards were read at different moments and whose mail is gone.
+    /// Changes are aborted, every coordinator announces its policy under a new version, and every other partition inquires.
+    pub(in crate::machine) fn reconcile_topics(&mut self, ledger: &mut Ledger) {
+        self.changes.clear();
+        for queue in 0..self.queues.slots() {
+            let Some(row) = self.queues.get(queue) else { continue };
+            if let Some(place) = row.partition.as_ref().map(|it| it.place).filter(|_| reconciles())
+            {
+                if place == 0 {
+                    self.partition_mut(queue).version = ledger.issue();
+                }
+                self.set_due(queue, Elapsed::ZERO);
+            }
+            self.set_held(queue, false);
+            self.prune_queue(queue);
+        }
+    }
+}
+
+/// A change that nobody completes ends its holds too.
+fn announces_timeouts() -> bool {
+    !mutant::on(Mutant::HoldOutlivesChange)
+}
+
+/// Messages in a partition that its topic does not have become deliverable.
+fn adopts_orphans() -> bool {
+    !mutant::on(Mutant::OrphanStranded)
+}
+
+/// A restore brings partitions to their topic's policy.
+fn reconciles() -> bool {
+    !mutant::on(Mutant::RestoreSplitsPolicy)
+}

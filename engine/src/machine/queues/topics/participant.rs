@@ -1,0 +1,201 @@
+//! The partitions other than partition 0 follow their coordinator (`coordinator.rs`).
+//!
+//! From level 14 on only control messages create such a partition, change its policy, or remove it. A client's request to adopt a
+//! policy or to delete the partition changes nothing, and waits for the coordinator.
+//!
+//! A partition that was restored, or that a client created below level 14, may be an *orphan*: its topic is gone, or has fewer
+//! partitions. So it inquires until it has adopted a policy or was removed.
+
+use super::PolicyId;
+use super::control::{Control, Verb};
+use crate::limits::{ORPHAN_INQUIRY_MS, TOPIC_INQUIRY_MS};
+use crate::machine::Turn;
+use crate::machine::queues::Queues;
+use crate::machine::sessions::Ledger;
+use crate::mutant::{self, Mutant};
+use crate::time::{Elapsed, millis};
+use wire::Code;
+use wire::message::QueueConfigure;
+use wire::queues::{Policy, Side, partition};
+
+impl Queues {
+    /// Handles a control message. Returns the reply to its sender.
+    pub(in crate::machine) fn on_control<'a>(
+        &mut self,
+        ledger: &mut Ledger,
+        message: Control<'a>,
+        turn: &mut Turn<'_>,
+    ) -> Option<Control<'a>> {
+        let (Control { topic, place, verb }, name) = (message, &message.partition());
+        let reply = match verb {
+            Verb::Reserve { attempt } => {
+                Some(Verb::Vote { attempt, refusal: self.reserve(name, place).err() })
+            }
+            Verb::Seal { attempt } => {
+                Some(Verb::Vote { attempt, refusal: self.seal(name, place).err() })
+            }
+            Verb::Adopt { incarnation, version, policy } => {
+                self.adopt(ledger, name, (PolicyId { incarnation, version, place }, policy), turn);
+                None
+            }
+            Verb::Release => {
+                self.release(ledger, name, place, turn);
+                None
+            }
+            Verb::Vote { attempt, refusal } => {
+                self.on_vote(ledger.clock(), topic, attempt, refusal);
+                None
+            }
+            Verb::Inquire { incarnation, is_empty, policy } => {
+                let orphan = (!is_empty).then_some((incarnation, policy));
+                self.on_inquiry(ledger, (topic, place), orphan, turn)
+            }
+        };
+        reply.map(|verb| Control { topic, place, verb })
+    }
+
+    /// The slot of a name, if it is the partition at this place. Otherwise it is a plain queue, or a topic of its own.
+    fn participant(&self, name: &[u8], place: u32) -> Option<u32> {
+        assert!(place > 0, "partition 0 is the coordinator");
+        let is_it = |queue: &u32| {
+            self.queues[*queue].partition.as_ref().is_some_and(|it| it.place == place)
+        };
+        self.queues.find(name).filter(is_it)
+    }
+
+    /// Whether a name belongs to a topic, or to a plain queue with messages or schedules. Consumers that wait do not count: those of
+    /// a deleted topic still do.
+    pub(in crate::machine::queues) fn is_taken(&self, queue: u32) -> bool {
+        self.queues[queue].partition.is_some() || self.is_in_use(queue)
+    }
+
+    fn reserve(&mut self, name: &[u8], place: u32) -> Result<(), Code> {
+        if self.participant(name, place).is_none() {
+            if self.queues.find(name).is_some_and(|queue| self.is_taken(queue)) && spares_queues() {
+                return Err(Code::PolicyUnfit);
+            }
+            self.vet_partition()?;
+        }
+        let queue = self.queue(name, Side::Live);
+        self.set_held(queue, true);
+        Ok(())
+    }
+
+    fn seal(&mut self, name: &[u8], place: u32) -> Result<(), Code> {
+        let Some(queue) = self.participant(name, place) else { return Ok(()) };
+        if self.is_in_use(queue) {
+            return Err(Code::TopicInUse);
+        }
+        self.set_held(queue, holds_sealed());
+        Ok(())
+    }
+
+    /// A partition that is missing after a restore is created here, without a vote: clients use its name already.
+    fn adopt(
+        &mut self,
+        ledger: &mut Ledger,
+        name: &[u8],
+        (id, policy): (PolicyId, Policy),
+        turn: &mut Turn<'_>,
+    ) {
+        assert!((1..policy.partitions).contains(&id.place), "the policy has this partition");
+        let queue = self.queue(name, Side::Live);
+        let before = self.queues[queue].partition.as_ref();
+        if before.is_some_and(|it| it.place != id.place) {
+            return;
+        }
+        // While this shard was below level 14, a client may have brought a newer policy. The mail with that one follows.
+        if before.is_none_or(|it| it.version <= id.version) {
+            if before.is_none_or(|it| it.is_replaced_by(id)) {
+                self.void_memos(ledger, queue);
+            }
+            self.set_policy(ledger, queue, id, policy);
+            self.set_due(queue, Elapsed::MAX);
+        }
+        self.set_held(queue, false);
+        self.advance(ledger, queue, turn);
+    }
+
+    fn release(&mut self, ledger: &mut Ledger, name: &[u8], place: u32, turn: &mut Turn<'_>) {
+        let Some(queue) = self.queues.find(name) else { return };
+        self.set_held(queue, false);
+        if self.participant(name, place).is_none() {
+            self.prune_queue(queue);
+        } else if self.delete(ledger, queue, turn).is_err() {
+            // An orphan keeps its messages, and tries again later.
+            self.set_due(queue, ledger.clock() + millis(ORPHAN_INQUIRY_MS));
+        }
+    }
+
+    pub(in crate::machine::queues) fn inquire(
+        &mut self,
+        now: Elapsed,
+        queue: u32,
+        send: &mut impl FnMut(Control<'_>),
+    ) {
+        let (it, is_empty) = (self.partition(queue), !self.is_in_use(queue));
+        assert!(it.place > 0 && it.due <= now, "another partition than the first is due");
+        let verb = Verb::Inquire { incarnation: it.incarnation, is_empty, policy: it.policy };
+        let name = &self.queues[queue].name;
+        let topic = partition::topic(name, it.place);
+        // Below level 14 a client could give a place to any name. Such a partition has no coordinator.
+        let has_topic = (1..name.len()).contains(&topic.len());
+        if has_topic {
+            send(Control { topic, place: it.place, verb });
+        }
+        self.set_due(queue, if has_topic { now + millis(TOPIC_INQUIRY_MS) } else { Elapsed::MAX });
+    }
+
+    /// A client asks a partition to adopt a policy. Returns the partition's version once it is no older; 0 = there is no partition.
+    pub(in crate::machine::queues) fn await_policy(
+        &self,
+        it: &QueueConfigure<'_>,
+    ) -> Result<u64, Code> {
+        let Some(row) = self.queues.find(it.name).map(|queue| &self.queues[queue]) else {
+            return Ok(0);
+        };
+        match &row.partition {
+            Some(found) if found.place != it.partition || found.place == 0 => {
+                Err(Code::PolicyUnfit)
+            }
+            Some(found) if found.version >= it.version => Ok(found.version),
+            None if !row.is_held => Ok(0),
+            _ => Err(Code::Busy),
+        }
+    }
+
+    /// A client asks to delete a partition, before and after it deletes partition 0. Succeeds if the partition is empty, or gone.
+    pub(in crate::machine::queues) fn await_deletion(
+        &self,
+        it: &QueueConfigure<'_>,
+    ) -> Result<u64, Code> {
+        match self.participant(it.name, it.partition) {
+            Some(queue) if self.partition(queue).is_newer_than(it.version) => Ok(0),
+            Some(queue) if self.queues[queue].is_held => Err(Code::Busy),
+            Some(queue) if self.is_in_use(queue) => Err(Code::TopicInUse),
+            _ => Ok(0),
+        }
+    }
+
+    /// Whether a name takes no message and no schedule until a change of its topic has ended.
+    pub(in crate::machine) fn is_held(&self, name: &[u8]) -> bool {
+        self.queues.find(name).is_some_and(|queue| self.queues[queue].is_held)
+    }
+
+    pub(in crate::machine::queues) fn set_held(&mut self, queue: u32, is_held: bool) {
+        if self.queues[queue].is_held != is_held {
+            self.keep_queue(queue);
+            self.queues.row_mut(queue).is_held = is_held;
+        }
+    }
+}
+
+/// A topic is not created over another queue.
+fn spares_queues() -> bool {
+    !mutant::on(Mutant::TopicTakesQueue)
+}
+
+/// A partition that agreed to its deletion stays empty.
+fn holds_sealed() -> bool {
+    !mutant::on(Mutant::SealedTakesMessages)
+}

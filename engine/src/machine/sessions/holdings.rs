@@ -1,0 +1,119 @@
+//! What a session has, by number: grants by fence, waiters by ticket, messages in flight by id.
+
+use super::numbers::Numbers;
+use crate::machine::snapshot::Slice;
+use crate::machine::snapshot::restore::shed_map;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// The bit of a slot that says it is a waiter's. Limits keep slots far below.
+const WAITER: u32 = 1 << 31;
+
+/// Something that a session has: by slot, or a message, which its number finds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::machine) enum Owned {
+    Grant(u32),
+    Waiter(u32),
+    Message,
+}
+
+/// All that one session has.
+#[derive(Default)]
+pub(super) struct Holdings {
+    /// Grants, and waiters with the bit [`WAITER`]: in four bytes, since there are millions of them.
+    slots: BTreeMap<u64, u32>,
+    messages: Numbers<()>,
+}
+
+#[inline]
+fn pack(slot: u32, kind: u32) -> u32 {
+    assert!(slot < WAITER, "limits keep slots under 2^31");
+    kind + slot
+}
+
+#[inline]
+fn unpack(packed: u32) -> Owned {
+    if packed < WAITER { Owned::Grant(packed) } else { Owned::Waiter(packed - WAITER) }
+}
+
+impl Holdings {
+    pub(super) fn len(&self) -> usize {
+        self.slots.len() + self.messages.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    #[inline(always)]
+    pub(super) fn insert(&mut self, number: u64, thing: Owned) {
+        match thing {
+            Owned::Grant(slot) => _ = self.slots.insert(number, pack(slot, 0)),
+            Owned::Waiter(slot) => _ = self.slots.insert(number, pack(slot, WAITER)),
+            Owned::Message => assert!(self.messages.insert((), number), "it is had once"),
+        }
+    }
+
+    /// Removes one that is there.
+    #[inline(always)]
+    pub(super) fn remove(&mut self, number: u64, thing: Owned) {
+        let was_there = match thing {
+            Owned::Message => self.messages.remove((), number),
+            _ => self.slots.remove(&number).map(unpack) == Some(thing),
+        };
+        assert!(was_there, "a session knows what it has");
+    }
+
+    pub(super) fn get(&self, number: u64) -> Option<Owned> {
+        let message = || self.messages.contains((), number).then_some(Owned::Message);
+        self.slots.get(&number).copied().map(unpack).or_else(message)
+    }
+
+    /// The one with the lowest number.
+    pub(super) fn first(&self) -> Option<(u64, Owned)> {
+        let slot = self.slots.first_key_value().map(|(number, it)| (*number, unpack(*it)));
+        let message = self.messages.first().map(|((), id)| (id, Owned::Message));
+        slot.into_iter().chain(message).min_by_key(|(number, _)| *number)
+    }
+
+    /// All of them, in the order of their numbers.
+    pub(super) fn all(&self) -> Vec<(u64, Owned)> {
+        let slots = self.slots.iter().map(|(number, it)| (*number, unpack(*it)));
+        let messages = self.messages.iter().map(|((), id)| (id, Owned::Message));
+        let mut all: Vec<_> = slots.chain(messages).collect();
+        all.sort_unstable_by_key(|(number, _)| *number);
+        all
+    }
+
+    /// Frees some of it. True: nothing is left.
+    pub(super) fn shed(&mut self, slice: &mut Slice) -> bool {
+        shed_map(&mut self.slots, slice) && self.messages.shed(slice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn things_of_all_kinds_are_given_back_in_the_order_of_their_numbers() {
+        let things = [
+            (3, Owned::Message),
+            (4, Owned::Grant(7)),
+            (5, Owned::Message),
+            (70, Owned::Waiter(7)),
+            (200, Owned::Message),
+        ];
+        let mut holdings = Holdings::default();
+        things.iter().rev().for_each(|(number, thing)| holdings.insert(*number, *thing));
+        assert_eq!(holdings.all(), things);
+        for (number, thing) in things {
+            assert_eq!(
+                (holdings.first(), holdings.get(number)),
+                (Some((number, thing)), Some(thing))
+            );
+            holdings.remove(number, thing);
+        }
+        assert!(holdings.is_empty());
+    }
+}

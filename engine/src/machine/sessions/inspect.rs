@@ -1,0 +1,163 @@
+//! What only the simulator and the tests look at: the ledger's invariants, and its rows in one order.
+
+use super::codec::put_session;
+use super::rows::SessionState;
+use super::timers::Timers;
+use super::waiters::{Ask, Waiter};
+use super::{Ledger, Owned, Remembered, Resource, Unfinished, Waitlist};
+use crate::limits::GRANTS_TAKEN_REMEMBERED_MAX;
+use crate::machine::inspect::{put_sorted, row};
+use alloc::vec::Vec;
+use wire::limits::WINDOW_REPLIES_MAX;
+
+/// What the services' checks count, to be compared with what the ledger has of it.
+#[derive(Default)]
+pub(in crate::machine) struct Census {
+    pub(in crate::machine) timers: usize,
+    pub(in crate::machine) grants: usize,
+    /// Grants of transactions that may be in a circle.
+    pub(in crate::machine) tracked: usize,
+    pub(in crate::machine) messages: usize,
+    /// Who stands in a waitlist.
+    pub(in crate::machine) waiters: usize,
+    /// Resources whose next waiter could be served.
+    pub(in crate::machine) unserved: usize,
+}
+
+impl Ledger {
+    /// Looks at every session and at every call that waits; `census` is what the services have.
+    ///
+    /// # Panics
+    /// When an invariant does not hold.
+    pub(in crate::machine) fn verify(&self, census: &Census) {
+        let (mut grants, mut waiters, mut messages) = (0, 0, 0);
+        let (mut over, mut unfinished, mut apart) = (0, 0, 0);
+        for (slot, session) in self.sessions.table.iter() {
+            assert_eq!(self.sessions.table.find(&session.id), Some(slot));
+            let ended = session.state == SessionState::Ended;
+            over += usize::from(ended);
+            let stands = self.unfinished.contains_key(&session.number);
+            assert_eq!(stands, ended && !session.owned.is_empty(), "it gives back what it has");
+            unfinished += usize::from(stands);
+            assert!(!ended || session.window.calls.is_empty(), "an ended one has no calls");
+            let mut waits = 0;
+            for (number, thing) in session.owned.all() {
+                assert!(number <= self.issued, "a number was issued");
+                match thing {
+                    Owned::Grant(_) => grants += 1,
+                    Owned::Message => messages += 1,
+                    Owned::Waiter(waiter) => {
+                        waits += 1;
+                        let row = &self.waiters.rows[waiter];
+                        assert_eq!((row.ticket, row.wait.session), (number, slot));
+                        let window = session.window_of(row.wait.sequence);
+                        let remembered = window.expect("it waits").get(row.wait.sequence);
+                        assert_eq!(remembered, Some(&Remembered::Waiting(waiter)));
+                    }
+                }
+            }
+            assert_eq!(waits, session.waits, "a session's waits are counted");
+            waiters += waits as usize;
+            assert!(session.taken.len() <= GRANTS_TAKEN_REMEMBERED_MAX, "few are remembered");
+            assert!(session.taken.iter().all(|taken| session.owned.get(taken.fence).is_none()));
+            let calls = &session.window.calls;
+            assert!(calls.len() as u64 <= WINDOW_REPLIES_MAX, "a window is bounded");
+            assert!(calls.iter().is_sorted_by(|a, b| a.0 < b.0), "a window is in order");
+            assert!(calls.iter().all(|(s, _)| *s >= session.window.answered_below));
+            let windows = [Some(&session.window), session.apart.as_deref()];
+            let waiting = windows.into_iter().flatten().flat_map(|window| window.waiting());
+            assert_eq!(waiting.count(), waits as usize, "a call that waits has a waiter");
+            apart += session.apart_count();
+        }
+        assert_eq!(over, self.sessions.over, "ended sessions are counted");
+        assert_eq!(apart, self.sessions.apart, "calls that are numbered apart are counted");
+        assert_eq!(
+            self.unfinished.len(),
+            unfinished + census.unserved,
+            "what is unfinished is there"
+        );
+        assert_eq!(grants, census.grants, "every grant has an owner");
+        assert_eq!(messages, census.messages, "every message in flight has an owner");
+        assert_eq!(waiters, self.waiters.rows.len(), "every waiter has an owner");
+        assert_eq!(waiters, census.waiters, "every waiter is in a waitlist");
+        let for_locks = self.waiters.rows.iter();
+        let for_locks =
+            for_locks.filter(|(_, waiter)| matches!(waiter.resource, Resource::Lock(_))).count();
+        assert_eq!(for_locks as u64, self.waiters.for_locks, "who waits for a lock is counted");
+        assert!(self.waiters.read.is_empty(), "a wait that was read is in line");
+        self.verify_transactions(census.tracked);
+        let timers = self.sessions.table.len() + waiters + census.timers;
+        assert_eq!(timers, self.timers.len(), "every timer belongs to something");
+    }
+
+    fn verify_transactions(&self, tracked: usize) {
+        let grants: u32 = self.transactions.values().map(|stake| stake.grants).sum();
+        assert_eq!(grants as usize, tracked, "what a transaction has is counted");
+        for (key, stake) in &self.transactions {
+            assert!(stake.grants > 0 || !stake.waits.is_empty(), "who has nothing has no row");
+            for wait in &stake.waits {
+                let row = &self.waiters.rows[*wait];
+                let owner = row.wait.ask.owner(row.wait.session).expect("it waits for a lock");
+                assert_eq!(owner.key(), *key, "a transaction knows its waits");
+            }
+        }
+        let waits: usize = self.transactions.values().map(|stake| stake.waits.len()).sum();
+        let by_ticket = |(ticket, wait): (&u64, &u32)| self.waiters.rows[*wait].ticket == *ticket;
+        assert!(self.tracked_waits.iter().all(by_ticket), "a wait is found by its ticket");
+        assert_eq!(waits, self.tracked_waits.len(), "and each of them is");
+        let tracked = self.waiters.rows.iter().filter(|(_, waiter)| {
+            let owner = waiter.wait.ask.owner(waiter.wait.session);
+            owner.is_some_and(|owner| owner.transaction.is_tracked())
+        });
+        assert_eq!(waits, tracked.count(), "each wait of a transaction is known");
+    }
+
+    /// Looks at a resource's waitlist. `unserved` is the ticket of who is next, if that one could be served.
+    ///
+    /// # Panics
+    /// When an invariant does not hold.
+    pub(in crate::machine) fn verify_waitlist(
+        &self,
+        waitlist: &Waitlist,
+        resource: Resource,
+        unserved: u64,
+        census: &mut Census,
+    ) {
+        assert_eq!(waitlist.unserved(), unserved, "who could be served is served, or next");
+        let stands = self.is_unfinished(unserved, Unfinished::Next(resource));
+        assert_eq!(stands, unserved > 0, "who is next is served in time");
+        census.unserved += usize::from(stands);
+        let mut last = 0;
+        for (at, waiter) in self.waiters_in(waitlist).enumerate() {
+            census.waiters += 1;
+            let ahead = matches!(waiter.wait.ask, Ask::Upgrade { .. });
+            assert!(!ahead || at == 0, "one waits ahead of the others");
+            assert!(ahead || waiter.ticket > last, "waiters are in the order of their tickets");
+            assert!(waiter.resource == resource, "a waiter is in its resource's waitlist");
+            last = if ahead { 0 } else { waiter.ticket };
+        }
+    }
+
+    /// Appends every session, sorted by its bytes.
+    pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
+        let rows = self.sessions.table.iter();
+        let write = |(_, session)| row(|out| put_session(out, session, &self.waiters, self.level));
+        put_sorted(out, rows.map(write));
+    }
+
+    /// Who waits in `waitlist`, in order.
+    pub(in crate::machine) fn waiters_in(
+        &self,
+        waitlist: &Waitlist,
+    ) -> impl Iterator<Item = &Waiter> {
+        self.line(waitlist).map(|slot| self.waiter(slot))
+    }
+}
+
+impl Timers {
+    /// How many are armed.
+    fn len(&self) -> usize {
+        let expiries = self.expiries.keys.len() + self.expiries.messages.len();
+        self.sessions.len() + self.messages.len() + self.others.len() + expiries
+    }
+}

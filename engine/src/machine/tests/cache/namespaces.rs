@@ -1,0 +1,103 @@
+//! Claims about the policies of namespaces.
+
+use super::eviction::{kit_for, lead};
+use crate::level::Level;
+use crate::machine::tests::batch::{kit, put, together};
+use crate::machine::tests::kit::*;
+use crate::machine::{Applied, Machine, Outcome};
+use wire::limits::VALUE_BYTES_MAX;
+use wire::message::{CacheAppend, CacheTouch, Eviction};
+use wire::namespaces::Policy;
+use wire::{Call, Code};
+
+fn budget(kit: &mut Kit, name: &str, bytes_max: u64) -> Applied {
+    kit.ask(Policy { bytes_max, ..Policy::DEFAULT }.request(Call::NONE, name.as_bytes()))
+}
+
+/// A machine with a budget of about 8 MiB.
+fn large(level: Level) -> Kit {
+    kit_for(74_898, level)
+}
+
+#[test]
+fn a_namespace_with_a_budget_makes_room_among_its_own_lines_also_after_a_restore() {
+    // Below level 14 a budget covers only the keys that are written after it.
+    for (level, is_older_there) in [(Level::BACKLOGS, true), (Level::NEWEST, false)] {
+        let mut kit = large(level);
+        token(kit.put(1, "other", b"v"));
+        token(kit.put(1, "n/before", b"v"));
+        assert_eq!(budget(&mut kit, "n", 250), done(0));
+        token(kit.put(1, "n/1", b"v"));
+        token(kit.put(1, "n/2", b"v"));
+        kit.machine = Machine::restore(kit.machine.config, &kit.snapshot()).unwrap();
+        token(kit.put(1, "n/3", b"v"));
+        ["n/2", "n/3"].iter().for_each(|key| assert!(kit.get(key.as_bytes()).is_some()));
+        lead(&mut kit);
+        let are_there =
+            ["other", "n/before", "n/1", "n/2", "n/3"].map(|key| kit.get(key.as_bytes()).is_some());
+        assert_eq!(are_there, [true, is_older_there, false, true, true]);
+    }
+}
+
+#[test]
+fn a_budget_that_can_not_be_is_refused() {
+    let mut kit = kit();
+    assert_eq!(budget(&mut kit, "n", CONFIG.cache_bytes_max), refused(Code::BudgetUnfit));
+    assert_eq!(budget(&mut kit, "n/", 1_000), refused(Code::BadMessage));
+    let lru = Policy { eviction: Eviction::Lru, ..Policy::DEFAULT };
+    assert_eq!(kit.ask(lru.request(Call::NONE, b"n")), refused(Code::BudgetUnfit));
+    assert_eq!(budget(&mut kit, "n", 1_000), done(0));
+    assert_eq!(budget(&mut kit, "n", 0), refused(Code::BudgetUnfit));
+}
+
+#[test]
+fn below_level_14_a_budget_that_is_lowered_is_not_made_good_in_one_entry() {
+    let mut kit = large(Level::BACKLOGS);
+    (0..80).for_each(|n| _ = token(kit.put(1, &format!("k{n:02}"), &[0; 100_000])));
+    assert_eq!(budget(&mut kit, "n", 7_340_000), done(0));
+    assert_eq!(kit.machine.status().evictions, 11, "a megabyte");
+    token(kit.put(1, "new", &[0; 100_000]));
+    assert_eq!(kit.machine.status().evictions, 12, "a write makes up for itself");
+    assert!(kit.machine.is_crowded(), "the leader names the rest");
+}
+
+#[test]
+fn a_line_that_is_larger_than_its_new_budget_is_not_touched_into_it() {
+    let mut kit = kit();
+    token(kit.put(1, "n/{t}big", &[0; 500]));
+    budget(&mut kit, "n", 250);
+    let touch = CacheTouch { call: Call::NONE, ttl_ms: 0, key: b"n/{t}big" };
+    assert_eq!(kit.ask(touch), refused(Code::OverBudget));
+    let batch = together(&mut kit, "{t}", [touch.into()]);
+    assert!(matches!(batch, Applied::Done(Outcome::Refused { code: Code::OverBudget, .. })));
+    assert!(kit.get(b"n/{t}big").is_some());
+}
+
+#[test]
+fn each_write_of_a_batch_counts_against_its_own_budget() {
+    let mut kit = kit();
+    budget(&mut kit, "n", 250);
+    assert_eq!(together(&mut kit, "{t}", [put("big/{t}", &[0; 500]), put("n/{t}", b"v")]), done(0));
+}
+
+#[test]
+fn a_line_without_a_time_to_live_has_its_namespaces() {
+    let mut kit = kit();
+    kit.ask(Policy { ttl_ms: 100, ..Policy::DEFAULT }.request(Call::NONE, b"n"));
+    token(kit.put(1, "n/plain", b"v"));
+    token(kit.put_if(1, "n/own", b"v", 500, (0, 0)));
+    kit.tick(99);
+    assert!(kit.get(b"n/plain").is_some());
+    kit.tick(1);
+    assert!(kit.get(b"n/plain").is_none() && kit.get(b"n/own").is_some());
+}
+
+#[test]
+fn a_line_is_appended_to_until_it_is_as_large_as_a_value_may_be() {
+    let (mut kit, call, key) = (large(Level::NEWEST), Call::NONE, &b"k"[..]);
+    token(kit.ask(CacheAppend { call, key, value: b"one" }));
+    let version = token(kit.ask(CacheAppend { call, key, value: b" two" }));
+    let much = CacheAppend { call, key, value: &vec![0; VALUE_BYTES_MAX - 6] };
+    assert_eq!(kit.ask(much), refused(Code::TooLarge));
+    assert_eq!(kit.get(key), Some((version, b"one two".to_vec())));
+}

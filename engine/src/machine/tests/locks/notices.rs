@@ -1,0 +1,88 @@
+//! Claims about what the holder of a lock is to be told.
+
+use crate::machine::tests::kit::*;
+use crate::machine::{Applied, ReadAsk, ReadAt, View};
+use wire::message::{LockConvert, LockMode, LockNotice, LockTake, LockWatch};
+use wire::{Code, Detail};
+
+/// What session `n` is told of a lock that it holds under a fence.
+fn told(
+    kit: &Kit,
+    n: u8,
+    (name, fence): (&str, u64),
+    waiters_min: u32,
+) -> Result<LockNotice, Code> {
+    let (session, name) = (id(n).0, name.as_bytes());
+    let watch = LockWatch { session, fence, waiters_min, wait_ms: 0, name };
+    let (kind, body) = body(LockWatch::KIND, |b| watch.encode(b));
+    match kit.machine.read(
+        None,
+        ReadAsk { kind, body: &body },
+        ReadAt { clock: kit.now, tenure: 1 },
+    ) {
+        View::Answer { kind: LockNotice::KIND, body } => Ok(LockNotice::decode(&body).unwrap()),
+        View::Quiet => Ok(LockNotice { waiters: 0, since_ms: 0, mode: LockMode::Exclusive }),
+        View::Refused(code) => Err(code),
+        View::RefusedFor(code, detail) => {
+            assert_eq!(*detail, Detail::Reason(b"why".into()));
+            Err(code)
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+fn waiters(kit: &Kit, n: u8, held: (&str, u64)) -> Result<u32, Code> {
+    told(kit, n, held, 1).map(|notice| notice.waiters)
+}
+
+#[test]
+fn a_holder_is_told_how_many_others_wait_and_how_the_next_one_wants_the_lock() {
+    let mut kit = Kit::open_to(4);
+    kit.pass(10);
+    let held = ("l", token(kit.acquire(1, "l", EXCLUSIVE, 0, 0)));
+    assert_eq!(waiters(&kit, 1, held), Ok(0));
+    assert_eq!(kit.acquire(2, "l", SHARED, 9_000, 0), Applied::Waiting);
+    kit.pass(300);
+    assert_eq!(kit.acquire(3, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
+    let next = LockNotice { waiters: 2, since_ms: 300, mode: LockMode::Shared };
+    assert_eq!(told(&kit, 1, held, 2), Ok(next));
+    assert_eq!(
+        told(&kit, 1, held, 3).map(|notice| notice.waiters),
+        Ok(0),
+        "it wants to know of three"
+    );
+    // Somebody else's fence is nobody's.
+    assert_eq!(waiters(&kit, 2, held), Err(Code::NotHolder));
+    assert_eq!(waiters(&kit, 9, held), Err(Code::SessionUnknown));
+    kit.release(1, "l", held.1);
+    assert_eq!(waiters(&kit, 1, held), Err(Code::NotHolder));
+}
+
+#[test]
+fn who_waits_to_have_alone_what_it_shares_is_not_told_of_itself_and_the_others_are() {
+    let mut kit = Kit::open_to(3);
+    let one = token(kit.acquire(1, "l", SHARED, 0, 0));
+    let two = token(kit.acquire(2, "l", SHARED, 0, 0));
+    let (wait_ms, mode, name) = (9_000, EXCLUSIVE, &b"l"[..]);
+    let converted = kit.call(1, |call| {
+        body(LockConvert::KIND, |b| LockConvert { call, fence: one, wait_ms, mode, name }.encode(b))
+    });
+    assert_eq!(converted, Applied::Waiting);
+    assert_eq!(waiters(&kit, 1, ("l", one)), Ok(0));
+    assert_eq!(waiters(&kit, 2, ("l", two)), Ok(1));
+    assert_eq!(kit.acquire(3, "l", SHARED, 9_000, 0), Applied::Waiting);
+    assert_eq!(waiters(&kit, 1, ("l", one)), Ok(1));
+    assert_eq!(waiters(&kit, 2, ("l", two)), Ok(2));
+}
+
+#[test]
+fn from_whom_a_lock_was_taken_is_told_why_also_while_somebody_else_holds_it() {
+    let mut kit = Kit::open_to(3);
+    let fence = token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
+    assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
+    let (name, reason) = (&b"l"[..], &b"why"[..]);
+    let taken = kit
+        .call(3, |call| body(LockTake::KIND, |b| LockTake { call, fence, name, reason }.encode(b)));
+    assert_eq!(taken, done(fence));
+    assert_eq!(waiters(&kit, 1, ("l", fence)), Err(Code::Taken));
+}

@@ -1,0 +1,4 @@
+//! Tests of snapshots and backups.
+
+mod backup;
+mod slices;
