@@ -1,15 +1,80 @@
 //! How the rows of a snapshot are written and read: integers little-endian, bytes behind their length.
 
-use super::collections::walk::Owed;
-use super::snapshot::restore::Corrupt;
+use super::collections::slab::Slots;
+use super::collections::slice::{Slice, SliceProgress};
+use super::collections::table::{Row, Table};
+use super::collections::walk::{Owed, WalkStep};
 use crate::ids::SessionId;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, Short, put_u32_at};
 use wire::namespaces::Policy;
 
+/// The format at feature level 1.
+pub(super) const VERSION_OLDEST: u32 = 2;
+/// Adds the feature level.
+pub(super) const VERSION_SAID: u32 = 3;
+/// Stores ended sessions as rows.
+pub(super) const VERSION_ENDED: u32 = 4;
+/// Adds cross-shard messages.
+pub(super) const VERSION_MAIL: u32 = 5;
+/// Adds each grant's transaction.
+pub(super) const VERSION_TRANSACTIONS: u32 = 6;
+/// Adds the notes, permits, values and minimum hold times of locks.
+pub(super) const VERSION_LOCKS: u32 = 7;
+/// Adds the time until which near caches may hold entries.
+pub(super) const VERSION_COPIES: u32 = 8;
+/// Adds namespace policies and owned cache entries.
+pub(super) const VERSION_OWNED: u32 = 9;
+/// Adds topics and references to body pages.
+pub(super) const VERSION_TOPICS: u32 = 10;
+/// Stores waiting messages in runs.
+pub(super) const VERSION_RUNS: u32 = 11;
+/// Adds the sum of outages, topic incarnations and the no-eviction policy.
+pub(super) const VERSION_OUTAGES: u32 = 12;
+/// The format at the newest feature level.
+pub(super) const VERSION: u32 = VERSION_OUTAGES;
+
+/// Slots that are passed over at the cost of one row.
+const SLOTS_A_ROW: usize = 16;
 /// Size of what says how long a row is.
 pub(super) const LENGTH_BYTES: usize = 4;
+
+/// Why some bytes are no snapshot that this machine can start from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Corrupt {
+    /// The bytes end too early, or do not begin as a snapshot does.
+    #[error("the bytes are no snapshot of a shard")]
+    NoSnapshot,
+    /// The checksum does not match.
+    #[error("the snapshot's checksum does not match its bytes")]
+    Checksum,
+    /// Written by a version that is not known here.
+    #[error("the snapshot has format version {got}, which is not known here")]
+    Version {
+        /// The version that it names.
+        got: u32,
+    },
+    /// Written in another cluster, or under another cache budget. Replicas that differ in that would diverge.
+    #[error(
+        "the snapshot is of another cluster, or made with another cache budget than is configured here"
+    )]
+    Config,
+    /// The checksum matches, but the content makes no sense.
+    #[error("the snapshot's content is malformed")]
+    Malformed,
+}
+
+/// What was read of a row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Part {
+    /// All of it.
+    Last,
+    /// All of it, and it counts as so many more rows.
+    LastWith(u32),
+    /// A part, and the rest may be read later.
+    More,
+}
 
 /// Leaves room for a row's length, and says where its content begins.
 pub(super) fn begin_row(out: &mut Vec<u8>) -> usize {
@@ -135,4 +200,50 @@ impl<'a> RowReader<'a> {
         let length = self.u32()? as usize;
         Ok(self.from.take(length)?)
     }
+}
+
+/// Goes on with the walk over a table; `put` appends a row that is owed.
+pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
+    table: &mut Table<R, S>,
+    slice: &mut Slice,
+    out: &mut Vec<u8>,
+    mut put: impl FnMut(&Table<R, S>, &Owed, &mut Vec<u8>),
+) -> SliceProgress {
+    loop {
+        let before = out.len();
+        let rows = match table.walk_on() {
+            WalkStep::End => return SliceProgress::Done,
+            WalkStep::Skipped(slots) => skipped(slots),
+            WalkStep::Row(owed) => {
+                put(table, &owed, out);
+                1
+            }
+        };
+        if !slice.spend(rows, out.len() - before) {
+            return SliceProgress::More;
+        }
+    }
+}
+
+/// At the cost of how many rows so many slots are passed over.
+pub(super) fn skipped(slots: usize) -> usize {
+    slots.div_ceil(SLOTS_A_ROW)
+}
+
+/// A whole row, with its length.
+#[cfg(any(test, feature = "simulator"))]
+pub(super) fn row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut row = Vec::new();
+    let at = begin_row(&mut row);
+    write(&mut row);
+    end_row(&mut row, at);
+    row
+}
+
+/// Appends rows, sorted by their bytes.
+#[cfg(any(test, feature = "simulator"))]
+pub(super) fn put_sorted(out: &mut Vec<u8>, rows: impl Iterator<Item = Vec<u8>>) {
+    let mut rows: Vec<Vec<u8>> = rows.collect();
+    rows.sort_unstable();
+    rows.iter().for_each(|row| out.put(row));
 }

@@ -1,10 +1,9 @@
 //! What only the simulator and the tests ask of a machine, or look at.
 
-use super::codec::{begin_row, end_row};
+use super::codec::Corrupt;
 use super::queues::QueueTable;
 use super::sessions::Census;
 use super::snapshot::SECTIONS;
-use super::snapshot::restore::Corrupt;
 use super::{Applied, Machine, MachineConfig, ReadAsk, ReadAt, Turn, View, Wake};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
@@ -86,20 +85,4 @@ impl Machine {
     pub fn restore(config: MachineConfig, bytes: &[u8]) -> Result<Machine, Corrupt> {
         Machine::restore_from(config, config, bytes)
     }
-}
-
-/// A whole row, with its length.
-pub(super) fn row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut row = Vec::new();
-    let at = begin_row(&mut row);
-    write(&mut row);
-    end_row(&mut row, at);
-    row
-}
-
-/// Appends rows, sorted by their bytes.
-pub(super) fn put_sorted(out: &mut Vec<u8>, rows: impl Iterator<Item = Vec<u8>>) {
-    let mut rows: Vec<Vec<u8>> = rows.collect();
-    rows.sort_unstable();
-    rows.iter().for_each(|row| out.put(row));
 }

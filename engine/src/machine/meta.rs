@@ -25,7 +25,7 @@
 //!
 //! Namespaces, topics, principals: each comes as a kind of its own.
 
-use super::snapshot::restore::Corrupt;
+use super::codec::Corrupt;
 use crate::entry::kind;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;

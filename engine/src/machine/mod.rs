@@ -46,6 +46,7 @@
 //! How to do distributed locking, 2016.
 
 mod apply;
+mod context;
 mod collections;
 mod sessions;
 mod locks;
@@ -71,9 +72,12 @@ pub use apply::deadlocks::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId
 pub use cache::LINE_OVERHEAD_BYTES;
 pub use cache::adoption::Adoption;
 pub use cache::entry::cost::new_line_cost;
-pub use cache::prefetch::{WARM_MAX, Warm};
+pub use cache::prefetch::Warm;
 pub use cache::replacement::{EvictionRound, read_victims};
+pub use codec::Corrupt;
+pub use collections::slice::{Slice, SliceProgress};
 pub(crate) use collections::table::Probe;
+pub use collections::table::WARM_MAX;
 pub use queues::bodies::lost::{LossCursor, LostMessages, PageLoss};
 pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageNews, PageUse};
 pub use queues::capacity::QueueRoom;
@@ -82,11 +86,10 @@ pub use queues::schedules::Strike;
 pub use queues::show::MessageView;
 pub use queues::topics::control::is_topic_mail;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};
-pub use snapshot::restore::{Checksum, Corrupt, Restore, Restored};
-pub use snapshot::{Slice, SliceProgress};
+pub use snapshot::restore::{Checksum, Restore, Restored};
 
-use self::apply::deferred::Turn;
 use self::cache::Cache;
+use self::context::Turn;
 use self::locks::Locks;
 use self::outbox::Mails;
 use self::queues::Queues;

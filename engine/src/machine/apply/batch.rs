@@ -7,11 +7,10 @@
 //!
 //! - What was looked at and not refused is done. Nothing is evicted before all are done, and no time passes.
 
-use super::request::SessionCall;
-use super::sessions::Verdict;
 use crate::level::Level;
 use crate::limits::BATCH_WRITES_MAX;
 use crate::machine::cache::budget::Growth;
+use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::queues::Pushed;
 use crate::machine::{Machine, Outcome, Turn};
 use crate::mutant::{self, Mutant};

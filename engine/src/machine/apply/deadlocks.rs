@@ -4,9 +4,9 @@
 //! the shard where the youngest waits ([`Deadlock`]). That ends the wait of this very call, and only if the same
 //! transaction still holds what the call waits for.
 
-use super::deferred::Turn;
 use crate::ids::SessionId;
 use crate::machine::Machine;
+use crate::machine::context::Turn;
 use crate::machine::sessions::{Owner, Transaction};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;

@@ -19,27 +19,7 @@
 
 use crate::limits::{STEPS_PER_TIMER_MAX, UNFINISHED_AT_ONCE};
 use crate::machine::sessions::{Timer, Unfinished};
-use crate::machine::{Machine, Wake};
-use crate::time::Elapsed;
-use alloc::vec::Vec;
-
-/// The entry that is being applied: its time, what it may still do, and who is to be told.
-pub(in crate::machine) struct Turn<'w> {
-    pub(in crate::machine) now: Elapsed,
-    /// How many steps are left.
-    pub(in crate::machine) steps: u32,
-    /// How many were taken.
-    pub(in crate::machine) taken: u32,
-    pub(in crate::machine) wakes: &'w mut Vec<Wake>,
-}
-
-impl Turn<'_> {
-    /// Takes a step. There may be none left: what can't be cut short takes it all the same.
-    pub(in crate::machine) fn step(&mut self) {
-        self.steps = self.steps.saturating_sub(1);
-        self.taken = self.taken.saturating_add(1);
-    }
-}
+use crate::machine::{Machine, Turn};
 
 impl Machine {
     /// Fires what is due and goes on with what is unfinished, each with half of so many steps, or all that the other

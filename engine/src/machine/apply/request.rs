@@ -6,21 +6,12 @@
 //!
 //! Each service has a `request` that says what it does for each kind of its family.
 
-use super::sessions::Verdict;
 use crate::ids::SessionId;
 use crate::level::Level;
+use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::{Applied, Machine, Outcome, Turn};
 use wire::message::{CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest};
 use wire::{Code, Request};
-
-/// A call, and whose it is.
-#[derive(Clone, Copy)]
-pub(in crate::machine) struct SessionCall {
-    /// The session's slot.
-    pub(in crate::machine) session: u32,
-    /// The call's number.
-    pub(in crate::machine) sequence: u64,
-}
 
 impl Machine {
     /// Does what a request asks for.

@@ -21,6 +21,7 @@
 
 use crate::ids::SessionId;
 use crate::level::Level;
+use crate::machine::context::Verdict;
 use crate::machine::sessions::{
     Owned, Recalled, Remembered, Resource, cancels_waits, gives_grants_back,
 };
@@ -30,15 +31,6 @@ use alloc::vec::Vec;
 use wire::limits::WINDOW_REPLIES_MAX;
 use wire::past::Ended;
 use wire::{Call, Code};
-
-/// What came of an operation that may wait.
-pub(in crate::machine) enum Verdict {
-    Now(Outcome),
-    /// Nothing was done: what it touches is unfinished. It is not remembered, and may come again.
-    NotYet,
-    /// It waits; the waiter's slot.
-    Later(u32),
-}
 
 impl Machine {
     /// Opens a session; again is a sign of life and nothing else.

@@ -3,8 +3,8 @@
 use super::codec::{put_line, put_namespace, put_owner};
 use super::{Cache, LineTable, Pool};
 use crate::level::Level;
+use crate::machine::codec::{put_sorted, row};
 use crate::machine::collections::table::Row;
-use crate::machine::inspect::{put_sorted, row};
 use crate::machine::sessions::Census;
 use crate::time::Elapsed;
 use alloc::vec::Vec;

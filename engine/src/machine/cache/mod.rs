@@ -22,7 +22,7 @@ mod changes;
 mod codec;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
-mod entry;
+pub(super) mod entry;
 mod namespaces;
 mod order;
 mod owners;
@@ -46,8 +46,8 @@ use self::order::{LINES_MAX, LineOrder};
 use self::owners::LineOwner;
 use self::recency::Recency;
 use self::replacement::Replacement;
-use super::apply::sessions::Verdict;
 use super::collections::table::{Probe, Row, Table};
+use super::context::Verdict;
 use super::sessions::{Ledger, Timer};
 use crate::level::Level;
 use crate::machine::{Outcome, View};

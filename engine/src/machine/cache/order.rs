@@ -9,7 +9,7 @@
 //! fewer than three lines on average and take a thirteenth of the budget.
 
 use crate::machine::collections::slab::{Linked, Links, List, Slab};
-use crate::machine::snapshot::Slice;
+use crate::machine::collections::slice::Slice;
 use alloc::vec::Vec;
 
 /// Places of a run: a bit for each.

@@ -7,12 +7,9 @@
 //! tens of loads as long as for one. Nothing is changed.
 
 use super::Cache;
-use crate::machine::collections::table::Probe;
+use crate::machine::collections::table::{Probe, WARM_MAX};
 use alloc::vec::Vec;
 use core::hint::black_box;
-
-/// Keys that go together, at most: about as many loads as a core keeps under way.
-pub const WARM_MAX: usize = 32;
 
 /// Where keys that were looked at are found, in their order: so that none is hashed twice.
 #[derive(Default)]

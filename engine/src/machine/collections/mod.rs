@@ -1,6 +1,7 @@
 //! Collections shared by the services.
 
 pub(super) mod slab;
+pub(super) mod slice;
 pub(super) mod small_bytes;
 pub(super) mod sorted;
 pub(super) mod table;

@@ -5,7 +5,7 @@
 //! removal anywhere. Slots depend on the history of insertions: nothing that a replica answers or
 //! orders may depend on one, nor what a snapshot says; only in which order it says it.
 
-use crate::machine::snapshot::Slice;
+use super::slice::Slice;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};

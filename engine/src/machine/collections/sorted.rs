@@ -2,8 +2,7 @@
 //!
 //! A B-tree that is filled in order is half empty, and one long array is copied when it grows. Here things lie in short runs.
 
-use crate::machine::snapshot::Slice;
-use crate::machine::snapshot::restore::shed_map;
+use super::slice::{Slice, shed_map};
 use alloc::collections::{BTreeMap, VecDeque};
 
 /// Things in one run. Up to half of them move when one leaves from within.

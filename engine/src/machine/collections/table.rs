@@ -14,9 +14,9 @@
 //! - A bucket keeps 32 bits of each row's hash, so that neither a miss nor growth reads a row.
 
 use super::slab::{Slab, Slots};
+use super::slice::Slice;
 use super::walk::{Walk, WalkStep};
 use crate::ids::SessionId;
-use crate::machine::snapshot::Slice;
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use alloc::boxed::Box;
@@ -24,6 +24,8 @@ use alloc::vec::Vec;
 use core::ops::Index;
 use hashbrown::HashTable;
 
+/// The most keys that are prefetched together: about as many loads as a core keeps in flight.
+pub const WARM_MAX: usize = 32;
 /// Buckets of a table. A power of two; a million rows give buckets of about a thousand.
 const BUCKETS: usize = 1 << BUCKETS_BITS;
 const BUCKETS_BITS: u32 = 10;

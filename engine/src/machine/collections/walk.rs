@@ -12,7 +12,7 @@
 //! - What is kept was not handed out yet: it is never more than the snapshot itself.
 
 use super::slab::Slots;
-use crate::machine::snapshot::Slice;
+use super::slice::Slice;
 use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

@@ -16,13 +16,13 @@ use super::retained::Remains;
 use super::{Grant, Lock, Locks};
 use crate::level::Level;
 use crate::machine::codec::{
-    LENGTH_BYTES, RowReader, begin_row, end_row_after, kept, put_bytes, put_count,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_MAIL, VERSION_TRANSACTIONS, begin_row,
+    end_row_after, kept, put_bytes, put_count, skipped,
 };
 use crate::machine::collections::slab::Slab;
+use crate::machine::collections::slice::{Slice, SliceProgress, shed_map};
 use crate::machine::collections::walk::{Owed, WalkStep};
 use crate::machine::sessions::{Ledger, Owner, Resource, Transaction, Wait};
-use crate::machine::snapshot::restore::{Corrupt, Part, shed_map};
-use crate::machine::snapshot::{Slice, SliceProgress, VERSION_MAIL, VERSION_TRANSACTIONS, skipped};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;

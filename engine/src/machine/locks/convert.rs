@@ -10,8 +10,7 @@
 use super::deadlocks::member_of;
 use super::{Grant, Locks, owner_of};
 use crate::level::Level;
-use crate::machine::apply::request::SessionCall;
-use crate::machine::apply::sessions::Verdict;
+use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{Ask, Ledger, Owner};
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};

@@ -8,7 +8,7 @@
 use super::rules::keeps_value;
 use super::{Grant, Locks, owner_of};
 use crate::limits::LOCK_PARTIES_SHOWN_MAX;
-use crate::machine::apply::request::SessionCall;
+use crate::machine::context::SessionCall;
 use crate::machine::sessions::{Ask, Claim, Ledger, Owner};
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};

@@ -3,7 +3,7 @@
 use super::codec::put_whole;
 use super::permits::Permits;
 use super::{FEW_GRANTS, Locks, owner_of};
-use crate::machine::inspect::{put_sorted, row};
+use crate::machine::codec::{put_sorted, row};
 use crate::machine::sessions::{Ask, Census, Ledger, Owned, Resource};
 use crate::time::Elapsed;
 use alloc::vec::Vec;

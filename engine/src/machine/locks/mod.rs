@@ -61,11 +61,10 @@ use self::rules::{
 };
 
 use self::expiry::Settled;
-use super::apply::request::SessionCall;
-use super::apply::sessions::Verdict;
 use super::collections::slab::{List, Slab};
 use super::collections::small_bytes::SmallBytes;
 use super::collections::table::{Probe, Row, Table};
+use super::context::{SessionCall, Verdict};
 use super::sessions::{
     Ask, Claim, EndsNow, Ledger, Owned, Owner, Resource, Timer, Transaction, Wait, Waiter, Waitlist,
 };

@@ -10,7 +10,7 @@
 use super::rules::lease_deadline;
 use super::{Grant, Locks};
 use crate::ids::SessionId;
-use crate::machine::apply::request::SessionCall;
+use crate::machine::context::SessionCall;
 use crate::machine::sessions::{Ledger, Owner, Transaction};
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};

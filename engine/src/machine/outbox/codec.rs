@@ -10,9 +10,8 @@
 
 use super::{Mails, Sent};
 use crate::ids::GroupId;
-use crate::machine::codec::{RowReader, begin_row, end_row, put_bytes};
-use crate::machine::snapshot::restore::{Corrupt, Part, shed_bytes};
-use crate::machine::snapshot::{Slice, SliceProgress};
+use crate::machine::codec::{Corrupt, Part, RowReader, begin_row, end_row, put_bytes};
+use crate::machine::collections::slice::{Slice, SliceProgress, shed_bytes};
 use crate::mutant::{self, Mutant};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;

@@ -3,7 +3,7 @@
 use super::Mails;
 use crate::level::Level;
 use crate::limits::{MAIL_MAX, MAIL_WAITING_BYTES_MAX};
-use crate::machine::inspect::{put_sorted, row};
+use crate::machine::codec::{put_sorted, row};
 use alloc::vec::Vec;
 
 impl Mails {

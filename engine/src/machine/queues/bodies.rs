@@ -21,7 +21,7 @@ pub(in crate::machine) mod lost;
 use crate::ids::GroupId;
 use crate::level::Level;
 use crate::limits::PAGE_BODIES_MAX;
-use crate::machine::snapshot::restore::Corrupt;
+use crate::machine::codec::Corrupt;
 use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

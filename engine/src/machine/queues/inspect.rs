@@ -6,9 +6,8 @@ use super::codec::{Places, QueueTable, put_group, put_memo, put_queue, put_sched
 use super::messages::MessageState;
 use super::topics::dead_letters::DeadLetters;
 use super::{Counts, Queue, Queues};
-use crate::machine::codec::{LENGTH_BYTES, put_bytes};
+use crate::machine::codec::{LENGTH_BYTES, put_bytes, put_sorted, row};
 use crate::machine::collections::slab::NIL;
-use crate::machine::inspect::{put_sorted, row};
 use crate::machine::sessions::{Census, Ledger, Owned, Resource};
 use crate::time::Elapsed;
 use alloc::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! From a delivery's id it is five waits for memory to the next message of its group. Nothing is changed.
 
 use super::Queues;
-use crate::machine::WARM_MAX;
+use crate::machine::collections::table::WARM_MAX;
 use core::hint::black_box;
 
 /// What the CPU fetches at a time, in bytes.

@@ -30,12 +30,11 @@ use super::{Ledger, Timer, Transaction};
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::Outcome;
-use crate::machine::codec::{RowReader, kept, put_bytes, put_count, put_owed};
-use crate::machine::snapshot::restore::{Corrupt, Part, shed_map};
-use crate::machine::snapshot::{
-    Slice, SliceProgress, VERSION_COPIES, VERSION_ENDED, VERSION_OLDEST, VERSION_OUTAGES,
-    VERSION_OWNED, VERSION_TRANSACTIONS, walk,
+use crate::machine::codec::{
+    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_OLDEST, VERSION_OUTAGES,
+    VERSION_OWNED, VERSION_TRANSACTIONS, kept, put_bytes, put_count, put_owed, walk,
 };
+use crate::machine::collections::slice::{Slice, SliceProgress, shed_map};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;

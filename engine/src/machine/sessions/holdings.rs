@@ -1,8 +1,7 @@
 //! What a session has, by number: grants by fence, waiters by ticket, messages in flight by id.
 
 use super::numbers::Numbers;
-use crate::machine::snapshot::Slice;
-use crate::machine::snapshot::restore::shed_map;
+use crate::machine::collections::slice::{Slice, shed_map};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 

@@ -6,7 +6,7 @@ use super::timers::Timers;
 use super::waiters::{Ask, Waiter};
 use super::{Ledger, Owned, Remembered, Resource, Unfinished, Waitlist};
 use crate::limits::GRANTS_TAKEN_REMEMBERED_MAX;
-use crate::machine::inspect::{put_sorted, row};
+use crate::machine::codec::{put_sorted, row};
 use alloc::vec::Vec;
 use wire::limits::WINDOW_REPLIES_MAX;
 

@@ -1,7 +1,6 @@
 //! Sets of numbers that the ledger issued. Those that come and go together are neighbours, so 64 of them are the bits of one word.
 
-use crate::machine::snapshot::Slice;
-use crate::machine::snapshot::restore::shed_map;
+use crate::machine::collections::slice::{Slice, shed_map};
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 

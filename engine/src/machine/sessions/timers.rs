@@ -11,7 +11,7 @@
 //! ([`crate::outage`]). They have orders of their own, so that an outage moves all of them at once.
 
 use super::numbers::Numbers;
-use crate::machine::snapshot::Slice;
+use crate::machine::collections::slice::Slice;
 use crate::time::{Duration, Elapsed};
 use alloc::collections::BTreeMap;
 

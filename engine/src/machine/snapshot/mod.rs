@@ -42,86 +42,21 @@
 pub(super) mod backup;
 pub(super) mod restore;
 
-use self::restore::{Corrupt, Part};
 use super::Machine;
-use super::codec::{RowReader, begin_row, end_row, put_count};
-use super::collections::slab::Slots;
-use super::collections::table::{Row, Table};
-use super::collections::walk::{Owed, WalkStep};
+use super::codec::{
+    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_LOCKS, VERSION_MAIL,
+    VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_RUNS, VERSION_SAID, VERSION_TOPICS,
+    VERSION_TRANSACTIONS, begin_row, end_row, put_count,
+};
+use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
 use crate::level::Level;
-use crate::limits::{SLICE_BYTES_MAX, SLICE_ROWS_MAX};
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
 pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"TCSM");
-/// Of the oldest level's snapshots.
-pub(super) const VERSION_OLDEST: u32 = 2;
-/// Of snapshots that say their level.
-pub(super) const VERSION_SAID: u32 = 3;
-/// Of snapshots whose ended sessions are rows.
-pub(super) const VERSION_ENDED: u32 = 4;
-/// Of snapshots with mail from group to group.
-pub(super) const VERSION_MAIL: u32 = 5;
-/// Of snapshots whose grants name their transactions.
-pub(super) const VERSION_TRANSACTIONS: u32 = 6;
-/// Of snapshots that say what locks are held for, and what remains of them.
-pub(super) const VERSION_LOCKS: u32 = 7;
-/// Of snapshots that say up to when agents may keep copies of lines.
-pub(super) const VERSION_COPIES: u32 = 8;
-/// Of snapshots with policies of namespaces, and lines that agents own.
-pub(super) const VERSION_OWNED: u32 = 9;
-/// Of snapshots with topics, which name pages of bodies.
-pub(super) const VERSION_TOPICS: u32 = 10;
-/// Of snapshots with runs of messages.
-const VERSION_RUNS: u32 = 11;
-/// Of snapshots with the sum of outages, topic incarnations and the no-eviction policy.
-pub(super) const VERSION_OUTAGES: u32 = 12;
-/// Of the newest level's snapshots.
-pub(super) const VERSION: u32 = VERSION_OUTAGES;
 /// Size of the checksum at the end.
 pub const TAIL_BYTES: usize = 4;
-/// Slots that are passed over at the cost of one row.
-const SLOTS_A_ROW: usize = 16;
-/// Bytes that are freed at the cost of one that is copied: their pages go back to the system.
-const FREED_A_BYTE: usize = 16;
-
-/// How much one slice may do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Slice {
-    /// Rows.
-    pub rows: usize,
-    /// Bytes.
-    pub bytes: usize,
-}
-
-impl Slice {
-    /// One slice of a turn: about 0.1 ms in the mean, and no more than a few rows over its budget.
-    pub const SHORT: Slice = Slice { rows: SLICE_ROWS_MAX, bytes: SLICE_BYTES_MAX };
-    /// All at once.
-    pub const WHOLE: Slice = Slice { rows: usize::MAX, bytes: usize::MAX };
-
-    /// Spends what it costs to free so many bytes of one row.
-    pub(super) fn spend_freed(&mut self, bytes: usize) {
-        self.bytes = self.bytes.saturating_sub(bytes / FREED_A_BYTE);
-    }
-
-    /// Spends some of it. False: nothing is left.
-    pub(super) fn spend(&mut self, rows: usize, bytes: usize) -> bool {
-        self.rows = self.rows.saturating_sub(rows);
-        self.bytes = self.bytes.saturating_sub(bytes);
-        self.rows > 0 && self.bytes > 0
-    }
-}
-
-/// How far something that is done in slices has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SliceProgress {
-    /// There is more to do.
-    More,
-    /// That was all.
-    Done,
-}
 
 /// Puts one row in its order; says whether there are more.
 type Order = fn(&mut Machine) -> Result<SliceProgress, Corrupt>;
@@ -284,34 +219,6 @@ impl Machine {
         self.ledger.put_ended(out);
         end_row(out, at);
     }
-}
-
-/// Goes on with the walk over a table; `put` appends a row that is owed.
-pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
-    table: &mut Table<R, S>,
-    slice: &mut Slice,
-    out: &mut Vec<u8>,
-    mut put: impl FnMut(&Table<R, S>, &Owed, &mut Vec<u8>),
-) -> SliceProgress {
-    loop {
-        let before = out.len();
-        let rows = match table.walk_on() {
-            WalkStep::End => return SliceProgress::Done,
-            WalkStep::Skipped(slots) => skipped(slots),
-            WalkStep::Row(owed) => {
-                put(table, &owed, out);
-                1
-            }
-        };
-        if !slice.spend(rows, out.len() - before) {
-            return SliceProgress::More;
-        }
-    }
-}
-
-/// At the cost of how many rows so many slots are passed over.
-pub(super) fn skipped(slots: usize) -> usize {
-    slots.div_ceil(SLOTS_A_ROW)
 }
 
 /// The version of a snapshot at a level.

@@ -4,12 +4,12 @@
 //! are read as soon as they are whole, each by its own table. What needs others first is put in its order when all rows
 //! were read: waiters, who need the locks and the queues, and the lines' order of eviction, which needs all lines.
 
-use super::{MAGIC, SECTIONS, Slice, SliceProgress, TAIL_BYTES, VERSION, VERSION_OLDEST};
-use crate::machine::codec::{LENGTH_BYTES, RowReader};
+use super::{MAGIC, SECTIONS, TAIL_BYTES};
+use crate::machine::codec::{Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_OLDEST};
+use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::sessions::Ask;
 use crate::machine::{Machine, MachineConfig};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::bytes::{Reader, u32_at};
 
@@ -17,31 +17,6 @@ use wire::bytes::{Reader, u32_at};
 const OPENING_BYTES: usize = 8;
 /// How much is fed at a time when all is there.
 const FEED_BYTES: usize = 1 << 20;
-
-/// Why some bytes are no snapshot that this machine can start from.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Corrupt {
-    /// The bytes end too early, or do not begin as a snapshot does.
-    #[error("the bytes are no snapshot of a shard")]
-    NoSnapshot,
-    /// The checksum does not match.
-    #[error("the snapshot's checksum does not match its bytes")]
-    Checksum,
-    /// Written by a version that is not known here.
-    #[error("the snapshot has format version {got}, which is not known here")]
-    Version {
-        /// The version that it names.
-        got: u32,
-    },
-    /// Written in another cluster, or under another cache budget. Replicas that differ in that would diverge.
-    #[error(
-        "the snapshot is of another cluster, or made with another cache budget than is configured here"
-    )]
-    Config,
-    /// The checksum matches, but the content makes no sense.
-    #[error("the snapshot's content is malformed")]
-    Malformed,
-}
 
 /// The checksum of a snapshot that comes piece by piece: its last bytes say what that of the others is.
 #[derive(Clone, Copy, Default, Debug)]
@@ -120,17 +95,6 @@ enum RestoreStep {
     End,
 }
 
-/// What was read of a row.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::machine) enum Part {
-    /// All of it.
-    Last,
-    /// All of it, and it counts as so many more rows.
-    LastWith(u32),
-    /// A part, and the rest may be read later.
-    More,
-}
-
 /// What a slice of a restore came to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restored {
@@ -186,22 +150,6 @@ impl Machine {
         }
         Ok(SliceProgress::More)
     }
-}
-
-/// A row with so many bytes may be freed.
-pub(in crate::machine) fn shed_bytes(bytes: u64, slice: &mut Slice) -> bool {
-    slice.spend_freed(usize::try_from(bytes).unwrap_or(usize::MAX));
-    true
-}
-
-/// Frees some of a tree. True: it is empty.
-pub(in crate::machine) fn shed_map<K: Ord, V>(map: &mut BTreeMap<K, V>, slice: &mut Slice) -> bool {
-    while map.pop_first().is_some() {
-        if !slice.spend(1, 0) {
-            break;
-        }
-    }
-    map.is_empty()
 }
 
 impl Restore {

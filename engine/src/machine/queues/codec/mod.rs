@@ -34,14 +34,14 @@ use super::topics::{Breaker, Partition, PolicyId};
 use super::{Counts, LabelKey, Queue, Queues};
 use crate::level::Level;
 use crate::machine::codec::{
-    LENGTH_BYTES, RowReader, begin_row, end_row, kept, put_bytes, put_count, put_owed,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_OUTAGES, VERSION_TOPICS, begin_row, end_row,
+    kept, put_bytes, put_count, put_owed, walk,
 };
 use crate::machine::collections::slab::NIL;
+use crate::machine::collections::slice::{Slice, SliceProgress, shed_bytes, shed_map};
 use crate::machine::collections::table;
 use crate::machine::collections::table::Table;
 use crate::machine::sessions::{Ledger, Resource, Wait};
-use crate::machine::snapshot::restore::{Corrupt, Part, shed_bytes, shed_map};
-use crate::machine::snapshot::{Slice, SliceProgress, VERSION_OUTAGES, VERSION_TOPICS, walk};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
@@ -471,7 +471,7 @@ impl Queues {
     fn read_common(&mut self, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
         self.room = QueueRoom::decode(from.bytes()?).ok_or(Corrupt::Malformed)?;
         self.bodies.count = from.u64()?;
-        if from.version >= crate::machine::snapshot::VERSION_OUTAGES {
+        if from.version >= crate::machine::codec::VERSION_OUTAGES {
             self.bodies.lost = from.u64()?;
         }
         for body in Body::each(from.bytes()?) {

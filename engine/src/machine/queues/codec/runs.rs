@@ -8,13 +8,12 @@
 //!
 //! A run counts as one row for each of its messages.
 
-use crate::machine::codec::{RowReader, put_bytes, put_varint};
+use crate::machine::codec::{Corrupt, Part, RowReader, put_bytes, put_varint};
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{ID_BITS, MessageHandle, QueueMessage};
 use crate::machine::sessions::Ledger;
-use crate::machine::snapshot::restore::{Corrupt, Part};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
