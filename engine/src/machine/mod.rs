@@ -94,12 +94,8 @@ use self::locks::Locks;
 use self::outbox::Mails;
 use self::queues::Queues;
 use self::sessions::Ledger;
-use crate::entry::kind;
 use crate::ids::SessionId;
 use crate::level::Level;
-use crate::limits::{
-    STEPS_PER_CALL_MAX, STEPS_PER_ENTRY_MAX, STEPS_PER_TICK_MAX, TIMERS_PER_ENTRY_MAX,
-};
 use crate::secret::Secret;
 use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
@@ -110,7 +106,7 @@ use wire::message::{
     CacheFill, CacheGet, CacheList, CacheNamespaces, CacheRead, CacheState, CacheWatch,
     LockJournal, LockList, LockShow, LockValue, LockWatch, QueueList, QueueShow, Sharing,
 };
-use wire::{Code, Detail, Kind, Request};
+use wire::{Code, Detail, Kind};
 
 /// What a machine is made with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -207,7 +203,7 @@ impl<'a> ReadAsk<'a> {
     }
 }
 
-/// Reads the payload of a [`kind::COPIES`] entry: up to when there may be copies, and whose.
+/// Reads the payload of a [`COPIES`](crate::entry::kind::COPIES) entry: up to when there may be copies, and whose.
 pub(crate) fn read_roll(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16]])> {
     let mut from = Reader::new(payload);
     Some((Elapsed(from.u64().ok()?), from.rest().as_chunks().0))
@@ -294,133 +290,6 @@ impl Machine {
             most_steps: 0,
             making: None,
         }
-    }
-
-    /// Applies the next entry of the shard's log. Whoever's wait it ends is appended to `wakes`,
-    /// in an order that is the same on every replica.
-    pub fn apply(
-        &mut self,
-        time: Elapsed,
-        kind: Kind,
-        payload: &[u8],
-        wakes: &mut Vec<Wake>,
-    ) -> Applied {
-        let now = self.ledger.advance_clock(time);
-        let turn = &mut Turn { now, steps: u32::MAX, taken: 0, wakes };
-        self.begin_entry(kind, turn);
-        self.end_entry(kind, payload, turn)
-    }
-
-    /// What is due or unfinished goes before the entry itself.
-    #[inline(always)]
-    fn begin_entry(&mut self, kind: Kind, turn: &mut Turn<'_>) {
-        if self.ledger.level() >= Level::BOUNDED {
-            let tick = kind == kind::TICK;
-            self.go_on(if tick { STEPS_PER_TICK_MAX } else { STEPS_PER_ENTRY_MAX }, turn);
-        } else {
-            (0..TIMERS_PER_ENTRY_MAX).all(|_| self.fire_next(turn));
-        }
-    }
-
-    #[inline(always)]
-    fn end_entry(&mut self, kind: Kind, payload: &[u8], turn: &mut Turn<'_>) -> Applied {
-        if self.ledger.level() >= Level::BOUNDED {
-            turn.steps = STEPS_PER_CALL_MAX;
-        }
-        let applied = self.apply_in(kind, payload, turn);
-        self.locks.break_circles(&mut self.ledger, turn);
-        #[cfg(test)]
-        {
-            self.most_steps = self.most_steps.max(turn.taken);
-        }
-        applied
-    }
-
-    fn apply_in(&mut self, kind: Kind, payload: &[u8], turn: &mut Turn<'_>) -> Applied {
-        match kind {
-            kind::NOOP | kind::TICK | kind::MEMBERS => Applied::Nothing,
-            kind::LEVEL => {
-                let before = self.ledger.level();
-                self.ledger.raise_level(Level::decode(payload).unwrap_or_default());
-                if before < Level::WATCHED && self.ledger.level() >= Level::WATCHED {
-                    self.cache.begin_changes(&self.ledger);
-                }
-                Applied::Nothing
-            }
-            kind::RENEW => {
-                for id in payload.as_chunks::<16>().0 {
-                    self.renew(SessionId(*id), turn);
-                }
-                Applied::Nothing
-            }
-            kind::MAIL if self.ledger.level() >= Level::OUTBOX => {
-                self.take_mail(payload, turn);
-                Applied::Nothing
-            }
-            kind::MAIL_TAKEN if self.ledger.level() >= Level::OUTBOX => {
-                self.forget_mail(payload);
-                Applied::Nothing
-            }
-            kind::COPIES if self.ledger.level() >= Level::COPIES => {
-                if let Some((until, agents)) = read_roll(payload) {
-                    self.ledger.allow_copies(until, agents);
-                }
-                Applied::Nothing
-            }
-            kind::EVICT if self.ledger.level() >= Level::CHOSEN => {
-                if let Some((_, victims)) = payload.split_first_chunk::<8>() {
-                    self.cache.evict_chosen(&mut self.ledger, victims);
-                }
-                Applied::Nothing
-            }
-            kind::OUTAGE if self.ledger.level() >= Level::OUTAGES => {
-                self.count_outage(payload, turn);
-                Applied::Nothing
-            }
-            kind::ADOPT if self.ledger.level() >= Level::EVICTION => {
-                if let Some(adoption) = payload.get(8..).and_then(Adoption::decode) {
-                    self.cache.adopt(&adoption);
-                }
-                Applied::Nothing
-            }
-            kind::QUEUE_ROOM if self.ledger.level() >= Level::TOPICS => {
-                self.queues.set_room(payload);
-                Applied::Nothing
-            }
-            kind::STRIKE if self.ledger.level() >= Level::TOPICS => {
-                if let Some(strike) = Strike::decode(payload) {
-                    self.queues.strike(&mut self.ledger, strike, turn);
-                }
-                Applied::Nothing
-            }
-            kind::PAGE_LOST if self.ledger.level() >= Level::SALVAGE => {
-                self.queues.lose(&mut self.ledger, payload, turn);
-                Applied::Nothing
-            }
-            kind::TOPICS if self.ledger.level() >= Level::INCARNATIONS => {
-                self.tend_topics(payload, turn);
-                Applied::Nothing
-            }
-            kind::DEADLOCK if self.ledger.level() >= Level::LOCKS => {
-                self.end_deadlock(payload, turn);
-                Applied::Nothing
-            }
-            #[cfg(any(test, feature = "simulator"))]
-            kind::MAIL_WRITE if self.ledger.level() >= Level::OUTBOX => {
-                Applied::Done(self.write_mail(payload))
-            }
-            _ => match &Request::view(kind, payload) {
-                Err(code) => Applied::Done(Outcome::refused(*code)),
-                Ok(request) => self.request(request, turn),
-            },
-        }
-    }
-
-    /// Moves the expiry clock on, and ends what has expired by it.
-    #[cold]
-    fn count_outage(&mut self, payload: &[u8], turn: &mut Turn<'_>) {
-        self.ledger.count_outage(Elapsed(Reader::new(payload).u64().unwrap_or(0)));
-        self.go_on(STEPS_PER_TICK_MAX, turn);
     }
 
     /// The sum of the outages that were counted: the lead of the expiry clock over [`Machine::clock`].
@@ -522,12 +391,12 @@ impl Machine {
         self.cache.forget_reads();
     }
 
-    /// Chooses the lines for a [`kind::EVICT`] entry: those that nobody reads.
+    /// Chooses the lines for a [`EVICT`](crate::entry::kind::EVICT) entry: those that nobody reads.
     pub fn choose_lines(&mut self, is_copied: impl Fn(&[u8]) -> bool, choice: &mut EvictionRound) {
         self.cache.choose(is_copied, choice);
     }
 
-    /// Searches on for lines that a namespace adopts. Appends the payload of a [`kind::ADOPT`] entry, but for its first field, if one
+    /// Searches on for lines that a namespace adopts. Appends the payload of a [`ADOPT`](crate::entry::kind::ADOPT) entry, but for its first field, if one
     /// is due. False: no namespace adopts.
     pub fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         self.cache.choose_adopted(payload)

@@ -208,27 +208,6 @@ impl Machine {
         self.advance(&left, turn);
     }
 
-    /// Ends a session: its waiters leave, its locks are released, its messages return to their
-    /// queues; only then are the next in line served, so that none of them is its own.
-    fn end_session_at_once(&mut self, slot: u32, turn: &mut Turn<'_>) {
-        let owned = self.ledger.all_owned(slot);
-        let mut left = Vec::with_capacity(owned.len());
-        for (number, thing) in owned {
-            left.push(match thing {
-                Owned::Grant(_) if !gives_grants_back() => continue,
-                Owned::Grant(grant) => {
-                    Resource::Lock(self.locks.drop_grant(&mut self.ledger, grant, Ended::Orphaned))
-                }
-                Owned::Message => Resource::Queue(self.queues.orphan(&mut self.ledger, number)),
-                Owned::Waiter(waiter) => {
-                    self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn)
-                }
-            });
-        }
-        self.ledger.remove_session(slot);
-        self.advance(&left, turn);
-    }
-
     /// Ends every session, the oldest first. Who waits leaves before anything becomes free, so that nobody is served
     /// on his way out: no message is delivered once more.
     pub(in crate::machine) fn end_sessions(&mut self, turn: &mut Turn<'_>) {
@@ -246,7 +225,12 @@ impl Machine {
     }
 
     /// Ends a wait with its outcome: somebody is told. What it waited for is named, and others may be next there.
-    fn end_wait(&mut self, waiter: u32, outcome: Outcome, turn: &mut Turn<'_>) -> Resource {
+    pub(super) fn end_wait(
+        &mut self,
+        waiter: u32,
+        outcome: Outcome,
+        turn: &mut Turn<'_>,
+    ) -> Resource {
         let resource = self.ledger.waiter(waiter).resource;
         let waitlist = match resource {
             Resource::Lock(lock) => self.locks.waitlist(lock),
@@ -276,7 +260,7 @@ impl Machine {
 
     /// Serves who is next in all that was left, each once, in the order given. An advance may forget
     /// what it advances, but nothing else: so what is left stays there until its turn.
-    fn advance(&mut self, left: &[Resource], turn: &mut Turn<'_>) {
+    pub(super) fn advance(&mut self, left: &[Resource], turn: &mut Turn<'_>) {
         if left.is_empty() {
             return;
         }

@@ -1,6 +1,7 @@
 //! What several writes that are done together need of the lines: to know first whether one would be refused.
 
 use super::budget::Growth;
+use super::compat::writes_evict;
 use super::{Cache, LINE_OVERHEAD_BYTES, NUMBER_BYTES_MAX, Precondition};
 use crate::machine::Outcome;
 use crate::machine::sessions::Ledger;
@@ -85,7 +86,9 @@ impl Cache {
     pub(in crate::machine) fn end_batch(&mut self, ledger: &mut Ledger) {
         assert!(self.is_batch, "it was begun");
         self.is_batch = false;
-        (0..self.pools.len()).for_each(|pool| self.make_room(ledger, pool));
+        if writes_evict(ledger) {
+            (0..self.pools.len()).for_each(|pool| self.make_room(ledger, pool, 0));
+        }
     }
 }
 

@@ -132,9 +132,3 @@ impl Pool {
             && !mutant::on(Mutant::FullNamespaceGrows)
     }
 }
-
-/// Whether a write makes room for itself: from [`Level::EVICTION`] on only the leader chooses.
-#[inline]
-pub(super) fn writes_evict(ledger: &Ledger) -> bool {
-    ledger.level() < Level::EVICTION || mutant::on(Mutant::WriteEvictsOldest)
-}

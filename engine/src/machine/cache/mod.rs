@@ -20,6 +20,7 @@
 pub(super) mod adoption;
 mod changes;
 mod codec;
+mod compat;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 pub(super) mod entry;
@@ -37,8 +38,8 @@ pub(super) mod prefetch;
 pub(super) use self::show::keys_of;
 
 use self::adoption::AdoptionCursor;
-use self::budget::writes_evict;
 use self::changes::Changes;
+use self::compat::writes_evict;
 use self::entry::cost::Charge;
 use self::entry::{Blocks, Line, LineTable};
 use self::namespaces::Namespace;
@@ -131,7 +132,7 @@ struct Pool {
     /// What they take, overhead included, and what they may take.
     bytes: u64,
     bytes_max: u64,
-    /// How much room the entry that is being applied has to make at most; 0 between entries.
+    /// The most bytes that the log entry being applied has to evict (`compat.rs`); 0 between log entries.
     owed_bytes: u64,
     /// As its namespace says: whether lines are evicted from it, and whether it still takes older ones in.
     evicts: bool,
@@ -349,8 +350,7 @@ impl Cache {
         (key.len() + value_bytes) as u64 + LINE_OVERHEAD_BYTES <= self.budget_of(key)
     }
 
-    /// Writes a line, which was found so or is not there, and below [`Level::EVICTION`] evicts what has no room. The value goes behind
-    /// the `kept` bytes that the line has. Gives its version.
+    /// Writes an entry, which is `found` or new. The value follows the first `kept` bytes of the old value. Returns the new version.
     #[inline]
     fn write(
         &mut self,
@@ -402,23 +402,9 @@ impl Cache {
             self.changes.note(version, Became::Written, key);
         }
         if writes_evict(ledger) {
-            self.pools[pool].owed_bytes += cost;
-            self.make_room(ledger, pool);
+            self.make_room(ledger, pool, cost);
         }
         version
-    }
-
-    /// Evicts what was written longest ago, until a pool's budget is kept or what was written is made up for.
-    fn make_room(&mut self, ledger: &mut Ledger, pool: usize) {
-        if self.is_batch {
-            return;
-        }
-        let mut owed = core::mem::take(&mut self.pools[pool].owed_bytes);
-        while self.pools[pool].bytes > self.pools[pool].bytes_max && owed > 0 {
-            let oldest = self.next_to_evict(pool).expect("what is over the budget is a line");
-            owed = owed.saturating_sub(self.lines[oldest].cost());
-            self.evict(ledger, oldest);
-        }
     }
 
     /// Gives a line another time to live.
@@ -500,24 +486,6 @@ impl Cache {
     /// From now on each change has a number: nothing is known of those before.
     pub(super) fn begin_changes(&mut self, ledger: &Ledger) {
         self.changes.begin(ledger.issued() + 1);
-    }
-
-    /// The line that was written longest ago.
-    fn next_to_evict(&self, pool: usize) -> Option<u32> {
-        let order = &self.pools[pool].by_version;
-        let oldest = order.first()?;
-        let spares = mutant::on(Mutant::EvictionSparesOldest) && order.len() > 2;
-        if spares { order.after(self.lines[oldest].rank) } else { Some(oldest) }
-    }
-
-    fn evict(&mut self, ledger: &mut Ledger, slot: u32) {
-        let (cost, pool) = (self.lines[slot].cost(), usize::from(self.lines[slot].pool));
-        assert!(self.pools[pool].bytes > self.pools[pool].bytes_max, "there is room without that");
-        self.remove_line(ledger, slot, Became::Evicted);
-        self.evictions += 1;
-        if mutant::on(Mutant::EvictedStillCounts) && self.lines.len() > 1 {
-            self.pools[pool].bytes += cost;
-        }
     }
 
     fn delete(&mut self, ledger: &mut Ledger, key: &[u8], expect: Precondition) -> Outcome {

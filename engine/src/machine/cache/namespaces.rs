@@ -9,7 +9,7 @@
 //! - Where no namespace has a policy, no key is looked up here.
 
 use super::adoption::covers_older_lines;
-use super::budget::writes_evict;
+use super::compat::writes_evict;
 use super::{COMMON, Cache, HitCounts, Pool, line_deadline};
 use crate::level::Level;
 use crate::limits::NAMESPACES_MAX;
@@ -149,8 +149,7 @@ impl Cache {
         for pool in [COMMON, pool] {
             if writes_evict(ledger) {
                 // As much as one write may have to. The leader names the lines that are still too many.
-                self.pools[pool].owed_bytes = VALUE_BYTES_MAX as u64;
-                self.make_room(ledger, pool);
+                self.make_room(ledger, pool, VALUE_BYTES_MAX as u64);
             }
             self.pools[pool].tolerated = self.pools[pool].bytes;
         }

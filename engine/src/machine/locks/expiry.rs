@@ -6,7 +6,6 @@ use crate::level::Level;
 use crate::machine::Turn;
 use crate::machine::collections::table::Probe;
 use crate::machine::sessions::{Ledger, Owner};
-use alloc::vec::Vec;
 use wire::message::LockMode;
 use wire::past::Ended;
 
@@ -98,45 +97,6 @@ impl Locks {
         if let Some(grant) = grant.filter(|grant| self.grants[*grant].deadline <= turn.now) {
             turn.step();
             self.lease_ended(ledger, grant, turn);
-        }
-    }
-
-    // ---- What levels below `BOUNDED` do at once: see `machine/oldest.rs` ----
-
-    /// The grants of a lock that are over, by fence.
-    pub(in crate::machine) fn due(&self, ledger: &Ledger, name: &[u8]) -> Vec<u64> {
-        let Some(lock) = self.locks.find(name) else { return Vec::new() };
-        let due = self.locks[lock].grants.iter(&self.grants);
-        let due = due.filter(|grant| self.is_grant_over(ledger, *grant));
-        due.map(|grant| self.grants[grant].fence()).collect()
-    }
-
-    /// Ends a grant whose lease is over. If it is its session that is over, that one is named, and the caller ends it.
-    pub(in crate::machine) fn end_due(
-        &mut self,
-        ledger: &mut Ledger,
-        name: &[u8],
-        fence: u64,
-        turn: &mut Turn<'_>,
-    ) -> Option<u32> {
-        let grants = self.locks[self.locks.find(name)?].grants;
-        let grant = grants.iter(&self.grants).find(|grant| self.grants[*grant].fence() == fence)?;
-        if self.grants[grant].deadline > turn.now {
-            return Some(self.grants[grant].session());
-        }
-        self.lease_ended(ledger, grant, turn);
-        None
-    }
-
-    /// Serves who is next for a lock, if there is such a lock.
-    pub(in crate::machine) fn advance_named(
-        &mut self,
-        ledger: &mut Ledger,
-        name: &[u8],
-        turn: &mut Turn<'_>,
-    ) {
-        if let Some(lock) = self.locks.find(name) {
-            self.advance(ledger, lock, turn);
         }
     }
 }

@@ -48,6 +48,7 @@ mod show;
 mod notice;
 mod take;
 mod codec;
+mod compat;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 

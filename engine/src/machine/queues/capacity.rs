@@ -5,15 +5,14 @@
 
 use super::{Queue, Queues};
 use crate::limits::{
-    DELIVERY_SHARE_OF_FREE, INLINE_BYTES_MAX, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_FLIGHTS_MIN,
-    QUEUE_SHARE_OF_FREE,
+    DELIVERY_SHARE_OF_FREE, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_FLIGHTS_MIN, QUEUE_SHARE_OF_FREE,
 };
 use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 use wire::message::QueueQuota;
-use wire::queues::{Body, Draft, Policy, Quota, Row, Side, WhenFull};
+use wire::queues::{Draft, Policy, Quota, Row, Side, WhenFull};
 use wire::{Code, name};
 
 /// What rows are counted as, in bytes, with their places in tables, orders and timers.
@@ -22,8 +21,6 @@ pub(super) const DOSSIER_BYTES: i64 = 384;
 pub(super) const GROUP_BYTES: i64 = 384;
 pub(super) const MEMO_BYTES: i64 = 256;
 pub(super) const SCHEDULE_BYTES: i64 = 5 << 10;
-/// What a message is counted as beside its payload where there are no pages.
-const INLINE_OVERHEAD_BYTES: u64 = 128;
 
 /// A shard's share of the memory and the disk for queues, as its leader said: the payload of a
 /// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry.
@@ -75,7 +72,7 @@ pub(super) struct QuotaRow {
 #[derive(Clone, Copy, Default, Debug)]
 pub(in crate::machine) struct Pushed {
     pub(in crate::machine) count: usize,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 impl Pushed {
@@ -177,21 +174,6 @@ impl Queues {
         let row = &self.queues[queue];
         row.counts.in_flight + row.retries < QUEUE_FLIGHTS_MIN
             || self.of_sides(Some(queue), |side| side.memory) / DELIVERY_SHARE_OF_FREE < free
-    }
-
-    /// Whether a queue takes so much more where there are no pages: all queues share one limit.
-    #[cold]
-    pub(super) fn vet_room_inline(&self, queue: Option<u32>, pushed: &Pushed) -> Result<(), Code> {
-        let ([all, ..], count) = (&self.counts, pushed.count as u64);
-        let overhead = (all.messages() + count) * (INLINE_OVERHEAD_BYTES - Body::FIXED as u64);
-        let messages = queue.map_or(0, |queue| self.queues[queue].counts.messages()) + count;
-        if all.bytes + pushed.bytes + overhead > INLINE_BYTES_MAX
-            || messages > Policy::PLAIN.messages_max
-        {
-            return Err(Code::QueueFull);
-        }
-        // Each may need a queue that is not there yet.
-        if queue.is_some() { Ok(()) } else { self.vet_queues(pushed.count) }
     }
 
     /// The place of the quota that holds for a name.

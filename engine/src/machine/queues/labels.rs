@@ -65,8 +65,7 @@ impl Queues {
 
     /// A message came with this deduplication id, or with none.
     pub(super) fn remember_push(&mut self, ledger: &mut Ledger, queue: u32, dedup: &[u8], id: u64) {
-        let for_ms =
-            self.queues[queue].policy().dedup_ms >> u32::from(mutant::on(Mutant::DedupShort));
+        let for_ms = dedup_window_ms(self.queues[queue].policy().dedup_ms);
         if !dedup.is_empty() && for_ms > 0 {
             self.remember(ledger, queue, (MemoKind::Dedup, dedup), id, for_ms);
         }
@@ -127,4 +126,9 @@ impl Queues {
 /// A new topic knows no deduplication id of an earlier one.
 fn ends_with_topic() -> bool {
     !mutant::on(Mutant::DedupOutlivesTopic)
+}
+
+/// A deduplication id is remembered for the policy's whole window.
+fn dedup_window_ms(policy_ms: u32) -> u32 {
+    policy_ms >> u32::from(mutant::on(Mutant::DedupShort))
 }

@@ -42,6 +42,7 @@ pub(super) mod show;
 mod trace;
 mod prefetch;
 mod codec;
+mod compat;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 

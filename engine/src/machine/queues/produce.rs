@@ -1,8 +1,7 @@
 //! How messages come: alone or several at once, unless they were seen before, are not unique, or belong elsewhere by now.
 
-use super::bodies::BodyAt;
 use super::labels::MemoKind;
-use super::messages::{MessageHandle, MessageState, Rare};
+use super::messages::{MessageHandle, Rare};
 use super::prefetch::warm_rows;
 use super::{Pushed, Queues};
 use crate::level::Level;
@@ -25,17 +24,14 @@ impl Queues {
         push: &QueuePush<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<u64, Code> {
+        if ledger.level() < Level::TOPICS {
+            return self.push_inline(ledger, push, turn);
+        }
         let found = self.find_called(push.name, Side::Live);
         self.vet_push(ledger, push, found.ok(), &mut Pushed::default())?;
         let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, Side::Live));
-        let id = match ledger.level() >= Level::TOPICS {
-            true => self.enqueue(
-                ledger,
-                queue,
-                &Draft { priority: push.priority, ..Draft::of(push.payload) },
-            ),
-            false => self.enqueue_inline(ledger, queue, push),
-        };
+        let draft = Draft { priority: push.priority, ..Draft::of(push.payload) };
+        let id = self.enqueue(ledger, queue, &draft);
         self.advance(ledger, queue, turn);
         Ok(id)
     }
@@ -49,10 +45,10 @@ impl Queues {
         pushed: &mut Pushed,
     ) -> Result<(), Code> {
         pushed.add(&Draft::of(push.payload));
-        match ledger.level() >= Level::TOPICS {
-            true => self.vet_room(push.name, queue, pushed),
-            false => self.vet_room_inline(queue, pushed),
+        if ledger.level() < Level::TOPICS {
+            return self.vet_room_inline(queue, pushed);
         }
+        self.vet_room(push.name, queue, pushed)
     }
 
     /// Appends several messages.
@@ -224,18 +220,6 @@ impl Queues {
         id
     }
 
-    /// The same below [`Level::TOPICS`], where snapshots know no pages.
-    #[cold]
-    fn enqueue_inline(&mut self, ledger: &mut Ledger, queue: u32, push: &QueuePush<'_>) -> u64 {
-        let handle = MessageHandle::inline(ledger.issue(), push.priority, push.payload);
-        let mut message = self.insert(queue, handle);
-        self.dossier(&mut message).rare = Some(Rare::of_inline(push.payload.into()));
-        assert!(self.state(&message) == MessageState::Ready, "nothing is pushed with a delay");
-        self.link(ledger, &message);
-        self.note(ledger, &message, Event::Pushed, 0);
-        handle.id
-    }
-
     /// Nothing is remembered of a send that was refused.
     fn forget_refused(
         &mut self,
@@ -248,14 +232,6 @@ impl Queues {
             let (drafts, id) = (Draft::each(send.drafts).flatten(), ledger.issued());
             drafts.for_each(|draft| self.remember_push(ledger, queue, draft.dedup, id));
         }
-    }
-}
-
-impl MessageHandle {
-    /// That of a message whose payload lies in its row.
-    pub(super) fn inline(id: u64, priority: u8, payload: &[u8]) -> MessageHandle {
-        let packed = MessageHandle::pack(Draft::of(payload).body(id).bytes(), priority);
-        MessageHandle { id, body: BodyAt::INLINE, pushed: Elapsed::ZERO, group: NIL, packed }
     }
 }
 

@@ -67,11 +67,6 @@ impl Ledger {
         }
     }
 
-    /// Appends the ids of those that ended, as versions up to 3 have them.
-    pub(in crate::machine) fn put_ended(&self, out: &mut Vec<u8>) {
-        self.sessions.ended.iter().for_each(|id| out.put(&id.0));
-    }
-
     pub(in crate::machine) fn read_level(
         &mut self,
         from: &mut RowReader<'_>,
@@ -97,15 +92,6 @@ impl Ledger {
         if from.version >= VERSION_OUTAGES {
             self.timers.set_downtime(from.u64()?);
         }
-        Ok(())
-    }
-
-    /// Reads the id of one that ended.
-    pub(in crate::machine) fn read_ended(
-        &mut self,
-        from: &mut RowReader<'_>,
-    ) -> Result<(), Corrupt> {
-        self.sessions.remember_ended(from.session()?);
         Ok(())
     }
 }

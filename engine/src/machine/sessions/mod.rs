@@ -10,6 +10,7 @@
 //!   and a call that waits stands in one waitlist.
 
 mod codec;
+mod compat;
 mod holdings;
 mod numbers;
 mod history;
@@ -130,7 +131,7 @@ impl Ledger {
     /// Counts an outage: the expiry clock shows at least `time` from here on.
     pub(super) fn count_outage(&mut self, time: Elapsed) {
         assert!(self.level >= Level::OUTAGES, "an older snapshot has no place for it");
-        if mutant::on(Mutant::OutageEndsLeases) {
+        if outage_ends_leases() {
             self.advance_clock(time);
         }
         if time > self.expiry_clock() {
@@ -251,4 +252,9 @@ impl Ledger {
         let unfinished = (!self.unfinished.is_empty()).then_some(self.clock);
         self.timers.next_deadline().into_iter().chain(unfinished).min()
     }
+}
+
+/// An outage moves only the expiry clock, so it ends no lease and no session.
+fn outage_ends_leases() -> bool {
+    mutant::on(Mutant::OutageEndsLeases)
 }

@@ -2,13 +2,14 @@
 //!
 //! What a session's call and its end bring about in the services is told in `machine/sessions.rs`.
 
+use super::compat::EndedIds;
 use super::holdings::{Holdings, Owned};
 use super::revoked::Taken;
 use super::window::{Remembered, Window};
 use super::{Ledger, Timer, Unfinished};
 use crate::ids::SessionId;
 use crate::level::Level;
-use crate::limits::{CALLS_APART_MAX, SESSIONS_ENDED_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX};
+use crate::limits::{CALLS_APART_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX};
 use crate::machine::Outcome;
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::table::{Row, Table};
@@ -16,7 +17,6 @@ use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::time::{Duration, Elapsed, millis};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use wire::limits::{SESSION_ENDED_MS, WINDOW_WAITS_MAX};
 use wire::{Call, Code};
@@ -33,9 +33,8 @@ pub(super) struct Sessions {
     expired: u64,
     /// Who made the last call: often the next one is of the same session. A slot, which decides nothing.
     last: u32,
-    /// Ended ids, the first that ended first. Never more than [`SESSIONS_ENDED_MAX`]; none from [`Level::BOUNDED`] on.
-    pub(super) ended: VecDeque<SessionId>,
-    ended_set: BTreeSet<SessionId>,
+    /// Empty from [`Level::BOUNDED`] on.
+    pub(super) ended: EndedIds,
     /// The level at which the snapshot that is being made was begun.
     pub(super) walk_level: Level,
 }
@@ -116,8 +115,7 @@ impl Sessions {
             apart: 0,
             expired: 0,
             last: NIL,
-            ended: VecDeque::new(),
-            ended_set: BTreeSet::new(),
+            ended: EndedIds::default(),
             walk_level: Level::OLDEST,
         }
     }
@@ -131,18 +129,6 @@ impl Sessions {
     /// How many live.
     fn living(&self) -> usize {
         self.table.len() - self.over
-    }
-
-    pub(super) fn remember_ended(&mut self, id: SessionId) {
-        if !self.ended_set.insert(id) {
-            return;
-        }
-        if self.ended.len() == SESSIONS_ENDED_MAX {
-            let forgotten = self.ended.pop_front().expect("the limit is above zero");
-            self.ended_set.remove(&forgotten);
-        }
-        self.ended.push_back(id);
-        assert!(self.ended.len() == self.ended_set.len(), "an id is remembered once");
     }
 }
 
@@ -197,11 +183,6 @@ impl Ledger {
     /// What a session has under `number`.
     pub(in crate::machine) fn owned(&self, session: u32, number: u64) -> Option<Owned> {
         self.sessions.table[session].owned.get(number)
-    }
-
-    /// All that a session has, in the order of the numbers.
-    pub(in crate::machine) fn all_owned(&self, session: u32) -> Vec<(u64, Owned)> {
-        self.sessions.table[session].owned.all()
     }
 
     /// The first thing that a session has, with its number.
@@ -268,7 +249,7 @@ impl Ledger {
 
     /// Opens a session of whose id there is no row.
     pub(in crate::machine) fn open(&mut self, id: SessionId, ttl_ms: u32) -> Outcome {
-        if self.sessions.ended_set.contains(&id) && refuses_ended() {
+        if self.sessions.ended.contains(id) && refuses_ended() {
             return Outcome::refused(Code::SessionUnknown);
         }
         if self.sessions.living() >= SESSIONS_MAX {
@@ -342,15 +323,6 @@ impl Ledger {
         self.note_ended(slot);
     }
 
-    /// Removes a session that has nothing, and remembers its id by its number: as below [`Level::BOUNDED`].
-    pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
-        let session = self.sessions.table.remove(slot);
-        assert!(session.owned.is_empty() || !gives_grants_back(), "an ended session has nothing");
-        assert!(session.waits == 0, "an ended session waits for nothing");
-        self.timers.disarm_session(session.deadline, session.number);
-        self.sessions.remember_ended(session.id);
-    }
-
     /// Notes whether an ended session still has something.
     pub(in crate::machine) fn note_ended(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
@@ -395,19 +367,6 @@ impl Ledger {
             self.sessions.over -= 1;
         }
         forgets
-    }
-
-    /// The ended ids that were remembered by their number are remembered by time from now on.
-    pub(super) fn remember_by_time(&mut self) {
-        self.sessions.ended_set.clear();
-        for id in core::mem::take(&mut self.sessions.ended) {
-            let (number, deadline) = (self.issue(), remembered(self.clock));
-            let ended = SessionState::Ended;
-            let row = Session { state: ended, ..Session::new(id, number, 0, deadline) };
-            let slot = self.sessions.table.insert(row);
-            self.sessions.over += 1;
-            self.timers.arm(deadline, number, Timer::SessionForget(slot));
-        }
     }
 }
 
@@ -504,7 +463,7 @@ impl Ledger {
 }
 
 /// Until when a session that ends now is remembered.
-fn remembered(now: Elapsed) -> Elapsed {
+pub(super) fn remembered(now: Elapsed) -> Elapsed {
     now + millis(SESSION_ENDED_MS)
 }
 

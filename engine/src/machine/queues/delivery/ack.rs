@@ -22,12 +22,12 @@ impl Queues {
         ack: &QueueAck<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Code> {
+        if ledger.level() < Level::TOPICS {
+            return self.ack_inline(ledger, ack, turn);
+        }
         let message = self.delivered(ledger, ack.name, ack.id, ack.delivery, turn)?;
         self.finish(ledger, message);
-        match ledger.level() >= Level::TOPICS {
-            true => self.advance(ledger, message.queue, turn),
-            false => self.prune_queue(message.queue),
-        }
+        self.advance(ledger, message.queue, turn);
         Ok(())
     }
 
@@ -37,11 +37,12 @@ impl Queues {
         nack: &QueueNack<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Code> {
+        if ledger.level() < Level::TOPICS {
+            return self.nack_inline(ledger, nack, turn);
+        }
         let message = self.delivered(ledger, nack.name, nack.id, nack.delivery, turn)?;
         self.fail(ledger, message, Event::Nacked, nack.delay_ms);
-        if ledger.level() >= Level::TOPICS || nack.delay_ms == 0 {
-            self.advance(ledger, message.queue, turn);
-        }
+        self.advance(ledger, message.queue, turn);
         Ok(())
     }
 
@@ -152,19 +153,6 @@ impl Queues {
         Err(Code::StaleDelivery)
     }
 
-    /// The session of a delivery in flight, if that session is over and the delivery itself is not.
-    pub(in crate::machine) fn outlived(
-        &self,
-        ledger: &Ledger,
-        name: &[u8],
-        id: u64,
-    ) -> Option<u32> {
-        let dossier = &self.dossiers[self.dossiers.find(&id)?];
-        let MessageState::InFlight { session, deadline, .. } = dossier.state else { return None };
-        let (named, now) = (*self.queues[dossier.queue].name == *name, ledger.clock());
-        (named && deadline > now && ledger.is_session_over(session, now)).then_some(session)
-    }
-
     /// A message's consumer is gone. Names its queue, which the caller advances.
     pub(in crate::machine) fn orphan(&mut self, ledger: &mut Ledger, id: u64) -> u32 {
         let message = self.message_at(self.dossiers.find(&id).expect("it is in flight"));
@@ -193,7 +181,11 @@ impl Queues {
 
     /// A message was handled: it is gone, or kept.
     #[inline(always)]
-    fn finish(&mut self, ledger: &mut Ledger, mut message: QueueMessage) {
+    pub(in crate::machine::queues) fn finish(
+        &mut self,
+        ledger: &mut Ledger,
+        mut message: QueueMessage,
+    ) {
         self.unlink(ledger, &message);
         if !ack_ends_message() {
             return self.come_back(ledger, &mut message, 0);
@@ -214,7 +206,7 @@ impl Queues {
     }
 
     /// A delivery ends, and its message was not handled.
-    fn fail(
+    pub(in crate::machine::queues) fn fail(
         &mut self,
         ledger: &mut Ledger,
         mut message: QueueMessage,

@@ -113,62 +113,55 @@ impl Queues {
         queue.and_then(|queue| self.queues[queue].partition.as_ref()).map_or(0, |it| it.version)
     }
 
-    /// Gives a queue a policy, or takes it away. Says its version.
+    /// Sets or removes a queue's policy. Returns the policy's version.
     pub(super) fn configure(
         &mut self,
         ledger: &mut Ledger,
         it: &QueueConfigure<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<u64, Code> {
+        if ledger.level() < Level::INCARNATIONS {
+            return self.configure_uncoordinated(ledger, it, turn);
+        }
         let found = self.queues.find(it.name);
-        let (known, row) = (self.version(found), found.map(|queue| &self.queues[queue]));
-        let said = || Policy::only(it.policy).ok().filter(Policy::is_fit).ok_or(Code::PolicyUnfit);
-        let is_coordinated = ledger.level() >= Level::INCARNATIONS;
+        let known = self.version(found);
+        match it.how {
+            Configuring::Adopt => self.await_policy(it),
+            Configuring::Delete if it.partition > 0 => self.await_deletion(it),
+            Configuring::Delete => self.delete_topic(ledger, it, turn),
+            Configuring::Open if known > 0 => Ok(known),
+            Configuring::Open | Configuring::Set => {
+                let policy = self.requested_policy(it, found)?;
+                self.decide(ledger, (it.name, policy), None, turn)
+            }
+        }
+    }
+
+    /// The policy that an `Open` or a `Set` gives to partition 0, whose slot is `found`.
+    pub(super) fn requested_policy(
+        &self,
+        it: &QueueConfigure<'_>,
+        found: Option<u32>,
+    ) -> Result<Policy, Code> {
+        let known = self.version(found);
         let mut policy = match it.how {
-            Configuring::Adopt if is_coordinated => return self.await_policy(it),
-            Configuring::Delete if is_coordinated && it.partition > 0 => {
-                return self.await_deletion(it);
-            }
-            Configuring::Delete if is_coordinated => return self.delete_topic(ledger, it, turn),
-            Configuring::Delete => {
-                return found.map_or(Ok(0), |queue| self.delete(ledger, queue, turn));
-            }
-            Configuring::Open if known > 0 => return Ok(known),
             Configuring::Open => {
                 Some(self.quota(it.name)).filter(|it| it.creates).ok_or(Code::TopicUnknown)?.policy
             }
-            Configuring::Set if it.version != known => return Err(Code::TopicChanged),
-            Configuring::Adopt if it.version <= known => return Ok(known),
-            Configuring::Set | Configuring::Adopt => said()?,
+            _ if it.version != known => return Err(Code::TopicChanged),
+            _ => decode_policy(it.policy)?,
         };
-        let (adopts, before) =
-            (it.how == Configuring::Adopt, row.and_then(|row| row.partition.as_ref()));
-        let place = if adopts { it.partition } else { 0 };
-        // Another topic may have the name of this partition.
-        let fits = |was: &Partition| {
-            was.place == place && (adopts || was.policy.partitions <= policy.partitions)
-        };
-        if before.is_some_and(|was| !fits(was))
-            || (adopts && !(1..policy.partitions).contains(&place))
-        {
+        // The name may belong to a partition of another topic, and a topic never shrinks.
+        let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
+        if before.is_some_and(|was| was.place != 0 || was.policy.partitions > policy.partitions) {
             return Err(Code::PolicyUnfit);
         }
         // Keys have not moved before there were partitions to move to.
-        if let Some(queue) = found.filter(|queue| !adopts && (known > 0 || self.has_rows(*queue))) {
+        if let Some(queue) = found.filter(|queue| known > 0 || self.has_rows(*queue)) {
             policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
         }
         policy.settled = policy.settled.min(policy.partitions);
-        if is_coordinated {
-            return self.decide(ledger, (it.name, policy), None, turn);
-        }
-        if known == 0 {
-            self.vet_queues(Side::ALL.len())?;
-        }
-        let (queue, version) =
-            (self.queue(it.name, Side::Live), if adopts { it.version } else { ledger.issue() });
-        self.set_policy(ledger, queue, PolicyId { incarnation: 0, version, place }, policy);
-        self.advance(ledger, queue, turn);
-        Ok(version)
+        Ok(policy)
     }
 
     /// Whether a queue has messages, groups, schedules, or memos that are not void.
@@ -376,6 +369,11 @@ impl Queues {
         let it = self.partition_mut(queue);
         it.strays = (ledger.issued(), ledger.clock() + millis(it.dedup_ms_max));
     }
+}
+
+/// Decodes and validates the policy in a request.
+pub(super) fn decode_policy(bytes: &[u8]) -> Result<Policy, Code> {
+    Policy::only(bytes).ok().filter(Policy::is_fit).ok_or(Code::PolicyUnfit)
 }
 
 impl Queue {

@@ -1,0 +1,49 @@
+//! Compatibility with feature levels below [`Level::BOUNDED`](crate::level::Level::BOUNDED), at which all overdue grants of a
+//! lock end before an operation on it. `apply/compat.rs` drives these functions, because sessions may end too.
+
+use super::Locks;
+use crate::machine::Turn;
+use crate::machine::sessions::Ledger;
+use alloc::vec::Vec;
+
+impl Locks {
+    /// The fences of a lock's grants whose lease or session has expired.
+    #[cold]
+    pub(in crate::machine) fn due(&self, ledger: &Ledger, name: &[u8]) -> Vec<u64> {
+        let Some(lock) = self.locks.find(name) else { return Vec::new() };
+        let due = self.locks[lock].grants.iter(&self.grants);
+        let due = due.filter(|grant| self.is_grant_over(ledger, *grant));
+        due.map(|grant| self.grants[grant].fence()).collect()
+    }
+
+    /// Ends a grant whose lease has expired. If its session has expired instead, returns that session for the caller to end.
+    #[cold]
+    pub(in crate::machine) fn end_due(
+        &mut self,
+        ledger: &mut Ledger,
+        name: &[u8],
+        fence: u64,
+        turn: &mut Turn<'_>,
+    ) -> Option<u32> {
+        let grants = self.locks[self.locks.find(name)?].grants;
+        let grant = grants.iter(&self.grants).find(|grant| self.grants[*grant].fence() == fence)?;
+        if self.grants[grant].deadline > turn.now {
+            return Some(self.grants[grant].session());
+        }
+        self.lease_ended(ledger, grant, turn);
+        None
+    }
+
+    /// Serves a lock's next waiters, if the lock exists.
+    #[cold]
+    pub(in crate::machine) fn advance_named(
+        &mut self,
+        ledger: &mut Ledger,
+        name: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some(lock) = self.locks.find(name) {
+            self.advance(ledger, lock, turn);
+        }
+    }
+}

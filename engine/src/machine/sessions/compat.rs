@@ -1,0 +1,84 @@
+//! Compatibility with feature levels below [`Level::BOUNDED`](crate::level::Level::BOUNDED), at which a session's row is
+//! removed when the session ends. Only the ids of the last [`SESSIONS_ENDED_MAX`] ended sessions are remembered.
+
+use super::rows::{Session, SessionState, remembered};
+use super::{Ledger, Owned, Timer, gives_grants_back};
+use crate::ids::SessionId;
+use crate::limits::SESSIONS_ENDED_MAX;
+use crate::machine::codec::{Corrupt, RowReader};
+use alloc::collections::{BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use wire::bytes::Put;
+
+/// The ids of the sessions that ended last.
+#[derive(Default)]
+pub(super) struct EndedIds {
+    /// Oldest first.
+    order: VecDeque<SessionId>,
+    set: BTreeSet<SessionId>,
+}
+
+impl EndedIds {
+    pub(super) fn contains(&self, id: SessionId) -> bool {
+        self.set.contains(&id)
+    }
+
+    fn remember(&mut self, id: SessionId) {
+        if !self.set.insert(id) {
+            return;
+        }
+        if self.order.len() == SESSIONS_ENDED_MAX {
+            let forgotten = self.order.pop_front().expect("the limit is above zero");
+            self.set.remove(&forgotten);
+        }
+        self.order.push_back(id);
+        assert!(self.order.len() == self.set.len(), "an id is remembered once");
+    }
+}
+
+impl Ledger {
+    /// Everything that a session owns, ordered by number.
+    #[cold]
+    pub(in crate::machine) fn all_owned(&self, session: u32) -> Vec<(u64, Owned)> {
+        self.sessions.table[session].owned.all()
+    }
+
+    /// Removes a session that owns nothing, and remembers its id.
+    #[cold]
+    pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
+        let session = self.sessions.table.remove(slot);
+        assert!(session.owned.is_empty() || !gives_grants_back(), "an ended session has nothing");
+        assert!(session.waits == 0, "an ended session waits for nothing");
+        self.timers.disarm_session(session.deadline, session.number);
+        self.sessions.ended.remember(session.id);
+    }
+
+    /// Turns the remembered ids into rows that expire by time. Called when the shard reaches `BOUNDED`.
+    #[cold]
+    pub(super) fn remember_by_time(&mut self) {
+        for id in core::mem::take(&mut self.sessions.ended).order {
+            let (number, deadline) = (self.issue(), remembered(self.clock));
+            let ended = SessionState::Ended;
+            let row = Session { state: ended, ..Session::new(id, number, 0, deadline) };
+            let slot = self.sessions.table.insert(row);
+            self.sessions.over += 1;
+            self.timers.arm(deadline, number, Timer::SessionForget(slot));
+        }
+    }
+
+    /// Appends the remembered ids to a snapshot's head. There are none after version 3.
+    #[cold]
+    pub(in crate::machine) fn put_ended(&self, out: &mut Vec<u8>) {
+        self.sessions.ended.order.iter().for_each(|id| out.put(&id.0));
+    }
+
+    /// Reads one of those ids.
+    #[cold]
+    pub(in crate::machine) fn read_ended(
+        &mut self,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
+        self.sessions.ended.remember(from.session()?);
+        Ok(())
+    }
+}
