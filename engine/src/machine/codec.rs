@@ -1,4 +1,6 @@
-//! How the rows of a snapshot are written and read: integers little-endian, bytes behind their length.
+//! Building blocks of the snapshot format: its versions, and how rows are written and read.
+//!
+//! Integers are little-endian, and byte strings follow their length. `snapshot/` describes the layout as a whole.
 
 use super::collections::slab::Slots;
 use super::collections::slice::{Slice, SliceProgress};

@@ -1,44 +1,44 @@
-//! The meaning of a shard's entries: sessions, locks, queues and cache lines, deterministically.
+//! The replicated state machine of one shard: sessions, locks, queues and the cache.
 //!
 //! # How it works
 //!
-//! [`Request::view`] checks what a request alone can tell, before anything is proposed.
-//! [`Machine::apply`] applies one committed entry: it moves the clock to the entry's time, fires
-//! what is due, in the order of (deadline, number), and then does what the entry says. An outcome that
-//! comes at once is returned; one that somebody waited for comes as a [`Wake`], with whatever entry
-//! brought it about. [`Machine::read`] and [`Machine::delivery`] read in place.
+//! [`Machine::apply`] applies one committed entry. It advances the clock to the entry's time, fires due timers in the order of
+//! (deadline, number), and then executes the entry. An immediate outcome is returned. The outcome of a call that waited is a
+//! [`Wake`], produced by whichever entry ends the wait. [`Machine::read`] and [`Machine::delivery`] read in place.
 //!
-//! A call is exactly-once by its session's window of remembered outcomes (`sessions.rs`). Locks,
-//! queues and lines lie in tables of one kind (`table.rs`); all that happens by itself is a timer of
-//! one kind (`ledger/timers.rs`); all fences, versions and ids come from one counter, which only rises.
+//! A call is applied exactly once, because its session remembers a window of outcomes. All fences, versions and ids come from
+//! one counter, which only rises.
 //!
-//! # Walls
+//! # Layout
 //!
-//! - The [`Ledger`] holds what all services share: clock, counter, timers, sessions, and who waits.
-//! - Each service is a struct in a folder of its own: [`Locks`], [`Queues`], [`Cache`]. It owns its rows, and writes,
-//!   reads, checks and frees them. It gets the ledger as an argument and sees no other service: its fields are private
-//!   to its folder, and `engine/tests/tidy` looks at what it names.
-//! - What concerns more than one service is done here: a session's end (`sessions.rs`), writes that a lock guards
-//!   (`guarded.rs`), writes that are done together (`batch.rs`), what is due or unfinished (`steps.rs`), and what levels below [`Level::BOUNDED`] do at once (`oldest.rs`).
-//! - What other shards must know of transactions that wait is told here, too (`circles.rs`).
-//! - Mail from group to group ([`Mails`], in `outbox/`) stands behind a wall like a service.
-//! - A new table stands in its folder and in one list, [`snapshot::SECTIONS`]; for comparisons also in `inspect.rs`.
+//! | module | job |
+//! |---|---|
+//! | `apply/` | entry dispatch, and operations that involve more than one service |
+//! | `sessions/` | the [`Ledger`], which all services share: clock, counter, timers, sessions and waiters |
+//! | `locks/`, `queues/`, `cache/` | the services |
+//! | `outbox/` | cross-shard messages, isolated like a service |
+//! | `snapshot/` | writing and loading snapshots, and restoring a backup |
+//! | `collections/`, `codec`, `context`, `pagination` | building blocks that import no service |
+//! | `meta` | the meta shard's own state machine |
+//!
+//! A service owns its rows, and writes, reads, checks and frees them. It takes the ledger as an argument and sees no other
+//! service, which `engine/tests/tidy` enforces. A new table is listed in [`snapshot::SECTIONS`] and in `inspect.rs`.
+//!
+//! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs replay through it, so its
+//! behaviour must not change.
 //!
 //! # Invariants
 //!
-//! - The only clock is the time in the entry that is applied. It never goes back. TTLs and delays add the outages that
-//!   entries have counted ([`crate::outage`]).
-//! - Equal entries give equal outcomes, equal wakes in equal order, and equal states, whatever
-//!   snapshots and restores lie between, and whatever the secret of the tables is.
-//! - Nothing here knows of leaders, of connections, or of a network.
-//! - An entry takes a bounded number of steps (`steps.rs`); below [`Level::BOUNDED`] it fires at most
-//!   [`TIMERS_PER_ENTRY_MAX`] timers. What is due, or unfinished, is never seen as if it were not: each operation
-//!   looks at what it touches.
-//! - Bytes that are no request are refused, the same way on every replica; they never panic.
+//! - The only clock is the time of the entry being applied. It never goes back. TTLs and delays also count the outages that
+//!   entries have recorded ([`crate::outage`]).
+//! - Equal entries give equal outcomes, equal wakes in equal order, and equal states, regardless of snapshots, restores and
+//!   the tables' hash secret.
+//! - Nothing here knows of leaders, connections or the network.
+//! - From [`Level::BOUNDED`] on, an entry takes a bounded number of steps (`apply/deferred.rs`). Overdue or deferred work is
+//!   never observable, because each operation first checks what it touches.
+//! - A malformed request is refused in the same way on every replica, and never panics.
 //!
-//! # Left out
-//!
-//! The bodies of messages: full pages of them are kept beside the machine (`bodies.rs`).
+//! Full pages of message bodies are stored outside the state machine (`queues/bodies.rs`).
 //!
 //! # Sources
 //!

@@ -1,8 +1,7 @@
-//! Lists that are read page by page: where the next page begins.
+//! Cursors for lists that are read page by page.
 //!
-//! A list walks rows by their slots. A row keeps its slot from its birth to its end, so what is there all the while stands in
-//! the list once. Another replica keeps it elsewhere: so a cursor says in whose tenure it was given, and the list begins anew
-//! in another one.
+//! A list visits rows in slot order. A row keeps its slot for life, so a row that exists throughout is listed exactly once. Slots
+//! differ between replicas. A cursor therefore names the leader tenure that issued it, and the list restarts in any other.
 
 use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;

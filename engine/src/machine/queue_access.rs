@@ -1,4 +1,4 @@
-//! What those need of queues who stand beside the machine: who keeps sealed pages, who has a calendar, who knows the memory.
+//! Queue accessors for the page store, the scheduler and the memory budget.
 
 use super::{
     Bodies, BodyAt, LossCursor, LostMessages, Machine, MessageView, PageLoss, PageNews, QueueRoom,

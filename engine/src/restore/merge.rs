@@ -1,10 +1,10 @@
-//! One group of a lost cluster, put together from several survivors: the newest state, and its bodies from whoever has them.
+//! Rebuilds one shard of a lost cluster from several surviving nodes: the newest state, with message bodies from any node that has them.
 //!
-//! A survivor's state includes entries that were never committed. So two survivors can have different pages of one number:
+//! A survivor's state includes entries that were never committed. So two survivors can have different pages with the same number:
 //!
-//! 1. Node 1 leads, is cut off, and takes pushes that fill page 7. Nobody else gets them.
+//! 1. Node 1 leads, is partitioned away, and accepts pushes that fill page 7. No other node receives them.
 //! 2. Node 2 is elected, and fills page 7 with other messages.
-//! 3. Node 2's file of page 7 is damaged. Node 1's copy is intact, and has the wrong bodies.
+//! 3. Node 2's file of page 7 is damaged. Node 1's copy is intact, but has the wrong bodies.
 //!
 //! A body is therefore taken from another survivor only if the entry that wrote it is certain to be in both logs.
 

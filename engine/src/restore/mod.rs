@@ -1,8 +1,7 @@
-//! A cluster begins anew from the backup of another: what each group's snapshot becomes.
+//! Restores a backup as a new cluster, by converting each shard's snapshot.
 //!
-//! The new cluster has another id, one node, and as many shards. Each group goes on at the index and in the term of its
-//! snapshot, with the new node as its only voter; what its state becomes is told in [`crate::machine`] and
-//! [`crate::machine::meta`].
+//! The new cluster has a new id, one node, and the same number of shards. Each shard continues at its snapshot's index and term, with
+//! the new node as its only voter. [`crate::machine`] and [`crate::machine::meta`] convert the state itself.
 
 pub mod merge;
 

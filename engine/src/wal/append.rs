@@ -1,4 +1,4 @@
-//! The way in: records into the pending unit, units into segments.
+//! The write path: appends records to the pending unit, and places units in segments.
 
 use super::record::{self, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::spans::Spans;

@@ -1,7 +1,6 @@
-//! What the journal knows of each group, and how a record changes it.
+//! The WAL's state for each Raft group, and how each record changes it.
 //!
-//! Append and recovery go through the same [`Groups::apply`]: what a record meant when it was
-//! written is what it means when it is read.
+//! Appending and recovery share [`Groups::apply`], so a record has the same meaning when it is read as when it was written.
 
 use super::record::{RecordHeader, RecordKind};
 use super::spans::Spans;

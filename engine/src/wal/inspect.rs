@@ -1,4 +1,4 @@
-//! A segment for people: what its pages hold, whoever wrote them.
+//! Describes a segment's pages for diagnosis, whichever WAL wrote them.
 
 use super::unit::{self, PAGE_BYTES, Unit, UnitError};
 

@@ -1,132 +1,119 @@
-//! The journal: one write-ahead log for all groups of an engine, over byte slices.
+//! The write-ahead log (WAL) that all Raft groups of an engine share, over byte slices. Its type is [`Journal`].
 //!
-//! It has never seen a file. The edge, or the simulator, owns the segments; the journal says which
-//! bytes go where ([`Journal::seal`], [`Journal::in_flight`]) and is told what happened
-//! ([`Journal::on_synced`], [`Journal::on_segment_ready`]).
+//! This module does no I/O. Its caller, a node or the simulator, owns the segment files. The WAL says which bytes go where
+//! ([`Journal::seal`], [`Journal::in_flight`]), and the caller reports completions ([`Journal::on_synced`],
+//! [`Journal::on_segment_ready`]).
 //!
 //! # How it works
 //!
-//! Records are appended to a pending *unit*. Sealing a unit gives it its place: whole pages of their
-//! own, behind the last unit of the current *segment* or at the begin of the next one. One unit is in
-//! flight at a time; what is appended meanwhile is the next one. The number of a unit is a position:
-//! what the world must have synced for a record to be durable.
+//! Records are appended to a pending batch, called a *unit*. Sealing a unit assigns it whole pages of its own, after the last unit of
+//! the current *segment* or at the start of the next one. One unit is in flight at a time, and records appended meanwhile form the next.
+//! A unit's number is a position: a record is durable once the caller has synced up to its unit.
 //!
-//! A segment's first unit opens with a *checkpoint*: what held of every group before that unit. So
-//! nothing but entries ties the journal to an old segment, and [`Journal::reclaim`] names those that
-//! do. Their group makes a snapshot, durable before its record is appended, or has them *carried*:
-//! said again at the end. Once nothing lives in the oldest segment, a record that frees it is
-//! written with the next unit; once that is synced, the segment is used again.
+//! A segment's first unit opens with a *checkpoint* of every group's state before that unit. So only entries keep an old segment alive,
+//! and [`Journal::reclaim`] names them. Their group either makes a snapshot, which is durable before its record is appended, or has them
+//! *carried*: rewritten at the end of the WAL. Once nothing in the oldest segment is live, the next unit includes a record that frees
+//! it. When that unit is synced, the segment is reused.
 //!
 //! # Invariants
 //!
-//! - Only a truncate record cuts a log. A lower index or a higher term never implies it.
-//! - A group's replica may begin anew; then nothing counts that was said of it before.
-//! - Entries follow the last index of their group's log; carried ones are in it, and stay as they
-//!   are.
-//! - A page that was synced is not written again before its segment is freed.
-//! - The witness never says more than what was synced, and a unit that opens a segment is reported only once both of
-//!   its copies say it.
-//! - A segment is freed only when a later unit that says so is synced, hence also every snapshot
-//!   record and carried entry that made it free. The last segment is never freed.
-//! - A unit's number is higher than that of any unit written before, torn ones included, and those
-//!   of former runs.
+//! - Only a truncate record shortens a log. A lower index or a higher term never implies truncation.
+//! - A group's replica may start a new incarnation. All earlier records of that group are then void.
+//! - New entries follow the last index of their group's log. Carried entries are already in it, and do not change.
+//! - A synced page is not written again before its segment is freed.
+//! - The high-water mark never exceeds what was synced. A unit that opens a segment is reported as synced only after both copies of the
+//!   mark include it.
+//! - A segment is freed only when a later unit that says so is synced, and with it every snapshot record and carried entry that made
+//!   the segment free. The last segment is never freed.
+//! - A unit's number is higher than that of any earlier unit, including torn units and those of earlier runs.
 //!
 //! # Recovery
 //!
-//! Recovery takes what it reads as durable: **whoever calls it has synced the segments before**
-//! (after a kill, what the files hold need not be on the disk yet).
+//! Recovery treats what it reads as durable, so **the caller must sync the segments first**. After a process is killed, the files'
+//! contents may not be on the disk yet.
 //!
-//! Units follow each other without a gap, and a unit is written only when the one before it is
-//! synced. So the log ends at the first place without a unit that carries the segment's seed and a
-//! higher number, and what is there is torn; the next run writes over it. But each unit names the
-//! lowest number that was not known to be synced when it was written. If any later unit, in the rest
-//! of that segment, in the next one, or in one whose own first unit is unreadable, claims more to be
-//! durable than was found, then the hole is *damage*, and the engine does not open: it could vote,
-//! or answer, as if it had never known.
+//! Units follow each other without a gap, and each is written only after the previous one is synced. So the log ends at the first place
+//! without a unit that has the segment's seed and a higher number. Whatever is there is *torn*, and the next run overwrites it.
 //!
-//! 1. Node 1 acknowledges an entry with unit 7, then writes unit 8, which says "below 8 is synced".
-//! 2. A bit of unit 7 rots. Node 1 restarts: the log seems to end at unit 6.
-//! 3. Unit 8 stands behind the hole and claims that 7 was synced: damage, node 1 stays down, and the
-//!    entry is not voted away by a node that promised to keep it.
+//! Each unit also records the lowest number that was not known to be synced when it was written. Recovery looks for later units in the
+//! rest of that segment, in the next segment, and in segments whose first unit is unreadable. If one claims that more was durable than
+//! was found, the hole is *damage*. The engine then does not open, because it could vote or answer as if it had never had the data:
 //!
-//! One unit is in flight at a time, so a whole one with a higher number than the last was written when the last was
-//! synced. Wherever it stands, the journal should have reached it: that is damage too, although it claims no more than
-//! was found.
+//! 1. Node 1 acknowledges an entry with unit 7, then writes unit 8, which says that everything below 8 is synced.
+//! 2. A bit of unit 7 flips. Node 1 restarts, and the log seems to end at unit 6.
+//! 3. Unit 8, after the hole, proves that 7 was synced. Node 1 stays down, and so cannot vote away an entry that it promised to keep.
 //!
-//! 1. Node 1 writes unit 41, which opens its third segment. The disk puts it at the front of a free slot.
-//! 2. Node 1 writes unit 42 behind the place where 41 should be, and acknowledges an entry.
-//! 3. Node 1 restarts. It finds 41 in the other slot, as the witness asks for, and nothing behind it.
-//! 4. Unit 42 is whole and stands apart: damage.
+//! Only one unit is in flight, so an intact unit with a higher number than the last one found was written after that one was synced.
+//! Recovery should have reached it, wherever it is. That is damage too, even if the unit claims no more than was found:
 //!
-//! What follows the last unit can't vouch for it, which is why an idle engine writes one unit
-//! without records, a *mark*.
+//! 1. Node 1 writes unit 41, which opens its third segment. The disk misdirects it to the start of a free slot.
+//! 2. Node 1 writes unit 42 after the place where 41 should be, and acknowledges an entry.
+//! 3. Node 1 restarts. It finds 41 in the other slot, which satisfies the high-water mark, and nothing after it.
+//! 4. Unit 42 is intact but unreachable, which is damage.
 //!
-//! # What was torn stays torn
+//! No later unit confirms the last one. An idle engine therefore writes one unit without records, called a *mark*.
 //!
-//! A torn unit leaves pages behind, and the next run writes over them, often the same entries at the same places. If
-//! power fails again, pages of both may add up to the older unit:
+//! The records are then replayed in write order, noting only where each group's entries are. The entries that are still live at the end
+//! are returned, each group's in log order.
 //!
-//! 1. Node 1 writes unit 11, which opens segment 5 in slot 4. Power fails: its second page is missing.
-//! 2. Node 1 starts. The journal ends at unit 10 in segment 4. Unit 20 is small, fits behind it, and is synced.
-//! 3. Node 1 writes unit 21, which opens segment 5 in slot 4 again. Power fails: its first page is missing.
-//! 4. The first page is unit 11's, and the others are the same in both. Unit 11 is whole, and segment 5 seems to be
-//!    older than unit 20.
+//! # Torn units stay torn
 //!
-//! Also without unit 20 it must not return: a snapshot that it names may have been removed at the start in between. So
-//! recovery names the first page of each unit that it found torn ([`Journal::torn`]), and the world fills it with zeros
-//! and syncs that, before it writes anything else. Then no torn unit is ever found whole:
+//! A torn unit leaves pages behind. The next run overwrites them, often with the same entries at the same offsets. If power fails
+//! again, pages of both writes may add up to the older unit:
 //!
-//! 1. A unit is whole only with its header. Only the write of that unit puts that header anywhere, since no two have
-//!    the same number.
-//! 2. Node 1 starts and finds unit 11 torn. Its write is over: no page of it is written any more.
-//! 3. Its header is not on the disk: by 1 and 2 it never will be.
-//! 4. Its header is there: node 1 zeroes it. Then 3 holds.
-//! 5. Power fails during 4: nothing was written that could complete unit 11. Node 1 starts at 2 again.
+//! 1. Node 1 writes unit 11, which opens segment 5 in slot 4. Power fails, and its second page is missing.
+//! 2. Node 1 starts. The WAL ends at unit 10 in segment 4. Unit 20 is small, fits after it, and is synced.
+//! 3. Node 1 writes unit 21, which opens segment 5 in slot 4 again. Power fails, and its first page is missing.
+//! 4. The first page is unit 11's, and the others are the same in both. Unit 11 is now intact, and segment 5 seems older than unit 20.
 //!
-//! # The witness
+//! Unit 11 must not return even without unit 20: the start in between may have removed a snapshot that it names. So recovery lists the
+//! first page of each torn unit ([`Journal::torn`]). The caller zeroes these pages and syncs them before it writes anything else. Then
+//! no torn unit is ever found intact:
 //!
-//! Nothing in the segments vouches for the newest of them: without it the journal looks shorter, or as if it had
-//! never been. So a *witness* lies beside the segments, in two files of their own: "unit P was synced". A unit that
-//! opens a segment carries one ([`Write::witness`]). The world writes it to the first copy, then to the second, and
-//! only then reports the unit as synced.
+//! 1. A unit is intact only with its header. Only that unit's own write produces the header, because numbers are unique.
+//! 2. Node 1 starts and finds unit 11 torn. Its write is over, so no more of its pages will be written.
+//! 3. If its header is not on the disk, then by 1 and 2 it never will be.
+//! 4. If its header is there, node 1 zeroes it, and 3 applies.
+//! 5. If power fails during 4, nothing was written that could complete unit 11. Node 1 starts again at 2.
+//!
+//! # The high-water mark
+//!
+//! Nothing in the segments proves that the newest one exists: without it, the WAL just looks shorter, or empty. So a high-water mark,
+//! the *witness*, is stored in two files beside the segments. It says "unit P was synced". A unit that opens a segment comes with a new
+//! one ([`Write::witness`]). The caller writes the first copy, then the second, and only then reports the unit as synced.
 //!
 //! 1. Node 1 writes unit 41, which opens its third segment, and syncs it.
-//! 2. It writes "41" over the first copy and syncs that; then over the second.
-//! 3. Unit 41 counts as synced: votes and acknowledgements that wait for it leave. Unit 42 follows in that segment.
-//! 4. The third segment is lost, zeroed, or put back as it was in an earlier use. Node 1 restarts: the journal ends below 41.
-//! 5. The witness says 41: the journal is damaged, and node 1 neither votes nor answers.
+//! 2. It writes "41" to the first copy and syncs it, then does the same with the second.
+//! 3. Unit 41 counts as synced, and the votes and acknowledgements that wait for it are sent. Unit 42 follows in that segment.
+//! 4. The third segment is lost, zeroed, or reverted to an earlier use. Node 1 restarts, and the WAL ends below 41.
+//! 5. The witness says 41. The WAL is damaged, and node 1 neither votes nor answers.
 //!
-//! Power may fail anywhere in between:
+//! Power may fail at any step:
 //!
-//! - in 1: the witness says less, and the third segment is torn or whole. Nothing of it was acknowledged. What is whole is kept.
-//! - in 2: one copy may be torn. The other one is whole; it says 41 or what was said before, and both are true.
-//! - after 2: unit 41 is there.
+//! - In 1: the witness is lower, and the third segment is torn or intact. Nothing in it was acknowledged. Intact units are kept.
+//! - In 2: one copy may be torn. The other is intact, and says 41 or the previous number. Both are true.
+//! - After 2: unit 41 is on the disk.
 //!
-//! At each start the witness is made anew with the last unit found, before anything is written. So a copy that was
-//! lost is there again, and the journal that founded its groups is fresh once: from its first unit on, no unit at all is
-//! damage. A directory of an older build has no witness. It gets one; what that build writes later only goes farther than
-//! the witness says, so the way back stays open.
+//! Each start rewrites the witness with the last unit found, before anything else is written. That replaces a lost copy. It also means
+//! that a WAL counts as new only once: after its first unit, finding no unit is damage. A directory from an older build has no witness
+//! and gets one. Downgrading stays possible, because that build only extends the WAL past the witness.
 //!
-//! It costs two small syncs for each segment, none for a unit. What it does not see: the newest segment put back as it was
-//! *since* it was opened, or since the last start. Only a second place synced with each unit would.
+//! The witness costs two small syncs per segment, and none per unit. It does not detect the newest segment reverting to a state *after*
+//! it was opened, or after the last start. That would need a second location that is synced with every unit.
 //!
-//! The records are then replayed in the order in which they were written, up to where each group's
-//! entries are; only what is alive at the end is handed out, each group's in the order of its log.
+//! # Not implemented
 //!
-//! # What was left out, and what it costs
-//!
-//! - Two units in flight: a unit waits for the sync before it. The format allows for it (`durable_below`
-//!   need not be the unit's own number). Recovery would have to pass over a whole unit behind a torn one.
-//! - A slot is written over without being filled with zeros again: stale pages stay in it and cost
-//!   recovery a look at each page; their seed tells them apart.
-//! - Repair from peers: a damaged journal is replaced as a whole.
+//! - Two units in flight. A unit waits for the previous sync. The format allows more (`durable_below` need not be the unit's own
+//!   number), but recovery would have to skip an intact unit after a torn one.
+//! - Zeroing a slot before reuse. Stale pages remain, and recovery has to inspect each one. Their seed identifies them.
+//! - Repair from peers. A damaged WAL is replaced as a whole.
 //!
 //! # Sources
 //!
 //! Pillai and others, All File Systems Are Not Created Equal, 2014; Alagappan and others,
 //! Protocol-Aware Recovery for Consensus-Based Storage, 2018 (torn or damaged); TigerBeetle's
 //! journal; Rosenblum and Ousterhout, The Design and Implementation of a Log-Structured File System,
-//! 1992 (checkpoints, carrying what lives).
+//! 1992 (checkpoints, carrying live data).
 
 mod append;
 mod groups;

@@ -1,4 +1,4 @@
-//! A record: one thing that a unit says. Its checksum is the unit's.
+//! The format of WAL records. A record is covered by its unit's checksum.
 //!
 //! ```text
 //!  at  size  field
@@ -25,14 +25,13 @@
 //!                 of its life    of its life
 //! ```
 //!
-//! Entries say in `extra` how many at the log's end, these included, were not known to be committed, plus one; 0: not
-//! said. Older builds write and read nothing there.
+//! In a record of entries, `extra` is one more than the number of entries at the log's end, including these, that were not known to be
+//! committed. 0 means unknown. Older builds neither write nor read it.
 //!
-//! From a replica record on the group's replica is that life, and nothing that came before counts; all
-//! zero: none is kept here.
+//! A replica record starts a new incarnation ("life") of the group's replica, and voids all earlier records of that group. An incarnation
+//! of zero means that this engine has no replica of the group.
 //!
-//! A row of a checkpoint says what held before the unit that it stands in. The first live index of
-//! a group is the one after its snapshot.
+//! A checkpoint row holds a group's state before the unit that contains it. A group's first live index is the one after its snapshot.
 //!
 //! ```text
 //!  at  size  field

@@ -1,4 +1,4 @@
-//! The way back: which segments are in use, whether they are whole, and where to go on.
+//! Recovery: finds the live segments, checks them for damage, and determines where writing continues.
 
 use super::append;
 use super::record::RecordKind;

@@ -1,5 +1,4 @@
-//! What the segments in use say: their records replayed in the order in which they were written, up
-//! to where each group's entries are.
+//! Replays the records of the live segments in write order, to rebuild each group's state and the locations of its entries.
 
 use super::groups::{GroupRow, Groups};
 use super::record::{self, ROW_BYTES, RecordHeader, RecordKind};

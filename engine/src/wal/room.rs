@@ -1,24 +1,21 @@
-//! How much a unit may hold, and how many segments are kept back.
+//! Space reservations: how much a unit may hold, and how many segments are kept in reserve.
 //!
-//! What frees a segment is itself written to the journal: snapshot records, and entries carried out
-//! of the oldest segment. So room for it is kept back twice:
+//! Freeing a segment itself writes to the WAL: snapshot records, and entries carried out of the oldest segment. Space for that is
+//! reserved in two places:
 //!
-//! - **in the unit**: entries fill at most half of it, carried ones all but two last parts. The one is for what a
-//!   leader makes by itself: it gets in while clients' entries or carried ones fill theirs in every turn. The other
-//!   is for votes, cuts and snapshots;
-//! - **in segments**: entries are taken only while [`SEGMENTS_RESERVED`] segments stay unused
-//!   behind them. What has to be carried is at most what one segment holds; it needs a part of
-//!   those, and gives a whole one back.
+//! - **In the unit.** Clients' entries fill at most half of it, and carried entries all but two final parts. One part is for a leader's
+//!   own entries, which so get in even when other entries fill their share in every iteration. The other is for votes, truncations and
+//!   snapshots.
+//! - **In segments.** Entries are accepted only while [`SEGMENTS_RESERVED`] segments stay unused after them. At most one segment's
+//!   contents have to be carried. That uses part of the reserve, and frees a whole segment.
 //!
-//! So a journal that is reclaimed in each turn does not stay full, not even the smallest, and not even if nothing more is
-//! committed:
+//! So a WAL that is reclaimed in every loop iteration does not stay full, even at the smallest size and when nothing more commits:
 //!
-//! 1. At most a quarter of what entries may fill is not committed ([`Journal::tail_bytes_max`](super::Journal::tail_bytes_max)).
-//!    In the smallest journal that is half a segment.
-//! 2. Each record of entries says how far the log was committed. So node 1 knows it after a restart, too, but for
-//!    those entries.
-//! 3. A snapshot stands for what is committed. The rest is carried to the newest segment, or fills half of the next one.
-//! 4. Now no older segment is needed. Nothing more is carried until the newest one is full.
+//! 1. Uncommitted entries take at most a quarter of the space for entries ([`Journal::tail_bytes_max`](super::Journal::tail_bytes_max)).
+//!    In the smallest WAL that is half a segment.
+//! 2. Each record of entries includes the commit index. So after a restart, node 1 knows that all other entries are committed.
+//! 3. A snapshot replaces the committed entries. The rest is carried to the newest segment, or fills half of the next one.
+//! 4. No older segment is needed now, and nothing more is carried until the newest one is full.
 
 use super::record::{RECORD_HEADER_BYTES, checkpoint_bytes};
 use super::unit::{PAGE_BYTES, UNIT_HEADER_BYTES};

@@ -1,4 +1,4 @@
-//! Which slot holds what: the segments in use, those that are ready, those being prepared.
+//! The assignment of segments to slots: each slot is in use, ready, or being prepared.
 
 use super::unit::{PAGE_BYTES, pages};
 use alloc::collections::VecDeque;

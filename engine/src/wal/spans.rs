@@ -1,4 +1,4 @@
-//! Where the entries of one group's log are: consecutive ranges of indexes, each with its place.
+//! The locations of one group's entries, as consecutive index ranges.
 
 use crate::ids::Index;
 use alloc::vec::Vec;

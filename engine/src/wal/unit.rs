@@ -1,6 +1,6 @@
-//! A sync unit: what one write carries and one sync makes durable.
+//! The format of a unit: the batch of records that one write carries and one sync makes durable.
 //!
-//! A unit begins on a page of its own and takes whole pages, zeros to the end of the last:
+//! A unit starts on a page boundary, and is padded with zeros to whole pages:
 //!
 //! ```text
 //!  at  size  field
@@ -18,8 +18,7 @@
 //!  64        records, one after the other, see [`super::record`]
 //! ```
 //!
-//! The first 16 bytes keep their place and meaning in every version, so that a unit of a newer
-//! version is told from a damaged one.
+//! The first 16 bytes are the same in every version, so that a unit of a newer version can be distinguished from a damaged one.
 
 use super::record::{self, RecordHeader};
 use crate::ids::Position;

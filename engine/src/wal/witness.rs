@@ -1,4 +1,4 @@
-//! What says, beside the segments, how far a journal goes.
+//! The format of the WAL's high-water mark, the *witness*.
 //!
 //! ```text
 //!  at  size  field
@@ -10,7 +10,7 @@
 //!  24     8  position  every unit up to this one was synced
 //! ```
 //!
-//! The world keeps two copies of it, in files of their own. See [`super`] for what they are for.
+//! The caller keeps two copies, in files beside the segments. See [`super`] for the protocol.
 
 use super::JournalError;
 use crate::ids::Position;

@@ -1,11 +1,11 @@
-//! Writes that are done together, or not at all.
+//! Atomic batches: several writes that are applied together or not at all.
 //!
-//! Each is looked at first, as if it were alone. If none would be refused, all are done. So no two may be of one line or of one
-//! message: the second would find what the first left.
+//! Each write is first validated as if it were alone. If none would be refused, all are applied. No two writes may therefore name
+//! the same key or message: the second would see the effect of the first.
 //!
 //! # Invariants
 //!
-//! - What was looked at and not refused is done. Nothing is evicted before all are done, and no time passes.
+//! - A validated write succeeds. No time passes within a batch, and nothing is evicted before its last write.
 
 use crate::level::Level;
 use crate::limits::BATCH_WRITES_MAX;

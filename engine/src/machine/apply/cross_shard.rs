@@ -1,5 +1,4 @@
-//! What entries say about mail from group to group: some of it is written, is taken, or was taken elsewhere. See
-//! [`outbox`](crate::machine::outbox).
+//! Entries that write, deliver or acknowledge cross-shard messages. See [`outbox`](crate::machine::outbox) for the protocol.
 
 use crate::ids::GroupId;
 use crate::level::Level;

@@ -1,8 +1,7 @@
-//! Circles over several shards: which transactions wait in this one, who keeps them waiting, and the end of such a wait.
+//! This shard's part in cross-shard deadlock detection: reporting which transactions wait for which, and ending a victim's wait.
 //!
-//! Whoever puts a circle together (`shard/circles`) asks each shard for its part here. What it comes to is an entry of
-//! the shard where the youngest waits ([`Deadlock`]). That ends the wait of this very call, and only if the same
-//! transaction still holds what the call waits for.
+//! The shard leaders' detector assembles a cycle from these reports. Its verdict is a [`Deadlock`] entry in the shard where the
+//! youngest transaction waits. That entry ends only the call that it names, and only if the same transaction still blocks it.
 
 use crate::ids::SessionId;
 use crate::machine::Machine;

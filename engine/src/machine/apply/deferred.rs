@@ -1,21 +1,19 @@
-//! What takes more than one entry: so that none does unbounded work.
+//! Deferred work: jobs that are spread over several entries, so that each entry does bounded work.
 //!
-//! The end of a session gives back all that it has; a lock that becomes free may let thousands in; many things may be
-//! due at once. An entry takes so many steps of that and no more
-//! ([`STEPS_PER_ENTRY_MAX`](crate::limits::STEPS_PER_ENTRY_MAX), more for a tick); what is left is noted as unfinished in
-//! the ledger (`ledger/unfinished.rs`), and the next entries go on with it. As long as something stands there,
-//! [`Machine::next_deadline`] asks for a tick.
+//! An ending session gives back all that it owns, a freed lock may admit thousands, and many timers may be due at once. An entry
+//! spends at most [`STEPS_PER_ENTRY_MAX`](crate::limits::STEPS_PER_ENTRY_MAX) steps on that, and a tick more. The remainder is
+//! recorded in the ledger (`sessions/unfinished.rs`) for later entries. While any is left, [`Machine::next_deadline`] asks for a tick.
 //!
-//! It is never seen half done:
+//! Clients never observe a half-done job:
 //!
-//! - A session has ended, for everybody, with the entry that ends it: its calls are refused and its waits are over.
-//!   What it still has is as good as given back: whoever asks for such a lock gets it (`locks/mod.rs`, `settle`).
-//! - Who stands in line is served in that order, and whoever comes meanwhile stands behind.
+//! - A session ends, for everyone, with one entry: its calls are refused and its waits are over. A lock that it still holds goes to
+//!   whoever asks (`locks/expiry.rs`).
+//! - Waiters are served in order, and newcomers queue behind them.
 //!
 //! # Invariants
 //!
-//! - A timer that fires takes a few steps at once and notes the rest: whoever is due behind it is not kept waiting.
-//! - Entries go on with the few things that stand under the lowest numbers, each with an equal share.
+//! - A timer takes a few steps and defers the rest, so it does not delay the timers behind it.
+//! - Each entry continues the few jobs with the lowest numbers, and gives them equal shares.
 
 use crate::limits::{STEPS_PER_TIMER_MAX, UNFINISHED_AT_ONCE};
 use crate::machine::sessions::{Timer, Unfinished};

@@ -1,11 +1,10 @@
-//! Writes that are done only while a lock is held.
+//! Guarded writes: writes that are applied only while a lock is held.
 //!
-//! A lock can't stop a program that slept past its end. So the program gives its fence along with each write, and the state
-//! compares it with the grant in the same entry: nothing is written for a holder that has been replaced, however late its
-//! write comes.
+//! A lock cannot stop a client that paused past the end of its grant. So the client sends its fence with each write, and the entry
+//! that writes also compares the fence with the grant. A replaced holder writes nothing, however late its request arrives.
 //!
-//! - The lock is held exclusively, by whatever session: who holds it may have others work for it.
-//! - It lives where the write goes, by a `{tag}` that both names have: one state knows of both.
+//! - The lock must be held exclusively, by any session: a holder may delegate its work.
+//! - The lock and the written name must be in one shard, which a common `{tag}` ensures.
 
 use crate::level::Level;
 use crate::machine::Machine;

@@ -1,4 +1,8 @@
 //! Applies log entries, and runs the operations that involve more than one service.
+//!
+//! An entry is either a client's request (`request.rs`) or internal: proposed by the leader on its own behalf. Before either,
+//! due timers fire and deferred work continues (`deferred.rs`). The other files handle session lifecycles, atomic batches,
+//! writes guarded by a lock, cross-shard messages and cross-shard deadlocks.
 
 mod batch;
 mod compat;

@@ -1,10 +1,10 @@
-//! Requests to a shard: which service each is asked of.
+//! Routes a client's request to its service.
 //!
-//! [`wire::Request`] is vetted: what is deterministic on a request alone is checked there and nowhere else. The gateway
-//! vets a request before it proposes it. Applying vets the same bytes again, which costs a few nanoseconds and means
-//! that no entry, from whatever leader, can bring a value out of range into the machine.
+//! [`wire::Request`] validates everything that can be decided from the request alone. The gateway validates a request before
+//! proposing it, and applying validates the same bytes again. That costs a few nanoseconds, and ensures that no leader can put an
+//! out-of-range value into the state.
 //!
-//! Each service has a `request` that says what it does for each kind of its family.
+//! Each service has a `request` method that handles every kind of its family.
 
 use crate::ids::SessionId;
 use crate::level::Level;

@@ -1,23 +1,17 @@
-//! Sessions: who holds what, who waits for what, and which outcomes are remembered.
-//!
-//! Their rows lie in the ledger; here is what their calls and their ends bring about in the services.
+//! The lifecycle of sessions and their calls, and its effects on the services. The rows themselves are in the ledger.
 //!
 //! # Invariants
 //!
-//! - A session ends only at `last renewal + 5/4 TTL` of the replicated clock or by a close. Only
-//!   opening it and [`RENEW`](crate::entry::kind::RENEW) renew it: a call does not, since that would move a timer at
-//!   each call. The leader hears every frame and renews at most every quarter TTL, so a session
-//!   ends never before its TTL ran out without a sign of life, and at most half a TTL late.
-//! - An ended id is refused for [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS) from its end: its row stays so long.
-//!   None is forgotten earlier: with [`SESSIONS_REMEMBERED_MAX`](crate::limits::SESSIONS_REMEMBERED_MAX) rows no session
-//!   is opened. (Below [`Level::BOUNDED`] the last [`SESSIONS_ENDED_MAX`](crate::limits::SESSIONS_ENDED_MAX) are
-//!   remembered, first in first out.)
-//! - A session has in this shard, by number: grants by fence, waiters by ticket, messages in flight by id. Its end ends
-//!   its waits, of which a window bounds the number, and gives back the rest in that order, over as many entries as it
-//!   takes (`steps.rs`; below that level within one). Calls that are numbered apart may be many: their waits end with the
-//!   rest, and none of them is served any more.
-//! - A call that its client says was answered while it still waits is cancelled: so a client gives up a wait. A request of its
-//!   own does the same for a call among others.
+//! - A session ends only when it is closed, or at `last renewal + 5/4 TTL` on the replicated clock. Only opening it and
+//!   [`RENEW`](crate::entry::kind::RENEW) renew it. A call does not, because each call would then move a timer. The leader sees
+//!   every frame and renews at most once per quarter TTL. So a session never ends before a full TTL without a heartbeat, and ends
+//!   at most half a TTL late.
+//! - An ended id is refused for [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS), and keeps its row for that long. No id is
+//!   forgotten early: at [`SESSIONS_REMEMBERED_MAX`](crate::limits::SESSIONS_REMEMBERED_MAX) rows, no new session opens.
+//! - A session owns grants, waiters and messages in flight, ordered by their fence, ticket or id. When it ends, its ordinary waits
+//!   end at once; the call window bounds their number. The rest is given back in that order, over as many entries as needed
+//!   (`deferred.rs`). That includes the waits of separately numbered calls, which may be many, and are no longer served.
+//! - A waiting call is cancelled when its client declares it answered, or by a cancel request that names it.
 
 use crate::ids::SessionId;
 use crate::level::Level;

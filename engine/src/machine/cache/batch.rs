@@ -1,4 +1,4 @@
-//! What several writes that are done together need of the lines: to know first whether one would be refused.
+//! The cache's part in an atomic batch: finding out beforehand whether a write would be refused.
 
 use super::budget::Growth;
 use super::compat::writes_evict;

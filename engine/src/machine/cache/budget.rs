@@ -1,16 +1,15 @@
 //! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused.
 //!
-//! Below [`Level::EVICTION`] a write that exceeds a budget evicts the oldest entries at once, however hot they are. From that level
-//! on only the leader evicts, and a pool may exceed its budget until that is applied:
+//! From [`Level::EVICTION`] on only the leader evicts, and a pool may exceed its budget until the eviction is applied:
 //!
 //! | the pool holds | the leader |
 //! |---|---|
-//! | over 31/32 of its budget | names entries, down to 15/16 |
-//! | over 17/16 | also holds the shard's cache writes back |
+//! | over 31/32 of its budget | evicts entries, down to 15/16 |
+//! | over 17/16 | also delays the shard's cache writes |
 //!
-//! A pool whose budget was lowered is not waited for as a whole: writes wait only while they outrun eviction.
+//! After a budget was lowered, writes do not wait for the whole excess to be evicted. They wait only while they outrun eviction.
 //!
-//! A namespace that never evicts refuses a write that would grow it past its budget. That is state, and the same on all replicas.
+//! A namespace that never evicts refuses a write that would grow it past its budget. That decision is the same on all replicas.
 
 use super::entry::cost::Charge;
 use super::namespaces::COMMON_PART;

@@ -1,21 +1,16 @@
-//! Cache lines: the truth behind every copy.
+//! The cache: the authoritative entries behind every near cache. The code calls an entry a [`Line`].
 //!
-//! A write gives a line the next number of the machine's counter as its version. Its [`cost`] counts
-//! against the budget. When little is left of that ([`room`]) the leader chooses who goes ([`replacement`]).
-//! A line is one block of memory ([`mod@line`]), and knows no neighbour ([`order`]). What changes is noted for whoever watches lines ([`changes`]).
-//! A namespace may have a policy, and a part of the budget to itself ([`namespaces`], [`adoption`]). An agent may own a line ([`owners`]).
+//! A write gives an entry the next number of the ledger's counter as its version. An entry is one block of memory ([`entry`]), and its
+//! cost counts against a [`budget`]. When little of that is left, the leader chooses victims ([`replacement`], [`order`]). Changes are
+//! logged for watchers ([`changes`]). A namespace may have a policy and its own part of the budget ([`namespaces`], [`adoption`]). A near
+//! cache may own an entry ([`owners`]).
 //!
 //! # Invariants
 //!
-//! - Below [`Level::EVICTION`] the lines' cost never exceeds their budget, unless that was just lowered, and no write adds to such
-//!   an excess. From that level on no write evicts.
-//! - The order of eviction is the order of versions.
-//! - A line whose time is over is never seen: a read says [`View::Due`] until an entry has moved the clock so far, a
-//!   write removes it first.
-//!
-//! # Cost
-//!
-//! Below that level a put of a large value may evict as many small lines as make room, all within its entry.
+//! - From [`Level::EVICTION`] on, no write evicts. For lower levels, see [`compat`].
+//! - The eviction order is the order of versions.
+//! - An expired entry is never visible. A read returns [`View::Due`] until a log entry has advanced the clock that far, and a write
+//!   removes the entry first.
 
 pub(super) mod adoption;
 mod changes;

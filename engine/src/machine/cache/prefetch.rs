@@ -1,10 +1,8 @@
-//! Looking ahead: brings the lines that a turn is about to read and write into the CPU's cache.
+//! Prefetches the entries that a loop iteration is about to read or write into the CPU's cache. Changes no state.
 //!
-//! The way to a line has four steps, each of which knows where the next one leads: its bucket, its
-//! place there, its block, and its place in the order of eviction. With a hundred
-//! thousand lines each is a wait for memory, and half of a node's time at depth was spent on them.
-//! So a group of keys goes through one step together before any goes to the next: a core waits for some
-//! tens of loads as long as for one. Nothing is changed.
+//! A lookup is four dependent loads: the bucket, the slot in it, the entry's block, and its place in the eviction order. With 100,000
+//! entries each load misses the CPU's cache, and without prefetching these stalls take half of a loaded node's time. So a group of keys
+//! takes each step together: a core waits about as long for a few dozen loads as for one.
 
 use super::Cache;
 use crate::machine::collections::table::{Probe, WARM_MAX};

@@ -1,4 +1,4 @@
-//! Collections shared by the services.
+//! Collections shared by the services. They grow without long pauses, and can be snapshotted and freed in slices.
 
 pub(super) mod slab;
 pub(super) mod slice;

@@ -1,9 +1,10 @@
-//! Rows at places that never move, and lists threaded through them.
+//! Rows in stable slots, and intrusive lists through them.
 //!
-//! A [`Slab`] grows by chunks, so that growth copies nothing, and a row keeps its slot from its birth
-//! to its end. A [`List`] links rows of one slab, first to last, with O(1) insertion at the end and
-//! removal anywhere. Slots depend on the history of insertions: nothing that a replica answers or
-//! orders may depend on one, nor what a snapshot says; only in which order it says it.
+//! A [`Slab`] grows by chunks, so growth copies nothing and a row keeps its slot for life. A [`List`] links rows of one slab, with
+//! O(1) append and removal.
+//!
+//! Slots depend on the history of insertions, and differ between replicas. No answer, ordering or snapshot content may depend on a
+//! slot. Only the order of the rows in a snapshot may.
 
 use super::slice::Slice;
 use alloc::boxed::Box;

@@ -1,7 +1,7 @@
-//! Bytes that lie in their row as long as they are few.
+//! A byte string that is stored inline while it is short.
 //!
-//! Most names and notes are short. So they cost no allocation, and whoever compares a key finds it where the row is. `smallvec`
-//! has room for 16 bytes in the same size, and names are mostly a little longer.
+//! Most names and notes are short, so they need no allocation, and comparing a key reads only its row. `smallvec` holds 16 bytes in
+//! the same size, and most names are a little longer.
 
 use alloc::boxed::Box;
 use core::ops::Deref;

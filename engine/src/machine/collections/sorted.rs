@@ -1,6 +1,6 @@
-//! Many small things in the order of a number, at hardly more than their own size.
+//! An ordered collection of many small items, with almost no memory overhead.
 //!
-//! A B-tree that is filled in order is half empty, and one long array is copied when it grows. Here things lie in short runs.
+//! A B-tree that is filled in order stays half empty, and one long array is copied when it grows. This one stores items in short runs.
 
 use super::slice::{Slice, shed_map};
 use alloc::collections::{BTreeMap, VecDeque};

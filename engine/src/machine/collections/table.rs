@@ -1,17 +1,16 @@
-//! The one kind of table that state lives in.
+//! The hash table that holds all replicated rows.
 //!
-//! A hash keyed by this process's [`Secret`] picks one of [`BUCKETS`] small buckets; a bucket is
-//! a `hashbrown::HashTable` of slots, and the rows lie in [`Slots`]. So a table grows one
-//! bucket at a time, with no long pause, and a row keeps its slot: lists and timers can name it.
+//! A hash keyed by this process's [`Secret`] selects one of [`BUCKETS`] small buckets. A bucket is a `hashbrown::HashTable` of slots,
+//! and the rows are in [`Slots`]. So a table grows one bucket at a time, without a long pause, and a row keeps its slot, by which
+//! lists and timers refer to it.
 //!
 //! # Invariants
 //!
-//! - Nobody can choose keys that share a bucket or a hash: nobody knows the secret.
-//! - The only iteration is by slot: a snapshot's, whatever is written meanwhile ([`Walk`]). Where a row lies says
-//!   nothing about its key's hash, so whoever reads a snapshot learns nothing of the secret.
-//! - While a walk is on, a row that it owes is kept before it changes: [`Table::row_mut`] and
-//!   [`Table::remove`] insist on it. Nobody else pays more than a look at whether there is a walk.
-//! - A bucket keeps 32 bits of each row's hash, so that neither a miss nor growth reads a row.
+//! - Clients cannot choose colliding keys, because they do not know the secret.
+//! - Iteration is by slot only ([`Walk`]). A slot is unrelated to its key's hash, so a snapshot reveals nothing about the secret.
+//! - During a walk, a row that the walk still owes is saved before it changes. [`Table::row_mut`] and [`Table::remove`] assert
+//!   that. Outside a walk, the only cost is one check.
+//! - A bucket stores 32 bits of each row's hash, so neither a miss nor growth reads a row.
 
 use super::slab::{Slab, Slots};
 use super::slice::Slice;

@@ -1,15 +1,13 @@
-//! A table as it was at one moment, handed out row by row while it changes.
+//! A copy-on-write iteration over a table as it was at one moment, while the table keeps changing.
 //!
-//! A walk owes every row that was there when it began, exactly as it was then. A row that is about to
-//! change while it is owed is kept first, as the bytes that a snapshot holds of it; one that came later
-//! is not owed. So a write pays for its own row and for no other, and no row twice.
+//! A walk *owes* every row that existed when it began. Before an owed row changes, it is *kept*: saved as its snapshot bytes. Rows
+//! that are inserted later are not owed. So a write pays only for its own row, and at most once.
 //!
 //! # Invariants
 //!
-//! - Rows come by slot, one at a time: no step of a walk depends on how many rows there are, or on how their
-//!   keys were chosen.
-//! - A slot ahead of the walk has its bit set as soon as its row is kept, or came later.
-//! - What is kept was not handed out yet: it is never more than the snapshot itself.
+//! - Rows come one at a time, by slot. The cost of a step depends neither on the number of rows nor on their keys.
+//! - A slot ahead of the walk has its bit set once its row was kept or newly inserted.
+//! - Only rows that were not yet emitted are kept, so they never take more than the snapshot itself.
 
 use super::slab::Slots;
 use super::slice::Slice;

@@ -1,25 +1,21 @@
-//! Circles: transactions that hold something and wait for each other. Time alone would end their waits.
+//! Deadlock detection within one shard: cycles of transactions that hold locks and wait for each other.
 //!
 //! # How it works
 //!
-//! - A circle closes when somebody who holds something begins to wait, or when somebody who waits is granted something.
-//!   Whoever does either is looked at when the entry is applied ([`Locks::break_circles`]). Others cost nothing.
-//! - A wait is for all who hold the lock: whatever stands ahead in the line needs them to leave, too.
-//! - Who waits for permits of a semaphore waits for none of its holders: any of them may give back what is needed.
-//! - From the suspect on, all who are waited for are looked at, the nearest first, until the way comes back to it. So the
-//!   shortest circle is found.
-//! - Of its members the youngest is refused, by (when it began, session, number). What it holds stays: its client gives that
-//!   back. Who came upon the circle may be another one, and waits on.
+//! - A cycle can close only when a holder begins to wait, or when a waiting transaction gets a grant. Such a transaction is a suspect,
+//!   and is checked in the same entry ([`Locks::break_circles`]). Other transactions cost nothing.
+//! - A waiter waits for all holders of the lock, because the waiters ahead of it need them to leave too.
+//! - A waiter for a semaphore waits for no particular holder, because any of them may return the permits that it needs.
+//! - A breadth-first search from the suspect finds the shortest cycle.
+//! - The youngest member, by (start time, session, number), is refused. It keeps its locks until its client releases them. The suspect
+//!   may be another member, and then keeps waiting.
 //!
 //! # Invariants
 //!
-//! - The verdict is part of the entry: every replica comes to it, and what it rests on is so at that moment.
-//! - No transaction is refused that is not in a circle.
+//! - The verdict is part of the entry: every replica reaches it, from the state at that moment.
+//! - Only a transaction in a cycle is refused.
 //!
-//! # Left out
-//!
-//! Circles over several shards, and those that an entry's looks ([`CIRCLE_LOOKS_MAX`]) do not reach. Leaders find them
-//! (`shard/circles`), and end a wait by an entry: see the end of this file.
+//! Leaders find the cycles that cross shards or exceed [`CIRCLE_LOOKS_MAX`], and end a wait with an entry (`apply/deadlocks.rs`).
 //!
 //! # Sources
 //!

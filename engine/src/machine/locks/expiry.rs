@@ -1,4 +1,4 @@
-//! What is due of a lock when an entry comes to it: that happens first, so that an acquire finds the lock as it is.
+//! Lazy expiry: an operation on a lock first ends its overdue grants and waits, so it sees the true state even when timers are late.
 
 use super::Locks;
 use super::rules::lapsed;

@@ -12,8 +12,8 @@
 //!   for exclusive while holding shared is refused: it would wait for itself.
 //! - **Conversion** (`convert.rs`) makes a shared grant exclusive, ahead of the line, or an exclusive one shared.
 //! - **Semaphores** (`permits.rs`): counted grants stand beside each other as long as there are permits.
-//! - A value, and a time for which others are kept out, may remain when nobody holds it (`remains.rs`).
-//! - **Circles** of transactions that wait for each other are broken by the entry that closes them (`circles.rs`).
+//! - A value, and a time for which others are kept out, may remain when nobody holds it (`retained.rs`).
+//! - **Circles** of transactions that wait for each other are broken by the entry that closes them (`deadlocks.rs`).
 //! - **Lease.** It ends the grant, whatever its count. Without one the grant lasts as long as the session.
 //! - **Force** (`take.rs`) takes a lock away from whoever holds it.
 //! - **Resuming** (`resume.rs`) makes a grant another session's, of the same owner.
@@ -29,7 +29,7 @@
 //! - Holders are one exclusive, any number of shared grants, or counted ones; one grant per owner and lock.
 //! - An owner never waits for a lock that it holds, but to have it alone; one at a time waits for that.
 //! - A lock that nobody holds has no waiters, and no record; but for one that is unfinished
-//!   (`steps.rs`), whose next waiter is admitted, and for one of which something remains.
+//!   (`apply/deferred.rs`), whose next waiter is admitted, and for one of which something remains.
 //!
 //! # Left out
 //!

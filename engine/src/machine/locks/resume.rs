@@ -5,7 +5,7 @@
 //! - The grant moves with one entry. Nobody in line gets between, and what else is true of it stays: how the lock is held,
 //!   how many permits it has, until when it keeps others out.
 //! - It has another fence, and stands for one acquire. Whoever still uses the old guard is told that it was taken
-//!   (`ledger/taken.rs`).
+//!   (`sessions/revoked.rs`).
 
 use super::rules::lease_deadline;
 use super::{Grant, Locks};

@@ -1,12 +1,11 @@
-//! What remains of a lock that nobody holds: a value, and the rest of the time for which it is kept from others.
+//! State that a lock retains without a holder: its value, and the rest of a minimum hold time.
 //!
-//! - **Value.** Who holds a lock exclusively may leave a value when it releases it. Only the next one who does so changes
-//!   it. So whoever holds the lock reads the same as long as it holds it, by a read of its own.
-//! - **Hold at least.** A grant may keep others out for a time from its beginning, whatever ends it: a release, a lease, or
-//!   its session's end. The lock is closed for what is left of that time, and its line waits, unless it is broken
-//!   (`take.rs`).
+//! - **Value.** An exclusive holder may leave a value when it releases the lock. Nothing else changes the value, so a holder reads the
+//!   same one for as long as it holds the lock.
+//! - **Minimum hold.** A grant may keep others out for a time from its start, whether it ends by release, by lease or with its session.
+//!   The lock stays closed for the remainder, and its waiters wait, unless it is broken (`take.rs`).
 //!
-//! A lock with either keeps its record. Few have one, or are semaphores, so a record has room for a pointer and no more.
+//! A lock with either keeps its row. Few locks have either or are semaphores, so the row spends only one pointer on them.
 
 use super::permits::Permits;
 use super::{Lock, Locks};

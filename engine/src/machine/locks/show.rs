@@ -4,7 +4,7 @@
 //!
 //! - A look at one lock shows its oldest grants and the first of its line, and says how many there are of each. What is
 //!   over by the reader's clock is never shown: the read waits for the entry that ends it.
-//! - A list walks the rows by their slots (`machine/page.rs`), so many a page, and shows each as the last entry left it.
+//! - A list walks the rows by their slots (`machine/pagination.rs`), so many a page, and shows each as the last entry left it.
 //!
 //! # Invariants
 //!

@@ -3,7 +3,7 @@
 //! - A call takes one grant: the oldest, or one of those that a look shows. So an entry does no more than that, however
 //!   many share the lock.
 //! - The grant ends as one whose lease ends: who is next is served. Its session is told when it uses the fence
-//!   (`ledger/taken.rs`).
+//!   (`sessions/revoked.rs`).
 //! - From [`Level::MINIMUM_HOLDS`] on, the grant's minimum hold time ends with it, and a lock that such a time keeps closed
 //!   is reopened. Below that level the lock stays closed.
 

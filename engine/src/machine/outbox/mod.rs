@@ -18,7 +18,7 @@
 //!   is refused as `Busy`.
 //! - Below [`Level::OUTBOX`](crate::level::Level::OUTBOX) nothing is here.
 //!
-//! Topics write mail (`queues/control.rs`). A kind of mail comes with the service that writes it.
+//! Topics write mail (`queues/topics/control.rs`). A kind of mail comes with the service that writes it.
 
 mod codec;
 #[cfg(any(test, feature = "simulator"))]

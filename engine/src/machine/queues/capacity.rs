@@ -1,7 +1,7 @@
-//! What queues may take: each by its policy, a namespace by its quota, and all of a shard of the nodes' memory and disks.
+//! Capacity limits: a queue's policy, a namespace's quota, and the shard's share of the nodes' memory and disks.
 //!
-//! A queue grows only while it has less than [`QUEUE_SHARE_OF_FREE`] times what is free. So however many queues are
-//! full, there is room for a small one. Deliveries need memory too, and may take some more of it.
+//! A queue grows only while it uses less than [`QUEUE_SHARE_OF_FREE`] times the free space. So a small queue finds room however many
+//! others are full. Deliveries need memory too, and may use somewhat more of it.
 
 use super::{Queue, Queues};
 use crate::limits::{

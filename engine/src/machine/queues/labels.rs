@@ -1,4 +1,4 @@
-//! What a queue remembers under a label for a time: which message had a deduplication id, how far a reader has come.
+//! Labelled records that a queue keeps for a limited time ([`Memo`]): deduplication ids, and readers' offsets.
 
 use super::capacity::MEMO_BYTES;
 use super::{LabelKey, Queues};

@@ -1,27 +1,26 @@
-//! Queues: priority first, groups in their turn, then first in first out; delivered at least once. `docs/guide/queues.md` has the rules.
+//! Queues with at-least-once delivery, ordered by priority, then by each group's turn, then first in, first out.
+//! `docs/guide/queues.md` has the rules.
 //!
 //! # How it works
 //!
-//! - A message is a handle in its queue's backlog, by id (`messages.rs`). Its body lies in a page (`bodies.rs`). Only one that
-//!   does more than wait for its first delivery has a row besides.
-//! - It comes (`produce.rs`), goes to a consumer (`deliver.rs`), and is acknowledged or fails (`settle.rs`).
-//!   (id, delivery) proves a delivery, as long as that one is in flight.
-//! - A queue with a policy is a partition of a topic (`topics.rs`). Its dead letters and what it keeps are two more queues of the
-//!   same name: its *sides*. Partition 0 coordinates the others by mail (`coordinator.rs`, `participant.rs`).
+//! - A message is a handle in its queue's backlog, ordered by id (`messages.rs`). Its body is in a page (`bodies.rs`). It has a row of
+//!   its own only when it does more than wait for its first delivery.
+//! - A message is pushed (`produce.rs`), delivered, and then acknowledged or failed (`delivery/`). (id, delivery) identifies a
+//!   delivery for as long as it is in flight.
+//! - A queue with a policy is a partition of a topic (`topics/`). Its dead letters and its retained messages are two more queues of the
+//!   same name. The three sub-queues are its *sides*.
 //!
 //! # Invariants
 //!
-//! - A message is in one queue, and there in exactly one of ready, in flight and delayed.
-//! - No queue has both a message to deliver and a waiter for it, but for one that is unfinished (`steps.rs`).
-//! - A plain queue that has nothing has no row. Only [`Queues::advance`] and an acknowledgement take a row away, and only that of
-//!   their own queue.
+//! - A message is in one queue, and is exactly one of ready, in flight and delayed.
+//! - No queue has both a deliverable message and a waiter for it, unless serving it was deferred (`apply/deferred.rs`).
+//! - An empty plain queue has no row. Only [`Queues::advance`] and an acknowledgement remove a row, and only their own queue's.
 //! - A message in flight is owned by the session that received it.
-//! - Below [`Level::TOPICS`] a message keeps its payload in its row, and nothing is noted of its failures.
 //!
-//! # Late by design
+//! # Late timers
 //!
-//! When more timers are due than one entry fires, a hidden or delayed message may become ready some entries late. "At least so
-//! long" is what visibility and delay promise. An acknowledgement, a waiter and a message whose time is over are looked at.
+//! When more timers are due than one entry fires, a hidden or delayed message may become ready a few entries late. Visibility timeouts
+//! and delays promise only a minimum. Acknowledgements, waiters and message TTLs are checked against the clock, and are never late.
 //!
 //! # Sources
 //!

@@ -1,6 +1,6 @@
-//! Looking ahead, as the cache does (`cache/warm.rs`): brings the rows that acknowledgements are about to change into the CPU's cache.
+//! Prefetches the rows that acknowledgements are about to change into the CPU's cache, like `cache/prefetch.rs`. Changes no state.
 //!
-//! From a delivery's id it is five waits for memory to the next message of its group. Nothing is changed.
+//! Five dependent loads lead from a delivery's id to the next message of its group.
 
 use super::Queues;
 use crate::machine::collections::table::WARM_MAX;

@@ -1,4 +1,4 @@
-//! The ledger's part of a snapshot: its share of the head, and the sessions' rows with their calls.
+//! The ledger's part of a snapshot: its fields in the head, and the sessions' rows with their calls.
 //!
 //! ```text
 //! head:     level u32, from version 3 on | ... | clock u64 | last number u64 | copies until u64, from version 8 on | ...
@@ -20,7 +20,7 @@
 //! state: 0 = it lives, 1 = it ended, and its deadline is when it is forgotten
 //! ```
 //!
-//! Who waits stands in line by ticket. Timers, and what a session has, follow from the rest.
+//! Wait queues are rebuilt in ticket order. Timers and what each session owns are derived, and not stored.
 
 use super::revoked::Taken;
 use super::rows::{Session, SessionState};

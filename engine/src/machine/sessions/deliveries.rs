@@ -1,7 +1,7 @@
-//! Bounds the receipts that a session remembers of its receives.
+//! Bounds the receipts that a session remembers for its receive calls.
 //!
-//! One receive that waits keeps up to 16,384 later outcomes in the window, with up to 256 receipts each. A receive that is repeated
-//! is answered only with the deliveries that are still in flight. So once none is, the receipts can go without changing any answer.
+//! One waiting receive keeps up to 16,384 later outcomes in the window, each with up to 256 receipts. A repeated receive is answered
+//! only with the deliveries that are still in flight. Once none is, the receipts can be dropped without changing any answer.
 
 use super::Ledger;
 use super::window::Remembered;

@@ -1,13 +1,10 @@
-//! What happened to locks lately, for people who ask why: who held one or waited for it, how long, and how that ended.
+//! The recent history of locks, for diagnosis: who held or awaited a lock, for how long, and how that ended.
 //!
-//! # How it works
-//!
-//! - Each replica notes it while it applies entries. It is no state: no snapshot has it and nothing follows from it. After a
-//!   restart it begins anew, and each answer says how far back it goes.
-//! - A grant or a wait is one row, written when it is over. Rows have a fixed size, and a note or a name is cut to fit.
-//! - Rows lie in rings, and a lock's name decides in which one. So a busy lock pushes out what was noted of the few in its
-//!   ring, and the others keep theirs.
-//! - Deadlocks and locks that were taken by force have rings of their own, which no traffic reaches.
+//! - Each replica records it while applying entries. It is not replicated state: it is in no snapshot, and decides nothing. It starts
+//!   empty after a restart, and each answer says how far back it reaches.
+//! - A grant or a wait is one fixed-size row, written when it ends. Notes and names are truncated to fit.
+//! - Rows are stored in ring buffers, selected by the lock's name. A busy lock displaces the history of only the few locks in its ring.
+//! - Deadlocks and revocations have rings of their own, which ordinary traffic does not displace.
 
 use super::{Ask, Ledger, Owner, Wait};
 use crate::ids::SessionId;

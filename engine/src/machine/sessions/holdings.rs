@@ -1,4 +1,4 @@
-//! What a session has, by number: grants by fence, waiters by ticket, messages in flight by id.
+//! The index of what a session owns: grants by fence, waiters by ticket, and messages in flight by id.
 
 use super::numbers::Numbers;
 use crate::machine::collections::slice::{Slice, shed_map};

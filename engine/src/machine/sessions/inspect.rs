@@ -1,4 +1,4 @@
-//! What only the simulator and the tests look at: the ledger's invariants, and its rows in one order.
+//! Checks of the ledger's invariants, and its rows in sorted order, for tests and the simulator.
 
 use super::codec::put_session;
 use super::rows::SessionState;

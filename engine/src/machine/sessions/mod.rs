@@ -1,13 +1,13 @@
-//! What all services share: the clock, the counter, the timers, the sessions, and who waits.
+//! Sessions, and the [`Ledger`] that holds them with everything else the services share: the clock, the counter, timers and waiters.
 //!
-//! A service gets the ledger as an argument and changes it by the functions here alone. The ledger knows no service's
-//! rows: it names them by slot, and messages by id.
+//! A service takes the ledger as an argument, and changes it only through its methods. The ledger sees no service's rows: it refers to
+//! them by slot, and to messages by id.
 //!
 //! # Invariants
 //!
-//! - The clock is the highest time of an entry applied, and the counter the last number issued: neither goes back.
-//! - A thing that has a deadline has one timer, a thing that a session has stands under its number with that session,
-//!   and a call that waits stands in one waitlist.
+//! - The clock is the highest time of any applied entry, and the counter is the last number issued. Neither goes back.
+//! - Each deadline has one timer. Everything that a session owns is listed with that session, under its number. Each waiting call is
+//!   in one waitlist.
 
 mod codec;
 mod compat;

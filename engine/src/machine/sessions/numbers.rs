@@ -1,4 +1,4 @@
-//! Sets of numbers that the ledger issued. Those that come and go together are neighbours, so 64 of them are the bits of one word.
+//! Compact sets of issued numbers. Numbers that come and go together are adjacent, so 64 of them share one word as a bitmap.
 
 use crate::machine::collections::slice::{Slice, shed_map};
 use alloc::collections::BTreeMap;

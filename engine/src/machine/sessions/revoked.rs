@@ -1,7 +1,7 @@
-//! Grants that were taken away: whose they were is told so, apart from those who lost a lock in another way.
+//! Revoked grants, remembered so that their holder can tell a revocation from other ways of losing a lock.
 //!
-//! A session remembers the last ones as long as it lives. None of them is anything that it has: a call under such a fence
-//! is refused, and with the reason.
+//! A session remembers its most recent ones for as long as it lives. It no longer owns them: a call with such a fence is refused, with
+//! the reason for the revocation.
 
 use super::Ledger;
 use crate::limits::GRANTS_TAKEN_REMEMBERED_MAX;

@@ -1,6 +1,6 @@
-//! The rows of sessions: what each has, what is remembered of its calls, when it ends.
+//! Session rows: what each session owns, the outcomes that it remembers, and its deadline.
 //!
-//! What a session's call and its end bring about in the services is told in `machine/sessions.rs`.
+//! `apply/sessions.rs` has the effects of a session's calls and of its end on the services.
 
 use super::compat::EndedIds;
 use super::holdings::{Holdings, Owned};

@@ -1,14 +1,14 @@
-//! What is to happen by itself, ordered by when.
+//! Timers, ordered by deadline.
 //!
-//! Every timer belongs to one thing, which remembers its deadline and has a number from the
-//! machine's counter. (deadline, number) orders the timers and finds them again for removal. No
-//! thing has two timers at a time, and none is in a snapshot: a restore arms them from the
-//! things. Sessions have an order of their own: there are many of them and they seldom move, while the
-//! others' timers come and go with the calls, in an order that stays short. So have messages: those that are delivered
-//! together have one deadline and neighbouring ids, and take a bit each.
+//! A timer belongs to one object, which stores its deadline and has a number from the ledger's counter. (deadline, number) orders the
+//! timers and identifies one for removal. No object has two timers. Snapshots hold none: loading one arms them from the objects.
 //!
-//! The deadlines of TTLs and delays are on the expiry clock, which is ahead of the group's clock by the sum of its outages
-//! ([`crate::outage`]). They have orders of their own, so that an outage moves all of them at once.
+//! Separate orders keep the common cases cheap:
+//!
+//! - Sessions are many and seldom move, while the timers of calls come and go in an order that stays short.
+//! - Messages that are delivered together share a deadline and have adjacent ids, so each takes one bit.
+//! - TTLs and delays use the expiry clock, which is ahead of the shard's clock by the sum of its outages ([`crate::outage`]). An
+//!   outage moves all of them at once.
 
 use super::numbers::Numbers;
 use crate::machine::collections::slice::Slice;

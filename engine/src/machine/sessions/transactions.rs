@@ -1,7 +1,7 @@
-//! What each transaction has and waits for in this shard: who looks for a circle asks here.
+//! The index of what each lock transaction holds and awaits in this shard, for deadlock detection.
 //!
-//! Only a transaction that may hold several locks has a row: one that holds a single lock is in no circle, and costs
-//! nothing here. All of it follows from the grants and the waiters, so a snapshot does not say it.
+//! Only a transaction that may hold several locks has a row. One with a single lock cannot be in a cycle, and costs nothing here. The
+//! index is derived from the grants and waiters, and is in no snapshot.
 
 use super::Ledger;
 use super::waiters::Ask;

@@ -1,11 +1,10 @@
-//! What takes more than one entry, noted: who goes on with it is told in `machine/steps.rs`.
+//! The list of deferred jobs, which `apply/deferred.rs` continues.
 //!
 //! # Invariants
 //!
-//! - What stands here follows from the rest of the state: an ended session that has something, a lock whose next waiter
-//!   is admitted, a queue with something ready and somebody waiting. So no snapshot holds it.
-//! - A thing stands here under a number that is the same on every replica: a session under its own, a lock and a queue
-//!   under the ticket of who is next.
+//! - The list is derived from the rest of the state, and is in no snapshot. A job is an ended session that still owns something, a lock
+//!   whose next waiter can be admitted, or a queue with both a ready message and a waiter.
+//! - A job's key is the same on every replica: a session's number, or the ticket of the next waiter of a lock or queue.
 
 use super::{Ledger, Resource};
 use alloc::vec::Vec;

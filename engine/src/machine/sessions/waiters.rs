@@ -1,20 +1,18 @@
-//! Waiting: one kind of waitlist, whatever is waited for; what is asked for is data.
+//! Waiting calls. One kind of waitlist serves both locks and queues.
 //!
 //! # How it works
 //!
-//! - A call that can't be met now stands in the [`Waitlist`] of what it asks for, which lies in that resource's row. The
-//!   waiters themselves lie here, so that a wait ends in the same way whatever it was for: by its time, by its client,
-//!   by its session's end, or since it was met.
-//! - A service serves who is next by [`Ledger::next_waiter`], and tells by [`Ledger::note_next`] whether the next one
-//!   could be served and was not.
-//! - A waiter keeps the name of what it waits for: its session's row in a snapshot says it, and the ledger sees no
-//!   service's rows.
+//! - A call that cannot be satisfied now joins the [`Waitlist`] in its resource's row. The waiters themselves are stored here, so every
+//!   wait ends in the same way: by timeout, by cancellation, with its session, or by being served.
+//! - A service gets the next waiter from [`Ledger::next_waiter`]. With [`Ledger::note_next`] it reports whether a waiter could be
+//!   served but was not yet.
+//! - A waiter stores its resource's name, because the session's snapshot row needs it and the ledger sees no service's rows.
 //!
 //! # Invariants
 //!
-//! - A waitlist is in the order of its tickets: first come, first served. Ahead of all stands who wants to have alone what
-//!   it shares: nobody else could be served before it.
-//! - A waiter whose wait or session is over is not served, even if its timer has not fired.
+//! - A waitlist is in ticket order: first come, first served. The exception is an upgrade from shared to exclusive, which goes first,
+//!   because nobody else could be served before it.
+//! - A waiter whose wait or session has expired is not served, even if its timer has not fired.
 
 use super::rows::SessionState;
 use super::{Ledger, Owned, Owner, Remembered, Timer, Transaction, Unfinished};

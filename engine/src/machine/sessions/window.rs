@@ -1,8 +1,7 @@
-//! The window of a session's calls: the outcomes that its client may ask for again.
+//! A session's call window: the outcomes that its client may ask for again.
 //!
-//! A window holds the calls at or above its `answered_below`: at most [`WINDOW_REPLIES_MAX`] of a session's, and
-//! [`WINDOW_WAITS_MAX`] of those that are numbered apart since they may wait for long
-//! ([`Call::APART`](wire::Call::APART)).
+//! A window holds the calls at or above its `answered_below`: at most [`WINDOW_REPLIES_MAX`] ordinary calls, and [`WINDOW_WAITS_MAX`]
+//! calls that are numbered separately because they may wait for long ([`Call::APART`](wire::Call::APART)).
 
 use crate::machine::Outcome;
 use alloc::collections::VecDeque;

@@ -1,16 +1,14 @@
-//! A machine of one cluster becomes one of another, from a backup.
+//! Turns a backup of one cluster's state machine into the state of a new cluster.
 //!
-//! What lies between the backup and now is not known here: it was issued, and is forgotten. So nothing may be mistaken
-//! for it.
+//! Whatever the old cluster issued after the backup is unknown here, and nothing in the new cluster may be mistaken for it.
 //!
-//! - The counter of fences, versions and ids is raised past anything that can have been issued: above Unix time in
-//!   microseconds, and above what it was at the backup and one for each microsecond since.
-//! - Every session ends, with what its end does: its locks are released, its waiters leave, its messages in flight are
-//!   ready again, at their places and with their counts of deliveries, and without a failure. Its calls are remembered no
-//!   more, and refused.
-//! - Mail from group to group is gone, and its numbers begin anew in all groups. Each group was backed up at a moment of
-//!   its own: what one has taken, another may still keep, and what one has written, another may have forgotten.
-//! - Lines and messages stay. Time stood still for them: a line's time to live goes on from where it was.
+//! - The counter of fences, versions and ids is raised past anything that can have been issued: above the Unix time in
+//!   microseconds, and above its value at the backup plus one for each microsecond since.
+//! - Every session ends. Its locks are released, its waiters leave, and its calls are forgotten and refused. Its messages in flight
+//!   become ready again, with their positions and delivery counts, and without a recorded failure.
+//! - Cross-shard messages are dropped, and their numbers restart in all shards. Each shard was backed up at a different moment, so
+//!   senders and receivers may disagree about what was written and what was delivered.
+//! - Cache entries and queued messages stay. A TTL continues from where it was at the backup.
 
 use crate::machine::{Corrupt, Machine, MachineConfig, Turn};
 use crate::mutant::{self, Mutant};

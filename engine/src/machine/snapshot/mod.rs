@@ -1,4 +1,4 @@
-//! The whole state as bytes.
+//! Snapshots: the whole state as bytes. This file writes them, `restore.rs` loads them, and `backup.rs` loads one into a new cluster.
 //!
 //! ```text
 //! head:     magic "TCSM" | version u32
@@ -11,33 +11,26 @@
 //! tail:     CRC-32C u32 of all before it
 //! ```
 //!
-//! What the rows say is told beside their tables: `ledger/codec.rs`, `locks/codec.rs`, `queues/codec.rs` and
-//! `cache/codec.rs`, `outbox/codec.rs`.
+//! The `codec` module of each service, of `sessions` and of `outbox` describes its rows. Integers are little-endian. Names and
+//! payloads follow their length, a u32. Timers, counts and what each session owns are derived, and not stored.
 //!
-//! Integers are little-endian; names and payloads come behind their length, a u32. The rows of a table come in any
-//! order. Timers, counts, and what a session owns follow from the rest.
-//!
-//! In slices rows come as a [`Walk`](super::collections::walk::Walk) shows them: as they lie in this process's memory, where no
-//! other replica's need lie. [`Machine::snapshot`] sorts them, for comparisons: equal states give equal bytes there.
+//! A table's rows may come in any order. Slices emit them in the order of a [`Walk`](super::collections::walk::Walk), which differs
+//! between replicas. [`Machine::snapshot`] sorts them for comparisons, so that equal states give equal bytes.
 //!
 //! # How it works
 //!
-//! [`Machine::snapshot_begin`] marks the moment: it writes the head, and from then on every table owes its
-//! rows as they are. [`Machine::snapshot_slice`] writes some of them, between any two entries, until none is
-//! owed. Whoever changes a row that is owed has it kept first, as bytes (`keep_*`): a session's before a call
-//! of it, a lock's before a grant of it, a message's before it moves. What a row's bytes refer to, a
-//! session's id or a lock's name, goes only after that row changed. So however long it takes, the bytes are
-//! those of the moment.
+//! [`Machine::snapshot_begin`] fixes the moment: it writes the head and starts a walk on every table. [`Machine::snapshot_slice`]
+//! writes some rows between any two entries, until none is owed. Code that changes an owed row saves it first (`keep_*`): a session
+//! before its call, a lock before a grant, a message before it moves. Anything that a row refers to, such as a session's id or a lock's
+//! name, is removed only after that row has changed. So the bytes represent that one moment, however long they take to write.
 //!
 //! # Cost
 //!
-//! - A write pays one look at whether there is a walk; while there is one, at most one copy of its own row.
-//!   A read pays nothing.
-//! - To begin: the ended ids. While it lasts: a bit for each slot, and what is kept, which is at most the
-//!   snapshot itself.
-//! - A slice ends with the first row that exceeds its budget, however the keys were chosen. A lock's grants, of which
-//!   there may be as many as sessions, are written one by one.
-//! - One snapshot at a time: whoever wants a second one waits for the end of the first.
+//! - A write checks once whether a walk is running, and if so copies at most its own row. A read pays nothing.
+//! - Beginning writes the ended ids. A running snapshot needs a bit per slot and the saved rows, which are at most its own size.
+//! - A slice ends with the first row that exceeds its budget, however the keys were chosen. A lock may have as many grants as there are
+//!   sessions, so they are written one by one.
+//! - Only one snapshot is written at a time.
 
 pub(super) mod backup;
 pub(super) mod restore;

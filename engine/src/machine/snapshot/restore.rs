@@ -1,8 +1,7 @@
-//! A machine from a snapshot's bytes, in one go or slice by slice.
+//! Loads a state machine from a snapshot, at once or in slices.
 //!
-//! The bytes come piece by piece; whoever feeds them has found their checksum right ([`Checksum`]). Rows
-//! are read as soon as they are whole, each by its own table. What needs others first is put in its order when all rows
-//! were read: waiters, who need the locks and the queues, and the lines' order of eviction, which needs all lines.
+//! The bytes arrive in pieces, and the caller has verified their [`Checksum`]. Each table reads its rows as soon as they are complete.
+//! Two things are ordered after all rows are read: waiters, which need their locks and queues, and the cache's eviction order.
 
 use super::{MAGIC, SECTIONS, TAIL_BYTES};
 use crate::machine::codec::{Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_OLDEST};

@@ -1,4 +1,4 @@
-//! Claims about the machine, each a test; random histories against a dumb twin in [`oracle`].
+//! Tests of the state machine: one claim each, and random histories against the reference model in [`oracle`].
 
 mod batch;
 mod bounded;

@@ -1,4 +1,4 @@
-//! Claims about mail from group to group.
+//! Tests of cross-shard messages.
 
 use super::kit::*;
 use crate::entry::kind;

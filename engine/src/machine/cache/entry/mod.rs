@@ -1,13 +1,12 @@
-//! A line is one aligned block: what is known of it, its key and its value.
+//! The memory layout of a cache entry ([`Line`]): one aligned block with its metadata, key and value.
 //!
-//! # How it works
+//! - A block is one to four CPU cache lines. A new entry gets the smallest block that it fits in.
+//! - The key and value get a separate allocation if they fit no block, or have outgrown theirs. An entry never moves, because timers
+//!   and lists refer to its slot.
+//! - Blocks of one size share a chunk. An empty chunk is freed, and its slots can then serve any size.
 //!
-//! - A block has one to four lines of the processor's cache. A new line gets the smallest that it fits in.
-//! - Key and value lie apart if they fit in none, or have outgrown theirs. A line never moves: timers and lists name its slot.
-//! - Blocks of one size lie together in a chunk. A chunk without a line is given back, and its slots serve any size next.
-//!
-//! A line that shrinks keeps its block, and is charged for it ([`cost`](cost)). What a few lines pin of chunks and of the
-//! allocator's pages is won back by [`compaction`].
+//! An entry that shrinks keeps its block, and is charged for it ([`cost`]). [`compaction`] reclaims the chunks and allocator pages that
+//! a few surviving entries pin.
 
 mod compaction;
 pub(in crate::machine) mod cost;
@@ -53,7 +52,7 @@ pub(super) struct Line<Room: ?Sized = [u8]> {
     key_length: u16,
     /// It follows from key and version.
     pub(super) pool: u8,
-    /// How often and how [recently](super::recency) it was read: no state.
+    /// How often and how [recently](crate::machine::cache::recency) it was read: no state.
     pub(super) reads: Cell<u8>,
     pub(super) charge: Charge,
     /// How much of the room is used.

@@ -1,4 +1,4 @@
-//! The queues' rows in a snapshot. All but queues and messages, and what stands in brackets, is there from version 10 on.
+//! The queues' rows in a snapshot. Version 10 adds the fields in brackets, and all rows other than queues and messages.
 //!
 //! ```text
 //! common:    room | sealed pages u64 {| lost messages u64} | the open page {| count u32 | count x change} | ( namespace | `Quota` )...
@@ -17,9 +17,9 @@
 //! schedule:  number u64 | queue u32 | `Schedule`
 //! ```
 //!
-//! A row names its queue by its place among the queues. Sealed pages are named, and not carried.
-//! From version 11 on most messages stand in runs (`runs.rs`). Version 12 adds the fields in braces, and a second bit to two bytes:
-//! to a group's `unique` that it is detached, and to a message's `suspect` that it keeps its group.
+//! A row refers to its queue by that queue's position in the snapshot. Sealed pages are referenced, and not included.
+//! From version 11 on, most messages are stored in runs (`runs.rs`). Version 12 adds the fields in braces, and a second bit to two bytes:
+//! "detached" to a group's `unique`, and "keeps its group" to a message's `suspect`.
 
 pub(super) mod runs;
 

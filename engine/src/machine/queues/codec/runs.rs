@@ -1,4 +1,4 @@
-//! Messages that only wait, in a snapshot: each says how it differs from what the one before it suggests. That is a few bytes.
+//! Delta encoding of waiting messages in a snapshot. Each takes a few bytes: its difference from what the previous message predicts.
 //!
 //! ```text
 //! run:      0 u64, which is no id | queue u32 | message...

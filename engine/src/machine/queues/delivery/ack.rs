@@ -1,4 +1,4 @@
-//! How a delivery ends: the message is gone, comes back, or becomes a dead letter.
+//! The end of a delivery: the message is acknowledged, returns to its queue, or is dead-lettered.
 
 use crate::level::Level;
 use crate::limits::FAILURES_KEPT_MAX;

@@ -1,4 +1,4 @@
-//! Which message is next, and who gets it.
+//! Delivery: choosing the next message and its consumer. `ack.rs` ends a delivery.
 
 pub(super) mod ack;
 pub(in crate::machine) mod receipts;

@@ -1,4 +1,4 @@
-//! What a call that is about several messages was told of each. A session remembers it.
+//! Receipts: the per-message results of a call on several messages, in the form in which its session remembers them.
 
 use crate::machine::queues::Queues;
 use alloc::sync::Arc;

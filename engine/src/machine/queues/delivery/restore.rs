@@ -1,4 +1,4 @@
-//! What a restore from a backup does to messages in flight.
+//! Returns the messages in flight to their queues when a backup is restored.
 
 use crate::machine::Turn;
 use crate::machine::queues::Queues;

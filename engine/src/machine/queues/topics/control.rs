@@ -1,4 +1,4 @@
-//! Control messages: the mail between a topic's coordinator (partition 0) and its other partitions.
+//! Control messages: the cross-shard messages between a topic's coordinator (partition 0) and its other partitions.
 //!
 //! ```text
 //! message:  kind u8 | topic | place u32 | what the kind adds

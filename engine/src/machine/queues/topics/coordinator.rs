@@ -1,23 +1,23 @@
-//! Partition 0 coordinates its topic: it creates, grows and deletes it atomically, and sends its policy to the other partitions.
+//! The coordinator of a topic, partition 0. It creates, grows and deletes the topic atomically, and distributes its policy.
 //!
 //! # How it works
 //!
-//! Creation, growth and deletion are two-phase commits over mail (`control.rs`):
+//! Creation, growth and deletion are two-phase commits over control messages (`control.rs`):
 //!
 //! 1. The call starts a [`Change`] and is answered `busy`. Its client retries.
-//! 2. Each affected partition votes, and if it agrees, *holds* its name: it takes no message (`participant.rs`).
+//! 2. Each affected partition votes. If it agrees, it *holds* its name, and accepts no message (`participant.rs`).
 //! 3. Once all have agreed, the retried call commits. After a refusal it is refused. Without a retry the change times out.
 //! 4. However the change ended, the coordinator *announces* the result: each partition adopts the policy, or is released.
 //!
-//! Any other change of the policy needs step 4 only. Calls write no mail: they mark work as due, and a
+//! Any other policy change needs only step 4. Calls send no control messages. They mark work as due, and a
 //! [`TOPICS`](crate::entry::kind::TOPICS) entry does it when the outbox has room.
 //!
 //! # Invariants
 //!
-//! - A policy names a partition only after that partition was reserved. So no client uses another queue as a partition.
+//! - A policy names a partition only after that partition was reserved, so no client mistakes another queue for a partition.
 //! - A topic is deleted only while all its partitions are empty and held.
-//! - A topic has one change at a time, and the next starts after the result was announced. Mail keeps that order.
-//! - Nothing but a change's own result ends its holds.
+//! - A topic has one change at a time, and the next starts after the result was announced. The outbox preserves that order.
+//! - Only a change's own result ends its holds.
 
 use super::control::{Control, Verb, partitions_named};
 use super::{Partition, PolicyId};

@@ -1,4 +1,4 @@
-//! What a partition knows of its dead letters beyond their number. It follows from the dead letters, and is in no snapshot.
+//! A partition's summary of its dead letters, beyond their count. It is derived from them, and is in no snapshot.
 
 use crate::limits::DEAD_GROUPS_LOOKED_MAX;
 use crate::machine::queues::Queues;

@@ -1,7 +1,8 @@
-//! A queue that has a policy is a partition of a topic: it has dead letters, a breaker, and may keep what was acknowledged.
+//! Topics. A queue with a policy is a partition of a topic: it has dead letters and a circuit breaker, and may retain acknowledged
+//! messages.
 //!
-//! From level 14 on partition 0 coordinates the others (`coordinator.rs`). Below it partitions know nothing of each other, and clients
-//! carry the policy. A *stray* is a key that belongs to a later partition by this one's policy ([`wire::queues::partition`]).
+//! From level 14 on, partition 0 coordinates the others (`coordinator.rs`, `participant.rs`) with control messages (`control.rs`).
+//! A *stray* is an unmigrated key: one that this partition's policy assigns to a later partition ([`wire::queues::partition`]).
 
 pub(in crate::machine) mod control;
 pub(super) mod coordinator;

@@ -1,10 +1,10 @@
-//! The partitions other than partition 0 follow their coordinator (`coordinator.rs`).
+//! The participants of a topic: the partitions other than 0, which follow their coordinator (`coordinator.rs`).
 //!
-//! From level 14 on only control messages create such a partition, change its policy, or remove it. A client's request to adopt a
-//! policy or to delete the partition changes nothing, and waits for the coordinator.
+//! From level 14 on, only control messages create such a partition, change its policy or remove it. A client's request to adopt a policy
+//! or to delete the partition changes nothing, and waits for the coordinator.
 //!
 //! A partition that was restored, or that a client created below level 14, may be an *orphan*: its topic is gone, or has fewer
-//! partitions. So it inquires until it has adopted a policy or was removed.
+//! partitions. So it asks the coordinator until it has adopted a policy or was removed.
 
 use super::PolicyId;
 use super::control::{Control, Verb};

@@ -1,4 +1,4 @@
-//! Claims about budgets from level 14 on: whom the leader evicts, and namespaces that never evict.
+//! Tests of budgets from level 14 on: the leader's choice of victims, and namespaces that never evict.
 
 use crate::entry::kind;
 use crate::level::Level;

@@ -1,4 +1,4 @@
-//! Claims about cache lines: versions, expectations, time to live, replacement.
+//! Tests of cache entries: versions, preconditions, TTLs and replacement.
 
 mod eviction;
 mod namespaces;

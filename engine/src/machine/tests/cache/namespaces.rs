@@ -1,4 +1,4 @@
-//! Claims about the policies of namespaces.
+//! Tests of namespace policies.
 
 use super::eviction::{kit_for, lead};
 use crate::level::Level;

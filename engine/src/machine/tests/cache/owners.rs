@@ -1,4 +1,4 @@
-//! Claims about lines that agents own.
+//! Tests of entries that a near cache owns.
 
 use super::eviction::lead;
 use crate::machine::tests::batch::{kit, put, together};

@@ -1,4 +1,4 @@
-//! Histories in which transactions wait for each other most of the time.
+//! Random histories in which transactions wait for each other most of the time.
 
 use crate::level::Level;
 use crate::machine::tests::oracle::Op;

@@ -1,4 +1,4 @@
-//! Claims about the entry that breaks a circle over several shards.
+//! Tests of the entry that breaks a cross-shard deadlock.
 
 use crate::entry::kind;
 use crate::machine::tests::kit::*;

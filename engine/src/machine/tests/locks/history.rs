@@ -1,4 +1,4 @@
-//! Claims about what a machine tells of what happened to locks.
+//! Tests of the lock history.
 
 use crate::limits::{LOCK_BUSY_SHOWN_MAX, LOCK_PAST_RINGS, LOCK_PAST_ROWS, LOCK_TAKEN_NOTED_MAX};
 use crate::machine::tests::kit::*;

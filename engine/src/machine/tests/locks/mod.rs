@@ -1,4 +1,4 @@
-//! Claims about locks: order, modes, re-entrance, leases, fences.
+//! Tests of locks: order, modes, re-entrance, leases and fences.
 
 mod contention;
 mod deadlocks;

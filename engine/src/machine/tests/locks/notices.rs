@@ -1,4 +1,4 @@
-//! Claims about what the holder of a lock is to be told.
+//! Tests of the notifications to a lock's holder.
 
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, ReadAsk, ReadAt, View};

@@ -1,4 +1,4 @@
-//! Claims about what reads show of locks.
+//! Tests of the reads that show and list locks.
 
 use crate::limits::{LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
 use crate::machine::tests::kit::*;

@@ -1,4 +1,4 @@
-//! Claims about queues: order, visibility, redelivery, waiting.
+//! Tests of queues: order, visibility, redelivery and waiting.
 
 mod topics;
 

@@ -1,4 +1,4 @@
-//! A machine of another cluster, made from a snapshot: nothing is lost, nobody holds anything, no number comes again.
+//! Tests of restoring a backup into a new cluster: no data is lost, nothing stays held, and no number is issued twice.
 
 use crate::entry::kind;
 use crate::level::Level;

@@ -1,4 +1,4 @@
-//! Snapshots in slices: with more rows than the random histories have, and in pieces.
+//! Tests of snapshots that are written in slices and loaded in pieces, with more rows than the random histories have.
 
 use crate::machine::tests::kit::*;
 use crate::machine::{

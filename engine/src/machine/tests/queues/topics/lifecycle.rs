@@ -1,4 +1,4 @@
-//! Creation, growth and deletion of topics, with all partitions in one shard that mails to itself.
+//! Tests of creating, growing and deleting topics, with all partitions in one shard that sends control messages to itself.
 
 use super::*;
 use crate::ids::GroupId;

@@ -1,4 +1,4 @@
-//! Topics: what `docs/guide/queues.md` claims of one partition.
+//! Tests of what `docs/guide/queues.md` promises for one partition of a topic.
 
 mod lifecycle;
 mod random;

@@ -1,4 +1,4 @@
-//! Calls by chance, in crowds too: more is due at once than an entry does.
+//! Random calls on topics, including bursts that make more work due than one entry does.
 
 use super::*;
 use crate::machine::{Slice, SliceProgress};
