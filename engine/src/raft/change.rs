@@ -72,34 +72,36 @@ pub enum MemberChange {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
     /// Another replica leads, or none.
-    #[error("this replica does not lead the group")]
+    #[error("this replica is not the shard's leader")]
     NotLeader,
     /// Too much is uncommitted, or leadership is being handed over.
-    #[error("the group takes no more entries right now; try again")]
+    #[error("the shard cannot accept more entries right now; try again")]
     Busy,
     /// The leader has not committed an entry of its own term.
-    #[error("the leader has committed nothing of its own yet; try again")]
+    #[error("the leader has not yet committed an entry in its term; try again")]
     Unopened,
     /// An earlier change is not committed.
-    #[error("the change at {index} is not committed yet; try again")]
+    #[error("the membership change at index {index} is not committed yet; try again")]
     InFlight {
         /// Where it stands in the log.
         index: Index,
     },
     /// The node is a member, or votes, already; perhaps in another life.
-    #[error("node {node} is that already, or belongs to the group in another life")]
+    #[error("node {node} already has that role, or is a member under another incarnation")]
     Known {
         /// The node.
         node: NodeId,
     },
     /// There is no such member.
-    #[error("node {node} does not belong to the group, not in this life")]
+    #[error("node {node} is not a member of the shard under this incarnation")]
     Unknown {
         /// The node.
         node: NodeId,
     },
     /// The learner lacks too much, or is silent.
-    #[error("node {node} has not caught up: it has {matched}, the leader {last}; try again")]
+    #[error(
+        "node {node} has not caught up: its log ends at index {matched}, the leader's at {last}; try again"
+    )]
     Behind {
         /// The node.
         node: NodeId,
@@ -109,13 +111,15 @@ pub enum ChangeError {
         last: Index,
     },
     /// The group has as many members, or voters, as it may have.
-    #[error("a group has at most {VOTERS_MAX} voters and {MEMBERS_MAX} members")]
+    #[error("a shard has at most {VOTERS_MAX} voters and {MEMBERS_MAX} members")]
     TooMany,
     /// Of those who would vote then, so few were heard that nothing could be committed any more.
-    #[error("too few of those who would vote answer; bring them back, or remove them first")]
+    #[error(
+        "too few voters would be reachable after the change; restart or remove the unreachable ones first"
+    )]
     Silent,
     /// Nobody would be left to vote.
-    #[error("node {node} is the last one that votes")]
+    #[error("node {node} is the shard's last voter")]
     LastVoter {
         /// The node.
         node: NodeId,

@@ -198,10 +198,10 @@ impl RoleName {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
     /// Another replica leads, or none.
-    #[error("this replica does not lead the group")]
+    #[error("this replica is not the shard's leader")]
     NotLeader,
     /// Too much is uncommitted, or leadership is being handed over.
-    #[error("the group takes no more entries right now; try again")]
+    #[error("the shard cannot accept more entries right now; try again")]
     Busy,
 }
 

@@ -31,7 +31,7 @@ impl Default for PersistentState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreError {
     /// Entries are missing before this one.
-    #[error("entry {index} follows entry {last}: what lies between is missing")]
+    #[error("entry {index} follows entry {last}: the entries between them are missing")]
     Gap {
         /// The entry.
         index: Index,
@@ -39,7 +39,7 @@ pub enum RestoreError {
         last: Index,
     },
     /// Another entry has this index already, and no truncation cut it.
-    #[error("entry {index} stands in the journal twice, with different bytes")]
+    #[error("entry {index} is in the WAL twice, with different contents")]
     Conflict {
         /// The entry.
         index: Index,
@@ -51,13 +51,13 @@ pub enum RestoreError {
         index: Index,
     },
     /// The entry says who belongs to the group, and can't be read.
-    #[error("entry {index} names members in a way that is not known here")]
+    #[error("entry {index} holds a membership that this version cannot read")]
     Members {
         /// The entry.
         index: Index,
     },
     /// Something is said of a group that has no replica here.
-    #[error("it is said to have no replica here")]
+    #[error("the WAL has records for this shard, but lists no replica of it on this node")]
     NoReplica,
     /// The term went back, or the vote changed within a term.
     #[error("the vote in term {term} contradicts an earlier record")]
@@ -66,7 +66,7 @@ pub enum RestoreError {
         term: Term,
     },
     /// What is committed is not there.
-    #[error("{commit} is committed, but the log ends at {last}")]
+    #[error("entry {commit} is committed, but the log ends at entry {last}")]
     Short {
         /// What is committed.
         commit: Index,

@@ -103,7 +103,7 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, JournalE
         return Ok(heads);
     };
     if let Some(head) = heads.iter().find(|h| h.unit.header.journal != newest.unit.header.journal) {
-        return Err(head.damaged(0, "the segment is of another journal"));
+        return Err(head.damaged(0, "the segment belongs to another WAL"));
     }
     // Units of the newest segment have the last word on what is free.
     let mut first_live = 0;
@@ -118,14 +118,14 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, JournalE
     heads.drain(..free);
     for (head, number) in heads.iter().zip(first_live..) {
         if head.number() > number {
-            return Err(head.damaged(0, "the segment before this one is missing"));
+            return Err(head.damaged(0, "the previous segment is missing"));
         }
         if head.number() < number {
-            return Err(head.damaged(0, "the segment is there twice"));
+            return Err(head.damaged(0, "the segment exists twice"));
         }
     }
     if heads.is_empty() {
-        return Err(newest.damaged(0, "a segment frees itself"));
+        return Err(newest.damaged(0, "the newest segment is recorded as free"));
     }
     Ok(heads)
 }
@@ -201,9 +201,12 @@ fn find_torn(
                 torn.push(Torn { slot, offset });
             } else if replayed.misses(&claim) {
                 let (offset, what) = if end == 0 && replayed.lacks(&claim) {
-                    (0, "the segment's first unit is unreadable, though later ones were synced")
+                    (0, "the segment's first batch is unreadable, but later batches were synced")
                 } else {
-                    (offset, "this unit follows the journal's last one, and stands apart from it")
+                    (
+                        offset,
+                        "this batch is newer than the WAL's last batch, but is not adjacent to it",
+                    )
                 };
                 return Err(JournalError::Damaged { slot, offset, what });
             }
@@ -220,7 +223,7 @@ fn check_witness(
 ) -> Result<(), JournalError> {
     let Some(witness) = witness.filter(vouches) else { return Ok(()) };
     if let Some(newest) = live.last().filter(|h| h.unit.header.journal != witness.journal) {
-        return Err(newest.damaged(0, "the segment is of another journal"));
+        return Err(newest.damaged(0, "the segment belongs to another WAL"));
     }
     if found < witness.position {
         return Err(JournalError::Lost { found, synced: witness.position });

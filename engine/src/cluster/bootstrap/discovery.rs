@@ -57,7 +57,7 @@ impl Bootstrap {
     pub(super) fn start_discovery(&mut self, now: Time) {
         if self.must_listen() {
             self.act(BootstrapAction::Status(String::from(
-                "it listens for an existing cluster before it founds one",
+                "listening for an existing cluster before bootstrapping a new one",
             )));
             self.discovery.next_round = Some(now + LISTEN_FOR);
         } else {
@@ -155,7 +155,7 @@ impl Bootstrap {
                     Some(engines) => {
                         self.reconcile_engines(node, engines, members_decide_engines(), findings)
                     }
-                    None => format!("node {node} at {address} (it says: {text})"),
+                    None => format!("node {node} at {address} (refused: {text})"),
                 }
             }
             PeerAnswer::Silent => format!("node {node} at {address}"),
@@ -194,7 +194,7 @@ impl Bootstrap {
         let log = if is_stuck { BootstrapAction::Warn } else { BootstrapAction::Info };
         self.act(log(format!("waiting for {text}")));
         if !self.discovery.has_asked_for_admission {
-            self.act(BootstrapAction::Status(format!("it waits for {text}")));
+            self.act(BootstrapAction::Status(format!("waiting for {text}")));
         }
         self.discovery.waiting_for = text;
     }
@@ -213,7 +213,7 @@ impl Bootstrap {
         }
         let (node, at) = (self.record.node, &self.config.advertised);
         let text = format!(
-            "{cluster} exists and does not know this data directory: waiting to be added to it (`tercet cluster add-node {at}`) or, if node {node} has lost its own, to take its place (`tercet cluster replace-node {node} {at}`)"
+            "{cluster} exists, but this data directory is not a member: waiting to be added (`tercet cluster add-node {at}`) or, if node {node} lost its data directory, to replace it (`tercet cluster replace-node {node} {at}`)"
         );
         self.act(BootstrapAction::Warn(text.clone()));
         self.act(BootstrapAction::Status(text));
@@ -236,7 +236,8 @@ impl Bootstrap {
         self.act(BootstrapAction::SaveOrigin(self.origin));
         let record = self.record.clone();
         self.save(NodeRecord { cluster, cache_bytes_max, founders: founders.clone(), ..record });
-        let text = format!("founded cluster {cluster} with {} initial members", founders.len());
+        let text =
+            format!("bootstrapped cluster {cluster} with {} initial members", founders.len());
         self.act(BootstrapAction::Info(text));
         self.warn_of_colliding_ids(&founders);
         let mut frames = Vec::new();

@@ -299,7 +299,7 @@ fn a_segment_of_another_journal_is_damage() {
     foreign[..write.length].copy_from_slice(other.in_flight());
     let mut disk = world.disk.clone();
     disk.insert(50, foreign);
-    assert!(damaged(&disk).2.contains("another journal"));
+    assert!(damaged(&disk).2.contains("another WAL"));
 }
 
 #[test]
