@@ -4,7 +4,7 @@ use super::{Outcome, Wake};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 
-/// The entry that is being applied: its time, what it may still do, and who is to be told.
+/// The entry being applied: its time, its step budget, and the waiters that it wakes.
 pub(super) struct Turn<'w> {
     pub(super) now: Elapsed,
     /// How many steps are left.
@@ -15,14 +15,14 @@ pub(super) struct Turn<'w> {
 }
 
 impl Turn<'_> {
-    /// Takes a step. There may be none left: what can't be cut short takes it all the same.
+    /// Counts a step. Work that cannot be interrupted takes one even when none is left.
     pub(super) fn step(&mut self) {
         self.steps = self.steps.saturating_sub(1);
         self.taken = self.taken.saturating_add(1);
     }
 }
 
-/// A call, and whose it is.
+/// A call and its session.
 #[derive(Clone, Copy)]
 pub(super) struct SessionCall {
     /// The session's slot.
@@ -31,7 +31,7 @@ pub(super) struct SessionCall {
     pub(super) sequence: u64,
 }
 
-/// What came of an operation that may wait.
+/// The result of an operation that may wait.
 pub(super) enum Verdict {
     Now(Outcome),
     /// Nothing was done: what it touches is unfinished. It is not remembered, and may come again.

@@ -14,6 +14,7 @@ impl Cache {
     /// In a batch this waits until the last write.
     #[cold]
     pub(super) fn make_room(&mut self, ledger: &mut Ledger, pool: usize, added: u64) {
+        assert!(writes_evict(ledger), "at newer levels only the leader evicts");
         self.pools[pool].owed_bytes += added;
         if self.is_batch {
             return;

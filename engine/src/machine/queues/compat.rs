@@ -10,7 +10,6 @@ use super::bodies::BodyAt;
 use super::messages::{MessageHandle, MessageState, Rare};
 use super::topics::{PolicyId, decode_policy};
 use super::{Pushed, Queues};
-#[cfg(doc)]
 use crate::level::Level;
 use crate::limits::INLINE_BYTES_MAX;
 use crate::machine::Turn;
@@ -53,6 +52,7 @@ impl Queues {
         push: &QueuePush<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<u64, Code> {
+        assert!(ledger.level() < Level::TOPICS, "newer levels store bodies in pages");
         let found = self.find_called(push.name, Side::Live);
         self.vet_push(ledger, push, found.ok(), &mut Pushed::default())?;
         let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, Side::Live));
@@ -131,6 +131,7 @@ impl Queues {
         it: &QueueConfigure<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<u64, Code> {
+        assert!(ledger.level() < Level::INCARNATIONS, "newer levels have a coordinator");
         let found = self.queues.find(it.name);
         let known = self.version(found);
         let policy = match it.how {

@@ -45,8 +45,8 @@ mod compat;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 
+pub(super) use self::capacity::Pushed;
 pub(super) use self::codec::QueueTable;
-pub(super) use capacity::Pushed;
 
 use self::bodies::{Bodies, PageNews};
 use self::capacity::{QueueRoom, QuotaRow};

@@ -1,9 +1,10 @@
-//! Compatibility with feature levels below [`Level::BOUNDED`](crate::level::Level::BOUNDED), at which a session's row is
+//! Compatibility with feature levels below [`Level::BOUNDED`], at which a session's row is
 //! removed when the session ends. Only the ids of the last [`SESSIONS_ENDED_MAX`] ended sessions are remembered.
 
 use super::rows::{Session, SessionState, remembered};
 use super::{Ledger, Owned, Timer, gives_grants_back};
 use crate::ids::SessionId;
+use crate::level::Level;
 use crate::limits::SESSIONS_ENDED_MAX;
 use crate::machine::codec::{Corrupt, RowReader};
 use alloc::collections::{BTreeSet, VecDeque};
@@ -46,6 +47,7 @@ impl Ledger {
     /// Removes a session that owns nothing, and remembers its id.
     #[cold]
     pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
+        assert!(self.level < Level::BOUNDED, "at newer levels an ended session keeps its row");
         let session = self.sessions.table.remove(slot);
         assert!(session.owned.is_empty() || !gives_grants_back(), "an ended session has nothing");
         assert!(session.waits == 0, "an ended session waits for nothing");

@@ -25,16 +25,16 @@ mod waiters;
 mod window;
 mod deliveries;
 
+pub(super) use self::history::{EndsNow, left_ms, millis_since};
 pub(super) use self::holdings::Owned;
 #[cfg(any(test, feature = "simulator"))]
 pub(super) use self::inspect::Census;
+pub(super) use self::rows::{Recalled, cancels_waits, gives_grants_back};
 pub(super) use self::timers::{QueueTimer, Timer};
 pub(super) use self::transactions::{Owner, Transaction};
 pub(super) use self::unfinished::Unfinished;
 pub(super) use self::waiters::{Ask, Claim, Resource, Wait, Waiter, Waitlist, Want};
 pub(super) use self::window::Remembered;
-pub(super) use history::{EndsNow, left_ms, millis_since};
-pub(super) use rows::{Recalled, cancels_waits, gives_grants_back};
 
 use self::history::Past;
 use self::rows::Sessions;

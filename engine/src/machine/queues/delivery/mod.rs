@@ -1,8 +1,8 @@
 //! Delivery: choosing the next message and its consumer. `ack.rs` ends a delivery.
 
-pub(super) mod ack;
+mod ack;
 pub(in crate::machine) mod receipts;
-pub(super) mod restore;
+mod restore;
 
 use super::messages::{ID_BITS, MessageState, QueueMessage};
 use super::{Queue, Queues};

@@ -7,7 +7,7 @@
 pub(in crate::machine) mod control;
 pub(super) mod coordinator;
 pub(super) mod dead_letters;
-pub(super) mod participant;
+mod participant;
 
 use self::dead_letters::DeadLetters;
 use super::{Queue, Queues};
