@@ -96,9 +96,9 @@ fn a_service_of_the_machine_sees_no_other() {
     let path = "engine/src/machine/locks/codec.rs";
     assert_eq!(finds(machine_walls, path, "use crate::machine::queues::Queues;"), 1);
     assert_eq!(finds(machine_walls, path, "use crate::machine::Machine; impl Machine {}"), 2);
-    assert_eq!(finds(machine_walls, path, "use crate::machine::ledger::Ledger; // Machine"), 0);
+    assert_eq!(finds(machine_walls, path, "use crate::machine::sessions::Ledger; // Machine"), 0);
     assert_eq!(finds(machine_walls, path, "use crate::machine::locks::Lock;"), 0);
-    let path = "engine/src/machine/ledger/mod.rs";
+    let path = "engine/src/machine/sessions/mod.rs";
     assert_eq!(finds(machine_walls, path, "use crate::machine::locks::Locks;"), 1);
     assert_eq!(finds(machine_walls, path, "use crate::machine::outbox::Mails;"), 1);
     let path = "engine/src/machine/outbox/mod.rs";

@@ -161,7 +161,7 @@ pub fn machine_words(source: &Source) -> Vec<String> {
 }
 
 /// What stands behind a wall in the machine: each service, mail to other groups, and the ledger that they share.
-const WALLED: [&str; 5] = ["cache", "ledger", "locks", "outbox", "queues"];
+const WALLED: [&str; 5] = ["cache", "sessions", "locks", "outbox", "queues"];
 
 /// A service of the machine sees the ledger and itself: neither another service nor the whole. The compiler sees that
 /// nobody else sees its fields.
@@ -169,7 +169,7 @@ pub fn machine_walls(source: &Source) -> Vec<String> {
     let Some(own) = WALLED.iter().find(|own| under(&source.path, &format!("machine/{own}"))) else {
         return Vec::new();
     };
-    let others = WALLED.iter().filter(|other| *other != own && **other != "ledger");
+    let others = WALLED.iter().filter(|other| *other != own && **other != "sessions");
     let mut found = Vec::new();
     for door in others.map(|other| format!("machine::{other}")).chain(["Machine".into()]) {
         let hits = source.find(&door).into_iter();
