@@ -12,7 +12,7 @@
 //!    again only when the saved one has become wrong, so a steady cluster writes nothing.
 //! 3. After a restart, a node continues its readings from the stamp: by boot time within one boot, else by the wall clock.
 //! 4. A new leader that may be behind asks the voters, and commits the time that a majority measured at least before it
-//!    serves (`shard/outage.rs`).
+//!    serves (`shard/leader/base/outage.rs`).
 //!
 //! ```text
 //! stamp:  magic "TCST" | version u32 | cluster 16 | boot id 16 | boot time, ns u64 | Unix time, ms u64 | rows | CRC-32C u32

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::bytes::Reader;
 use wire::queues::{Policy, Row, SubQueue};
 
-/// A control message for a partition, read by the format in `engine/src/machine/queues/control.rs`.
+/// A control message for a partition, read by the format in `engine/src/machine/queues/topics/control.rs`.
 #[derive(Clone, Copy)]
 pub(crate) enum Order {
     Reserve,
