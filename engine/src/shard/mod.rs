@@ -274,6 +274,7 @@ impl Shard {
         if let Some(leader) = self.leader.take() {
             self.counters = leader.depose(&self.replica, step);
             self.replica.refuse_backup(step);
+            assert!(!self.replica.is_backup_asked(), "no backup waits for a deposed leader");
         }
     }
 

@@ -55,6 +55,7 @@ impl Leader {
 
     /// Ends the leadership and answers every caller that waits. Returns the counters for the next term.
     pub fn depose(self, replica: &Replica, step: &mut Step<'_>) -> Counters {
+        assert!(replica.raft.term() >= self.base.term, "terms never fall");
         let hint = Hint::retry(20);
         self.base.depose(replica, step, hint);
         self.watches.depose(step, hint);

@@ -205,6 +205,7 @@ impl Outbox {
         let fits = |bytes| step.has_room(payload.len() + bytes);
         let Some((count, bytes)) = first_mails(mail.mails, fits) else { return };
         payload.put(&mail.mails[..bytes]);
+        assert!(count > 0, "an entry takes at least one message");
         let time = cx.replica.raft.clock(step.now);
         if let Ok(index) = cx.replica.raft.propose(kind::MAIL, 0, time, &payload) {
             step.take_room(payload.len());

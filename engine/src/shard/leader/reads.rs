@@ -95,6 +95,7 @@ impl Leader {
         caller: Caller,
         deadline: Time,
     ) {
+        assert!(served != Served::Yes, "a read is answered once");
         let Some((_, ask)) = self.base.reads.first() else { return };
         if served == Served::Quiet {
             self.watches.begin(step, caller, ask, deadline);

@@ -284,6 +284,7 @@ impl Watches {
 
     /// Answers every watch, because the replica no longer leads.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
+        assert!(self.ends.len() == self.all.len(), "every watch has its timer");
         for watch in self.all.into_values().filter(|_| !outlive_leaders()) {
             step.responder().error(watch.caller, Code::Unavailable, hint);
         }

@@ -18,6 +18,7 @@ impl Replica {
 
     /// Refuses what exists from a level on that the group is not at.
     pub(in crate::shard) fn refuse_above(&self, step: &mut Step<'_>, caller: Caller, level: Level) {
+        assert!(level > self.state.level(), "the shard is below that level");
         if self.raft.log().term_at(self.applied) == Some(self.raft.term()) {
             return step.responder().level_too_low(caller, level, self.state.level());
         }

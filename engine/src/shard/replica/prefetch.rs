@@ -10,6 +10,7 @@ impl Replica {
     /// Looks ahead at the lines that entries are about to write, and at the first message that each is about to settle. One alone
     /// waits as long as its look would.
     pub(in crate::shard) fn warm_entries(&mut self, first: Index, last: Index) {
+        assert!(last.0 - first.0 < WARM_MAX as u64, "a batch fits the scratch space");
         if first == last {
             return;
         }

@@ -14,6 +14,7 @@ pub struct Counters {
 impl Replica {
     /// The replica's state, for people.
     pub(in crate::shard) fn status(&self, now: Time, counters: Counters) -> GroupStatus {
+        assert!(self.raft.commit() <= self.raft.last_index(), "committed entries are in the log");
         let peers = self.raft.progress().iter().map(|follower| PeerStatus {
             node: follower.node,
             match_index: follower.matched,

@@ -128,6 +128,7 @@ impl Deferred {
 
     /// Returns the replies that could not be sent, in their order.
     pub fn put_back(&mut self, conn: ConnId, items: VecDeque<Item>, conns: &mut Conns) {
+        assert!(!items.is_empty(), "a connection is listed only for its replies");
         let before = self.lines.insert(key_of(conn), Backlog { items, listed: false });
         assert!(before.is_none(), "sending a deferred reply defers no other");
         if conns.is_open_to(conn) {

@@ -119,6 +119,10 @@ impl Base {
 impl Context<'_> {
     /// Makes a write wait in the stage, or refuses it as busy if the stage is full.
     pub fn hold_back(&mut self, step: &mut Step<'_>, awaited: Awaited, proposal: &Proposal<'_>) {
+        assert!(
+            awaited != Awaited::HandOver || self.replica.raft.is_handing_over(),
+            "there is a transfer to wait for"
+        );
         if self.base.stage.put(awaited, proposal).is_err() {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }

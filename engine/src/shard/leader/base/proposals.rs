@@ -103,6 +103,7 @@ impl Context<'_> {
     /// Proposes that the group be at a higher feature level, unless that was done already. If it is refused, it is
     /// tried again.
     pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
+        assert!(self.base.raised <= self.replica.raft.last_index(), "a leader's log is never cut");
         if self.base.raised <= self.replica.applied
             && let Some(index) = self.propose_own(step, kind::LEVEL, &level.encode())
         {
@@ -133,6 +134,7 @@ impl Context<'_> {
             return Some(Index::ZERO);
         }
         let index = self.replica.raft.propose_own(step.now, kind, payload).ok()?;
+        assert!(index > self.replica.applied, "what is proposed is still to be applied");
         step.take_room(payload.len());
         Some(index)
     }

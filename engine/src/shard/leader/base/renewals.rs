@@ -58,6 +58,7 @@ impl Renewals {
     /// Writes down the sessions to renew, as the payload of a renewal entry. They stay due until
     /// [`Renewals::on_proposed`]: the entry may be refused.
     pub fn write_due(&self, payload: &mut Vec<u8>) {
+        assert!(self.due.len() <= RENEWALS_PER_ENTRY_MAX, "a renewal entry is bounded");
         payload.clear();
         self.due.iter().for_each(|session| payload.extend_from_slice(&session.0));
     }

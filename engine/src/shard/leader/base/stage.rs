@@ -164,6 +164,7 @@ impl Stage {
         }
         assert!(self.bytes >= staged.body.len(), "what leaves was counted");
         self.bytes -= staged.body.len();
+        assert!(self.bytes == 0 || !self.is_empty(), "an empty stage holds no bytes");
         Some(staged)
     }
 

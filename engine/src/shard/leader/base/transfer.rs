@@ -65,6 +65,7 @@ impl Context<'_> {
 
     pub fn hand_over(&mut self, step: &mut Step<'_>, to: NodeId) {
         assert!(to != self.replica.node, "nobody hands over to itself");
+        assert!(!self.replica.raft.is_handing_over(), "one transfer runs at a time");
         self.tell_time(step);
         self.replica.heir = Some(to);
         self.replica.raft.transfer(step.now, to, &mut step.shared.out);

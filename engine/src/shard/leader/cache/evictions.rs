@@ -128,6 +128,7 @@ impl Evictions {
         step: &mut Step<'_>,
         copies: &mut Directory,
     ) -> bool {
+        assert!(self.proposed <= cx.replica.raft.last_index(), "a leader's log is never cut");
         if self.next_round(cx.replica).is_some_and(|at| at <= step.now) {
             let goes_on = self.evict(cx, step, copies) | self.adopt(cx, step);
             self.round_at = if goes_on { step.now } else { step.now + ROUND_RETRY };

@@ -98,6 +98,7 @@ impl Deliveries {
                 responder.error(caller, Code::Unavailable, Hint::retry(20))
             }
             (None, _) => {
+                assert!(!pages.is_empty(), "a missing body lies in some page");
                 let (wanted, until) = (wanted.clone(), step.now + millis(PAGE_WAIT_MS_MAX));
                 self.cold.push_back(ColdAnswer {
                     caller: step.shared.conns.timings.on_deferred(step.now, caller),

@@ -93,6 +93,7 @@ impl Inquiry {
     /// Scans one slice for the page's messages, and proposes to remove those that it finds. False if it has to wait.
     fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
+        assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
         let (machine, page, mut cursor) = (cx.replica.state.lines(), self.page, self.cursor);
         if machine.bodies().usage(page).is_none() {
             return false;

@@ -76,6 +76,7 @@ impl QueueDuties {
     }
 
     fn do_duties(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        assert!(self.proposed <= cx.replica.applied, "no tick is proposed twice");
         if cx.replica.state.level() < Level::TOPICS {
             return;
         }

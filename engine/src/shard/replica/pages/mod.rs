@@ -340,6 +340,7 @@ impl Replica {
 
     /// Saves, evicts, scrubs and fetches pages. The `pinned` ones stay in memory, because replies wait for them.
     pub(in crate::shard) fn tend_pages(&mut self, step: &mut Step<'_>, pinned: &[u64]) {
+        assert!(pinned.is_sorted(), "each page is pinned once, in order");
         let budget = step.shared.queue_share.pages_bytes;
         self.review_pages(step);
         for _ in 0..SAVES_TURN_MAX {

@@ -40,6 +40,7 @@ impl NearCaches {
         let mut copies = Directory { counts, ..Directory::new(secret) };
         if let State::Data(machine) = &replica.state {
             let last = raft.last_index();
+            assert!(replica.applied <= last, "the log reaches the applied state");
             let said =
                 (replica.applied.0 + 1..=last.0).filter_map(|at| raft.log().entry(Index(at)));
             let said = said.filter(|entry| entry.header.kind == kind::COPIES);
