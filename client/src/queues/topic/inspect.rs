@@ -192,7 +192,7 @@ impl Topic {
         partitions: u32,
     ) -> Result<Vec<QueueState<'static>>, Error> {
         let pages =
-            all((0..partitions).map(|it| self.show(it, QueueReport::QueueState, 0))).await?;
+            all((0..partitions).map(|it| self.show(it, QueueReport::Standing, 0))).await?;
         pages.iter().map(|page| page.only().map(nameless)).collect()
     }
 

@@ -59,7 +59,7 @@ impl Topic {
     /// Reads the topic's policy. Returns `None` if the name is not a topic, which is always the
     /// case below feature level 12.
     pub fn policy(&self) -> Pending<Option<Policy>> {
-        let op = Op::new(QueueShow { cursor: 0, shown: QueueReport::QueueState, name: &self.name });
+        let op = Op::new(QueueShow { cursor: 0, shown: QueueReport::Standing, name: &self.name });
         let topic = self.clone();
         self.handle.call(op.at_present_level(), Duration::ZERO, None, move |_, outcome| {
             if let Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) = outcome
@@ -173,7 +173,7 @@ impl Topic {
             let what = "its name leaves no room for a partition's number. Use a shorter name, or fewer partitions";
             return Err(self.invalid("configure topic", what));
         }
-        let pages = all(added.clone().map(|it| self.show(it, QueueReport::QueueState, 0))).await?;
+        let pages = all(added.clone().map(|it| self.show(it, QueueReport::Standing, 0))).await?;
         for (at, page) in added.zip(&pages) {
             let QueueState { version, partition, bytes, name, .. } = page.only()?;
             if if version == 0 { bytes > 0 } else { partition != at } {
@@ -197,7 +197,7 @@ impl Topic {
     /// Refuses to delete a partition of another topic by its own name.
     async fn vet_no_partition(&self) -> Result<(), Error> {
         let at =
-            self.show(0, QueueReport::QueueState, 0).await?.only::<QueueState<'_>>()?.partition;
+            self.show(0, QueueReport::Standing, 0).await?.only::<QueueState<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
         if at > 0 && at < owner.read().await?.policy.partitions {
             let owner = owner.name.readable();
@@ -211,7 +211,7 @@ impl Topic {
 
     /// Whether a plain queue has neither messages nor consumers that wait.
     async fn is_unused(&self) -> Result<bool, Error> {
-        let page = self.show(0, QueueReport::QueueState, 0).await?;
+        let page = self.show(0, QueueReport::Standing, 0).await?;
         let QueueState { bytes, waiters, .. } = page.only()?;
         Ok(bytes == 0 && waiters == 0)
     }
@@ -255,7 +255,7 @@ impl Topic {
             }
         } else if now.since(memory.read_at) >= POLICY_READ_EVERY {
             (memory.read_at, memory.reading) =
-                (now, Some(self.show(0, QueueReport::QueueState, 0)));
+                (now, Some(self.show(0, QueueReport::Standing, 0)));
         }
         memory.known
     }
@@ -268,7 +268,7 @@ impl Topic {
 
     /// The policy as partition 0 has it now.
     pub(super) async fn read(&self) -> Result<Known, Error> {
-        self.remember(&self.show(0, QueueReport::QueueState, 0).await?)
+        self.remember(&self.show(0, QueueReport::Standing, 0).await?)
     }
 
     /// The same, after the topic was made if it is to be.
