@@ -1,4 +1,4 @@
-//! Opens an engine: from what is on its disk to shards that go on.
+//! Opens an engine: replays its WAL, loads the snapshots that the WAL names, and builds the shards.
 
 use crate::engine::{Disk, EngineConfig, OpenError, ReadSnapshot};
 use crate::entry::kind;

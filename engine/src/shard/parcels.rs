@@ -6,14 +6,14 @@ use crate::limits::PARCELS_TURN_BYTES_MAX;
 use alloc::vec::Vec;
 use wire::{Header, Kind};
 
-/// What the groups of an engine send to other groups in one turn: frames, each with the group that it is for.
+/// The frames that an engine's shards send to other shards in one loop iteration. Each header names the receiver.
 #[derive(Default)]
 pub struct Parcels {
     frames: Vec<u8>,
 }
 
 impl Parcels {
-    /// Sends something to the leader of a group. False: there is no room in this turn.
+    /// Queues a frame for a shard's leader. False if this iteration's budget has no room for it.
     pub fn put(&mut self, to: GroupId, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> bool {
         let before = self.frames.len();
         let header = Header { shard: to.0, ..Header::new(kind, 0) };
@@ -26,12 +26,12 @@ impl Parcels {
         fits
     }
 
-    /// Takes all of it.
+    /// Takes all queued frames.
     pub fn take(&mut self) -> Vec<u8> {
         core::mem::take(&mut self.frames)
     }
 
-    /// Whether nothing is sent.
+    /// True if no frame is queued.
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }

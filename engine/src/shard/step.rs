@@ -168,7 +168,7 @@ impl Step<'_> {
             .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
     }
 
-    /// The way to answer clients.
+    /// The responder, to answer clients.
     pub(super) fn responder(&mut self) -> Responder<'_> {
         self.shared.responder(self.effects)
     }

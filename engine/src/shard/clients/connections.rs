@@ -1,4 +1,8 @@
-//! The clients' connections as the engine sees them: what each may still ask for, and what it may be given.
+//! An engine's client connections, and their flow control in both directions.
+//!
+//! A request takes *credit* from its connection, and its reply returns the credit. Requests that may wait for long have
+//! separate credit, and those that release something have a reserve. A large reply is admitted only while its client
+//! keeps reading and the engine's output budgets allow it.
 
 use super::caller::Caller;
 use super::latencies::Latencies;

@@ -1,4 +1,6 @@
-//! How long an engine takes to answer, by the kind of request. Its clock is read once a turn: an answer in the same turn took nothing.
+//! Histograms of an engine's reply latency, by request kind.
+//!
+//! The clock is read once per loop iteration, so a reply in the iteration of its request has a latency of zero.
 
 use super::caller::Caller;
 use crate::status::Latency;

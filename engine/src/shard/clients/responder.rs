@@ -1,7 +1,7 @@
-//! The responder: the only way to send clients something.
+//! The responder, through which every frame to a client is sent.
 //!
-//! It answers connections that still stand, one answer a frame, and gives back the credit of what it answers. It pushes
-//! what answers nothing, within the credit of whoever subscribed.
+//! A reply is one frame. It returns the credit of its request, and is dropped if the connection has closed. A
+//! notification answers no request, and is sent within the credit of its subscription.
 
 use super::caller::Caller;
 use super::connections::Conns;
@@ -36,15 +36,15 @@ impl Hint {
     }
 }
 
-/// The one place where clients are answered and told things.
+/// Writes replies and notifications to client connections, and accounts for their credit and latency.
 pub struct Responder<'a> {
     conns: &'a mut Conns,
-    /// Where the frames go.
+    /// The output buffers of the connections.
     outbox: &'a mut Outbox,
 }
 
 impl<'a> Responder<'a> {
-    /// The responder of these connections.
+    /// A responder that writes to `outbox` for these connections.
     pub fn new(conns: &'a mut Conns, outbox: &'a mut Outbox) -> Responder<'a> {
         Responder { conns, outbox }
     }

@@ -1,20 +1,22 @@
-//! Finds the requests that are traced or slow, and notes where their time goes.
+//! Finds the requests that are traced or slow, and records where their time is spent.
 //!
 //! # How it works
 //!
-//! Nearly every request is whole and proposed in the turn that brings it, and answered in the turn that commits it. Its [`Caller`]
-//! says all of that: when it came, and its [`Course`]. So it has no row here, and costs a few comparisons. Any other request is
-//! *followed* from the moment at which it leaves that way, and one that is traced from its arrival.
+//! Nearly every request arrives whole and is proposed in one loop iteration, and is answered in the iteration that
+//! commits it. Its [`Caller`] has all that is needed to time it: the arrival time and the [`Course`]. Such a request
+//! needs no row here, and costs a few comparisons. Any other request is *followed*: it gets a row when it leaves that
+//! fast path. A traced request gets its row on arrival.
 //!
 //! # Invariants
 //!
-//! - A row lasts no longer than its request is unanswered. So the connections' credit bounds the rows.
-//! - Nothing that is answered, proposed or sent depends on what is noted here.
+//! - A row exists only while its request is unanswered, so the connections' credit bounds the number of rows.
+//! - No reply, proposal or message depends on what is recorded here.
 //!
-//! # Left out
+//! # Limitations
 //!
-//! A request that was quick until it began to wait in the state is timed no further, unless it is followed already. A row for each
-//! waiter would cost every contended lock. So it is not seen if its answer then waits for pages.
+//! A request that was fast until it began to wait in the state machine is not timed any further, unless it already has
+//! a row, because a row for each waiter would slow down every contended lock. If its reply later waits for pages, that
+//! delay is not seen.
 
 use super::caller::Caller;
 use crate::ids::{ConnId, GroupId, Index};

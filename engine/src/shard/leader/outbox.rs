@@ -1,27 +1,24 @@
-//! Mail between groups, as their leaders carry it: what waits in one group's state is sent to the other's leader, which
-//! proposes it there. And probes, which nobody keeps.
+//! The leader's relay of cross-shard messages, from one shard's replicated outbox into another shard's log.
 //!
 //! # How it works
 //!
-//! 1. The leader of a group in whose state mail waits sends the first of it ([`wire::peer::Mail`]) to whoever leads the
-//!    group that it is for, and again every [`SEND_AGAIN`] until it is known to be taken.
-//! 2. The leader there proposes it as an entry of its own log. Once that is applied it tells the first group how far it
-//!    has come ([`wire::peer::MailTaken`]).
-//! 3. The first group's leader proposes an entry that forgets so much. Then the next mail is the first.
+//! 1. The sending shard's leader sends the oldest messages of its outbox ([`Mail`]) to the receiving shard's leader. It
+//!    sends them again every [`SEND_AGAIN`] until they are acknowledged.
+//! 2. The receiving leader proposes them as an entry of its own log. Once that entry is applied, it acknowledges the
+//!    highest number that it has accepted ([`MailTaken`]).
+//! 3. The sending leader proposes an entry that removes the acknowledged messages. The next batch can then be sent.
 //!
-//! Each of these may be lost, doubled or late, and leaders may change between any two of them: what counts is in the two
-//! states ([`outbox`](crate::machine)), and what is here is thrown away with the leadership. One batch to a group is on
-//! its way at a time.
+//! Any of these steps may be lost, duplicated or delayed, and either leader may change between any two. Exactly-once
+//! delivery rests on the two state machines alone (`machine/outbox`); the state here lasts for one term.
 //!
-//! Topics write their mail in entries of their own, which the leader proposes when some is due.
-//!
-//! A *probe* is a message to another group's leader that nobody keeps. It comes once, or twice, or not at all.
+//! Topics write their messages to the outbox in entries of their own, which the leader proposes when one is due.
 //!
 //! # Invariants
 //!
-//! - Only what is applied is sent, and only what is applied is called taken.
-//! - Nothing is sent below [`Level::OUTBOX`]: an older build never gets a parcel.
-//! - The mail of topics is not taken below [`Level::INCARNATIONS`], where it would do nothing.
+//! - Only applied messages are sent, and only applied messages are acknowledged.
+//! - One batch per receiving shard is in flight at a time.
+//! - Nothing is sent below [`Level::OUTBOX`], so an older build never receives a cross-shard message.
+//! - Messages of topics are not accepted below [`Level::INCARNATIONS`], where they would have no effect.
 
 use super::base::Context;
 use crate::entry::kind;
@@ -44,20 +41,20 @@ const SEND_AGAIN: Duration = Duration::from_millis(100);
 /// How long it waits when there was no room in the turn.
 const SEND_LATER: Duration = Duration::from_millis(5);
 
-/// What a leader remembers of mail.
+/// The leader's progress in sending and accepting cross-shard messages. The messages are in the state machine.
 #[derive(Default)]
 pub struct Outbox {
-    /// The first mail that was sent last to a group, and when it is sent again.
+    /// For each receiver: the number of the first message of the last batch, and when to send it again.
     sent: BTreeMap<GroupId, (u64, Time)>,
-    /// The entry that takes a group's mail here, one at a time, and the number of the last that it takes.
+    /// For each sender: the one entry in flight that accepts its messages, and the number of the last of them.
     takes: BTreeMap<GroupId, (Index, u64)>,
-    /// The entry that forgets what a group took: one at a time.
+    /// For each receiver: the last entry that was proposed to remove acknowledged messages. One is in flight at a time.
     forgets: BTreeMap<GroupId, Index>,
-    /// Groups that asked for what is taken already.
+    /// Senders that repeated messages which are already accepted. They are acknowledged again.
     asked: Vec<GroupId>,
-    /// The entry that writes the mail of topics: one at a time.
+    /// The last entry that was proposed to write the topics' messages. One is in flight at a time.
     tends: Option<Index>,
-    /// When the next one is due.
+    /// The time at which the next such entry is due.
     tend_at: Option<Time>,
 }
 
@@ -86,7 +83,7 @@ impl Outbox {
 }
 
 impl Outbox {
-    /// A leader's duties to mail: says what was taken here, and sends what waits.
+    /// Acknowledges the messages that were accepted here, sends those in the outbox, and has topics write theirs.
     #[inline]
     pub fn relay(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let Outbox { sent, takes, asked, .. } = &*self;
@@ -179,7 +176,7 @@ impl Outbox {
         }
     }
 
-    /// Mail of another group came. What can't be taken now comes again.
+    /// Proposes the messages that another shard sent. Those that cannot be accepted now are sent again by their sender.
     pub fn on_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
         let is_early = !cx.replica.is_at(Level::INCARNATIONS)
@@ -213,7 +210,7 @@ impl Outbox {
         }
     }
 
-    /// Another group says how far it took this one's mail.
+    /// Proposes to remove the messages that another shard has acknowledged.
     pub fn on_mail_taken(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, taken: &MailTaken) {
         let by = GroupId(taken.by);
         let under_way = self.forgets.get(&by).is_some_and(|index| *index > cx.replica.applied);

@@ -1,23 +1,27 @@
-//! Who waits for something to be told: holders of locks, that others wait or that the lock is theirs no more; and whoever
-//! watches lines, that some changed.
+//! Watches: long polls for a change. A lock's holder watches for waiters or for the loss of its grant, and a cache
+//! client watches for changed keys.
 //!
 //! # How it works
 //!
-//! Such a request is a read that has no answer yet. It lies here, in the leader alone, at the [`Place`] of what it is about:
-//! a lock, or one grant of it. An entry about a lock notes the places that it is news for, however many lie there. Once the
-//! turn's entries are applied they are looked at, so many a turn, place after place; nobody else is. Whoever watches lines
-//! lies at one place for all of them, and goes on from the changes that it was looked at for. Nothing of this is in the log.
-//! Whoever waited long enough is told that nothing came up, and asks again if it likes.
+//! A watch is a read that has no answer yet. It exists only in the leader's memory, never in the log, and is indexed by
+//! the [`Place`] of its subject: a lock, or one grant of a lock. Applying an entry about a lock marks the affected
+//! places, at a cost that does not depend on the number of watches. After the loop iteration's entries are applied, the
+//! watches at the marked places are evaluated again, place by place, at most [`WATCHES_TURN_MAX`] per iteration. No
+//! other watch is evaluated.
+//!
+//! All cache watches share one place. The cursor of each advances past the changes that it was evaluated against.
+//!
+//! A watch that times out gets an empty reply, and its client may ask again.
 //!
 //! # Invariants
 //!
-//! - Where nobody leads nobody waits, nor does anybody whose connection is gone.
-//! - After a turn there is nothing to tell to whoever waits, but for those whose turn comes with the next one.
+//! - Only a leader has watches, and only for open connections.
+//! - After a loop iteration no watch has an answer, except for those that are queued for the next iteration.
 //!
-//! # Left out
+//! # Limitations
 //!
-//! What ends without an entry about the lock itself, as with its holder's session, is not told. Holders know it by their own
-//! clock.
+//! A grant that ends without an entry about its lock, as when the holder's session expires, causes no notification.
+//! The holder detects that by its own clock.
 
 use super::base::Context;
 use super::base::deferred::Item;
@@ -190,7 +194,7 @@ impl Watches {
         }
     }
 
-    /// An entry was applied: if it is about a lock, whoever waits for news of that is to be looked at.
+    /// Marks the places that the entry just applied affects, if it is about a lock.
     #[cold]
     pub fn on_entry(&mut self, replica: &Replica, step: &Step<'_>, applied: &Applied) {
         let entry = replica.raft.log().entry(replica.applied).expect("it was just applied");
@@ -301,7 +305,7 @@ impl Watches {
 }
 
 impl Watches {
-    /// Tells whoever waits what there is to tell now.
+    /// Answers the watches that have an answer now, and those that have timed out.
     #[inline]
     pub fn serve(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Mostly nobody waits.

@@ -1,21 +1,23 @@
-//! A group's snapshot for a backup: begun by its leader, made as for a follower, kept in memory while it is read.
+//! A shard's snapshot for a backup. The leader starts it, it is made like a snapshot for a follower, and it stays in
+//! memory while the client reads it.
 //!
 //! # How it works
 //!
-//! 1. The leader is asked, and leadership is confirmed as for a read: so what is applied then is at least as new as all
-//!    that was committed when it was asked.
-//! 2. A snapshot is made of what is applied, in slices, once no other is being made.
-//! 3. The client takes it piece by piece. The piece that ends it ends its being kept; so does silence.
+//! 1. The client asks the leader, which passes a read barrier. The applied state then includes everything that was
+//!    committed when the request arrived.
+//! 2. A snapshot of the applied state is made in slices, as soon as no other snapshot is being made.
+//! 3. The client reads the backup piece by piece. It is dropped after the last piece, or after [`IDLE_MAX`] without a
+//!    request.
 //!
-//! The files of the pages that it names come first, and are read from the disk one by one.
+//! The backup begins with the files of the pages that the snapshot refers to. They are read from disk one at a time.
 //!
-//! From 2 on it does not matter who leads: what a snapshot stands for does not change. A backup has an id, so that a
-//! client whose connection broke goes on where it was.
+//! From step 2 on, leadership does not matter, because a snapshot's content never changes. A backup has an id, so that
+//! a client can resume it after its connection breaks.
 //!
 //! # Cost
 //!
-//! The group's whole snapshot in memory, as for a follower that lags. So an engine keeps one at a time
-//! ([`Engine`](crate::engine::Engine) sees to that).
+//! The shard's whole snapshot is in memory, as for a follower that lags. [`Engine`](crate::engine::Engine) therefore
+//! allows one backup at a time.
 
 use super::Replica;
 use super::pages::FileWork;
@@ -171,7 +173,7 @@ impl Replica {
         }
     }
 
-    /// Leadership is confirmed for a snapshot that was asked for; or nobody reads one any more.
+    /// Starts a backup whose read barrier is passed, and drops one that has been idle for too long.
     pub(in crate::shard) fn keep_backup(&mut self, step: &mut Step<'_>) {
         if self.backup.is_some() {
             self.review_backup(step);

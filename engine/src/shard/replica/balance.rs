@@ -1,27 +1,27 @@
-//! Leadership goes back to where the placement wants it, and away from a disk that stands still.
+//! Leader balancing: leadership returns to the preferred replica, and moves away from a stalled disk.
 //!
-//! The placement prefers one replica of each group, so that every node leads as many (see
-//! [`placement`](crate::shard::placement)). After a failure others lead. A leader that is not the preferred one
-//! hands over as soon as the preferred one has kept up for a while; nobody coordinates it. A leader whose
-//! own disk stands still, while the others' disks go on, hands over to whoever has the most.
+//! The [`placement`](crate::shard::placement) prefers one replica of each shard, so that all nodes lead equally many.
+//! After a failure other replicas lead. A leader that is not the preferred replica transfers leadership as soon as the
+//! preferred one has kept up for a while; there is no coordinator. A leader whose own disk stalls while the others make
+//! progress transfers leadership to the follower with the longest log.
 //!
 //! # How it works
 //!
-//! - *A while* is [`Balance::new`]'s `after`, and a little more for each further group, so that the groups of
-//!   a node that came back are not handed over all at once: while one is, what clients ask waits
-//!   ([`stage`](crate::shard::leader::base::stage)), for a round trip.
-//! - *Kept up*: it is heard, is not suspected to be dead, replicates, and lags by at most [`LAG_BYTES_MAX`]; a lapse of [`LAPSE`] is
-//!   forgiven. A message that is overtaken by another is a lapse: what it says is asked again.
-//! - A node without room for more client connections is passed over. It is the last choice of a leader that must hand over.
-//! - Each time that this replica hands over the same group it waits twice as long as before, up to
-//!   eight times: a node that comes and goes does not take the group along each time.
-//!
-//! - Whoever asks for it gets leadership handed to whom it names, if that one could lead, but only a while
-//!   ([`ASKED_EVERY`]) after the last hand-over and the election: anybody may ask, again and again.
+//! - The delay is the `after` of [`Balance::new`], staggered by shard, so that a node that returns does not get all of
+//!   its shards at once. During a transfer, writes wait in the [`stage`](crate::shard::leader::base::stage) for a round
+//!   trip.
+//! - A follower *keeps up* if it is heard from, is not suspected to be down, is replicating, and lags by at most
+//!   [`LAG_BYTES_MAX`]. A lapse shorter than [`LAPSE`] is tolerated. A reordered message causes such a lapse, because
+//!   its entries are requested again.
+//! - A node at its connection limit is skipped. It is the last choice of a leader that must transfer.
+//! - The delay doubles each time that this replica transfers the shard, up to 8 times the initial delay, so that a
+//!   flapping node does not take the shard with it each time.
+//! - A requested transfer goes to the named node if that node is able to lead. Any client may ask repeatedly, so a
+//!   request is accepted only [`ASKED_EVERY`] after the election and after the last transfer.
 //!
 //! # Invariants
 //!
-//! - One hand-over at a time; it ends by itself after the longest election timeout.
+//! - One transfer is in progress at a time. It is abandoned after the longest election timeout.
 
 use crate::ids::{Index, NodeId};
 use crate::peers::Peers;

@@ -1,4 +1,4 @@
-//! Peer messages: frames to what consensus takes, and what it gives to frames.
+//! Converts between peer frames and Raft messages.
 
 use crate::ids::GroupId;
 use crate::raft::{Body, Log, Message};

@@ -1,5 +1,5 @@
-//! A group's feature level: what may follow in its log, and what is refused until then. See
-//! [`level`](crate::level).
+//! Checks against the shard's feature level, which determines the entries that its log may contain. A request above that
+//! level is refused. See [`level`](crate::level).
 
 use super::Replica;
 use crate::level::Level;

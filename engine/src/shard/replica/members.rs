@@ -1,5 +1,6 @@
-//! Who belongs to the group, and who leads it: what is wanted, and the steps towards it. See [`moves`](super::moves)
-//! and [`balance`](super::balance).
+//! A replica's part in membership changes, its resignation when the node stops, and its removal.
+//!
+//! [`moves`](super::moves) chooses the membership changes, and [`balance`](super::balance) chooses the next leader.
 
 use super::Replica;
 use crate::effects::Note;
@@ -104,7 +105,8 @@ impl Replica {
         (self.is_to_resign() && has_others) || self.raft.is_handing_over() || is_between
     }
 
-    /// This replica ends: nobody who waits here is answered by it. Gives the snapshot and the pages that it leaves behind.
+    /// Records the replica's removal, and ends its backup. The leader state must have been deposed before. Returns the
+    /// snapshot and the pages whose files are left to delete.
     pub(in crate::shard) fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         assert!(self.is_off_disk(), "what is on its way to the disk is waited for");
         self.end_backup(step);

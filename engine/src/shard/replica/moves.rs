@@ -1,29 +1,32 @@
-//! From who keeps a group to who should: the leader changes its own group, one replica at a time.
+//! Replica moves: the leader changes its shard's members towards the placement, one replica at a time.
 //!
-//! The placement says on which nodes a group belongs (see [`placement`](crate::shard::placement)), and every node knows
-//! it, since it knows the cluster's nodes. A leader whose group's members differ takes the next step; no
-//! mover beside the groups is needed, none can fail, and what a step needs, the leader knows best.
+//! The [`placement`](crate::shard::placement) assigns nodes to each shard, and every node can compute it from the
+//! cluster's node list. A leader whose members differ from the placement takes the next step. So there is no separate
+//! coordinator that could fail, and each decision is made by the replica that knows the followers' progress.
 //!
 //! # How it works
 //!
-//! 1. A replica that is gone for good (its node says, again and again, that it keeps none) is removed.
-//! 2. A learner that belongs here is promoted once it caught up; one that does not is removed.
-//! 3. A node that belongs here and keeps nothing is asked to [join](wire::peer::Join), and is added as a learner.
-//! 4. Once everybody is there who belongs here, one that does not is removed; the leader itself last.
+//! 1. A replica that is lost is removed. It is lost if its node repeatedly reports that it has no such replica.
+//! 2. A learner that is in the placement is promoted once it has caught up. Any other learner is removed.
+//! 3. A node that is in the placement and has no replica is asked to [join](wire::peer::Join), and is added as a
+//!    learner.
+//! 4. Once all nodes of the placement are members, a member outside the placement is removed, the leader itself last.
 //!
-//! So a group has never fewer voters than it should, but for those that are lost.
+//! So a shard never has fewer voters than it should, except for those that are lost.
 //!
-//! - **Rate**: a step every [`STEP_EVERY`] at most, and one learner at a time for all groups that an engine leads:
-//!   catching up is what costs.
-//! - **A life for each replica**: group, term and index of the entry that adds it name it; that entry is
-//!   proposed once. A node that lost its disk comes back as nobody, whatever it promised before.
-//! - **Strays**: a replica that was removed hears no leader any more. After [`STRAY_AFTER`] it asks all nodes
-//!   whether it still belongs to its group ([`wire::peer::Stray`]); a leader that knows says [`wire::peer::Leave`].
+//! - **Rate**: at most one step every [`STEP_EVERY`], and one learner at a time among all shards that an engine leads,
+//!   because catching up is the expensive part.
+//! - **Incarnations**: a replica's incarnation is derived from the shard and from the term and index of the entry that
+//!   adds it, and that entry is proposed once. A node that has lost its disk returns as a new replica, so its earlier
+//!   votes and acknowledgements do not count for it.
+//! - **Removed replicas**: a removed replica no longer hears from a leader. After [`STRAY_AFTER`] it asks all nodes
+//!   whether it is still a member ([`wire::peer::Stray`]). A leader that knows that it is not replies with
+//!   [`wire::peer::Leave`].
 //!
 //! # Invariants
 //!
-//! - A replica ends only by the word of a leader whose term is at least its own, and which has committed an
-//!   entry of its term and no change since: so its removal is committed.
+//! - A replica is deleted only on the order of a leader whose term is at least the replica's own, that has committed an
+//!   entry of its term, and that has no membership change in flight. So the removal is committed.
 
 use crate::ids::{Incarnation, NodeId};
 use crate::mutant::{self, Mutant};

@@ -9,7 +9,8 @@ use crate::wal::{Journal, Record};
 use alloc::vec::Vec;
 
 impl Replica {
-    /// Carries out what the last step of consensus said.
+    /// Carries out the output of Raft's last step. It does not follow a change of role: a step that can cause one must
+    /// go through the shard.
     #[inline]
     pub(in crate::shard) fn settle(&mut self, step: &mut Step<'_>) {
         // Mostly it said nothing.

@@ -46,8 +46,8 @@ impl Replica {
         ReadAt { clock: self.raft.clock(now), tenure: self.raft.term().0 }
     }
 
-    /// Answers a read that need not be linearizable, whoever leads. False: this replica has not come far enough, or can't show
-    /// one of the lines now. Then it is a read like any other.
+    /// Answers a read that need not be linearizable, in any role. False if this replica is too far behind, or cannot
+    /// return one of the keys now. The read then takes the linearizable path.
     #[inline(never)]
     pub(in crate::shard) fn read_as_applied(
         &self,

@@ -1,7 +1,8 @@
-//! What is left of a group whose majority is gone: all that one replica has.
+//! Recovers a shard that has lost its majority, from everything that one replica has.
 //!
-//! Which of its last entries were committed it can't know any more. All are applied: what was acknowledged is among
-//! them, if this replica has it at all; so may be what was not, whose callers were told that its outcome is unknown.
+//! The replica can no longer learn which of its last entries were committed, so it applies all of them. They include
+//! every acknowledged write that this replica received. They may also include unacknowledged writes, whose callers were
+//! told that the outcome is unknown.
 
 use super::Replica;
 use crate::ids::{GroupId, Index, Term};

@@ -1,18 +1,23 @@
-//! A group's snapshots: made here, sent to a follower, or received from the leader.
+//! A shard's snapshots: making them, sending them to followers, and installing the leader's.
 //!
-//! A snapshot replaces log in three steps, each of which waits for the one before: its file is on the
-//! disk (`Input::SnapshotSaved`), and so are its pages (`pages.rs`); the journal's record of it is durable; the log and the older file
-//! that it replaces are freed. A crash in between finds either the old pair or the new one.
+//! A snapshot replaces a prefix of the log in three steps, each of which waits for the one before:
 //!
-//! What takes long is done in slices, one a turn, after the turn's answers: [`Shard::work`].
+//! 1. Its file is on disk (`Input::SnapshotSaved`), and so are its [pages](super::pages).
+//! 2. Its WAL record is durable.
+//! 3. The log prefix and the older snapshot file are freed.
 //!
-//! - A snapshot is begun at whatever is applied then, and handed to the disk piece by piece while it is
-//!   made; one for followers stays in memory until nobody needs it.
-//! - The leader's is restored beside the state that it replaces, handed to the disk piece by piece, and put in
-//!   its place once it is there. What was replaced is freed in slices too.
+//! After a crash at any point, recovery finds either the old snapshot with its log, or the new one with its log.
 //!
-//! One is made at a time: followers' waits for the disk's, a backup's ([`super::backup`]) for both, the disk's is asked
-//! for again. At most one is on its way to the disk.
+//! Long work is done in slices, one per loop iteration, after the iteration's replies ([`Replica::work`]):
+//!
+//! - A snapshot captures the state that is applied when it begins, and is passed to the disk piece by piece while it is
+//!   made. A snapshot for followers stays in memory until none of them needs it.
+//! - The leader's snapshot is restored beside the current state and written to disk piece by piece. It then replaces
+//!   the current state, which is also freed in slices.
+//!
+//! One snapshot is made at a time. One for followers waits for one for the disk, and one for a [backup](super::backup)
+//! waits for both. A request for one for the disk does not wait, and is repeated later. At most one snapshot is being
+//! written to disk.
 
 use super::Replica;
 use super::state::{Restoring, State, Unreadable};

@@ -1,4 +1,4 @@
-//! What a group's entries mean: the meta group's machine, or a shard's.
+//! The state machine that a replica applies its entries to: that of the meta shard, or that of a data shard.
 
 use crate::ids::{ClusterId, GroupId, Index, SessionId};
 use crate::level::Level;

@@ -1,4 +1,4 @@
-//! Requests go through their parts at known milliseconds.
+//! Tests that take requests through their phases at known times.
 
 use super::*;
 use wire::Kind;

@@ -1,5 +1,5 @@
-//! Who waits for what: callers of proposals that are not applied yet, and callers whose acquire or
-//! pop waits in the machine. Only a leader has any.
+//! The callers that wait for the log or the state machine: those whose proposal is not applied yet, and those whose
+//! acquire or pop is applied and waits in the state machine.
 
 use crate::ids::Index;
 use crate::secret::Secret;

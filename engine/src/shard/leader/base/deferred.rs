@@ -1,8 +1,11 @@
-//! Large answers that wait: until their client has read what it was sent, until less waits for all clients together, or
-//! only for the next turn, since this one has answered enough.
+//! Deferred replies: large replies that cannot be sent yet.
 //!
-//! A read that waits here was confirmed; it is answered from a later state, which is as good. A delivery is looked up
-//! again when its turn comes. So what waits is small, and bounded by the connections' credit.
+//! A reply is deferred until its client has read what was sent before, until the unsent output of all connections has
+//! shrunk, or until the next loop iteration if this one has used up its output budget.
+//!
+//! The request is stored instead of the reply. A deferred read has passed its barrier, so answering it from a later
+//! state is still linearizable. A delivery is looked up again when it is sent. The items are therefore small, and the
+//! connections' credit bounds their number.
 
 use crate::ids::ConnId;
 use crate::machine::Receipts;
@@ -14,18 +17,18 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use wire::Kind;
 
-/// Which messages an answer is to have.
+/// The queue messages that a reply is to carry.
 #[derive(Clone, Debug)]
 pub enum Wanted {
-    /// That of a pop: its id and its delivery.
+    /// The message of a pop: its id and its delivery number.
     Popped((u64, u32)),
-    /// Those of a receive.
+    /// The messages of a receive.
     Received(Receipts),
-    /// Those that a peek shows: the client's bytes.
+    /// The messages of a peek, given by the request's body.
     Peeked(Arc<[u8]>),
 }
 
-/// An answer that waits.
+/// A deferred reply.
 #[derive(Debug)]
 pub enum Item {
     /// What a read that was confirmed asks for.
@@ -56,19 +59,20 @@ impl Item {
     }
 }
 
+/// The deferred replies of one connection, oldest first.
 #[derive(Default)]
 struct Backlog {
     items: VecDeque<Item>,
-    /// Whether the connection is on the list of those whose turn comes.
+    /// True if the connection is in the `ready` queue.
     listed: bool,
 }
 
-/// All answers of one group that wait.
+/// The deferred replies of one shard, in order for each connection.
 #[derive(Default)]
 pub struct Deferred {
-    /// By the connection's index and generation.
+    /// The backlogs, by the connection's index and generation.
     lines: BTreeMap<(u32, u32), Backlog>,
-    /// Connections to be answered in the next turn.
+    /// The connections to serve in the next loop iteration.
     ready: VecDeque<ConnId>,
 }
 
@@ -77,17 +81,17 @@ fn key_of(conn: ConnId) -> (u32, u32) {
 }
 
 impl Deferred {
-    /// Whether none waits.
+    /// True if no reply is deferred.
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
 
-    /// Whether somebody is to be answered in the next turn.
+    /// True if a connection is to be served in the next loop iteration.
     pub fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// An answer waits. It comes with the next turn, if only this one has answered enough.
+    /// Defers a reply. If only this iteration's budget stopped it, it is tried again in the next iteration.
     pub fn put(&mut self, item: Item, conns: &mut Conns) {
         let conn = item.caller().conn;
         self.lines.entry(key_of(conn)).or_default().items.push_back(item);
@@ -96,7 +100,7 @@ impl Deferred {
         }
     }
 
-    /// The connection is to be answered in the next turn.
+    /// Marks a connection as ready, if it has deferred replies.
     pub fn list(&mut self, conn: ConnId) {
         if let Some(line) = self.lines.get_mut(&key_of(conn)).filter(|line| !line.listed) {
             line.listed = true;
@@ -104,7 +108,7 @@ impl Deferred {
         }
     }
 
-    /// So are all that may be.
+    /// Marks every connection as ready that has deferred replies and may be sent more.
     pub fn list_all(&mut self, conns: &mut Conns) {
         for (key, line) in &mut self.lines {
             let conn = ConnId { index: key.0, generation: key.1 };
@@ -136,14 +140,14 @@ impl Deferred {
         }
     }
 
-    /// The connection is gone: nobody reads what waits for it.
+    /// Drops the replies of a connection that has closed.
     pub fn forget(&mut self, conn: ConnId) {
         if self.lines.remove(&key_of(conn)).is_some_and(|line| line.listed) {
             self.ready.retain(|listed| *listed != conn);
         }
     }
 
-    /// Takes everything out that waits.
+    /// Removes all replies, and passes the caller of each to `each`.
     pub fn drain(&mut self, mut each: impl FnMut(Caller)) {
         self.ready.clear();
         while let Some((_, line)) = self.lines.pop_first() {

@@ -128,7 +128,7 @@ impl Context<'_> {
         }
     }
 
-    /// Sends something to the leader of a group that nobody keeps. False: it is not sent.
+    /// Sends a probe to another shard's leader. A probe is neither logged nor retransmitted. False if it was not sent.
     pub fn probe(&mut self, step: &mut Step<'_>, to: GroupId, bytes: &[u8]) -> bool {
         let probe = Probe { from: self.replica.group.0, bytes };
         self.takes_parcels() && step.shared.parcels.put(to, Probe::KIND, |b| probe.encode(b))

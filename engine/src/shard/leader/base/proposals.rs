@@ -1,6 +1,7 @@
-//! A leader's duties to time: renewals, ticks, and what is agreed with those who follow.
+//! Entries that a leader proposes by itself: session renewals, clock ticks, the agreed period of leader stickiness, the
+//! meta shard's bootstrap entries, and feature level changes. The services propose theirs by [`Context::propose_own`].
 //!
-//! What is refused stays due, and is tried again a little later.
+//! An entry that is refused remains due, and is proposed again shortly afterwards.
 
 use super::Context;
 use crate::entry::kind;
@@ -20,7 +21,7 @@ pub const TIME_TOLD_EVERY: Duration = Duration::from_secs(10);
 const SESSIONS_FORGOTTEN_LATE: usize = 1024;
 
 impl Context<'_> {
-    /// A leader's duties to the machine's clock: renewals first, then what is due.
+    /// Proposes the entries that are due: renewals first, then a tick, the stickiness period, and bootstrap entries.
     pub fn keep_time(&mut self, step: &mut Step<'_>) {
         if self.base.renewals.is_due() {
             let mut renewals = core::mem::take(&mut step.shared.scratch);
@@ -80,8 +81,8 @@ impl Context<'_> {
         self.replica.due.is_some() && self.replica.raft.clock(now) >= told + TIME_TOLD_EVERY
     }
 
-    /// Tells the others what the clock shows, if something is due some day: a replica that was restarted goes by the
-    /// newest entry of its log, which may be old.
+    /// Proposes a tick to replicate the clock, if the state has any deadline. A replica that restarts takes its clock
+    /// from the newest entry of its log, which may be old.
     pub fn tell_time(&mut self, step: &mut Step<'_>) {
         if self.replica.due.is_some() {
             self.propose_tick(step);
@@ -100,8 +101,7 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes that the group be at a higher feature level, unless that was done already. If it is refused, it is
-    /// tried again.
+    /// Proposes a higher feature level, unless that is in progress. If it is refused, the caller tries again.
     pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
         assert!(self.base.raised <= self.replica.raft.last_index(), "a leader's log is never cut");
         if self.base.raised <= self.replica.applied
@@ -111,7 +111,8 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes an entry of the leader's own. It may be refused: it is tried again.
+    /// Proposes an entry that no client asked for. `None` if it is refused, and the caller must try again: there is no
+    /// room, the feature level is too low, an outage is still to be counted, or Raft does not accept it now.
     pub fn propose_own(
         &mut self,
         step: &mut Step<'_>,

@@ -1,7 +1,10 @@
-//! Reads until the turn's end, or longer: the lease ran out, every read asks a majority, or what is read has
-//! expired and its expiry is not applied yet. Their bodies lie in one buffer that is used again.
+//! The queue of held reads, and [`read`], which answers one from the applied state.
 //!
-//! A read is its kind and its body, whatever it is of: the state shows what it asks for.
+//! A read is held until the end of the loop iteration. It is held longer if the leader lease has run out, if every read
+//! must be confirmed by a majority, or if its subject has expired and the expiry is not applied yet.
+//!
+//! A read of any service is stored as its kind and its body, which the state machine interprets. The bodies share one
+//! buffer that is reused.
 
 use crate::level::Level;
 use crate::machine::{Probe, ReadAsk, ReadAt, View};

@@ -1,10 +1,13 @@
-//! When sessions were last renewed: a leader's memory, and what it proposes renewals from.
+//! Session renewals: the leader's record of when each session was last renewed, and its handling of heartbeats.
 //!
-//! Signs of life are not logged one by one. A session is renewed when a sign of life comes at least
-//! an eighth of its time to live after its last renewal; all renewals of a turn are one entry. The
-//! machine's own deadline is five quarters of the time to live after the renewal that it applied, and
-//! a client is told `Alive` only while that leaves it a whole time to live: so no session is
-//! ended early, even when the leader dies before the renewal that this sign of life caused.
+//! Heartbeats are not logged one by one. A heartbeat renews its session if at least 1/8 of the TTL has passed since
+//! the last renewal. All renewals of a loop iteration share one entry. The state machine sets a session's deadline to
+//! 5/4 of the TTL after the renewal that it applies.
+//!
+//! # Invariants
+//!
+//! - A client is answered `Alive` only while the applied deadline leaves it a whole TTL. So no session expires early,
+//!   even if the leader fails before the renewal that this heartbeat caused is committed.
 
 use super::Context;
 use crate::ids::SessionId;
@@ -23,7 +26,7 @@ struct Renewal {
     renewed_at: Time,
 }
 
-/// The renewals of one group's sessions.
+/// The time of each session's last renewal in this term, and the sessions that are due for one.
 pub struct Renewals {
     renewed: HashTable<Renewal>,
     /// Sessions for the next renewal entry.
@@ -33,12 +36,12 @@ pub struct Renewals {
 }
 
 impl Renewals {
-    /// No session is known.
+    /// The state of a new leader, which has renewed no session yet.
     pub fn new(secret: Secret) -> Renewals {
         Renewals { renewed: HashTable::new(), due: Vec::new(), secret }
     }
 
-    /// A sign of life. `ttl` is the session's time to live.
+    /// Notes a heartbeat, and makes the session due unless it was renewed recently.
     pub fn touch(&mut self, now: Time, session: SessionId, ttl: Duration) {
         if self.due.len() >= RENEWALS_PER_ENTRY_MAX {
             return; // The next sign of life renews it.
@@ -85,15 +88,15 @@ impl Renewals {
 }
 
 impl Context<'_> {
-    /// A session gave a sign of life. Whether this replica vouches for a whole time to live from now:
-    /// only if the applied state itself says that the session ends no sooner, and only by a clock that
-    /// whoever leads next goes by:
+    /// Handles a session's heartbeat. True if the session is certain to live for a whole TTL from now.
     ///
-    /// 1. Node 1 restarts, and leads. Its clock stands a second behind the others', which have not heard of it.
-    /// 2. By its clock a session ends in a whole time to live. Node 1 says so, and falls.
-    /// 3. Node 2 leads, and ends the session a second early.
+    /// That needs a late enough deadline in the applied state, and a clock that the next leader will share. Otherwise:
     ///
-    /// Once an entry of node 1's own term is committed, whoever leads next has it, and its clock with it.
+    /// 1. Node 1 restarts and is elected. Its clock is 1 s behind those of the others, which have not heard from it yet.
+    /// 2. By that clock a session has a whole TTL left. Node 1 confirms that, and fails.
+    /// 3. Node 2 is elected, and expires the session 1 s early.
+    ///
+    /// Once an entry of node 1's own term is committed, every later leader has that entry, and with it node 1's clock.
     pub fn on_heartbeat(&mut self, now: Time, session: SessionId) -> bool {
         let Some(ttl) = self.touch(now, session) else { return false };
         self.is_backed(now, session, ttl)

@@ -1,21 +1,22 @@
-//! A stage before propose: requests that wait in the leader for something that is not in the log.
+//! The stage: writes that wait in the leader, before they are proposed, for a condition that is not in the log.
 //!
-//! A request may have to wait for an acknowledgement, for a load from disk, or for the end of a hand-over before it may
-//! be proposed. It waits here, whole, under what it waits for. It leaves in one of three ways: it is proposed, it is
-//! refused, or its caller is sent to the new leader.
+//! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make room, or for a
+//! leadership transfer to end. It leaves the stage in one of three ways: it is proposed, it is refused, or its caller
+//! is redirected to the new leader.
 //!
 //! # How it works
 //!
-//! A request that need not wait never comes here: consensus takes it at once. One that waits is copied. Requests lie in
-//! one tree by (what they wait for, ticket), and those with a deadline in another by (deadline, ticket). So each step
-//! costs the logarithm of how many wait.
+//! A write that need not wait goes straight to Raft. One that waits is copied. One tree orders the writes by
+//! (condition, ticket), and another orders those with a deadline by (deadline, ticket). So every operation is
+//! logarithmic in the number of staged writes.
 //!
 //! # Invariants
 //!
-//! - What waits for one thing leaves in the order in which it came. What waits for different things may overtake.
-//! - A request is proposed in the term in which it came, or not at all. What it waited for was true in that term.
-//! - At most [`STAGED_MAX`] requests and [`STAGED_BYTES_MAX`] bytes wait. What gives something back finds
-//!   [`STAGED_RESERVED`] more places, as it does on its connection.
+//! - Writes that wait for the same condition leave in their order of arrival. Writes that wait for different conditions
+//!   may overtake each other.
+//! - A write is proposed in the term in which it arrived, or not at all. Its condition was met in that term.
+//! - At most [`STAGED_MAX`] writes and [`STAGED_BYTES_MAX`] bytes are staged. Writes that release something have
+//!   [`STAGED_RESERVED`] more slots, as they have a reserve of credit on their connection.
 
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
@@ -26,18 +27,19 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use wire::Kind;
 
-/// What a request waits for.
+/// The condition that a staged write waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Awaited {
-    /// The end of a hand-over: another leads, or the hand-over has failed.
+    /// The end of a leadership transfer: another replica leads, or the transfer has failed.
     HandOver,
-    /// Until nobody has a copy of a line; 0 = of any line, from a leader before. See [`copies`](crate::shard::leader::cache::near).
+    /// No near cache has the key with this ticket any more. Ticket 0 stands for all keys cached under earlier leaders.
+    /// See [`near`](crate::shard::leader::cache::near).
     Copies(u64),
     /// Until eviction has caught up with the writes. See [`evictions`](crate::shard::leader::cache::evictions).
     Room,
 }
 
-/// A client's request, vetted, that is to be proposed.
+/// A client's validated write.
 #[derive(Clone, Copy, Debug)]
 pub struct Proposal<'a> {
     /// Who asks.

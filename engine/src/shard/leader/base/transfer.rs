@@ -7,7 +7,7 @@ use crate::shard::step::Step;
 use wire::Code;
 
 impl Context<'_> {
-    /// Hands leadership over, if another is to have it.
+    /// Starts a leadership transfer if the node is stopping, or if balancing calls for one.
     pub fn keep_balance(&mut self, step: &mut Step<'_>) {
         if self.replica.is_to_resign() {
             self.try_to_resign(step);
@@ -34,10 +34,10 @@ impl Context<'_> {
         }
     }
 
-    /// Leadership is to be handed over because somebody asks for it.
+    /// Starts a leadership transfer that an operator asked for. The caller carries out Raft's output.
     ///
     /// # Errors
-    /// [`Code`]: why not.
+    /// The reason why `to` cannot take over now.
     pub fn on_leader_move(&mut self, step: &mut Step<'_>, to: NodeId) -> Result<(), Code> {
         if to == self.replica.node {
             return Ok(());
@@ -63,6 +63,7 @@ impl Context<'_> {
         Ok(())
     }
 
+    /// Starts a leadership transfer to `to`, after replicating the clock.
     pub fn hand_over(&mut self, step: &mut Step<'_>, to: NodeId) {
         assert!(to != self.replica.node, "nobody hands over to itself");
         assert!(!self.replica.raft.is_handing_over(), "one transfer runs at a time");

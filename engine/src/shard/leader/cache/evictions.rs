@@ -1,7 +1,8 @@
-//! Evictions: the leader names the cache entries that are to go, since it alone knows which are read.
+//! Cache eviction. The leader chooses the victims and names them in an entry, because only it sees the reads.
 //!
-//! One round of victims is under way at a time. Where writes are faster than that, they wait in the [stage](crate::shard::leader::base::stage), in their
-//! order. So the policy decides at any write rate, and a budget is exceeded only by a sixteenth and by what was already proposed.
+//! One round of victims is in flight at a time. Writes that outpace eviction wait in the
+//! [stage](crate::shard::leader::base::stage), in their order of arrival. So the eviction policy applies at any write
+//! rate, and a budget is exceeded by at most 1/16 plus the writes that were already proposed.
 
 use super::keys::keys_written;
 use super::near::Directory;

@@ -13,10 +13,10 @@ pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]>
     writes.is_empty().then_some(*request).into_iter().chain(batched).filter_map(key_written)
 }
 
-/// The line that one write is of, if it is of one.
+/// The cache key that a single write changes, if any.
 fn key_written(write: Request<'_>) -> Option<&[u8]> {
     match write {
-        // What is owned has no copies.
+        // An owned key is in no other near cache.
         Request::Cache(CacheRequest::CacheWriteBack(_)) => None,
         Request::Cache(_) if write.facts().is_call => write.name(),
         Request::Lock(LockRequest::LockGuarded(it)) => {

@@ -1,7 +1,7 @@
-//! Where transactions wait, as the leader of their home group remembers it for a while.
+//! The home shard's record of where transactions wait. Each record expires unless it is refreshed.
 //!
-//! A transaction's *home* is a group that follows from its name. So whoever looks for a transaction knows whom to ask,
-//! in whichever shards it waits.
+//! A transaction's *home* is a shard that is derived from its id. A search for a transaction therefore knows which
+//! leader to ask, in whichever shards the transaction waits.
 
 use crate::ids::GroupId;
 use crate::limits::CIRCLE_WAITS_MAX;

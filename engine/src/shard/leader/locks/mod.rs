@@ -1,40 +1,45 @@
-//! Circles over several shards: transactions that wait for each other, and no shard sees all of it.
+//! Detection of deadlock cycles that span shards, so that no single shard sees the whole cycle.
 //!
-//! A circle within a shard is broken by the entry that closes it (`machine/locks/circles.rs`). Here leaders look for the
-//! others, by probes that nobody keeps: edge-chasing, and then a second look.
+//! A cycle within one shard is broken by the entry that closes it (`machine/locks/circles.rs`). Leaders find the other
+//! cycles by edge chasing, followed by a confirmation round. They use *probes*: messages between leaders that are
+//! neither logged nor retransmitted.
 //!
 //! # How it works
 //!
-//! 1. A transaction waits in shard A, and somebody holds for a while what it waits for ([`KEPT_MS`]). A's leader tells the
-//!    transaction's *home*, a group that follows from its name ([`homes`]). It looks again while the wait lasts, each time
-//!    later ([`LOOKS_MS`]).
-//! 2. With that A's leader begins a search. It asks the home of whoever holds the lock where that one waits, and the search
-//!    goes on there. Its path grows by an edge with each shard: a wait, and the grant that keeps it waiting.
-//! 3. The path comes to a lock that somebody on it holds: a circle. It may never have been one, as its edges were seen at
-//!    different moments. So it is sent to the shard where its youngest member waits, and from there around once more.
-//! 4. Each leader on the way sees its edges again, in a state that is as new as a read's. An edge never comes again once it is gone.
-//!    So all of them stood at the moment at which the second look began.
-//! 5. Then the youngest's leader proposes an entry ([`Deadlock`]), which ends the wait if it is still the same.
+//! 1. A transaction waits in shard A for a lock that has had the same holder for [`KEPT_MS`]. A's leader reports the
+//!    wait to the transaction's *home*, a shard that is derived from its id ([`homes`]). It checks the wait again at
+//!    growing intervals ([`LOOKS_MS`]) for as long as the wait lasts.
+//! 2. A's leader also starts a search. It asks the home of the lock's holder where the holder waits, and the search
+//!    continues there. Each shard adds an edge to the search's path: a wait, and the grant that blocks it.
+//! 3. The search reaches a lock that a transaction on the path holds. That cycle may be a phantom, because its edges
+//!    were observed at different times. So it is sent to the shard in which its youngest member waits, and from there
+//!    around the cycle once more.
+//! 4. Each leader on the way confirms its edges behind a read barrier. An edge that has gone never returns, so all
+//!    confirmed edges existed at the moment at which the confirmation round began.
+//! 5. The leader of the youngest member's shard proposes a [`Deadlock`] entry, which ends that wait if it is unchanged.
 //!
-//! Any of this may be lost, doubled or late, and leaders change: the next search finds what the last one did not. Several
-//! searches find one circle. All of them mean the same wait of the same transaction, and it ends once.
+//! Any probe may be lost, duplicated or delayed, and leaders may change: the next search finds what the last one
+//! missed. Several searches may find the same cycle. They all choose the same wait of the same transaction, and that
+//! wait ends once.
 //!
 //! # Invariants
 //!
-//! - No wait ends that was not its youngest member's in a circle that stood at one moment, a second ago at most.
-//! - Only transactions that may hold several locks cost anything, and only those that wait. Behind a lock that goes from
-//!   hand to hand they are not searched for: who holds it is in no circle, as it gives it back.
-//! - A search becomes [`CIRCLE_PROBES_MAX`] probes at most, however many hold the locks on its way.
+//! - A wait is ended only if it is the youngest member's wait in a cycle whose edges all existed at one moment, at most
+//!   [`CIRCLE_AGE_MS_MAX`] ago.
+//! - Only transactions that may hold several locks cause work, and only while they wait. No search starts behind a lock
+//!   that changes hands quickly, because a holder that releases the lock is in no cycle.
+//! - A search causes at most [`CIRCLE_PROBES_MAX`] probes, however many holders the locks on its way have.
 //!
-//! # Left out
+//! # Limitations
 //!
-//! Circles of more than [`CIRCLE_MEMBERS_MAX`] members: their waits end by their time. Of a lock that many share some are asked for
-//! with each search, in turns: a circle by way of two such locks may take long to be found.
+//! A cycle of more than [`CIRCLE_MEMBERS_MAX`] members is not detected; its waits end by their timeouts. Each search
+//! follows only some holders of a widely shared lock, in rotation, so a cycle through two such locks may take long to
+//! find.
 //!
 //! # Sources
 //!
-//! Chandy, Misra, Haas: Distributed deadlock detection, 1983. Obermarck: Distributed deadlock detection algorithm, 1982: a
-//! path names its transactions, and one of them yields.
+//! Chandy, Misra, Haas: Distributed deadlock detection, 1983. Obermarck: Distributed deadlock detection algorithm,
+//! 1982, in which a path lists its transactions, and one of them is the victim.
 
 mod homes;
 mod probes;
@@ -76,23 +81,23 @@ const NOTICED_EVERY: Duration = Duration::from_millis(1);
 /// For how long a home remembers a wait beyond the next look at it.
 const REMEMBERED_MORE: Duration = Duration::from_millis(100);
 
-/// What a leader remembers of transactions that wait. All of it is thrown away with the leadership.
+/// The leader's state of cross-shard deadlock detection. Only the counters outlast the term.
 pub struct Deadlocks {
-    /// The ticket of the last wait that was noticed. Most are over before they are.
+    /// The ticket of the last wait that was noticed. Most waits end before they are noticed.
     noticed: u64,
-    /// When the next one is to be, if there is one.
+    /// The time at which the next wait is to be noticed, or [`Time::MAX`].
     notice_at: Time,
-    /// The waits here, by how often each was looked at: when it is next. The first is first.
+    /// This shard's waits, grouped by how often they were checked, each with the time of its next check. Earliest first.
     waits: [VecDeque<(Time, WaitHere)>; LOOKS_MS.len()],
-    /// Whose turn it is, of the many who hold what a wait is for.
+    /// For a wait on a lock with many holders: the holder at which the next search continues.
     turns: BTreeMap<WaitId, GrantsTurn>,
-    /// When something of that is due.
+    /// The next time at which a wait is to be noticed or checked.
     wake_at: Time,
-    /// Circles whose edges here are to be seen once more, and what that waits for.
+    /// Cycles whose edges in this shard are to be confirmed, each with its read barrier.
     asked: VecDeque<(Until, Confirmation)>,
-    /// The waits that are to end, and the entry that does it.
+    /// The victims' waits, each with the entry that was proposed to end it.
     ending: BTreeMap<WaitId, Index>,
-    /// Where those wait whose home this group is.
+    /// The waits of the transactions whose home is this shard.
     homes: Homes,
     counts: CircleCounts,
 }
@@ -113,18 +118,18 @@ impl Deadlocks {
         }
     }
 
-    /// What was counted.
+    /// The counters, including those of earlier terms.
     pub fn counts(&self) -> CircleCounts {
         self.counts
     }
 
-    /// When a wait is looked at.
+    /// The next time at which there is work without any input.
     #[inline]
     pub fn wake_at(&self) -> Time {
         self.wake_at
     }
 
-    /// Whether something waits for leadership to be confirmed.
+    /// True if a cycle waits for its read barrier.
     #[inline]
     pub fn is_asked(&self) -> bool {
         !self.asked.is_empty()
@@ -132,7 +137,7 @@ impl Deadlocks {
 }
 
 impl Deadlocks {
-    /// A leader's duties to transactions that wait for each other over several shards.
+    /// Confirms the cycles whose barrier is passed, notices new waits, and starts the searches that are due.
     #[inline]
     pub fn detect(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Mostly no transaction waits.
@@ -233,7 +238,7 @@ impl Deadlocks {
         step.shared.scratch = bytes;
     }
 
-    /// A leader said something about transactions that wait. False: nothing that is known here.
+    /// Handles another leader's probe. False if its tag is not one of deadlock detection.
     pub fn on_probe(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! What leaders say to each other about transactions that wait: the bytes of their probes.
+//! The encoding of the probes that leaders exchange to detect deadlocks. A probe arrives once, twice, or not at all.
 //!
 //! ```text
 //! u8 tag, then
@@ -7,7 +7,7 @@
 //! 3  follow:   probes u16 | wait | path                      to the shard where it waits: for whom?
 //! 4  confirm:  confirmed u8 | term u64 | began u64 | edges u8 | path | the locks' names: u16 length, bytes
 //!
-//! path:        edges, each  group u32 | wait | fence u64     each waits for who waits in the next
+//! path:        edges, each  group u32 | wait | fence u64     each edge's waiter is blocked by the next edge's
 //! wait:        transaction | sequence u64
 //! transaction: begun u64 in ms | session 16 | number u64
 //! ```
@@ -68,26 +68,26 @@ pub struct Confirmation {
     pub locks: Vec<Box<[u8]>>,
 }
 
-/// What a leader says to another.
+/// A message of deadlock detection, from one leader to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeMessage {
-    /// A transaction waits in the group that says so.
+    /// Tells a transaction's home that the transaction waits in the sender's shard.
     Waits {
         /// The wait.
         wait: WaitId,
-        /// For how long that is to be remembered.
+        /// The time for which the home is to remember the wait.
         lasts: Duration,
     },
-    /// Where does the transaction wait at which a path has come?
+    /// Asks a transaction's home to forward a search to the shards in which the transaction waits.
     Seek(TransactionId, Search),
-    /// For whom does it wait there?
+    /// Continues a search at a wait in the receiver's shard, towards the holders that block it.
     Follow(WaitId, Search),
-    /// Is the next edge there still?
+    /// Asks the receiver to confirm its edges of a cycle, or to end the victim's wait once all are confirmed.
     Confirm(Confirmation),
 }
 
 impl ProbeMessage {
-    /// Appends its bytes.
+    /// Appends the encoded message.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             ProbeMessage::Waits { wait, lasts } => {
@@ -126,10 +126,10 @@ impl ProbeMessage {
         assert!(out.len() <= PROBE_BYTES_MAX, "a probe has its limit");
     }
 
-    /// Reads the bytes of one. `None`: a tag that is not known here.
+    /// Decodes a message. `None` if its tag is unknown.
     ///
     /// # Errors
-    /// [`Short`].
+    /// [`Short`] if the message is truncated or malformed.
     pub fn decode(bytes: &[u8]) -> Result<Option<ProbeMessage>, Short> {
         let from = &mut Reader::new(bytes);
         Ok(Some(match from.u8()? {

@@ -1,14 +1,16 @@
-//! When a schedule ticks: at multiples of an interval, or by five fields of cron in a time zone.
+//! Computes when a schedule ticks: at multiples of an interval, or by a five-field cron expression in a time zone.
 //!
-//! The fields are those of crontab(5): minute, hour, day of the month, month, day of the week; each a list of `*`, numbers, names
-//! and ranges, with steps. Where both days are named, either will do. A time that a change of clocks leaves out ticks as much later.
-//! One that comes twice ticks once, unless the schedule names every hour.
+//! The fields are those of crontab(5): minute, hour, day of the month, month, and day of the week. Each is a list of
+//! `*`, numbers, names and ranges, with optional steps. If both day fields are restricted, a day matches if either
+//! does. A local time that a clock change skips ticks later by the length of the gap. A local time that occurs twice
+//! ticks once, unless the schedule names every hour.
 //!
-//! From [`Level::SALVAGE`] on a schedule may also have a nickname such as `@daily`, an interval with a unit, a range of weekdays
-//! that ends with Sunday, and the name of a zone. A leader of an older build could not read those, and would end the schedule.
-//! Only leaders compute ticks, so replicas agree even if their builds have different versions of the zone database.
+//! From [`Level::SALVAGE`] on, a schedule may also use a nickname such as `@daily`, an interval with a unit, a range of
+//! weekdays that ends with Sunday, and the name of a zone. A leader with an older build could not parse those, and
+//! would end the schedule. Only leaders compute ticks, so replicas agree even if their builds have different versions
+//! of the zone database.
 //!
-//! The crates for cron need `std`, which the core has not. Calendars and zones are `jiff`'s.
+//! The existing cron crates need `std`, which the engine does not have. Calendars and zones come from `jiff`.
 
 use crate::level::Level;
 use crate::mutant::{self, Mutant};

@@ -1,7 +1,8 @@
-//! Answers that carry messages. One whose bodies are not in memory waits here until they are read: nothing on the core waits for it.
+//! Replies that carry queue messages.
 //!
-//! What waits is ids, and is looked up again when its turn comes. The first few have their pages kept in memory; so each is answered,
-//! however small the budget is.
+//! A reply whose bodies are not in memory waits here until their pages are loaded, so the engine's thread never waits
+//! for the disk. Only the message ids are stored, and they are looked up again when the reply is sent. The pages of the
+//! oldest few replies are pinned in memory, so every reply makes progress however small the memory budget is.
 
 use crate::limits::{ANSWER_PAGES_MAX, PAGE_WAIT_MS_MAX};
 use crate::machine::MessageView;

@@ -1,11 +1,13 @@
-//! Giving up a page that no replica can read, so that it costs its own messages and nothing else.
+//! Gives up a page that no replica can read, so that only the page's own messages are lost.
 //!
-//! Such a page blocks the queues whose next messages lie in it, every backup, and every snapshot for a new replica.
+//! Such a page blocks the queues whose next messages are in it, every backup, and every snapshot for a new replica.
 //!
-//! 1. A replica counts a page as unreadable if it has no file of it, or if [`BAD_READS_MIN`] reads in a row found the file damaged.
-//! 2. A leader with such a page asks every other member, learners too, whether the page is unreadable there.
-//! 3. While all of them have said so recently, the leader proposes entries that remove the page's messages, and logs each.
-//! 4. The page is then spent like any other. A damaged file is kept under another name.
+//! 1. A replica counts a page as unreadable if it has no file of it, or if several reads in a row found the file
+//!    damaged (`replica/pages/unreadable.rs`).
+//! 2. A leader with such a page asks every other member, learners included, whether the page is unreadable there.
+//! 3. While all of them have confirmed that recently, the leader proposes entries that remove the page's messages, and
+//!    logs each removal.
+//! 4. The page is then unused, and is freed like any other. A damaged file is kept under another name.
 //!
 //! A member that is down may have the only good copy, so nothing is removed without its answer.
 
@@ -65,7 +67,8 @@ impl Inquiry {
             || mutant::on(Mutant::PageLostUnasked)
     }
 
-    /// Begins or continues the inquiry about the first page that is unreadable here. `None` if there is no such page.
+    /// Begins or continues the inquiry about the first page that is unreadable here. `None` if there is no such page,
+    /// or if the leader may not give up pages now.
     pub fn advance(
         before: Option<Inquiry>,
         cx: &mut Context<'_>,

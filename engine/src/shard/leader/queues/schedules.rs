@@ -1,4 +1,7 @@
-//! What a leader does for queues, since only it has a calendar and knows its memory: it says ticks of schedules, and what queues may take.
+//! The queue entries that only a leader can propose, because they depend on its wall clock and its resources: the ticks
+//! of schedules, and the memory and disk budgets of queues.
+//!
+//! The leader also validates new schedules, and warns of queues that are halted or nearly full.
 
 use super::cron::{self, Ticks};
 use crate::effects::Note;
@@ -29,9 +32,9 @@ const RETRY: Duration = Duration::from_millis(20);
 /// How often people are told, at most, that queues are halted or have little room.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
-/// What a leader remembers of that.
+/// The leader's progress in proposing schedule ticks and queue budgets, and in warning of full queues.
 pub struct QueueDuties {
-    /// The last entry that it proposed: no other one before that is applied.
+    /// The last entry that was proposed. The next ones wait until it is applied.
     proposed: Index,
     pub wake_at: Time,
     tell_at: Time,
@@ -43,7 +46,7 @@ impl QueueDuties {
 }
 
 impl QueueDuties {
-    /// Proposes what is due, with what was applied: the next turn sends it.
+    /// Proposes the ticks and the budget that are due by the applied state. The next loop iteration flushes them.
     #[inline]
     pub fn propose_due(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.wake_at = Time::MAX;

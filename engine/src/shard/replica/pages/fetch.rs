@@ -1,4 +1,7 @@
-//! Pages from replica to replica. Who lacks one asks, a few at a time; any replica answers that has it, or knows that it is spent.
+//! Transfers pages between replicas.
+//!
+//! A replica requests the pages that it lacks, a few at a time. Any replica answers that has the page, or knows that the
+//! page is no longer in use.
 
 use super::{FileWork, PageStore};
 use crate::ids::NodeId;

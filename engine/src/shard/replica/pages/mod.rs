@@ -1,24 +1,27 @@
-//! Where a replica keeps sealed pages of bodies: in memory within a budget, and in files.
+//! A replica's store of sealed pages of message bodies: in memory within a budget, and in files.
 //!
 //! # How it works
 //!
-//! - A page is written when memory runs short, or when a snapshot names it. Until then the journal has its bodies. A page whose
-//!   messages are handled in time is never written.
-//! - It is read when an answer needs it (`messages.rs`), and the next ones ahead of that.
-//! - Its file goes as soon as the applied state uses nothing of it. One of which less than half is in use is written anew.
-//! - All files are *scrubbed*: read slowly, one after the other, so that rot is found while other replicas have good copies.
-//! - A page that is missing or damaged, or that an installed snapshot names, is fetched from another replica (`pages/fetch.rs`).
-//! - If no replica can read a page, its messages are removed (`pages/lost.rs`).
+//! - A page is written when memory runs short, or when a snapshot refers to it. Until then its bodies are in the WAL. A
+//!   page whose messages are consumed soon enough is never written.
+//! - A page is loaded when a reply needs it (`leader/queues/deliveries.rs`), and the following pages are read ahead.
+//! - A page's file is deleted as soon as the applied state uses none of its bodies. A file of which less than half is
+//!   in use is rewritten.
+//! - All files are *scrubbed*: read slowly, one after the other, so that corruption is found while other replicas still
+//!   have good copies.
+//! - A page that is missing or damaged, or that an installed snapshot refers to, is fetched from another replica
+//!   ([`fetch`]).
+//! - If a page is [`unreadable`] on every replica, the leader removes its messages (`leader/queues/lost_pages.rs`).
 //!
-//! A restart goes back to a snapshot that may name files which are gone. That does no harm: no entry reads a body, and a replica
-//! answers only once it has applied all that is committed.
+//! A restart returns to a snapshot that may refer to deleted files. That is harmless: applying an entry never reads a
+//! body, and a replica answers only once it has applied all committed entries.
 //!
 //! # Invariants
 //!
-//! - A copy of a page lacks only bodies that committed entries have ended.
-//! - A snapshot is recorded only once the pages that it names are on the disk, as far as they are still in use.
-//! - One thing at a time is done with a page's file.
-//! - While a backup is under way none of its pages goes or loses a body.
+//! - A copy of a page lacks only bodies that committed entries have removed.
+//! - A snapshot is recorded only once those of its pages that are still in use are on disk.
+//! - At most one operation on a page's file is in progress.
+//! - While a backup is in progress, none of its pages is deleted or loses a body.
 
 mod fetch;
 mod unreadable;

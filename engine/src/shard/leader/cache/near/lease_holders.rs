@@ -1,15 +1,19 @@
-//! The roll: the agents that may have copies, as the log names them.
+//! The lease holders: the near caches that may have cached entries, as the log lists them. The code calls that list the
+//! *roll*.
 //!
-//! A new leader *calls* the roll. Each agent hears that another one leads, drops all its copies of the shard, and announces that. Lines
-//! are written again when the last one did. Only the dead are waited for as long as a lease lasts.
+//! A new leader waits for the lease holders of its predecessors, in a *roll call*. Each near cache learns of the new
+//! leader, drops all of its entries of the shard, and announces that it has done so. Writes resume after the last
+//! announcement, so only a near cache that has failed delays them for a whole lease.
 //!
-//! An empty roll stands for anybody: there are too many to name, or the level is too low. Then all leases are waited out.
+//! An empty list means that any client may hold a lease: there are too many to list, or the feature level is too low.
+//! The new leader then waits until all leases have expired.
 //!
 //! # Invariants
 //!
-//! - Whoever has a lease stands on the roll that is applied, and on the one that is proposed. So it does on the last one of any log
-//!   from which somebody may be elected.
-//! - Whoever is still missed stays on the roll: the leader may change once more before its lease is over.
+//! - A near cache with a lease is on the applied list and on the proposed list. It is therefore on the last list of any
+//!   log with which a replica can be elected.
+//! - A near cache that has not announced itself yet stays on the list, because the leader may change again before its
+//!   lease expires.
 
 use super::Directory;
 use crate::ids::{Index, SessionId};
@@ -22,64 +26,64 @@ use alloc::vec::Vec;
 /// An agent, as an entry names it.
 type AgentId = [u8; 16];
 
-/// What a leader knows of the roll.
+/// The leader's view of the logged list of lease holders, and its wait for those of earlier leaders.
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct LeaseHolders {
-    /// The last one of its log, in order.
+    /// The last list in the log, sorted.
     newest: Vec<AgentId>,
-    /// Agents came or went since that was compared with them.
+    /// True if near caches came or went since that list was compared with the directory.
     is_changed: bool,
     call: Option<RollCall>,
 }
 
-/// Whom a new leader waits for.
+/// A new leader's wait for the lease holders of earlier leaders.
 #[cfg_attr(test, derive(Clone, Hash))]
 struct RollCall {
     began: Time,
-    /// The last entry of its log then.
+    /// The last index of its log when it was elected.
     inherited: Index,
-    /// Who has not announced itself; none = anybody.
+    /// The lease holders that have not announced themselves. `None` if they are unknown.
     missed: Option<BTreeSet<AgentId>>,
-    /// Those of them who were not told yet that another one leads.
+    /// The lease holders that have not been told of the new leader yet.
     untold: BTreeSet<AgentId>,
 }
 
 impl LeaseHolders {
-    /// The last one of the log.
+    /// The last list in the log.
     pub fn newest(&self) -> &[AgentId] {
         &self.newest
     }
 
-    /// An agent came or went.
+    /// Notes that a near cache came or went.
     pub fn note_change(&mut self) {
         self.is_changed = true;
     }
 
-    /// An entry names these.
+    /// Notes that an entry with this list was proposed.
     pub fn on_proposed(&mut self, agents: Vec<AgentId>) {
         assert!(agents.is_sorted(), "they are searched by halves");
         assert!(agents.len() <= ROLL_AGENTS_MAX, "an entry is bounded");
         self.newest = agents;
     }
 
-    /// Whether whoever leads next would wait for an agent.
+    /// True if every later leader would wait for this near cache. `applied` is the applied list.
     pub fn backs(&self, applied: &[AgentId], agent: SessionId) -> bool {
         let names = |roll: &[AgentId]| roll.is_empty() || roll.binary_search(&agent.0).is_ok();
         (names(applied) && names(&self.newest)) || mutant::on(Mutant::AgentOffTheRoll)
     }
 
-    /// Whether an agent is waited for, and is told so now for the first time.
+    /// True, once, if the leader waits for this near cache, which must then be told of the new leader.
     pub fn calls(&mut self, agent: SessionId) -> bool {
         self.call.as_mut().is_some_and(|call| call.untold.remove(&agent.0))
     }
 
-    /// While the roll is called: the last entry that an earlier leader may have made.
+    /// During the roll call: the last index that an earlier leader may have written.
     pub fn inherited(&self) -> Option<Index> {
         Some(self.call.as_ref()?.inherited)
     }
 
-    /// Nobody is waited for any more. Says how long that took.
+    /// Ends the roll call, and returns its duration.
     pub fn end_call(&mut self, now: Time) -> Duration {
         self.note_change();
         self.call.take().map_or(Duration::ZERO, |call| now.since(call.began))

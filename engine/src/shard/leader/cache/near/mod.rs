@@ -1,32 +1,41 @@
-//! Copies of cache lines that agents keep, and use without asking: no line is written while a copy of it may be used.
+//! Near-cache coherence: no key is written while a near cache may still serve its old value.
+//!
+//! A near cache keeps entries in a client's memory, and serves them without asking the server. In the code, a near
+//! cache is an *agent*, a cached entry is a *copy*, and a key is a *line*.
 //!
 //! # How it works
 //!
-//! - An agent *follows* its copies of the shard ([`CacheFollow`]): a request that its leader keeps until there is news, or for a
-//!   moment. The answer is a lease on all its copies at once. The next request says which news it has carried out.
-//! - It is given copies by [`CacheFill`]. The leader's directory knows who has one of which line.
-//! - A write of such a line waits in the [stage](crate::shard::leader::base::stage). Whoever has a copy is told to drop it. Once all said so, or their
-//!   leases are over, the write is proposed. Until it is applied the line is read, but no copy of it is given out.
-//! - The directory lives in the leader alone. Who leads next does not know it, and writes no line before all copies of before are
-//!   void. Who may have some stands in the log before it is given a lease ([`roll`]).
-//! - A line that an agent owns is the state's affair. Here its owner is only told that somebody wants it.
-//! - The directory is not told of copies that expire or make room in an agent. So near its limits it has an older copy dropped for
-//!   each new one, in turn.
-//! - No copy is given out of a line that is written more often than read ([`restless`]).
+//! - A near cache *follows* the shard with a long poll ([`CacheFollow`]), which the leader holds until there are
+//!   invalidations or a short timeout passes. The reply is one lease on all of its cached entries. The next poll
+//!   acknowledges the invalidations that it has carried out.
+//! - A near cache gets an entry by [`CacheFill`]. The leader's [`Directory`] records which near caches have which key.
+//! - A write of such a key waits in the [stage](crate::shard::leader::base::stage), and every holder is sent an
+//!   invalidation. The write is proposed once each holder has acknowledged, or its lease has expired. Until the write
+//!   is applied, the key can be read but not cached.
+//! - The directory exists only in the leader's memory. A new leader therefore writes no key until all entries cached
+//!   under earlier leaders are void. A near cache is recorded in the log before it gets a lease ([`lease_holders`]).
+//! - Ownership of a key by a near cache is replicated state. The directory only tells the owner that another client
+//!   wants the key.
+//! - The directory does not learn of entries that a near cache expires or evicts. So when it is near a limit, it
+//!   invalidates an older entry for each new one, round-robin.
+//! - A key that is written more often than it is read is not cached ([`write_hot`]).
 //!
-//! This file is the directory. What a shard does with it is in [`serve`].
+//! This file is the directory. [`serve`] connects it to the leader's request paths.
 //!
 //! # Invariants
 //!
-//! - Whoever may use a copy stands in the directory, under the epoch of its copies, or was given it by a leader before.
-//! - A copy is given out only of what is applied, and of no line for which a write is under way.
-//! - An agent's lease ends here after it ended there: it counts from when it asked, and this from when that came.
-//! - Nobody is told that a line is not there while a copy of it may be used. It may have been evicted, which no write did.
+//! - Every cached entry that may be served is in the directory under its near cache's epoch, or was granted by an
+//!   earlier leader.
+//! - Only applied values are cached, and never those of a key with a write in progress.
+//! - A lease expires on the leader after it has expired in the client: the client counts from when it sent the poll,
+//!   and the leader from when the poll arrived.
+//! - No read reports a key as missing while a near cache may serve it. That needs a check of its own, because eviction
+//!   removes a key without a write.
 //!
 //! # Sources
 //!
-//! Gray, Cheriton: Leases, 1989. Yin, Alvisi, Dahlin, Lin: Volume leases for consistency in large-scale systems, 1999: one short
-//! lease for all that an agent has.
+//! Gray, Cheriton: Leases, 1989. Yin, Alvisi, Dahlin, Lin: Volume leases for consistency in large-scale systems, 1999,
+//! for one short lease on all entries of a client.
 
 mod lease_holders;
 mod write_hot;
@@ -64,7 +73,7 @@ const RESERVE_PART: usize = 8;
 /// A line's key.
 type LineKey = Arc<[u8]>;
 
-/// Who has copies, and of what. All of it is thrown away with the leadership.
+/// The leader's record of which near caches have which keys. Only the counters outlast the term.
 #[cfg_attr(test, derive(Clone))]
 pub struct Directory {
     agents: BTreeMap<SessionId, Agent>,
@@ -95,7 +104,7 @@ pub struct Directory {
     /// No copy is given out before then: a write of several lines waits, and would never find all of them free.
     rests_until: Time,
     roll: LeaseHolders,
-    /// What happened here, since this replica was made.
+    /// The counters, including those of earlier terms.
     counts: CopiesStatus,
     /// Clients choose keys.
     secret: Secret,

@@ -1,4 +1,5 @@
-//! What a shard does with its directory: it holds writes back, answers agents, and shows who has a line.
+//! The leader's use of the [`Directory`]: it holds writes back, answers the polls and fills of near caches, and reports
+//! who caches a key.
 
 use super::write_hot::WriteHot;
 use super::{
@@ -167,7 +168,7 @@ impl NearCaches {
         sharing == Sharing::Uncopied && since + 2 * LEASE <= replica.raft.clock(now)
     }
 
-    /// A client's request was proposed.
+    /// Notes the keys of a write that was proposed at `index`, so that they are not cached before it is applied.
     #[inline]
     pub fn note_written(&mut self, request: &Request<'_>, index: Index) {
         if !self.copies.is_idle() {
@@ -192,7 +193,7 @@ impl NearCaches {
         }
     }
 
-    /// An agent's request came. What it says counts at once; its answer waits for leadership to be confirmed.
+    /// Handles a near cache's poll on arrival. Its acknowledgements count at once; its reply waits for the read barrier.
     pub fn on_follow(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, said: &CacheFollow) {
         self.copies.on_said(step.now, said, cx.replica.raft.last_index());
         self.say_until(cx, step);
@@ -294,7 +295,7 @@ impl NearCaches {
         }
     }
 
-    /// Tells agents what there is to tell, and forgets those whose leases are over.
+    /// Sends invalidations, answers the polls that have timed out, and drops the near caches whose leases have expired.
     #[inline]
     pub fn notify(&mut self, replica: &Replica, step: &mut Step<'_>) {
         if self.copies.wake_at() <= step.now {
@@ -325,7 +326,7 @@ impl NearCaches {
         self.copies.look_again(id);
     }
 
-    /// Answers a read of somebody who is to keep a copy.
+    /// Answers a near cache's read, and allows it to cache the value if that is safe and worthwhile.
     pub fn serve_fill(
         &mut self,
         replica: &Replica,
@@ -371,8 +372,8 @@ fn answer_follow(
     step.responder().reply(caller, CacheNews::KIND, |b| news.encode(b));
 }
 
-/// Whether a read would find nothing of a line of which somebody may have a copy. Whoever has one is told to drop it.
-/// Whoever owns a line that it reads is told to give it up: the state does not show such a line.
+/// True if a read would report a key as missing while a near cache may still serve it. Its holders are then sent an
+/// invalidation. The owner of a key that is read is asked to release it, because the state does not return such a key.
 pub fn hides_cached_key(
     now: Time,
     copies: &mut Directory,

@@ -1,38 +1,39 @@
-//! Lines that are written more often than agents ask for them. A copy of one would cost its next writer a round trip, and serve nobody.
+//! Detects write-hot keys: those that are written more often than near caches ask for them. Caching such a key would
+//! cost its next writer a round trip, and save no read.
 //!
-//! A leader does not see what agents read from their copies. It sees their reads again as soon as it gives no copy out. So a line
-//! that is read often after all is calm again after a few reads, and no clock is needed.
+//! The leader does not see the reads that near caches serve. It sees them again as soon as it stops granting the key. So
+//! a key that is in fact read often stops being write-hot after a few reads, and no clock is needed.
 
 use crate::secret::Secret;
 use alloc::vec::Vec;
 
-/// Places that remember a line each. One that is written takes its place from whichever had it.
+/// The number of slots. A key that is written displaces the one in its slot.
 const PLACES: usize = 4096;
-/// A line is restless from so many more writes than reads on.
+/// The excess from which a key is write-hot.
 const EXCESS_MIN: u8 = 6;
-/// More count as so many.
+/// The excess at which counting saturates.
 const EXCESS_MAX: u8 = 10;
 
-/// By how much lines were written more often than asked for lately.
+/// A fixed-size table of recently written keys, each with its excess of writes over reads by near caches.
 pub struct WriteHot {
-    /// A part of a key's hash, and its line's excess. Empty before a line was written beside agents.
+    /// For each slot: 16 bits of the key's hash, and its excess. Empty until a key is written while near caches exist.
     places: Vec<(u16, u8)>,
     secret: Secret,
 }
 
 impl WriteHot {
-    /// No line is.
+    /// An empty table.
     pub fn new(secret: Secret) -> WriteHot {
         WriteHot { places: Vec::new(), secret }
     }
 
-    /// Whether a line is restless.
+    /// True if a key is write-hot.
     pub fn has(&self, key: &[u8]) -> bool {
         let (place, part) = self.place(key);
         self.places.get(place).is_some_and(|(of, excess)| *of == part && *excess >= EXCESS_MIN)
     }
 
-    /// A line is written.
+    /// Counts a write of a key.
     pub fn on_written(&mut self, key: &[u8]) {
         self.places.resize(PLACES, (0, 0));
         let (place, part) = self.place(key);
@@ -41,7 +42,7 @@ impl WriteHot {
         self.places[place] = (part, if of == part { EXCESS_MAX.min(excess + 1) } else { 1 });
     }
 
-    /// An agent asks for a line. Whether it is restless still.
+    /// Counts a near cache's read of a key. True if the key is still write-hot.
     pub fn on_asked(&mut self, key: &[u8]) -> bool {
         let (place, part) = self.place(key);
         let Some((_, excess)) = self.places.get_mut(place).filter(|(of, _)| *of == part) else {

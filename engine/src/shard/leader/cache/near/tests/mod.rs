@@ -1,4 +1,4 @@
-//! The directory alone, and beside it the model that drives it together with its agents.
+//! Unit tests of the directory, and a model check of the directory together with its near caches.
 
 mod model;
 

@@ -1,4 +1,4 @@
-//! An agent: the real copies, which fills are on their way, and what it owns.
+//! A near cache in the model: the production cache, its fills in flight, and the keys that it owns.
 
 use super::owner::{self, Owner};
 use super::{Effects, KEYS, LINES, Letter, News, Seat, Tick, agent_id};

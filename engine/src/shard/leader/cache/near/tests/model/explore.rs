@@ -1,4 +1,4 @@
-//! The walk through all states, and what is checked in each.
+//! The exploration of all reachable states, and the properties that are checked in each.
 
 use super::pair::{self, Pairs, Stance};
 use super::quick::{QuickMap, QuickSet};

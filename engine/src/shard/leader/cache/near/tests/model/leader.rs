@@ -1,5 +1,5 @@
-//! Whoever leads the shard: the real directory with its roll, and around it what a [`Shard`](crate::shard::Shard) does with it,
-//! without consensus and clients.
+//! The shard's leader in the model: the production directory with its lease holders, and a restatement of what
+//! `NearCaches` and the write path do with it, without Raft and client connections.
 
 use super::pair;
 use super::store::{CLIENT, FIRST, GONE, How, Stepped, Store, Stored, Write};
@@ -207,7 +207,7 @@ impl Leader {
         })
     }
 
-    /// As `Shard::await_copies` and `Shard::recalls_owners`.
+    /// As `NearCaches::await_copies` and `NearCaches::recalls_owners`.
     fn write(&mut self, now: Time, write: Write) {
         if self.copies.is_idle() || matches!(write.how, How::Back(..)) {
             return self.propose(now, write);
@@ -223,7 +223,7 @@ impl Leader {
         }
     }
 
-    /// As `Shard::propose`. Only a machine looks at an entry's time.
+    /// As the production `Leader::propose`. Only the state machine uses an entry's time.
     fn propose(&mut self, now: Time, write: Write) {
         let at = if self.store.is_some() { Elapsed(now.0) } else { Elapsed::ZERO };
         self.tail.push(Entry::Write(at, write));
@@ -232,7 +232,7 @@ impl Leader {
         }
     }
 
-    /// As `Shard::write_freed_lines`.
+    /// As the loop over `Services::next_released` in the production `Leader::before_flush`.
     fn write_freed(&mut self, now: Time) {
         while !self.copies.is_idle()
             && let Some(awaited) = self.copies.next_free(now)
@@ -245,7 +245,7 @@ impl Leader {
         }
     }
 
-    /// As `hides_cached_key`: who reads that a line is gone may rely on it.
+    /// As `hides_cached_key`: a client that reads that a key is missing may rely on it.
     fn read(&mut self, now: Time, line: u8) {
         let key = KEYS[usize::from(line)];
         let may_be = self.copies.closed_until.is_some() || self.copies.lines.contains_key(key);
@@ -286,7 +286,8 @@ impl Leader {
         (self.store, effects.newest) = (Some(store), newest);
     }
 
-    /// As `Shard::on_follow`: what an agent says counts at once. Another read that waits is one that comes later.
+    /// As `NearCaches::on_follow`: a poll's acknowledgements count at once. Another poll that waits is modelled as
+    /// one that arrives later.
     fn hear(&mut self, now: Time, number: u16, letter: &Letter) {
         match letter {
             Letter::Call(write) => {
@@ -308,7 +309,7 @@ impl Leader {
         self.held.insert(number, letter.clone());
     }
 
-    /// As `Shard::say_until`.
+    /// As `NearCaches::say_until`.
     fn say(&mut self) {
         if self.copies.said > self.applied || self.copies.agents.is_empty() || !is_said_first() {
             return;
@@ -347,7 +348,7 @@ impl Leader {
         }
     }
 
-    /// As `Shard::serve_follow`. That no lease is given is not said: it is as if the answer was lost.
+    /// As `NearCaches::serve_follow`. A reply without a lease is not sent, which is the same as a lost reply.
     fn serve_follow(&mut self, now: Time, letter: &Letter) {
         let Letter::Follow { from, epoch, sent, waits, .. } = *letter else { return };
         let id = SessionId(agent_id(from));
@@ -366,7 +367,7 @@ impl Leader {
         self.copies.look_again(id);
     }
 
-    /// As `Shard::look_after_copies`.
+    /// As `NearCaches::look_after_copies`.
     fn tell(&mut self, now: Time, sent: &mut Vec<Letter>) {
         if self.copies.wake_at() > now {
             return;
@@ -380,7 +381,7 @@ impl Leader {
         }
     }
 
-    /// As `Shard::tell_agent`.
+    /// As `NearCaches::tell_agent`.
     fn tell_agent(&mut self, id: SessionId, sent: &mut Vec<Letter>) {
         let Some(agent) = self.copies.agents.get_mut(&id) else { return };
         if let Some(Asks { caller, .. }) = agent.asks.take() {
@@ -392,7 +393,7 @@ impl Leader {
         self.copies.look_again(id);
     }
 
-    /// As `Shard::send_copies_away` and `Shard::begin_copies`: another node leads, which has some of what is not committed.
+    /// As `NearCaches::depose` and `NearCaches::new`: another node leads, with the first `kept` uncommitted entries.
     fn succeed(&mut self, now: Time, kept: usize) {
         self.term += 1;
         self.tail.truncate(kept);

@@ -1,40 +1,43 @@
-//! Model checking of near caches: every state that a shard's leaders and their agents can reach within a small scope, by the
-//! production code of both sides.
+//! Model checking of near caches. It explores every state that a shard's leaders and their near caches (*agents*) can
+//! reach within a small scope, and runs the production code of both sides.
 //!
-//! # What holds
+//! # Properties
 //!
-//! No agent may use a copy of a line once somebody may have seen a newer version of it, or that the line is gone. And no write
-//! waits for something that never ends.
+//! No near cache may serve an entry once any client may have seen a newer version of the key, or seen that the key is
+//! gone. No write waits forever.
 //!
-//! At most one agent may use a line as its own. Then no copy of it may be used, and the shard does not show it. Whoever shows a line shows
-//! its last write, also one that was done in an owner's memory, unless the line was removed as lost.
+//! At most one near cache may use a key as its owner. While one does, no cached entry of the key may be served, and the
+//! shard does not return the key. Every read of a key returns its last write, including a write that was made in an
+//! owner's memory, unless the key was removed as lost.
 //!
 //! # How it works
 //!
-//! *A state* is a leader (its [`Directory`](crate::shard::leader::cache::near::Directory), the log's end, what waits, its [`store`]), some agents
-//! (each with its [`Copies`](client::core::Copies), and as an [`owner`]), what is on its way between them, and the time. [`explore`]
-//! visits all of them. After a violation it begins again, breadth first, for a shortest way there.
+//! *A state* consists of a leader (its [`Directory`](crate::shard::leader::cache::near::Directory), the tail of its
+//! log, its waiting requests and its [`store`]), some near caches (each with its [`Copies`](client::core::Copies), and
+//! as an [`owner`]), the messages between them, and the time. [`explore`] visits all states. After a violation it
+//! searches again, breadth first, for a shortest trace.
 //!
-//! *The network* forgets nothing: each letter may come at any later moment, any number of times, or never. That is loss, doubling
-//! and reordering in one.
+//! *The network* keeps every message (*letter*), and may deliver it at any later time, any number of times, or never.
+//! That models loss, duplication and reordering at once.
 //!
-//! *Time* passes for all at once, in coarse ticks. The agents' clocks are slower by a twentieth, which is all that may be. An agent
-//! that stands still is one that does nothing while time passes, and it may use its copies whenever it wakes. One that crashed
-//! never wakes.
+//! *Time* advances for all parties at once, in coarse ticks. The near caches' clocks are 5 % slow, which is the most
+//! that is allowed. A paused near cache is one that takes no step while time passes, and it may serve its entries
+//! whenever it resumes. A crashed one never resumes.
 //!
-//! *Another leader* begins at any moment, with any part of what was not committed. Consensus is not run here: nobody who led before
-//! answers what came after that. What it answers late is a letter that comes late.
+//! *A new leader* may begin at any time, with any prefix of the uncommitted entries. Raft is not run: an earlier leader
+//! never answers a request that arrives after the change. Its late replies are modelled as delayed messages.
 //!
-//! *Smaller.* Each state of a leader and of an agent is kept once, and each step of it computed once ([`space`]). A letter whose
-//! agent can heed no answer to it any more is dropped. Agents of one role are alike, and lines too: they take part in their order.
-//! A state stands for all that differ from it only by fewer letters. States of a leader or an agent are told apart by 64 bits.
+//! *State reduction.* Each state of a leader or a near cache is stored once, and each of its steps is computed once
+//! ([`space`]). A message is dropped once its near cache would ignore every reply to it. Near caches with the same role
+//! are symmetric, and so are keys, so they join in a fixed order. A state subsumes all states that differ from it only
+//! by having fewer messages. States of a leader or a near cache are distinguished by a 64-bit hash.
 //!
-//! # Left out
+//! # Limitations
 //!
-//! What [`Shard`](crate::shard::Shard) does around its directory is written down once more in [`leader`], a few lines for each of its
-//! functions. Nor are there hand-overs, lines that end by themselves, limits that are reached, and a shard's word on copies that is
-//! older than half a minute. No policy changes, no owned line is evicted, and the group's clock loses no time with a leader.
-//! The simulator has these: `harness/src/sim/copies.rs`.
+//! The code around the directory (`NearCaches` and the write path) is not run. [`leader`] restates it, in a few lines
+//! for each function. The model has no leadership transfers, no keys that expire, no limits that are reached, and no
+//! lease record in the log that is older than 30 s. No policy changes, no owned key is evicted, and the shard's clock
+//! loses no time when the leader changes. The simulator covers these: `harness/sim/src/copies.rs`.
 
 mod agent;
 mod explore;

@@ -1,4 +1,4 @@
-//! An agent as an owner: the real [`Owned`], and which of its calls are on their way.
+//! A near cache as an owner of keys: the production [`Owned`], and its calls in flight.
 
 use super::store::{How, Write};
 use super::{Effects, KEYS, LINES, Letter, Role, Seat};

@@ -1,4 +1,4 @@
-//! How things stand between an agent and a line: coarse enough to compare this model with those that rumur checks.
+//! The abstract state of one near cache and one key, coarse enough to compare this model with those that rumur checks.
 
 use super::Seat;
 use super::store::{GONE, Stored};

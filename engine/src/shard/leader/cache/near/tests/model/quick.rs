@@ -1,4 +1,4 @@
-//! Tables for numbers that nobody chooses: std's hashes would take most of the time.
+//! Hash tables with a cheap hash, for keys that no adversary chooses. With std's hasher, hashing would dominate the run.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};

@@ -1,5 +1,5 @@
-//! Each state of a leader and of an agent is kept once and known by a number, and so is each letter. What an input does to one of
-//! them is computed once: the production code runs only where something new is asked of it.
+//! The interned state space. Each leader state, near-cache state and message is stored once and identified by a number.
+//! Transitions are memoized, so the production code runs only for a new pair of state and input.
 
 use super::agent::Agent;
 use super::leader::{Leader, View};

@@ -1,7 +1,8 @@
-//! The real [`Machine`], where agents own lines. A state of it is its snapshot, and each entry is applied to it once.
+//! The production [`Machine`], for scopes in which near caches own keys. Its state is represented by its snapshot, and
+//! each entry is applied to a state once.
 //!
-//! A call that was carried out comes again after each later entry, right here. It must get its answer again, and change nothing. So
-//! no log needs to hold it a second time.
+//! A completed call is retried here after every later entry. It must get the same reply and change nothing, so no log
+//! in the model needs to contain it twice.
 
 use super::quick::QuickMap;
 use super::{AGENTS_MAX, KEYS, LINES, Newest, Seat, agent_id};
