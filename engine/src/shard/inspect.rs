@@ -44,6 +44,11 @@ impl Shard {
         self.leader.iter().flat_map(|leader| leader.watches.bodies())
     }
 
+    /// The callers of all watches.
+    pub fn watchers(&self) -> impl Iterator<Item = Caller> {
+        self.leader.iter().flat_map(|leader| leader.watches.callers())
+    }
+
     /// Writes arbitrary mail to another group. False: it was not proposed.
     pub fn write_mail(&mut self, step: &mut Step<'_>, to: GroupId, mail: &[u8]) -> bool {
         let mut payload = Vec::new();

@@ -191,8 +191,7 @@ impl Topic {
         &self,
         partitions: u32,
     ) -> Result<Vec<QueueState<'static>>, Error> {
-        let pages =
-            all((0..partitions).map(|it| self.show(it, QueueReport::Standing, 0))).await?;
+        let pages = all((0..partitions).map(|it| self.show(it, QueueReport::Standing, 0))).await?;
         pages.iter().map(|page| page.only().map(nameless)).collect()
     }
 

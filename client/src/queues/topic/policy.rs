@@ -196,8 +196,7 @@ impl Topic {
 
     /// Refuses to delete a partition of another topic by its own name.
     async fn vet_no_partition(&self) -> Result<(), Error> {
-        let at =
-            self.show(0, QueueReport::Standing, 0).await?.only::<QueueState<'_>>()?.partition;
+        let at = self.show(0, QueueReport::Standing, 0).await?.only::<QueueState<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
         if at > 0 && at < owner.read().await?.policy.partitions {
             let owner = owner.name.readable();
@@ -254,8 +253,7 @@ impl Topic {
                 memory.reading = None;
             }
         } else if now.since(memory.read_at) >= POLICY_READ_EVERY {
-            (memory.read_at, memory.reading) =
-                (now, Some(self.show(0, QueueReport::Standing, 0)));
+            (memory.read_at, memory.reading) = (now, Some(self.show(0, QueueReport::Standing, 0)));
         }
         memory.known
     }

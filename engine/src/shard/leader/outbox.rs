@@ -80,9 +80,7 @@ impl Outbox {
     fn first_again(&self) -> Time {
         self.sent.values().map(|(_, again)| *again).min().unwrap_or(Time::MAX)
     }
-}
 
-impl Outbox {
     /// Acknowledges the messages that were accepted here, sends those in the outbox, and has topics write theirs.
     #[inline]
     pub fn relay(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {

@@ -289,7 +289,7 @@ impl Watches {
     /// Answers every watch, because the replica no longer leads.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
         assert!(self.ends.len() == self.all.len(), "every watch has its timer");
-        for watch in self.all.into_values().filter(|_| !outlive_leaders()) {
+        for watch in self.all.into_values().filter(|_| are_answered_when_deposed()) {
             step.responder().error(watch.caller, Code::Unavailable, hint);
         }
     }
@@ -302,9 +302,12 @@ impl Watches {
         let rest = of_locks.filter(move |watch| !has_news(watch));
         rest.map(|watch| &watch.body[..])
     }
-}
 
-impl Watches {
+    #[cfg(any(test, feature = "simulator"))]
+    pub fn callers(&self) -> impl Iterator<Item = Caller> {
+        self.all.values().map(|watch| watch.caller)
+    }
+
     /// Answers the watches that have an answer now, and those that have timed out.
     #[inline]
     pub fn serve(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
@@ -388,6 +391,6 @@ fn wakes_for_lines() -> bool {
     !mutant::on(Mutant::LineWatchersSleep)
 }
 
-fn outlive_leaders() -> bool {
-    mutant::on(Mutant::NoticesOutliveLeader)
+fn are_answered_when_deposed() -> bool {
+    !mutant::on(Mutant::NoticesOutliveLeader)
 }

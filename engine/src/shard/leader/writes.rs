@@ -94,6 +94,10 @@ impl Leader {
         awaited: Awaited,
     ) {
         assert!(replica.raft.term() == self.base.term, "a write is proposed in its own term");
+        assert!(
+            awaited != Awaited::HandOver || !replica.raft.is_handing_over(),
+            "the transfer is over"
+        );
         let mut has_room = true;
         while let Some(staged) = self.base.stage.take(awaited) {
             let proposal = &staged.proposal();

@@ -257,20 +257,14 @@ impl Invariants {
         Ok(did)
     }
 
-    /// Who waits for something to be told of a lock waits for a leader, and is told in the turn in which there is something.
+    /// A lock watch is answered in the loop iteration in which its event is applied.
     fn on_watches(&self, group: GroupId, node: u32, shard: &Shard) -> Result<(), String> {
         let Some(model) = group.shard().map(|shard| &self.models[shard as usize]) else {
             return Ok(());
         };
-        let mut watches = shard.watches().peekable();
         let who = format_args!("group {group}: node {}", node + 1);
-        if watches.peek().is_some() && !shard.raft().is_leader() {
-            return Err(format!(
-                "{who} leads no more, and keeps those who are to be told something"
-            ));
-        }
         if model.index == shard.applied() {
-            for watch in watches {
+            for watch in shard.watches() {
                 model.holds_untold(watch).map_err(|why| format!("{who}: {why}"))?;
             }
         }

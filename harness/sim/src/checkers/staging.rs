@@ -1,8 +1,8 @@
 //! Checks the requests that a leader stages before proposing them. Each is either proposed in order or answered.
 //!
-//! - Only a leader has staged requests.
 //! - A request that leaves the stage was answered, or is in the log after those staged earlier for the same reason.
 //! - It is in the log only if the leader did not change.
+//! - A leader that is deposed also answers every watch.
 
 use engine::engine::Engine;
 use engine::ids::{GroupId, Index, Term};
@@ -26,6 +26,8 @@ struct Seen {
 pub(crate) struct Staging {
     /// By node, its life, and group.
     seen: BTreeMap<(u32, u64, GroupId), Seen>,
+    /// The callers of each leader's watches, by the same key.
+    watchers: BTreeMap<(u32, u64, GroupId), Vec<Caller>>,
     /// Requests that have to be answered in the turn that is under way.
     owed: BTreeSet<(u32, u64)>,
     /// How many waited.
@@ -39,11 +41,12 @@ impl Staging {
             let (raft, group) = (shard.raft(), shard.group());
             let key = (node.0, node.1, group);
             let calls: VecDeque<_> = shard.staged().collect();
-            if !calls.is_empty() && !raft.is_leader() {
-                let who = node.0 + 1;
-                return Err(format!(
-                    "group {group}: calls wait for node {who}, which leads no more"
-                ));
+            let watchers = self.watchers.remove(&key).filter(|_| !raft.is_leader());
+            let connected = watchers.iter().flatten().filter(|it| engine.is_connected(it.conn));
+            self.owed.extend(connected.map(|caller| (caller.conn.index, caller.request)));
+            let watchers: Vec<Caller> = shard.watchers().collect();
+            if !watchers.is_empty() {
+                self.watchers.insert(key, watchers);
             }
             let before = self.seen.remove(&key);
             let known = before.as_ref().map_or(0, |before| before.calls.len());

@@ -58,9 +58,7 @@ impl Evictions {
     fn is_active(&self) -> bool {
         self.is_crowded | self.has_waiters
     }
-}
 
-impl Evictions {
     /// Whether a request has to wait until entries are evicted. Then it does so, or was refused.
     #[inline]
     pub fn awaits_room(

@@ -1,6 +1,6 @@
 //! Detection of deadlock cycles that span shards, so that no single shard sees the whole cycle.
 //!
-//! A cycle within one shard is broken by the entry that closes it (`machine/locks/circles.rs`). Leaders find the other
+//! A cycle within one shard is broken by the entry that closes it (`machine/locks/deadlocks.rs`). Leaders find the other
 //! cycles by edge chasing, followed by a confirmation round. They use *probes*: messages between leaders that are
 //! neither logged nor retransmitted.
 //!
@@ -134,9 +134,7 @@ impl Deadlocks {
     pub fn is_asked(&self) -> bool {
         !self.asked.is_empty()
     }
-}
 
-impl Deadlocks {
     /// Confirms the cycles whose barrier is passed, notices new waits, and starts the searches that are due.
     #[inline]
     pub fn detect(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {

@@ -43,9 +43,7 @@ pub struct QueueDuties {
 impl QueueDuties {
     pub const NONE: QueueDuties =
         QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, tell_at: Time::ZERO };
-}
 
-impl QueueDuties {
     /// Proposes the ticks and the budget that are due by the applied state. The next loop iteration flushes them.
     #[inline]
     pub fn propose_due(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {

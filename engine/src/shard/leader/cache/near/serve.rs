@@ -67,9 +67,7 @@ impl NearCaches {
         }
         counts
     }
-}
 
-impl NearCaches {
     /// Whether a request has to wait until copies are dropped. Then it does so, or was refused.
     #[inline]
     pub fn awaits_copies(
