@@ -149,7 +149,7 @@ impl Judge {
 
     /// A read came to its end that began after the last write.
     fn on_read(&mut self, who: &str, line: Option<Line>) -> Result<(), Stop> {
-        let event = format!("{who} showed {}", line.as_ref().map_or("no line".into(), shown));
+        let event = format!("{who} showed {}", line.as_ref().map_or("no entry".into(), shown));
         self.note(&event);
         let line = line.ok_or(Stop::Gone)?;
         match &self.written {

@@ -82,7 +82,9 @@ impl Tool<'_> {
                         met.node
                     ));
                 }
-                Ok(Met::Nobody(why)) => misses.push(format!("node {id} meets nobody there: {why}")),
+                Ok(Met::Nobody(why)) => {
+                    misses.push(format!("node {id} gets no answer from that address: {why}"))
+                }
                 Err(error) => self.output.note(&format!(
                     "node {id} could not be asked whether it reaches {address}: {}",
                     survey::why(&error)

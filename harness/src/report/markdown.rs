@@ -30,7 +30,7 @@ fn write(report: &Report, picture: Option<&str>, out: &mut String) -> std::fmt::
     let plural = if cluster.cores == 1 { "thread" } else { "threads" };
     writeln!(
         out,
-        "| cluster | {} nodes of {} {plural}, {} shards, journal writer {} |",
+        "| cluster | {} nodes of {} {plural}, {} shards, WAL writer {} |",
         cluster.nodes, cluster.cores, cluster.shards, cluster.wal
     )?;
     writeln!(out, "| placement | {} |\n", cluster.placement)?;

@@ -104,8 +104,8 @@ fn a_node_is_not_added_while_one_of_the_others_does_not_reach_it() {
     wait_answer(&cluster, 4, "/readyz", 503, "waiting to be added");
     let address = cluster.nodes()[3].address.to_string();
     let (status, said) = tercet(&cluster, &["add-node", &address]);
-    assert_eq!((status, said.matches("meets nobody").count()), (4, 1), "{said}");
-    assert!(said.contains("nothing was done") && said.contains("node 2 meets nobody"), "{said}");
+    assert_eq!((status, said.matches("gets no answer").count()), (4, 1), "{said}");
+    assert!(said.contains("nothing was done") && said.contains("node 2 gets no answer"), "{said}");
     assert!((1..=3).all(|node| rows(&cluster, node, "members").len() == 3));
 
     network.cut([].into()).expect("the network heals");

@@ -32,7 +32,7 @@ fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logge
     wait_answer(&cluster, 1, "/livez", 200, "");
     wait_answer(&cluster, 1, "/readyz", 200, "");
     let log = log(&cluster, 1);
-    assert_eq!(log.matches("all seats for clients are taken").count(), 1, "{log}");
+    assert_eq!(log.matches("the client connection limit is reached").count(), 1, "{log}");
     // The kernel may accept a whole burst before the node has closed the first of it.
     assert!(log.matches("connections are not accepted").count() <= 1, "{log}");
 }

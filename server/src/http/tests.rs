@@ -228,7 +228,7 @@ fn a_node_is_not_ready_before_it_has_what_it_is_to_keep() {
     let mut gathered = gathered(Some(1));
     assert_eq!(gathered.unready(&facts()), None);
     gathered.lacking = 2;
-    assert!(gathered.unready(&facts()).unwrap().starts_with("2 groups that belong here"));
+    assert!(gathered.unready(&facts()).unwrap().starts_with("2 shards placed on this node"));
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn a_node_is_ready_when_every_group_knows_a_leader() {
     assert!(unready.starts_with("HTTP/1.1 503 "), "{unready}");
     assert!(unready.contains("application/problem+json"), "{unready}");
     assert!(
-        body(&unready).contains("1 groups know no leader; node 1 at n1:7400 is not heard"),
+        body(&unready).contains("1 shards have no known leader; node 1 at n1:7400 is not heard"),
         "{unready}"
     );
     assert!(get(site(None), "/livez").starts_with("HTTP/1.1 200 "));

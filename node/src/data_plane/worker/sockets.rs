@@ -24,7 +24,7 @@ const WANT_OVER_AFTER: Duration = Duration::from_secs(60);
 const FULL: &str =
     "this node has reached its limit of client connections. Try another node, or retry in 1 s";
 /// What the log says of that.
-const SEATS_TAKEN: &str = "all seats for clients are taken: the client connection limit is reached. New clients are refused with `busy`, and peers can still connect. The limit is logged at startup";
+const SEATS_TAKEN: &str = "the client connection limit is reached. New clients are refused with `busy`, and peers can still connect. The limit is logged at startup";
 /// Why a client is disconnected that does not finish a frame.
 const UNFINISHED: &str =
     "the frame was not complete within 20 s of its first byte; the request was not executed";

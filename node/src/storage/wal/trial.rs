@@ -52,7 +52,7 @@ impl fmt::Display for Report {
             Ok(median) => format!("{} us a sync", median.as_micros()),
             Err(error) => format!("not possible here ({error})"),
         };
-        write!(f, "journal writer: {} ", self.writer)?;
+        write!(f, "WAL writer: {} ", self.writer)?;
         write!(f, "(mapped: {}; direct: {})", say(&self.mapped), say(&self.direct))
     }
 }

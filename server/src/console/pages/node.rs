@@ -31,7 +31,7 @@ pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
             Tile::count("Engines", facts.engines)
                 .note(format!("threads: {}, {pinned}", facts.threads)),
             Tile::new("WAL writer", facts.writer.into())
-                .note(facts.writer_why.trim_start_matches("journal writer: ")),
+                .note(facts.writer_why.trim_start_matches("WAL writer: ")),
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],

@@ -128,12 +128,15 @@ impl Gathered {
         let groups = self.engines.iter().flat_map(|e| &e.groups);
         let leaderless = groups.filter(|g| g.leader.is_none()).count();
         if leaderless > 0 {
-            return Some(format!("{leaderless} groups know no leader{}", self.unheard(facts.node)));
+            return Some(format!(
+                "{leaderless} shards have no known leader{}",
+                self.unheard(facts.node)
+            ));
         }
         // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
         let lacking = self.lacking;
         (lacking > 0).then(|| {
-            format!("{lacking} groups that belong here are still being copied or catching up")
+            format!("{lacking} shards placed on this node are still being copied or catching up")
         })
     }
 
