@@ -47,7 +47,7 @@ fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
     command.env("NOTIFY_SOCKET", format!("@{name}")).env("WATCHDOG_USEC", "400000");
     let node = Node::spawn(command, &dir, http);
 
-    let alone = manager.hear_until("waits for node 2");
+    let alone = manager.hear_until("waiting for node 2");
     assert!(alone.lines().all(|line| line.starts_with("STATUS=")), "{alone}");
 
     let more = ["--node", "2", "--peers", &peers, "--cores", "1"];
@@ -78,9 +78,9 @@ fn the_health_check_asks_where_the_configuration_says_and_tells_why_not() {
     assert!(code == Some(1) && said.contains(&format!("{http} is not ready")), "{said}");
 
     let mut node = Node::start(&place.0.join("1"), listen, http, &["--peers", &peers]);
-    node.wait_unready("waits for node 2");
+    node.wait_unready("waiting for node 2");
     let (code, said) = check();
-    assert!(code == Some(1) && said.contains("waits for node 2"), "{said}");
+    assert!(code == Some(1) && said.contains("waiting for node 2"), "{said}");
 
     let more = ["--node", "2", "--peers", &peers];
     let _other = Node::start(&place.0.join("2"), other, other_http, &more);

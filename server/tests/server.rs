@@ -261,7 +261,7 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
     // As an ordered StatefulSet starts them: the next once this one lives.
     let mut nodes = vec![start(0)];
     nodes[0].wait_for("/livez");
-    nodes[0].wait_unready(&format!("waits for node 2 at {}, node 3", listens[1]));
+    nodes[0].wait_unready(&format!("waiting for node 2 at {}, node 3", listens[1]));
     nodes.extend([1, 2].map(start));
     let clusters: Vec<_> = nodes
         .iter_mut()

@@ -20,7 +20,7 @@ pub enum Found<'a> {
 /// which no unit begins are passed over.
 ///
 /// ```
-/// assert_eq!(engine::journal::inspect(&[0; 65536]).count(), 0);
+/// assert_eq!(engine::wal::inspect(&[0; 65536]).count(), 0);
 /// ```
 pub fn inspect(segment: &[u8]) -> impl Iterator<Item = Found<'_>> {
     let mut offset = 0;
