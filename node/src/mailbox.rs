@@ -2,7 +2,7 @@
 //!
 //! A [`mailbox`] has any number of senders ([`Post`]) and one receiver ([`Inbox`]). Sending takes no lock and never blocks:
 //! a full mailbox returns the message. An eventfd, the doorbell, wakes the receiver. A data thread reads it through its
-//! ring, and the control plane through glommio.
+//! ring, and the control plane through its executor.
 
 use crossbeam::queue::ArrayQueue;
 use engine::effects::{News, Note, PageJob, SnapshotPart};

@@ -38,12 +38,6 @@ const UNSAFE_MAY: &[&str] = &["node/src/", "harness/tests/common/fork.rs"];
 const GLOMMIO_MAY: &[&str] = &[
     // The data plane's executors.
     "node/src/data_plane/mod.rs",
-    // The control plane's executor, its HTTP server and its files.
-    "node/src/io/executor.rs",
-    "node/src/storage/snapshots.rs",
-    "node/src/storage/snapshots/",
-    "server/src/control/",
-    "server/src/http/",
 ];
 
 /// What a part of the pure core may not import: what stands on it.

@@ -1,19 +1,200 @@
-//! Conversions of owned descriptors into glommio's types, which glommio offers only as `unsafe`.
+//! The control plane's executor: single-threaded tasks, timers and sockets over epoll. It needs no io_uring and no locked memory.
 //!
-//! Both must be called on a thread that runs a glommio executor.
+//! # How it works
+//!
+//! [`start`] creates a thread that runs tasks, and a second one that runs the calls of [`unblock`] in order. `async-io` adds one
+//! thread and 3 descriptors to the process. None of these threads is pinned: each inherits the CPUs of the thread that creates it.
+//!
+//! # Invariants
+//!
+//! - Dropping a [`Task`] cancels it, unless it was detached.
+//! - A panic in a task or in a blocking call ends the executor's thread with a panic.
+//! - A blocking call that hangs delays only later blocking calls. Tasks, timers and sockets never wait for that thread.
+//! - The executor ends with its main task. Other tasks are then leaked, so that no destructor can block or spawn while the thread exits.
 
-use glommio::io::BufferedFile;
-use glommio::net::TcpListener;
-use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
+pub use async_executor::Task;
+pub use async_io::Async;
 
-/// Adopts a listening socket. glommio's own `bind` would share the port with other processes.
-pub fn listener(listener: std::net::TcpListener) -> TcpListener {
-    // SAFETY: the descriptor is a listening socket that `into_raw_fd` gave up, so it is owned once.
-    unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) }
+use async_channel::{Receiver, Sender};
+use async_executor::LocalExecutor;
+use async_io::Timer;
+use futures_lite::FutureExt;
+use std::any::Any;
+use std::cell::OnceCell;
+use std::io;
+use std::mem::ManuallyDrop;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::mpsc;
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+thread_local! {
+    static CURRENT: OnceCell<Executor> = const { OnceCell::new() };
 }
 
-/// Adopts a descriptor for asynchronous reads.
-pub fn file(fd: OwnedFd) -> BufferedFile {
-    // SAFETY: `into_raw_fd` gave the descriptor up, so it is owned once.
-    unsafe { BufferedFile::from_raw_fd(fd.into_raw_fd()) }
+/// Starts a thread named `name` that runs the future which `main` creates, and returns that future's output.
+///
+/// # Errors
+/// The operating system's error, if it cannot start a thread.
+pub fn start<F>(
+    name: &str,
+    main: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<JoinHandle<F::Output>>
+where
+    F: Future<Output: Send> + 'static,
+{
+    // The thread starts now, so that no blocking call can fail later for lack of one.
+    let (calls, waiting) = mpsc::channel::<Call>();
+    let run_calls = move || waiting.into_iter().for_each(|call| call());
+    Builder::new().name("tercet-blocking".into()).spawn(run_calls)?;
+    Builder::new().name(name.into()).spawn(move || {
+        let (panics, panicked) = async_channel::bounded(1);
+        let tasks = ManuallyDrop::new(LocalExecutor::new());
+        CURRENT.with(|current| {
+            let executor = current.get_or_init(|| Executor { tasks, calls, panics });
+            // As a task, `main` takes turns with the others. Otherwise it would be polled only after every 200 of them.
+            async_io::block_on(executor.tasks.run(spawn(main()).or(resume_first(panicked))))
+        })
+    })
+}
+
+/// Runs `future` as a task of this thread's executor.
+///
+/// # Panics
+/// On a thread that [`start`] did not create.
+pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
+    with_current(|executor| {
+        let panics = executor.panics.clone();
+        // `LocalExecutor` would discard the panic of a task that nobody awaits.
+        executor.tasks.spawn(async move {
+            match AssertUnwindSafe(future).catch_unwind().await {
+                Ok(output) => output,
+                Err(panic) => {
+                    let _only_the_first = panics.try_send(panic);
+                    std::future::pending().await
+                }
+            }
+        })
+    })
+}
+
+/// Runs a blocking call on the executor's second thread. Dropping the future does not cancel a call that was queued.
+///
+/// # Panics
+/// On a thread that [`start`] did not create, or if a blocking call panics.
+pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    let (reply, replied) = async_channel::bounded(1);
+    let call = Box::new(move || drop(reply.try_send(call())));
+    // If the thread is gone, `reply` is dropped here and the wait below fails.
+    with_current(|executor| drop(executor.calls.send(call)));
+    replied.recv().await.expect("no blocking call panics")
+}
+
+/// Waits for `duration` without blocking the thread.
+pub async fn sleep(duration: Duration) {
+    Timer::after(duration).await;
+}
+
+/// Returns the output of `future`, or drops it and returns `None` after `duration`. An output that is ready wins.
+pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
+    let expired = async {
+        sleep(duration).await;
+        None
+    };
+    async { Some(future.await) }.or(expired).await
+}
+
+type Call = Box<dyn FnOnce() + Send>;
+type Panic = Box<dyn Any + Send>;
+
+struct Executor {
+    tasks: ManuallyDrop<LocalExecutor<'static>>,
+    /// The queue of blocking calls. Each caller awaits its call, which bounds the queue.
+    calls: mpsc::Sender<Call>,
+    panics: Sender<Panic>,
+}
+
+fn with_current<T>(with: impl FnOnce(&Executor) -> T) -> T {
+    CURRENT.with(|current| with(current.get().expect("this thread runs an executor")))
+}
+
+async fn resume_first<T>(panicked: Receiver<Panic>) -> T {
+    resume_unwind(panicked.recv().await.expect("the executor keeps a sender"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(30);
+    const SHORT: Duration = Duration::from_millis(10);
+
+    fn run<F: Future<Output = ()> + 'static>(main: fn() -> F) {
+        start("test", main).unwrap().join().unwrap();
+    }
+
+    #[test]
+    fn a_dropped_task_is_cancelled_and_a_detached_one_runs() {
+        run(|| async {
+            let (sender, receiver) = async_channel::unbounded();
+            let send = |name| {
+                let sender = sender.clone();
+                spawn(async move { sender.send(name).await.unwrap() })
+            };
+            drop(send("dropped"));
+            send("detached").detach();
+            drop(sender);
+            assert_eq!(receiver.recv().await, Ok("detached"));
+            assert!(receiver.recv().await.is_err());
+        });
+    }
+
+    #[test]
+    fn a_panic_in_a_detached_task_ends_the_thread() {
+        let thread = start("test", || async {
+            spawn(async { panic!("planted") }).detach();
+            sleep(LONG).await;
+        });
+        assert_eq!(thread.unwrap().join().unwrap_err().downcast_ref(), Some(&"planted"));
+    }
+
+    #[test]
+    fn a_panic_in_a_blocking_call_ends_the_thread() {
+        assert!(start("test", || unblock(|| panic!("planted"))).unwrap().join().is_err());
+    }
+
+    #[test]
+    fn a_blocking_call_that_hangs_delays_neither_tasks_nor_the_end() {
+        let (release, released) = mpsc::channel::<()>();
+        let thread = start("test", || async {
+            let hung = spawn(unblock(move || released.recv()));
+            assert_eq!(timeout(LONG, spawn(sleep(SHORT))).await, Some(()));
+            assert_eq!(timeout(SHORT, hung).await, None);
+        });
+        thread.unwrap().join().unwrap();
+        release.send(()).expect("the call still waits");
+    }
+
+    #[test]
+    fn an_output_that_is_ready_wins_over_an_expired_timeout() {
+        run(|| async { assert_eq!(timeout(Duration::ZERO, async { 7 }).await, Some(7)) });
+    }
+
+    #[test]
+    fn a_task_whose_destructor_spawns_does_not_break_the_end() {
+        struct SpawnsOnDrop;
+        impl Drop for SpawnsOnDrop {
+            fn drop(&mut self) {
+                spawn(async {}).detach();
+            }
+        }
+        run(|| async {
+            spawn(async {
+                let _guard = SpawnsOnDrop;
+                sleep(LONG).await;
+            })
+            .detach();
+            sleep(SHORT).await;
+        });
+    }
 }

@@ -33,15 +33,12 @@
 use super::files;
 use super::wal::segments::is_lost;
 use engine::ids::{GroupId, Index, Term};
-use glommio::io::{BufferedFile, Directory, OpenOptions};
-use glommio::{LocalExecutorBuilder, Placement};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
 
 /// Size of the header, in bytes.
@@ -51,8 +48,6 @@ const VERSION: u32 = 1;
 const CHECKED_FROM: usize = 12;
 /// How much is written at a time, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
-/// Memory that glommio registers for a single snapshot, in bytes.
-const SAVE_MEMORY_BYTES: usize = 1 << 20;
 /// What direct I/O counts in, in bytes.
 const PAGE_BYTES: usize = 4096;
 const SUFFIX: &str = ".snap";
@@ -233,7 +228,7 @@ fn fill(file: &mut fs::File, into: &mut [u8]) -> io::Result<usize> {
     Ok(at)
 }
 
-/// A snapshot that is being written. Runs on a glommio executor.
+/// A snapshot that is being written. Its methods block.
 pub struct Writing {
     file: File,
     new: PathBuf,
@@ -253,14 +248,10 @@ pub struct Writing {
     at: u64,
 }
 
-/// Dropped without having been finished, it leaves its descriptor to glommio to close.
-///
-/// glommio's `DmaFile` is not used: it looks a disk up in sysfs under minor number 0, and panics if that is a partition,
-/// as it can be with NVMe.
 struct File {
-    file: BufferedFile,
+    file: fs::File,
     /// The same file, opened with `O_DIRECT`, if its file system allows that.
-    direct: Option<Arc<fs::File>>,
+    direct: Option<fs::File>,
 }
 
 impl Writing {
@@ -268,7 +259,7 @@ impl Writing {
     ///
     /// # Errors
     /// What the system says.
-    pub async fn begin(
+    pub fn begin(
         engine_dir: &Path,
         group: GroupId,
         index: Index,
@@ -276,7 +267,7 @@ impl Writing {
     ) -> io::Result<Writing> {
         let last = path(engine_dir, group, index);
         let new = last.with_extension("snap.new");
-        let file = File::create(&new).await?;
+        let file = File::create(&new)?;
         let (first, rest) = (vec![0; HEADER_BYTES], Vec::with_capacity(PIECE_BYTES));
         let (at, dir) = (PAGE_BYTES as u64, dir(engine_dir));
         Ok(Writing { file, new, last, dir, group, index, term, sum: 0, length: 0, first, rest, at })
@@ -286,7 +277,7 @@ impl Writing {
     ///
     /// # Errors
     /// What the system says.
-    pub async fn add(&mut self, part: &[u8]) -> io::Result<()> {
+    pub fn add(&mut self, part: &[u8]) -> io::Result<()> {
         self.sum = crc32c::crc32c_append(self.sum, part);
         self.length += part.len() as u64;
         let (first, mut part) = part.split_at(part.len().min(PAGE_BYTES - self.first.len()));
@@ -296,7 +287,7 @@ impl Writing {
             self.rest.extend_from_slice(now);
             part = later;
             if self.rest.len() == PIECE_BYTES {
-                self.file.write(&self.rest, self.at).await?;
+                self.file.write(&self.rest, self.at)?;
                 self.at += PIECE_BYTES as u64;
                 self.rest.clear();
             }
@@ -308,19 +299,16 @@ impl Writing {
     ///
     /// # Errors
     /// What the system says. What was written so far has a temporary name.
-    pub async fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         if !self.rest.is_empty() {
-            self.file.write(&self.rest, self.at).await?;
+            self.file.write(&self.rest, self.at)?;
         }
         let head = self.header();
         self.first[..HEADER_BYTES].copy_from_slice(&head);
-        self.file.write(&self.first, 0).await?;
-        self.file.finish(HEADER_BYTES as u64 + self.length).await?;
-        glommio::io::rename(&self.new, &self.last).await?;
-        let open = || async { Ok(Directory::open(&self.dir).await?) };
-        let dir = patiently("a snapshot's directory", open).await?;
-        dir.sync().await?;
-        Ok(dir.close().await?)
+        self.file.write(&self.first, 0)?;
+        self.file.finish(HEADER_BYTES as u64 + self.length)?;
+        fs::rename(&self.new, &self.last)?;
+        files::patiently("a snapshot's directory", || fs::File::open(&self.dir))?.sync_all()
     }
 
     fn header(&self) -> [u8; HEADER_BYTES] {
@@ -338,7 +326,7 @@ impl Writing {
     }
 }
 
-/// Writes a whole snapshot, from a thread that has no executor: on one of its own.
+/// Writes a whole snapshot.
 ///
 /// # Errors
 /// What the system says. What was written so far has a temporary name.
@@ -349,52 +337,41 @@ pub fn save(
     term: Term,
     state: Vec<u8>,
 ) -> io::Result<()> {
-    let executor = LocalExecutorBuilder::new(Placement::Unbound).io_memory(SAVE_MEMORY_BYTES);
-    let executor = executor.make()?;
-    executor.run(async {
-        let mut file = Writing::begin(engine_dir, group, index, term).await?;
-        for part in state.chunks(PIECE_BYTES) {
-            file.add(part).await?;
-        }
-        file.finish().await
-    })
+    let mut file = Writing::begin(engine_dir, group, index, term)?;
+    file.add(&state)?;
+    file.finish()
 }
 
 impl File {
-    async fn create(path: &Path) -> io::Result<File> {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let (file, path) = (options.buffered_open(path).await?, path.to_owned());
-        let open = move || fs::File::options().write(true).custom_flags(libc::O_DIRECT).open(path);
-        match glommio::executor().spawn_blocking(open).await {
-            Ok(direct) => Ok(File { file, direct: Some(Arc::new(direct)) }),
+    fn create(path: &Path) -> io::Result<File> {
+        let file =
+            fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        match fs::File::options().write(true).custom_flags(libc::O_DIRECT).open(path) {
+            Ok(direct) => Ok(File { file, direct: Some(direct) }),
             Err(e) if no_direct_io(&e) => Ok(File { file, direct: None }),
             Err(e) => Err(e),
         }
     }
 
     /// Writes `bytes` at `at`, which is a page's beginning. The last page may be filled up with zeros.
-    async fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        if let Some(direct) = self.direct.clone() {
+    fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        if let Some(direct) = &self.direct {
             let length = bytes.len().next_multiple_of(PAGE_BYTES);
             let mut buffer = vec![0; length + PAGE_BYTES];
             let aligned = buffer.as_ptr().align_offset(PAGE_BYTES);
             buffer[aligned..][..bytes.len()].copy_from_slice(bytes);
-            let write = move || direct.write_all_at(&buffer[aligned..][..length], at);
-            match glommio::executor().spawn_blocking(write).await {
+            match direct.write_all_at(&buffer[aligned..][..length], at) {
                 // The device needs a larger alignment, or a short write lost it.
                 Err(e) if no_direct_io(&e) => {}
                 written => return written,
             }
         }
-        let wrote = self.file.write_at(bytes.to_vec(), at).await?;
-        if wrote == bytes.len() { Ok(()) } else { Err(ErrorKind::StorageFull.into()) }
+        self.file.write_all_at(bytes, at)
     }
 
-    async fn finish(self, length: u64) -> io::Result<()> {
-        self.file.truncate(length).await?;
-        self.file.fdatasync().await?;
-        Ok(self.file.close().await?)
+    fn finish(self, length: u64) -> io::Result<()> {
+        self.file.set_len(length)?;
+        self.file.sync_data()
     }
 }
 
@@ -402,30 +379,10 @@ impl File {
 ///
 /// # Errors
 /// What the system says.
-pub async fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()> {
-    match glommio::io::remove(path(engine_dir, group, index)).await {
-        Err(e) if e.raw_os_error() == Some(Errno::NOENT.raw_os_error()) => Ok(()),
-        Err(e) => Err(e.into()),
-        Ok(()) => Ok(()),
-    }
-}
-
-/// As [`files::patiently`], on a glommio executor.
-///
-/// # Errors
-/// Of the last try.
-pub async fn patiently<T, F>(what: &str, mut does: impl FnMut() -> F) -> io::Result<T>
-where
-    F: Future<Output = io::Result<T>>,
-{
-    let mut patience = files::Patience::new();
-    loop {
-        match does().await {
-            Err(error) if patience.bears(what, &error) => {
-                glommio::timer::sleep(files::SCARCE_REST).await;
-            }
-            done => return done,
-        }
+pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()> {
+    match fs::remove_file(path(engine_dir, group, index)) {
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! # How it works
 //!
-//! It is an unpinned glommio executor. Its main task drains the mailbox that the engines fill, and then waits for the
-//! doorbell. Other tasks write snapshots and serve HTTP, which answers from the start of the process. Blocking work has its
-//! own threads: one creates WAL segments (64 MiB of zeros each), one writes the manifest, two handle pages of messages, and
-//! one exports spans. A graceful shutdown first transfers the leadership of every shard.
+//! It is an unpinned [`executor`]. Its main task drains the mailbox that the engines fill, and then waits for the
+//! doorbell. Other tasks queue snapshot writes and serve HTTP, which answers from the start of the process. Blocking work has
+//! its own threads: one writes snapshots, one creates WAL segments (64 MiB of zeros each), one writes the manifest, two handle
+//! pages of messages, and one exports spans. A graceful shutdown first transfers the leadership of every shard.
 //!
 //! # Invariants
 //!
@@ -29,13 +29,12 @@ use engine::effects::Note;
 use engine::ids::NodeId;
 use engine::machine::meta::{Meta, Node, Standing};
 use engine::status::EngineStatus;
-use glommio::io::BufferedFile;
-use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use futures_lite::AsyncReadExt;
 use node::bootstrap::{Prober, RollCalls};
 use node::data_plane::DataPlane;
 use node::data_plane::counters::Counters;
 use node::fatal::Fatal;
-use node::io::executor;
+use node::io::executor::{self, Async};
 use node::mailbox::{Inbox, Post, ToControl, ToCore};
 use node::startup::Startup;
 use node::storage::data_dir::{DataDir, Manifest};
@@ -43,18 +42,16 @@ use pages::Pagers;
 use queries::Queries;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tracing::{debug, error, info, warn};
 use writers::{Job, Writers};
 
-/// Memory that glommio registers for direct I/O here, in bytes.
-const IO_BYTES: usize = 1 << 20;
-/// Entries of the executor's rings.
-const RING_DEPTH: usize = 64;
 /// How often people are told, at most, that the way to a node is too long.
 const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
 /// How long a message for a core rests when the core's mailbox is full.
@@ -128,7 +125,7 @@ pub struct Setup {
 
 /// The running control plane.
 pub struct ControlPlane {
-    thread: ExecutorJoinHandle<Option<Fatal>>,
+    thread: JoinHandle<Option<Fatal>>,
     setup: Sender<Setup>,
 }
 
@@ -137,38 +134,34 @@ impl ControlPlane {
     /// has then been asked to end.
     ///
     /// # Errors
-    /// When the executor itself failed.
+    /// When the control plane's thread panicked.
     pub fn run(self, setup: Setup) -> Result<Option<Fatal>, String> {
         // If its thread is gone, joining it says why.
         let _ = self.setup.send(setup);
-        self.thread.join().map_err(|e| e.to_string())
+        self.thread.join().map_err(|_| "the control plane's thread panicked".into())
     }
 }
 
 /// Starts the control plane. Until it is given a data plane it only answers HTTP, by what `startup` says.
 ///
 /// # Errors
-/// When there is no thread or no executor for it.
+/// When there is no thread for it.
 pub fn start(http: Port, startup: Startup) -> Result<ControlPlane, String> {
     let (setup, given) = crossbeam::channel::bounded(1);
-    let thread = LocalExecutorBuilder::new(Placement::Unbound)
-        .name("tercet-control")
-        .io_memory(IO_BYTES)
-        .ring_depth(RING_DEPTH)
-        .spawn(move || attend(http, startup, given))
-        .map_err(|e| e.to_string())?;
+    let thread = executor::start("tercet-control", move || attend(http, startup, given))
+        .map_err(|e| format!("cannot start the control plane's threads: {e}"))?;
     Ok(ControlPlane { thread, setup })
 }
 
 async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<Fatal> {
     let site = Rc::new(Site::new(startup, &http));
-    let answering = glommio::spawn_local(http::serve(http, Rc::clone(&site)));
-    let telling = glommio::spawn_local(systemd::keep_told(Rc::clone(&site)));
+    let answering = executor::spawn(http::serve(http, Rc::clone(&site)));
+    let telling = executor::spawn(systemd::keep_told(Rc::clone(&site)));
     let ended = loop {
         match given.try_recv() {
             Ok(setup) => break run(setup, &site).await.err(),
             Err(TryRecvError::Disconnected) => break None,
-            Err(TryRecvError::Empty) => glommio::timer::sleep(LOOK_EVERY).await,
+            Err(TryRecvError::Empty) => executor::sleep(LOOK_EVERY).await,
         }
     };
     telling.cancel().await;
@@ -196,7 +189,7 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
     site.serving.get_or_init(|| Serving { facts: Rc::clone(&state.facts), gather: gather(&state) });
     let observer = timings::observe(&state);
 
-    let bell = doorbell(&inbox)?;
+    let mut bell = doorbell(&inbox)?;
     let mut leaders = Leaders::default();
     while state.leave.get() != Leave::Done && state.fatal.borrow().is_none() {
         if stop.is_asked() && state.leave.replace(Leave::Resigning) == Leave::Stays {
@@ -236,7 +229,7 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
         if let Some((_, reason)) = cores.broken() {
             state.fatal.borrow_mut().get_or_insert(reason);
         } else if state.leave.get() != Leave::Done
-            && let Err(e) = bell.read_at(0, 8).await
+            && let Err(e) = wait_for_ring(&mut bell).await
         {
             state.fail(0, Fatal::Ring(format!("waiting for a wake-up event: {e}")));
         }
@@ -253,12 +246,16 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
     state.fatal.take().map_or(Ok(()), Err)
 }
 
-fn doorbell(inbox: &Inbox<ToControl>) -> Result<BufferedFile, Fatal> {
-    let bell = inbox.bell().try_clone_to_owned();
-    let bell = bell.map_err(|e| {
-        Fatal::Ring(format!("no file descriptor for the control plane's wake-up event: {e}"))
-    })?;
-    Ok(executor::file(bell))
+/// Registers the doorbell with the executor. That makes it non-blocking, which is safe because it has no other reader.
+fn doorbell(inbox: &Inbox<ToControl>) -> Result<Async<File>, Fatal> {
+    let bell = inbox.bell().try_clone_to_owned().and_then(|bell| Async::new(File::from(bell)));
+    bell.map_err(|e| Fatal::Ring(format!("cannot watch the control plane's wake-up event: {e}")))
+}
+
+async fn wait_for_ring(bell: &mut Async<File>) -> io::Result<()> {
+    // A read that succeeds at once does not yield, so busy engines could otherwise starve the other tasks.
+    futures_lite::future::yield_now().await;
+    bell.read_exact(&mut [0; 8]).await
 }
 
 /// How far a stop has come that was asked for.
@@ -286,19 +283,19 @@ async fn resign(state: Rc<State>, site: Rc<Site>, stop: Stop, within: Duration) 
             if engines.iter().filter(is_done).count() == state.facts.engines as usize
                 && Instant::now() >= stays_until
             {
-                return Ok(());
+                return;
             }
-            glommio::timer::sleep(LOOK_EVERY).await;
+            executor::sleep(LOOK_EVERY).await;
         }
     };
-    if glommio::timer::timeout(REDIRECTS_FOR + within, handed_over).await.is_err() {
+    if executor::timeout(REDIRECTS_FOR + within, handed_over).await.is_none() {
         warn!(
             "leadership transfer did not finish for every shard within {within:?}; stopping anyway"
         );
     }
     let answers_until = Instant::now() + ANSWERS_FOR;
     while site.is_answering() && Instant::now() < answers_until {
-        glommio::timer::sleep(LOOK_EVERY).await;
+        executor::sleep(LOOK_EVERY).await;
     }
     state.leave.set(Leave::Done);
     stop.bell.ring();
@@ -327,7 +324,7 @@ async fn deliver<T>(to: &Sender<T>, mut message: T) {
             Ok(()) | Err(Disconnected(_)) => return,
             Err(Full(back)) => message = back,
         }
-        glommio::timer::sleep(FULL_REST).await;
+        executor::sleep(FULL_REST).await;
     }
 }
 
@@ -453,7 +450,7 @@ impl State {
     async fn tell_engine(&self, engine: u32, mut message: ToCore) {
         while let Err(back) = self.cores.tell(engine, message) {
             message = back;
-            glommio::timer::sleep(FULL_REST).await;
+            executor::sleep(FULL_REST).await;
         }
     }
 
@@ -584,7 +581,7 @@ fn report(state: &Rc<State>, engine: u32) {
         let json = Report::new(&state.facts, &state.gathered().await).json_for_frame();
         state.tell_engine(engine, ToCore::Report { engine, json }).await;
     };
-    glommio::spawn_local(telling).detach();
+    executor::spawn(telling).detach();
 }
 
 fn gather(state: &Rc<State>) -> http::Gather {

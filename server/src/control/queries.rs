@@ -2,9 +2,10 @@
 
 use super::Cores;
 use crate::http::GATHERED_FOR;
+use async_channel::Sender;
+use async_lock::Mutex;
 use engine::status::EngineStatus;
-use glommio::channels::local_channel::{self, LocalSender};
-use glommio::sync::Semaphore;
+use node::io::executor;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,10 +16,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The questions that are open, and the last answers.
 pub struct Queries {
     next_ticket: Cell<u64>,
-    open: RefCell<BTreeMap<u64, LocalSender<EngineStatus>>>,
+    open: RefCell<BTreeMap<u64, Sender<EngineStatus>>>,
     last: RefCell<Option<(Instant, Vec<EngineStatus>)>>,
     /// One question at a time; whoever waited takes its answers.
-    turn: Semaphore,
+    turn: Mutex<()>,
 }
 
 impl Default for Queries {
@@ -27,7 +28,7 @@ impl Default for Queries {
             next_ticket: Cell::new(1),
             open: RefCell::default(),
             last: RefCell::default(),
-            turn: Semaphore::new(1),
+            turn: Mutex::new(()),
         }
     }
 }
@@ -35,7 +36,7 @@ impl Default for Queries {
 impl Queries {
     /// The state of the engines that answer in time, in order.
     pub async fn ask(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
-        let _turn = self.turn.acquire_permit(1).await;
+        let _turn = self.turn.lock().await;
         if let Some((at, answers)) = &*self.last.borrow()
             && at.elapsed() < GATHERED_FOR
         {
@@ -47,18 +48,15 @@ impl Queries {
     /// The same, as they are after all that they were told so far.
     pub async fn ask_anew(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
-        let (sender, receiver) = local_channel::new_bounded(engines as usize);
+        let (sender, receiver) = async_channel::bounded(engines as usize);
         self.open.borrow_mut().insert(ticket, sender);
         cores.ask(ticket);
         let mut answers = Vec::with_capacity(engines as usize);
         let until = Instant::now() + ANSWER_WITHIN;
         while answers.len() < engines as usize {
             let left = until.saturating_duration_since(Instant::now());
-            let next = async { Ok(receiver.recv().await) };
-            match glommio::timer::timeout(left, next).await {
-                Ok(Some(status)) => answers.push(status),
-                Ok(None) | Err(_) => break,
-            }
+            let Some(Ok(status)) = executor::timeout(left, receiver.recv()).await else { break };
+            answers.push(status);
         }
         self.open.borrow_mut().remove(&ticket);
         answers.sort_by_key(|status| status.engine);

@@ -10,6 +10,7 @@
 //! The watchdog does not require a majority. A node without one is healthy, and restarting it would not bring its peers back.
 
 use crate::http::Site;
+use node::io::executor;
 use std::ffi::OsStr;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -38,7 +39,7 @@ pub async fn keep_told(site: Rc<Site>) {
             told.learn(seen);
         }
         let rest = if told.ready { LOOK_EVERY_MAX } else { STARTING_LOOK_EVERY };
-        glommio::timer::sleep(rest.min(every)).await;
+        executor::sleep(rest.min(every)).await;
     }
 }
 

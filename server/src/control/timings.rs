@@ -3,6 +3,7 @@
 use super::{Cores, State};
 use crate::telemetry::otlp::Exporter;
 use engine::timing::{TimePart, Timing, Trace};
+use node::io::executor;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
     let cores = state.cores.clone();
     let observer = Observer { cores, exporter, slowest: None, told_at: None, told: 0 };
     let observer = Rc::new(RefCell::new(observer));
-    let fetching = glommio::spawn_local(fetch_for_ever(Rc::clone(&observer)));
+    let fetching = executor::spawn(fetch_for_ever(Rc::clone(&observer)));
     async move {
         fetching.cancel().await;
         let mut observer = observer.borrow_mut();
@@ -37,7 +38,7 @@ pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
 
 async fn fetch_for_ever(observer: Rc<RefCell<Observer>>) {
     loop {
-        glommio::timer::sleep(FETCH_EVERY).await;
+        executor::sleep(FETCH_EVERY).await;
         observer.borrow_mut().fetch();
     }
 }

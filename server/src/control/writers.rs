@@ -4,9 +4,8 @@ use super::{Cores, FULL_REST, State};
 use crossbeam::channel::{Receiver, Select, Sender};
 use engine::effects::SnapshotPart;
 use engine::ids::{GroupId, Index};
-use glommio::Task;
-use glommio::channels::local_channel::{self, LocalReceiver, LocalSender};
 use node::fatal::Fatal;
+use node::io::executor::{self, Task, unblock};
 use node::mailbox::ToCore;
 use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::files;
@@ -88,25 +87,25 @@ impl Writers {
     }
 
     /// Starts the task that writes and removes snapshots, in the order in which it is told.
-    pub fn start_snapshots(&self, state: Rc<State>) -> (LocalSender<Job>, Task<()>) {
-        let (sender, receiver) = local_channel::new_bounded(JOBS_WAITING_MAX);
+    pub fn start_snapshots(&self, state: Rc<State>) -> (async_channel::Sender<Job>, Task<()>) {
+        let (sender, receiver) = async_channel::bounded(JOBS_WAITING_MAX);
         let writers = self.clone();
-        let task =
-            glommio::spawn_local(async move { writers.write_snapshots(receiver, &state).await });
+        let task = executor::spawn(async move { writers.write_snapshots(receiver, &state).await });
         (sender, task)
     }
 
-    async fn write_snapshots(&self, jobs: LocalReceiver<Job>, state: &State) {
-        let mut files = BTreeMap::new();
-        while let Some(job) = jobs.recv().await {
+    async fn write_snapshots(&self, jobs: async_channel::Receiver<Job>, state: &State) {
+        let mut unfinished = BTreeMap::new();
+        while let Ok(job) = jobs.recv().await {
             match job {
                 Job::Save { engine, part } => {
                     let dir = segments::engine_dir(&self.data_dir, engine);
                     let (group, index, last) = (part.group, part.index, part.last);
                     let bytes = part.bytes.len() as u64;
-                    if let Err(e) = write_part(&mut files, &dir, engine, part).await {
-                        state.cores.fail(engine, cannot_save(&dir, group, &e));
-                        return;
+                    let (file, into) = (unfinished.remove(&(engine, group)), dir.clone());
+                    match unblock(move || write_part(file, &into, &part)).await {
+                        Ok(file) => unfinished.extend(file.map(|file| ((engine, group), file))),
+                        Err(e) => return state.cores.fail(engine, cannot_save(&dir, group, &e)),
                     }
                     state.cores.wrote(engine, bytes);
                     if last {
@@ -116,7 +115,7 @@ impl Writers {
                 }
                 Job::Drop { engine, group, index } => {
                     let dir = segments::engine_dir(&self.data_dir, engine);
-                    if let Err(e) = snapshots::remove(&dir, group, index).await {
+                    if let Err(e) = unblock(move || snapshots::remove(&dir, group, index)).await {
                         // It costs space until the next start, and no more.
                         tracing::warn!(%group, %index, engine, "cannot remove a snapshot: {e}");
                     }
@@ -147,26 +146,19 @@ pub fn start_manifest(
     Ok((sender, thread))
 }
 
-/// Writes a part; the first one makes the file, the last one finishes it.
-async fn write_part(
-    files: &mut BTreeMap<(u32, GroupId), Writing>,
+/// Writes a part, and returns the file if more parts follow. The first part creates the file, and the last one finishes it.
+fn write_part(
+    file: Option<Writing>,
     engine_dir: &Path,
-    engine: u32,
-    part: SnapshotPart,
-) -> io::Result<()> {
-    let key = (engine, part.group);
-    if part.offset == 0 {
-        let begin = || Writing::begin(engine_dir, part.group, part.index, part.term);
-        let begun = snapshots::patiently("a snapshot", begin).await?;
-        files.insert(key, begun);
-    }
-    let file = files.get_mut(&key).expect("a snapshot's first part comes first");
-    file.add(&part.bytes).await?;
-    if part.last {
-        let file = files.remove(&key).expect("it was just written to");
-        file.finish().await?;
-    }
-    Ok(())
+    part: &SnapshotPart,
+) -> io::Result<Option<Writing>> {
+    let begin = || Writing::begin(engine_dir, part.group, part.index, part.term);
+    let mut file = match part.offset {
+        0 => files::patiently("a snapshot", begin)?,
+        _ => file.expect("a snapshot's first part comes first"),
+    };
+    file.add(&part.bytes)?;
+    if part.last { file.finish().map(|()| None) } else { Ok(Some(file)) }
 }
 
 fn cannot_keep(data_dir: &Path, e: &io::Error) -> Fatal {

@@ -12,6 +12,7 @@ use crate::manifest::CODEC;
 use crate::{console, router};
 use node::bootstrap::{self, JoinError, JoinPlan};
 use node::host::environment;
+use node::io::executor::Async;
 use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
 use node::startup::Startup;
 use node::storage::data_dir::{DataDir, Manifest};
@@ -62,7 +63,8 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
     let origins = config.cors_origins.clone().unwrap_or_default();
     let settings = console::Configured::of(&config);
     let port = Port {
-        listener: asked,
+        listener: Async::new(asked)
+            .map_err(|e| Failure::System(format!("cannot watch the HTTP port: {e}")))?,
         connections: config.http_connections_max() as usize,
         front: Box::new(move |site| router::front(site, &origins, settings)),
     };

@@ -5,13 +5,14 @@ use super::socket::Socket;
 use super::{Answer, Body, CLOGGED, Front, Site, WATCHED, problem, sleep, watched};
 use futures_lite::future::or;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use glommio::net::TcpStream;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode};
+use node::io::executor::Async;
 use std::convert::Infallible;
 use std::io;
+use std::net::{Shutdown, TcpStream};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -26,9 +27,9 @@ const SMALL_BYTES_MAX: usize = 32 << 10;
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or is ousted.
-pub async fn converse(stream: TcpStream, slot: Rc<Slot>, site: Rc<Site>, front: Rc<Front>) {
+pub async fn converse(stream: Async<TcpStream>, slot: Rc<Slot>, site: Rc<Site>, front: Rc<Front>) {
     // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
-    let _ = stream.set_nodelay(true);
+    let _ = stream.get_ref().set_nodelay(true);
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
         let (slot, site, front) = (Rc::clone(&slot), Rc::clone(&site), Rc::clone(&front));
@@ -97,7 +98,7 @@ fn closing(mut answer: Answer) -> Answer {
 }
 
 /// Says a last word that hyper does not, and waits for the other side to close.
-async fn close(mut stream: TcpStream, last: Option<Answer>) -> io::Result<()> {
+async fn close(mut stream: Async<TcpStream>, last: Option<Answer>) -> io::Result<()> {
     if let Some(answer) = last.map(closing) {
         let body = answer.body().bytes().expect("a problem is whole");
         let mut head =
@@ -107,7 +108,7 @@ async fn close(mut stream: TcpStream, last: Option<Answer>) -> io::Result<()> {
         }
         stream.write_all(&[head.as_bytes(), b"\r\n", body].concat()).await?;
     }
-    stream.shutdown(std::net::Shutdown::Write).await?;
+    stream.get_ref().shutdown(Shutdown::Write)?;
     let mut unread = vec![0; HEAD_BYTES_MAX];
     while stream.read(&mut unread).await? > 0 {
         futures_lite::future::yield_now().await;

@@ -1,6 +1,6 @@
 //! The HTTP transport: connections, their limits, and the monitoring paths. All other paths go to the [`Front`].
 //!
-//! It runs hyper over glommio's sockets, on the control plane's thread. However many monitoring requests arrive, a data thread
+//! It runs hyper on the control plane's executor. However many monitoring requests arrive, a data thread
 //! answers at most one short status query per [`GATHERED_FOR`].
 //!
 //! | path | response |
@@ -25,18 +25,20 @@ mod slots;
 mod socket;
 mod connection;
 
+pub use node::io::executor::sleep;
 pub use response::{Answer, Body, nothing, problem, respond};
 
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::status::{Facts, Gathered, Report};
-use glommio::sync::Semaphore;
+use async_channel::{Receiver, Sender};
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, ALLOW, HeaderValue};
 use hyper::{Method, Request, StatusCode};
-use node::io::executor;
+use node::io::executor::{self, Async};
 use node::startup::Startup;
 use slots::Slots;
 use std::cell::OnceCell;
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -63,7 +65,7 @@ pub type Front = Box<dyn Fn(Request<Incoming>) -> Later<Answer>>;
 /// The port, before it is served.
 pub struct Port {
     /// Its socket.
-    pub listener: std::net::TcpListener,
+    pub listener: Async<std::net::TcpListener>,
     /// How many connections it has slots for.
     pub connections: usize,
     /// Makes the front, on the thread that serves it.
@@ -77,8 +79,8 @@ pub struct Site {
     /// Set once it has started.
     pub serving: OnceCell<Serving>,
     slots: Rc<Slots>,
-    /// Has no permits, and is closed when the node stops.
-    stop: Semaphore,
+    /// A channel that carries nothing, and is closed when the node stops.
+    stop: (Sender<Infallible>, Receiver<Infallible>),
 }
 
 /// What there is to see of a node that has started.
@@ -93,18 +95,18 @@ impl Site {
     /// Of a node that starts.
     pub fn new(startup: Startup, port: &Port) -> Site {
         let (serving, slots) = (OnceCell::new(), Rc::new(Slots::new(port.connections)));
-        Site { startup, serving, slots, stop: Semaphore::new(0) }
+        Site { startup, serving, slots, stop: async_channel::bounded(1) }
     }
 
     /// The node stops: each connection ends after its answer.
     pub fn stop(&self) {
         self.slots.close();
-        self.stop.close();
+        self.stop.0.close();
     }
 
     /// Waits until the node stops.
     pub async fn stopping(&self) {
-        let _closed = self.stop.acquire(1).await;
+        let _closed = self.stop.1.recv().await;
     }
 
     /// Whether more than [`slots::ANSWERS_BYTES_MAX`] of answers wait to be written.
@@ -118,27 +120,21 @@ impl Site {
     }
 }
 
-/// Waits so long, and lets others use the thread.
-pub async fn sleep(time: Duration) {
-    glommio::timer::sleep(time).await;
-}
-
 /// Runs a task beside the others of this thread, to its end.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
-    glommio::spawn_local(task).detach();
+    executor::spawn(task).detach();
 }
 
 /// Serves until the task is dropped.
 pub async fn serve(port: Port, site: Rc<Site>) {
     // A crowd that connects at once is not to wait for its SYNs to be repeated. If this fails, it does.
     let _ = rustix::net::listen(&port.listener, i32::try_from(port.connections).unwrap_or(-1));
-    let listener = executor::listener(port.listener);
     let front = Rc::new((port.front)(Rc::clone(&site)));
     let accept = async {
         let mut has_failed = false;
         loop {
-            match listener.accept().await {
-                Ok(stream) => {
+            match port.listener.accept().await {
+                Ok((stream, _)) => {
                     has_failed = false;
                     let slot = site.slots.take().await;
                     spawn(connection::converse(stream, slot, Rc::clone(&site), Rc::clone(&front)));

@@ -1,11 +1,12 @@
-//! Adapts a glommio socket to hyper's I/O traits, and reports its traffic to the connection's slot.
+//! Adapts a socket to hyper's I/O traits, and reports its traffic to the connection's slot.
 
 use super::slots::Slot;
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use glommio::net::TcpStream;
 use hyper::StatusCode;
 use hyper::rt::{Read, ReadBufCursor, Write};
+use node::io::executor::Async;
 use std::io::Result;
+use std::net::TcpStream;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -15,19 +16,19 @@ const READ_BYTES: usize = 4096;
 /// Where the status stands in the first line of an answer.
 const STATUS_AT: std::ops::Range<usize> = 9..12;
 
-/// A socket between glommio and hyper.
+/// A socket that hyper can read and write.
 pub struct Socket {
-    pub stream: TcpStream,
+    pub stream: Async<TcpStream>,
     /// hyper answers a head that it can't read by itself, and without a body. That answer is not sent: this is its status.
     pub withheld: Option<StatusCode>,
     slot: Rc<Slot>,
-    /// Where glommio reads to, since hyper's own buffer is not initialized.
+    /// The buffer for reads, since hyper's own buffer is not initialized.
     buffer: Box<[u8; READ_BYTES]>,
 }
 
 impl Socket {
     /// Takes a stream over.
-    pub fn new(stream: TcpStream, slot: Rc<Slot>) -> Socket {
+    pub fn new(stream: Async<TcpStream>, slot: Rc<Slot>) -> Socket {
         Socket { stream, withheld: None, slot, buffer: Box::new([0; READ_BYTES]) }
     }
 }

@@ -11,7 +11,6 @@ use engine::status::{
     CircleCounts, CopiesStatus, EngineStatus, GroupStatus, JournalStatus, MachineStatus,
     PeerStatus, TwinStatus,
 };
-use glommio::{LocalExecutorBuilder, Placement};
 use node::data_plane::counters::Counters;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -149,15 +148,14 @@ fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
 fn site(leader: Option<u32>) -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let serving = LocalExecutorBuilder::new(Placement::Unbound).io_memory(1 << 16).spawn(
-        move || async move {
-            let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
-            let port = Port { listener, connections: SLOTS, front: Box::new(|_| Box::new(front)) };
-            let site = Site::new(Startup::default(), &port);
-            site.serving.get_or_init(|| Serving { facts: facts().into(), gather });
-            serve(port, Rc::new(site)).await;
-        },
-    );
+    let listener = Async::new(listener).unwrap();
+    let serving = executor::start("site", move || async move {
+        let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
+        let port = Port { listener, connections: SLOTS, front: Box::new(|_| Box::new(front)) };
+        let site = Site::new(Startup::default(), &port);
+        site.serving.get_or_init(|| Serving { facts: facts().into(), gather });
+        serve(port, Rc::new(site)).await;
+    });
     drop(serving.unwrap());
     address
 }

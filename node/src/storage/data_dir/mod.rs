@@ -359,7 +359,6 @@ impl DataDir {
         }
         let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         written.map_err(|e| refused(e, "writing LOCK"))?;
-        // glommio opens a directory by an absolute path only.
         let path = path.canonicalize().map_err(|e| refused(e, "resolving its path"))?;
         Ok(DataDir { path, codec, _lock: lock })
     }

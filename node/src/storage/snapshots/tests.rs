@@ -1,15 +1,8 @@
 use super::*;
 use crate::testing::TempDir;
 use engine::ids::Term;
-use glommio::{LocalExecutorBuilder, Placement};
 
 const GROUP: GroupId = GroupId(7);
-
-/// Runs on an executor as the control plane's.
-fn run<T: Send + 'static>(work: impl Future<Output = T>) -> T {
-    let executor = LocalExecutorBuilder::new(Placement::Unbound).io_memory(1 << 20).make();
-    executor.unwrap().run(work)
-}
 
 fn state(length: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 7 + at / 251) as u8).collect()
@@ -17,16 +10,11 @@ fn state(length: usize) -> Vec<u8> {
 
 /// Saves a state in parts of this size.
 fn save(dir: &Path, index: u64, state: &[u8], part: usize) {
-    run({
-        let (dir, state) = (dir.to_owned(), state.to_vec());
-        async move {
-            let mut file = Writing::begin(&dir, GROUP, Index(index), Term(3)).await.unwrap();
-            for part in state.chunks(part) {
-                file.add(part).await.unwrap();
-            }
-            file.finish().await.unwrap();
-        }
-    });
+    let mut file = Writing::begin(dir, GROUP, Index(index), Term(3)).unwrap();
+    for part in state.chunks(part) {
+        file.add(part).unwrap();
+    }
+    file.finish().unwrap();
 }
 
 /// All of a snapshot's state.
@@ -66,29 +54,21 @@ fn a_snapshot_is_saved_where_there_is_no_direct_io() {
     let temp = TempDir::new();
     prepare(temp.path()).unwrap();
     let saved = state(PIECE_BYTES + 9);
-    let new = path(temp.path(), GROUP, Index(1)).with_extension("snap.new");
-    run({
-        let (dir, saved) = (temp.path().to_owned(), saved.clone());
-        async move {
-            let mut file = Writing::begin(&dir, GROUP, Index(1), Term(3)).await.unwrap();
-            file.file = File { file: BufferedFile::create(&new).await.unwrap(), direct: None };
-            file.add(&saved).await.unwrap();
-            file.finish().await.unwrap();
-        }
-    });
+    let mut file = Writing::begin(temp.path(), GROUP, Index(1), Term(3)).unwrap();
+    file.file.direct = None;
+    file.add(&saved).unwrap();
+    file.finish().unwrap();
     assert_eq!(loaded(temp.path(), Index(1)).unwrap(), Some(saved));
 }
 
 #[test]
 fn a_snapshot_that_is_not_finished_has_a_temporary_name() {
     let temp = engine_dir();
-    let dir = temp.path().to_owned();
-    run(async move {
-        let mut file = Writing::begin(&dir, GROUP, Index(1), Term(3)).await.unwrap();
-        file.add(&state(3 * PIECE_BYTES)).await.unwrap();
-    });
+    let mut file = Writing::begin(temp.path(), GROUP, Index(1), Term(3)).unwrap();
+    file.add(&state(3 * PIECE_BYTES)).unwrap();
+    drop(file);
     assert!(loaded(temp.path(), Index(1)).unwrap().is_none());
-    assert!(super::dir(temp.path()).join("g7-1.snap.new").exists());
+    assert!(dir(temp.path()).join("g7-1.snap.new").exists());
 }
 
 #[test]
@@ -127,8 +107,8 @@ fn what_was_not_finished_and_what_no_journal_names_is_removed() {
     assert!(!unfinished.exists() && strange.exists());
     assert!(loaded(temp.path(), Index(1)).unwrap().is_none());
     assert!(loaded(temp.path(), Index(2)).unwrap().is_some());
-    run(remove(temp.path(), GROUP, Index(2))).unwrap();
-    run(remove(temp.path(), GROUP, Index(2))).unwrap();
+    remove(temp.path(), GROUP, Index(2)).unwrap();
+    remove(temp.path(), GROUP, Index(2)).unwrap();
     assert!(loaded(temp.path(), Index(2)).unwrap().is_none());
 }
 
