@@ -27,43 +27,7 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 
 /// Whether nothing was done because no descriptor was free: in this process, or in the system.
 pub fn is_scarce(error: &io::Error) -> bool {
-    match error.raw_os_error() {
-        Some(code) => code == libc::EMFILE || code == libc::ENFILE,
-        // glommio keeps no more of it than the text.
-        None => {
-            let text = error.to_string();
-            let says = |code: i32| text.contains(&format!("(os error {code})"));
-            says(libc::EMFILE) || says(libc::ENFILE)
-        }
-    }
-}
-
-/// How a want of descriptors is waited out.
-pub(crate) struct Patience {
-    until: Instant,
-    tell_at: Instant,
-}
-
-impl Patience {
-    pub fn new() -> Patience {
-        let now = Instant::now();
-        Patience { until: now + SCARCE_MAX, tell_at: now }
-    }
-
-    /// Whether it is worth another try after a rest.
-    pub fn bears(&mut self, what: &str, error: &io::Error) -> bool {
-        let now = Instant::now();
-        if !is_scarce(error) || now >= self.until {
-            return false;
-        }
-        if now >= self.tell_at {
-            self.tell_at = now + TELL_EVERY;
-            tracing::warn!(
-                "waiting for a free file descriptor for {what}: {error}. Raise the open-file limit (ulimit -n)"
-            );
-        }
-        true
-    }
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 /// Does something that may be begun again, until it is not for want of descriptors that it fails.
@@ -71,10 +35,19 @@ impl Patience {
 /// # Errors
 /// Of the last try.
 pub fn patiently<T>(what: &str, mut does: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let mut patience = Patience::new();
+    let mut tell_at = Instant::now();
+    let until = tell_at + SCARCE_MAX;
     loop {
         match does() {
-            Err(error) if patience.bears(what, &error) => std::thread::sleep(SCARCE_REST),
+            Err(error) if is_scarce(&error) && Instant::now() < until => {
+                if Instant::now() >= tell_at {
+                    tell_at = Instant::now() + TELL_EVERY;
+                    tracing::warn!(
+                        "waiting for a free file descriptor for {what}: {error}. Raise the open-file limit (ulimit -n)"
+                    );
+                }
+                std::thread::sleep(SCARCE_REST);
+            }
             done => return done,
         }
     }
@@ -101,13 +74,5 @@ mod tests {
             assert_eq!(fails(code, 1).unwrap_err().raw_os_error(), Some(code));
             assert_eq!(tries.get(), 1, "once");
         }
-    }
-
-    #[test]
-    fn it_is_known_by_its_text_too() {
-        let text = io::Error::from_raw_os_error(libc::EMFILE).to_string();
-        assert!(is_scarce(&io::Error::other(format!("opening x: {text}"))));
-        let text = io::Error::from_raw_os_error(libc::EIO).to_string();
-        assert!(!is_scarce(&io::Error::other(text)));
     }
 }
