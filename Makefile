@@ -62,6 +62,11 @@ cache-traces: bench-programs ## Hit rates under six traces, beside LRU and the o
 pair: release ## Compare the server with that of an older version, loaded in turns: ratios (OLDER=commit)
 	older="$$(.ci/older "$(TARGET)" "$(OLDER)")" && $(BENCH) pair --before "$$older" --after "$(TARGET)/release/tercetd"
 
+.PHONY: pair-io
+pair-io: bench-programs ## Compare the epoll backend (after) with io_uring (before), loaded in turns: ratios
+	TERCET_IO=uring $(BENCH) pair --before "$(TARGET)/release/tercetd" --after "$(TARGET)/release/tercetd" \
+		--after-flag=--io=epoll --scenario cache-put,cache-get --shape 64x1,64x16
+
 .PHONY: crowds
 crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessions fall silent, ten million locks be held (12 GB of memory)
 	$(BENCH) crowds
@@ -126,6 +131,12 @@ test: pure ## Run every test, and check that the core builds without std
 	$(CARGO) test -p wire
 	$(MAKE) compat
 
+# It chooses the same packages and features as `make test`, so after that it builds nothing.
+.PHONY: test-epoll
+test-epoll: ## Run the tests that do I/O again with io_uring denied, so that everything falls back to epoll
+	.ci/without_io_uring.py $(CARGO) test --workspace --all-features --lib -- bench:: data_plane:: io:: net:: storage::
+	.ci/without_io_uring.py $(CARGO) test --workspace --all-features --test main
+
 # The first command links `client` without features, which a build of the whole workspace cannot do.
 .PHONY: compat
 compat: ## Check that the programs and the stored data of each release still work (ONLY=stored, surface or programs)
@@ -186,7 +197,7 @@ console-pictures: ## Take the pictures of docs/operate/console.md anew (needs ch
 		pngquant --force --strip --nofs --output "docs/$$picture" 64 "$(TARGET)/$$picture"; done
 
 .PHONY: chaos
-chaos: release ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; as root)
+chaos: release ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TERCET_IO=epoll; as root)
 	$(BENCH) chaos --nodes 3 --minutes 6 --seed $(SEED) --json "$(REPORTS)/chaos/3-nodes.json"
 	$(BENCH) chaos --nodes 5 --minutes 6 --seed $(SEED) --json "$(REPORTS)/chaos/5-nodes.json"
 	$(BENCH) chaos --nodes 3 --minutes 0 --kills 20 --seed $(SEED) --json "$(REPORTS)/chaos/kills.json"

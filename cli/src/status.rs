@@ -14,6 +14,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use wire::text::Readable;
 
 /// A document of a node's state is never larger, in bytes.
 const STATUS_BYTES_MAX: u64 = 16 << 20;
@@ -196,6 +197,13 @@ fn table(
             out,
             "{id:<4}  {address:<width$}  {state}  {phi:<4}  {between:>10}  {here:>10}  {engines:>7}  {leads}"
         );
+    }
+    for (node, status) in nodes.iter().zip(statuses(probes)) {
+        // io_uring is the normal case. `--json` has the backend of every node.
+        if let Some(status) = status.filter(|status| status["io"] == "epoll") {
+            let why = status["io_why"].as_str().unwrap_or_default().readable();
+            let _ = writeln!(out, "node {} uses epoll: {why}", node.id);
+        }
     }
     out.push_str(&table::troubles(view, output));
     out.push_str(&page_troubles(view, probes, output));

@@ -22,7 +22,7 @@ pub enum Fatal {
     #[error("E203 writing a snapshot failed: {0}. Check the disk, then restart the node")]
     SnapshotWrite(String),
     /// The ring failed.
-    #[error("E204 io_uring failed: {0}. Check the kernel log, then restart the node")]
+    #[error("E204 the I/O backend failed: {0}. Check the kernel log, then restart the node")]
     Ring(String),
     /// The manifest could not be written.
     #[error(

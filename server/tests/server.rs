@@ -309,11 +309,11 @@ fn a_start_that_can_not_be_is_refused_in_one_line() {
     }
 }
 
-/// A node that may open so many files.
-fn start_with_files(files: u32, data_dir: &Path, listen: SocketAddr, http: SocketAddr) -> Command {
+/// A node under a resource limit, given as the arguments of `ulimit`.
+fn start_limited(limit: &str, data_dir: &Path, listen: SocketAddr, http: SocketAddr) -> Command {
     let (listen, http) = (listen.to_string(), http.to_string());
     let mut command = Command::new("bash");
-    let script = format!("ulimit -n {files}; exec \"$0\" \"$@\"");
+    let script = format!("ulimit {limit}; exec \"$0\" \"$@\"");
     command.args(["-c", &script, env!("CARGO_BIN_EXE_tercetd")]);
     command.args(["--data-dir", data_dir.to_str().unwrap(), "--listen", &listen, "--http", &http]);
     command.args(["--pin", "none", "--segment-size", "20MiB", "--cores", "1", "--engines", "1"]);
@@ -326,7 +326,7 @@ fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
     let place = Place::new("files");
     let [listen, http] = free();
     let dir = place.0.join("data");
-    let mut node = Node::spawn(start_with_files(400, &dir, listen, http), &dir, http);
+    let mut node = Node::spawn(start_limited("-n 400", &dir, listen, http), &dir, http);
     node.wait_for("/readyz");
     let open = || std::fs::read_dir(format!("/proc/{}/fd", node.child.id())).unwrap().count();
     let quiet = open();
@@ -355,10 +355,34 @@ fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
 fn a_node_that_may_open_hardly_any_files_says_so_and_does_not_start() {
     let place = Place::new("no-files");
     let [listen, http] = free();
-    let mut command = start_with_files(140, &place.0.join("data"), listen, http);
+    let mut command = start_limited("-n 140", &place.0.join("data"), listen, http);
     let Output { status, stderr, .. } = command.stdout(Stdio::piped()).output().unwrap();
     let text = String::from_utf8(stderr).unwrap();
     let line = text.lines().find(|line| line.starts_with("tercetd: ")).unwrap_or_default();
     assert!(line.contains("E308 ") && line.contains("ulimit -n"), "{text}");
     assert_eq!(status.code(), Some(71));
+}
+
+#[test]
+fn with_little_locked_memory_auto_serves_on_epoll_and_uring_is_refused() {
+    let place = Place::new("memlock");
+    let [listen, http] = free();
+    let dir = place.0.join("data");
+    let start = |io| {
+        let mut command = start_limited("-l 64", &dir, listen, http);
+        command.args(["--io", io]);
+        command
+    };
+    let Output { status, stderr, .. } = start("uring").output().unwrap();
+    let text = String::from_utf8(stderr).unwrap();
+    assert!(text.contains("tercetd: E30") && text.contains("use --io "), "{text}");
+    assert_eq!(status.code(), Some(71));
+    assert!(!dir.exists(), "nothing is created");
+
+    let mut node = Node::spawn(start("auto"), &dir, http);
+    node.wait_for("/readyz");
+    let status = node.status();
+    assert_eq!(status["io"], "epoll");
+    assert!(text.contains(status["io_why"].as_str().unwrap()), "{status}");
+    assert_eq!(node.stop(), Some(0));
 }

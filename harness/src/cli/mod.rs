@@ -276,6 +276,9 @@ struct PairArguments {
     /// The server as it is.
     #[arg(long, value_name = "PATH")]
     after: PathBuf,
+    /// A flag for the nodes of the second server only, such as --after-flag=--io=epoll; may be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    after_flag: Vec<String>,
     /// What to measure.
     #[arg(
         long,

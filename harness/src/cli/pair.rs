@@ -67,6 +67,9 @@ fn start(arguments: &PairArguments, dir: &Path, at: usize) -> Result<Cluster, Fa
     let (tercetd, name) = [(&arguments.before, "before"), (&arguments.after, "after")][at];
     let (mut config, _) = cluster_config(&arguments.cluster, &dir.join(name));
     config.tercetd = Some(tercetd.clone());
+    if at == 1 {
+        config.flags.extend_from_slice(&arguments.after_flag);
+    }
     Ok(Cluster::start(config)?)
 }
 

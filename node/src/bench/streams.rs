@@ -16,7 +16,6 @@
 //! - A slot is free only when its socket has no submission in flight, so a late completion never refers to a new socket.
 
 use crate::io::ring::{BufferRing, Completion, Park, Ring, RingError, RingStats, Sizes};
-use io_uring::{opcode, types};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
@@ -220,17 +219,12 @@ impl Streams {
         let stream = &mut self.streams[slot];
         let socket = stream.socket.as_ref().expect("only attached streams send").as_raw_fd();
         let rest = &stream.flying[stream.sent..];
-        let length = u32::try_from(rest.len()).expect("what is gathered in a turn is small");
-        let entry = opcode::Send::new(types::Fd(socket), rest.as_ptr(), length)
-            .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
-            .build()
-            .user_data(SEND | slot as u64);
         stream.sending = true;
         self.sends_new += 1;
         self.sends += 1;
         // SAFETY: the bytes are in `flying`, which is not touched while `sending` is true, and which
         // `drop` frees only after the kernel is done with it.
-        unsafe { self.ring.push(&entry) }
+        unsafe { self.ring.send(socket, rest, SEND | slot as u64) }
     }
 }
 

@@ -69,9 +69,7 @@ pub enum StartError {
         /// Why it failed.
         error: io::Error,
     },
-    /// No executor.
-    #[error(
-        "E307 cannot start an async executor: {0}. Raise the limits on processes and open files"
-    )]
+    /// No thread, or no executor on it.
+    #[error("E307 cannot start a data thread: {0}. Raise the limits on processes and open files")]
     Executor(String),
 }

@@ -1,8 +1,8 @@
 //! The data plane: starting its threads, sending them messages and stopping them.
 //!
-//! [`start`] creates one glommio executor per thread. glommio pins the thread and runs a single task, the event loop of
-//! `worker`. That loop blocks in its own ring, and yields to glommio only after its doorbell has rung. Engine `e` runs on
-//! thread `e % threads`, so a node can have fewer CPUs than engines.
+//! Each thread runs the event loop of `worker`, which blocks in its own ring. With io_uring, that loop is the single task of
+//! a glommio executor, and yields to it only after its doorbell has rung. glommio needs io_uring, so with epoll the thread runs
+//! the loop directly. Engine `e` runs on thread `e % threads`, so a node can have fewer CPUs than engines.
 
 mod common;
 pub mod counters;
@@ -17,7 +17,7 @@ pub use error::StartError;
 pub use plan::{LoadSnapshot, MakeConfig, Plan};
 
 use crate::fatal::{Fatal, Latch};
-use crate::io::ring::require_memlock;
+use crate::io::ring::backend::{self, Backend};
 use crate::mailbox::{CORE_MAILBOX_MAX, TIMINGS_MAX, ToCore, mailbox};
 use crate::net::links::{AddressBook, Identity};
 use crate::storage::stamps;
@@ -25,17 +25,17 @@ use common::{Common, thread_of};
 use counters::Counters;
 use crossbeam::queue::ArrayQueue;
 use engine::timing::Timing;
-use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use futures_lite::future::block_on;
+use glommio::{LocalExecutorBuilder, Placement};
+use rustix::thread::{CpuSet, sched_setaffinity};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use worker::{Pause, Worker, WorkerSetup};
 
 /// Memory that glommio registers for files of its own, in bytes: its least. Ours go through our ring.
 const GLOMMIO_IO_BYTES: usize = 64 << 10;
-/// What glommio refuses to start below, in KiB of locked memory.
-const GLOMMIO_MEMLOCK_KIB: u64 = 512;
 /// Entries of glommio's own rings.
 const GLOMMIO_RING_DEPTH: usize = 16;
 /// How often a thread asks glommio whether something is due there, unless it is rung.
@@ -44,7 +44,7 @@ const GLOMMIO_PREEMPT: Duration = Duration::from_secs(1);
 /// The running data plane.
 pub struct DataPlane {
     common: Arc<Common>,
-    threads: Vec<ExecutorJoinHandle<Result<(), Fatal>>>,
+    threads: Vec<JoinHandle<Result<(), Fatal>>>,
     stamper: JoinHandle<()>,
 }
 
@@ -55,7 +55,7 @@ pub struct DataPlane {
 pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     assert!(plan.threads > 0, "a node has at least one thread");
     assert!(plan.threads <= plan.engines, "a thread without an engine has nothing to do");
-    require_memlock(GLOMMIO_MEMLOCK_KIB)?;
+    let backend = backend::current()?.backend;
     let io = |what: &str| {
         let what = what.to_owned();
         move |error| StartError::Io { what, error }
@@ -85,60 +85,85 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     let mut plane =
         DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count), stamper };
     for (thread, inbox) in inboxes.into_iter().enumerate() {
-        plane
-            .threads
-            .push(spawn(WorkerSetup { thread, inbox, common: Arc::clone(&common) }, &ready)?);
+        let setup = WorkerSetup { thread, inbox, common: Arc::clone(&common) };
+        let report = ready.clone();
+        let builder = thread::Builder::new().name(format!("tercet-core-{thread}"));
+        match builder.spawn(move || run_thread(backend, setup, report)) {
+            Ok(thread) => plane.threads.push(thread),
+            Err(error) => _ = ready.send(Err(StartError::Executor(error.to_string()))),
+        }
     }
     drop(ready);
-    // Ends when every thread has said how it went, or could not even begin.
+    // Ends when every thread has reported and dropped its sender.
     let reports: Vec<Result<(), StartError>> = opened.iter().collect();
-    let begun = reports.len();
-    let failed = reports.into_iter().find_map(Result::err);
-    if begun == count && failed.is_none() {
+    let complete = reports.len() == count;
+    let panicked = || (!complete).then(|| StartError::Executor("a thread panicked".into()));
+    let Some(failed) = reports.into_iter().find_map(Result::err).or_else(panicked) else {
         return Ok(plane);
-    }
+    };
     plane.stop();
-    let why = plane.join_all();
-    Err(failed.unwrap_or_else(|| {
-        StartError::Executor(why.into_iter().flatten().next().unwrap_or_default())
-    }))
+    // The reason why the start failed matters more than how the other threads ended.
+    let _ = plane.join();
+    Err(failed)
 }
 
-/// Starts one thread, which reports to `ready` once its engines are open.
-fn spawn(
-    setup: WorkerSetup,
-    ready: &mpsc::Sender<Result<(), StartError>>,
-) -> Result<ExecutorJoinHandle<Result<(), Fatal>>, StartError> {
-    let cpus = setup.common.plan.cpus.as_ref();
-    let placement = cpus.map_or(Placement::Unbound, |cpus| Placement::Fixed(cpus[setup.thread]));
-    let ready = ready.clone();
-    LocalExecutorBuilder::new(placement)
-        .name(&format!("tercet-core-{}", setup.thread))
-        .io_memory(GLOMMIO_IO_BYTES)
-        .ring_depth(GLOMMIO_RING_DEPTH)
-        .preempt_timer(GLOMMIO_PREEMPT)
-        .spawn(move || thread(setup, ready))
-        .map_err(|error| StartError::Executor(error.to_string()))
+/// A thread's report: its engines are open, or why not. If nobody receives it, a stop is on its way.
+type Ready = mpsc::Sender<Result<(), StartError>>;
+
+/// Pins the calling thread, and serves its engines: as a glommio task with io_uring, and directly with epoll.
+fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), Fatal> {
+    let cpu = setup.common.plan.cpus.as_ref().map(|cpus| cpus[setup.thread]);
+    let failed = match backend {
+        Backend::Uring => {
+            let builder =
+                LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
+                    .io_memory(GLOMMIO_IO_BYTES)
+                    .ring_depth(GLOMMIO_RING_DEPTH)
+                    .preempt_timer(GLOMMIO_PREEMPT);
+            match builder.make() {
+                Ok(executor) => {
+                    return executor.run(serve(setup, ready, || async {
+                        glommio::executor().yield_now().await
+                    }));
+                }
+                Err(error) => error.to_string(),
+            }
+        }
+        Backend::Epoll => match cpu.map_or(Ok(()), pin) {
+            Ok(()) => return block_on(serve(setup, ready, || async {})),
+            Err(error) => format!("pinning a thread failed: {error}"),
+        },
+    };
+    let _ = ready.send(Err(StartError::Executor(failed)));
+    Ok(())
 }
 
-/// What a thread does: open, then loop until it is told to stop or can't go on.
-async fn thread(
+fn pin(cpu: usize) -> rustix::io::Result<()> {
+    if cpu >= CpuSet::MAX_CPU {
+        return Err(rustix::io::Errno::INVAL);
+    }
+    let mut set = CpuSet::new();
+    set.set(cpu);
+    sched_setaffinity(None, &set)
+}
+
+/// Opens a thread's engines, and runs them until the thread is told to stop or cannot go on.
+async fn serve<F: Future>(
     setup: WorkerSetup,
-    ready: mpsc::Sender<Result<(), StartError>>,
+    ready: Ready,
+    yield_now: impl Fn() -> F,
 ) -> Result<(), Fatal> {
     let common = Arc::clone(&setup.common);
-    let opened = Worker::open(setup);
-    let (report, core) = match opened {
-        Ok(core) => (Ok(()), Some(core)),
+    let (report, worker) = match Worker::open(setup) {
+        Ok(worker) => (Ok(()), Some(worker)),
         Err(error) => (Err(error), None),
     };
-    // Nobody listens only when the start was given up: then a stop is on its way.
     let _ = ready.send(report);
     drop(ready);
-    let Some(mut core) = core else { return Ok(()) };
+    let Some(mut worker) = worker else { return Ok(()) };
     loop {
-        match core.run() {
-            Ok(Pause::Rung) => glommio::executor().yield_now().await,
+        match worker.run() {
+            Ok(Pause::Rung) => _ = yield_now().await,
             Ok(Pause::Stopped) => return Ok(()),
             Err((engine, reason)) => {
                 common.fail(engine, reason.clone());
@@ -209,10 +234,5 @@ impl DataPlane {
         let _ = self.common.stamps.send(None);
         let _ = self.stamper.join();
         result
-    }
-
-    /// Waits for every thread and says why those ended that never began.
-    fn join_all(self) -> Vec<Option<String>> {
-        self.threads.into_iter().map(|t| t.join().err().map(|error| error.to_string())).collect()
     }
 }

@@ -1,17 +1,9 @@
-//! The host's requirements and resources: kernel version, io_uring, locked memory, CPUs, memory, disk space and randomness.
-//!
-//! A missing requirement is reported as a one-line error that names the remedy.
+//! The host's resources: limits, CPUs, memory, disk space and randomness.
 
-use crate::io::ring::{Ring, RingError, SMALL_SIZES};
 use engine::secret::Secret;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-
-/// The oldest kernel that is good enough: major and minor version.
-const KERNEL_MIN: (u32, u32) = (6, 1);
-/// What glommio asks for, in bytes.
-const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
 
 /// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard library asks for 128,
 /// and each client beyond that waits a second to send its SYN again.
@@ -24,24 +16,10 @@ pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     Ok(listener)
 }
 
-/// Checks the machine, and raises this process's own limits as far as it may.
-///
-/// # Errors
-/// [`RingError`] of what is missing.
-pub fn check() -> Result<(), RingError> {
-    let name = rustix::system::uname();
-    let release = name.release().to_string_lossy();
-    if parse_release(&release).is_some_and(|version| version < KERNEL_MIN) {
-        return Err(RingError::OldKernel(format!("Linux {release}")));
-    }
+/// Raises this process's limits on locked memory and open files as far as it may.
+pub fn raise_limits() {
     raise(Resource::Memlock);
     raise(Resource::Nofile);
-    if let Some(limit) = getrlimit(Resource::Memlock).current
-        && limit < MEMLOCK_BYTES_MIN
-    {
-        return Err(RingError::Memlock { limit_kib: limit >> 10 });
-    }
-    Ring::new(SMALL_SIZES).map(drop)
 }
 
 /// The CPUs that this process may use.
@@ -67,11 +45,6 @@ fn raise(resource: Resource) {
     let Rlimit { maximum, .. } = getrlimit(resource);
     // What was not raised is found out where it is too small.
     let _ = setrlimit(resource, Rlimit { current: maximum, maximum });
-}
-
-fn parse_release(release: &str) -> Option<(u32, u32)> {
-    let mut parts = release.split(|c: char| !c.is_ascii_digit());
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
 /// The memory that this process may use, in bytes: the machine's, or the lowest limit of its control groups.
@@ -131,18 +104,5 @@ mod tests {
         let limits = ["0::/pod/box", "4:memory:/old", "0::/"]
             .map(|groups| memory_limit(root.path(), groups));
         assert_eq!(limits, [512, 256, u64::MAX]);
-    }
-
-    #[test]
-    fn a_kernel_is_known_by_its_release() {
-        for (release, version) in [
-            ("6.1.0-13-amd64", Some((6, 1))),
-            ("6.18.44-fc-v669", Some((6, 18))),
-            ("5.15", Some((5, 15))),
-            ("unknown", None),
-        ] {
-            assert_eq!(parse_release(release), version, "{release}");
-        }
-        assert!((5, 15) < KERNEL_MIN && (6, 1) >= KERNEL_MIN && (10, 0) > KERNEL_MIN);
     }
 }

@@ -41,7 +41,6 @@ use crate::io::token::{Op, token};
 use conn::Conn;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
-use io_uring::{opcode, types::Fd};
 use splitter::Whole;
 use std::collections::VecDeque;
 use std::io;
@@ -438,9 +437,8 @@ impl Net {
         length: libc::socklen_t,
     ) -> io::Result<()> {
         let conn = &mut self.conns[index as usize];
-        let entry = opcode::Connect::new(Fd(conn.raw()), address, length).build();
         // SAFETY: the caller vouches for the address; the descriptor is open until `ops` is zero.
-        unsafe { ring.push(&entry.user_data(token(Op::Connect, u64::from(index))))? };
+        unsafe { ring.connect(conn.raw(), address, length, token(Op::Connect, u64::from(index)))? };
         conn.ops += 1;
         Ok(())
     }

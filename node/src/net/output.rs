@@ -7,7 +7,6 @@ use crate::io::ring::{Completion, Ring};
 use crate::io::token::{Op, token};
 use engine::limits::CLIENT_OUTBOX_BYTES_MAX;
 use engine::time::Time;
-use io_uring::{opcode, types::Fd};
 use std::io;
 use std::net::Shutdown;
 use wire::{Code, Header, WireError};
@@ -146,14 +145,9 @@ impl Net {
         if conn.sending || !conn.is_open() || bytes.is_empty() || conn.is_unconnected() {
             return Ok(());
         }
-        let length = u32::try_from(bytes.len()).expect("an outbox is bounded");
-        let entry = opcode::Send::new(Fd(conn.raw()), bytes.as_ptr(), length)
-            .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
-            .build()
-            .user_data(token(Op::Send, u64::from(index)));
         // SAFETY: the bytes are in `in_flight`, which is not touched while `sending`, and the slot is not
         // released before `ops` is zero.
-        unsafe { ring.push(&entry)? };
+        unsafe { ring.send(conn.raw(), bytes, token(Op::Send, u64::from(index)))? };
         conn.sending = true;
         conn.ops += 1;
         self.sends_under_way += 1;

@@ -16,7 +16,7 @@ mod values;
 
 pub use collector::Collector;
 use node::host::interfaces;
-pub use values::{Bytes, LogFormat, Peers, Pin, ReadMode, Wal};
+pub use values::{Bytes, Io, LogFormat, Peers, Pin, ReadMode, Wal};
 
 use crate::descriptors::{self, CONNECTIONS_MIN};
 use clap::{Parser, Subcommand};
@@ -315,6 +315,10 @@ settings! {
     /// pinned only if there is a CPU for each [default: auto]
     #[arg(long, env = "TERCET_PIN", value_name = "auto|none|CPUS", help_heading = "Machine")]
     pin: Pin,
+    /// The I/O backend: uring (io_uring, the fastest), epoll, or auto, which uses io_uring unless the host refuses it
+    /// [default: auto]
+    #[arg(long, env = "TERCET_IO", value_name = "auto|uring|epoll", help_heading = "Machine")]
+    io: Io,
     /// The WAL write method: mapped (memory map and fdatasync), direct (direct I/O), or auto, which picks one with a
     /// short benchmark. It is fixed when the data directory is created [default: auto]
     #[arg(long, env = "TERCET_WAL", value_name = "auto|mapped|direct", help_heading = "Machine")]
@@ -409,6 +413,8 @@ pub struct Config {
     pub pin: Pin,
     /// How the journal is written.
     pub wal: Wal,
+    /// The I/O backend that was asked for.
+    pub io: Io,
     /// Bytes of a segment, when the data directory is made.
     pub segment_bytes: u64,
     /// Segments, at most.
@@ -521,6 +527,7 @@ impl Config {
             cors_origins: s.cors_origins,
             cores,
             pin: s.pin.unwrap_or_default(),
+            io: s.io.unwrap_or_default(),
             wal: s.wal.unwrap_or_default(),
             segment_bytes: s.segment_size.map_or(SEGMENT_BYTES_DEFAULT, |b| b.0),
             segments_max: s.segments_max.unwrap_or(SEGMENTS_MAX_DEFAULT),
@@ -601,6 +608,7 @@ impl Config {
             cors_origins: self.cors_origins.clone(),
             cores: Some(self.cores),
             pin: Some(self.pin.clone()),
+            io: Some(self.io),
             wal: Some(self.wal),
             segment_size: Some(Bytes(self.segment_bytes)),
             segments_max: Some(self.segments_max),

@@ -227,6 +227,19 @@ as_text!(Pin);
 as_text!(Bytes);
 
 words! {
+    /// The I/O backend.
+    Io {
+        /// io_uring where it is available, otherwise epoll.
+        #[default]
+        "auto" Auto,
+        /// io_uring.
+        "uring" Uring,
+        /// epoll.
+        "epoll" Epoll,
+    }
+}
+
+words! {
     /// How the journal is written.
     Wal {
         /// The faster of the two, found by a trial.

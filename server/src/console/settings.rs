@@ -73,6 +73,7 @@ impl Configured {
             "advertise" => facts.advertise.clone(),
             "http" => facts.http.clone(),
             "http-connections" => config.http_connections_max().to_string(),
+            "io" => facts.io.into(),
             "wal" => facts.writer.into(),
             "segment-size" => segment.to_string(),
             "cache-size" => facts.settings.cache_size?.to_string(),

@@ -53,7 +53,14 @@ pub(super) fn adjust(
 pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
     let (writer, writer_why) = match config.wal {
         Wal::Mapped => (Writer::Mapped, CONFIGURED.to_owned()),
-        Wal::Direct => (Writer::Direct, CONFIGURED.to_owned()),
+        Wal::Direct => {
+            // The manifest fixes the writer, so one that cannot work must not get there.
+            trial::check_direct(dir.path()).map_err(|e| DirError::Io {
+                path: dir.path().to_owned(),
+                what: format!("opening a file for direct I/O: {e}. Use --wal auto on a file system without O_DIRECT"),
+            })?;
+            (Writer::Direct, CONFIGURED.to_owned())
+        }
         Wal::Auto => {
             let (writer, report) = trial::trial(dir.path()).map_err(|e| DirError::Io {
                 path: dir.path().to_owned(),

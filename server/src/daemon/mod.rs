@@ -12,11 +12,12 @@ mod plan;
 mod restore;
 mod serve;
 
-use crate::config::{Arguments, Command, Config};
+use crate::config::{Arguments, Command, Config, Io};
 use crate::restore::recover;
 use crate::telemetry::logs;
 use failure::Failure;
 use node::host::{allocator, environment};
+use node::io::ring::backend::{self, Backend};
 use node::storage::data_dir::Manifest;
 use std::io;
 use std::process::ExitCode;
@@ -49,6 +50,18 @@ fn abort_on_panic() {
     }));
 }
 
+/// Chooses the I/O backend, before anything is created.
+fn choose_backend(config: &Config) -> Result<(), Failure> {
+    let asked = match config.io {
+        Io::Auto => None,
+        Io::Uring => Some(Backend::Uring),
+        Io::Epoll => Some(Backend::Epoll),
+    };
+    let chosen = backend::choose(asked, config.cores)?;
+    info!(target: LOG_TARGET, io = chosen.backend.name(), why = chosen.why, "I/O backend");
+    Ok(())
+}
+
 fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     match &arguments.command {
         Some(Command::Completions { shell }) => return Ok(manual::completions(*shell)?),
@@ -63,9 +76,10 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
         return Ok(manual::settings(&config)?);
     }
     logs::start(&config);
-    environment::check()?;
+    environment::raise_limits();
     allocator::start().map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
     if let Some(Command::Restore(arguments)) = &arguments.command {
+        choose_backend(&config)?;
         return restore::restore(&config, &arguments.file);
     }
     if let Some(Command::Recover(arguments)) = &arguments.command {
@@ -75,6 +89,7 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
             let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
         })?);
     }
+    choose_backend(&config)?;
     match join::join(config, started)? {
         Some(node) => serve::serve(node),
         None => {

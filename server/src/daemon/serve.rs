@@ -12,6 +12,7 @@ use engine::ids::{GroupId, Index};
 use node::data_plane::repair::Repair;
 use node::data_plane::{self, DataPlane, Plan};
 use node::fatal::Fatal;
+use node::io::ring::backend::{self, Chosen};
 use node::storage::data_dir::{DirError, Manifest};
 use node::storage::snapshots;
 use node::storage::wal::segments;
@@ -35,7 +36,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {}", node.config.cores);
     }
     let cpus = place(&node.config.pin, threads);
-    let mut facts = facts(&node, threads, cpus.clone());
+    let mut facts = facts(&node, threads, cpus.clone(), backend::current()?);
     let named = Named::default();
     let data_dir = node.dir.path().to_owned();
     let engine_dirs: Vec<_> =
@@ -113,7 +114,7 @@ fn snapshots_failed(engine_dir: &Path, e: &io::Error) -> Failure {
     Failure::Dir(DirError::Io { path, what: format!("its snapshots: {e}") })
 }
 
-fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>) -> Facts {
+fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Facts {
     let (config, manifest) = (&node.config, &node.manifest);
     Facts {
         node: manifest.node,
@@ -124,6 +125,8 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>) -> Facts {
         threads,
         cpus,
         shards: manifest.shards,
+        io: io.backend.name(),
+        io_why: io.why.clone(),
         writer: manifest.writer.name(),
         writer_why: manifest.writer_why.clone(),
         listen: node.bound.to_string(),
@@ -152,6 +155,7 @@ fn tell_ready(facts: &Facts) {
         engines = facts.engines,
         threads = facts.threads,
         cpus = ?facts.cpus,
+        io = facts.io,
         writer = facts.writer,
         startup_ms = facts.startup.as_millis(),
         "serving"

@@ -27,6 +27,8 @@ fn facts() -> Facts {
         cpus: None,
         shards: 1,
         writer: "direct",
+        io: "epoll",
+        io_why: "configured".into(),
         writer_why: "a trial".into(),
         listen: "127.0.0.1:7400".into(),
         advertise: "b:2".into(),

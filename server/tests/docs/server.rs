@@ -55,6 +55,8 @@ fn scraped() -> String {
         cpus: None,
         shards: 1,
         writer: "direct",
+        io: "uring",
+        io_why: String::new(),
         writer_why: String::new(),
         listen: String::new(),
         advertise: String::new(),

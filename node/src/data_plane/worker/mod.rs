@@ -40,7 +40,6 @@ use engine::engine::Input;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use hosted::{Control, Hosted};
-use io_uring::{opcode, types::Fd};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -83,8 +82,6 @@ pub(super) struct Worker {
     links: Links,
     identity: Identity,
     completions: Vec<Completion>,
-    /// Where the kernel puts what it read from the doorbell.
-    bell: Box<u64>,
     rung: bool,
     /// Whether engines were fed after their turn had ended: the next one is due at once.
     again: bool,
@@ -112,7 +109,8 @@ impl Worker {
     pub fn open(setup: WorkerSetup) -> Result<Worker, StartError> {
         let WorkerSetup { thread, inbox, common } = setup;
         let plan = &common.plan;
-        let ring_failed = |error| StartError::Io { what: "using io_uring".to_owned(), error };
+        let ring_failed =
+            |error| StartError::Io { what: "setting up a data thread's I/O".to_owned(), error };
         let engines: Vec<u32> =
             (0..plan.engines).filter(|e| thread_of(*e, plan.threads) == thread).collect();
         let identity = Identity::of(&(plan.make_config)(engines[0]));
@@ -137,7 +135,6 @@ impl Worker {
             links,
             identity,
             completions: Vec::with_capacity(CORE_SIZES.completions as usize),
-            bell: Box::new(0),
             rung: false,
             again: false,
             halted: false,
@@ -320,11 +317,7 @@ impl Worker {
     }
 
     fn arm_bell(&mut self) -> io::Result<()> {
-        let into: *mut u64 = &raw mut *self.bell;
-        let entry = opcode::Read::new(Fd(self.inbox.bell().as_raw_fd()), into.cast(), 8).build();
-        // SAFETY: the box lives until the ring is dropped, and nobody else refers to what is in it; the
-        // doorbell is open as long as the inbox, which lives as long.
-        unsafe { self.ring.push(&entry.user_data(token(Op::Bell, 0))) }
+        self.ring.read_event(self.inbox.bell().as_raw_fd(), token(Op::Bell, 0))
     }
 
     fn hosted(&mut self, engine: u32) -> &mut Hosted {

@@ -1,48 +1,73 @@
-//! Provided buffers: a pool that the kernel fills as data arrives, so that an idle connection needs no buffer of its own.
+//! Provided buffers: a pool that a ring fills as data arrives, so that an idle connection needs no buffer of its own.
+//!
+//! With io_uring the free buffers are in a ring that is shared with the kernel. With epoll they are in a list.
 //!
 //! ```text
 //!  entries  count x 16 bytes  address u64 | length u32 | buffer u16 | tail u16 (of the first alone)
 //!  memory   count x size
 //! ```
 
-use super::{Completion, Ring};
+use super::{Completion, Driver, Ring};
 use io_uring::types::BufRingEntry;
-use memmap2::MmapMut;
+use memmap2::{MmapMut, MmapRaw};
+use std::cell::RefCell;
 use std::io;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// A ring of provided buffers, all of one size.
+/// Provided buffers, all of one size.
 ///
-/// Invariant: a buffer is the kernel's from [`BufferRing::give_back`] until a completion names it, and
-/// ours from then on. It must outlive the [`Ring`] that it was made for: hold both in one struct,
-/// the ring first, so that it is dropped first.
+/// A buffer belongs to the ring from [`BufferRing::give_back`] until a completion names it, and to the caller from then
+/// on. The buffers must outlive the [`Ring`] that they were made for: hold both in one struct, the ring first, so that it
+/// is dropped first.
 pub struct BufferRing {
-    entries: MmapMut,
-    memory: MmapMut,
-    count: u16,
-    size: usize,
+    pub(super) pool: Rc<Pool>,
+    /// The free buffers, with io_uring.
+    shared: Option<SharedRing>,
     group: u16,
+}
+
+/// The buffers' memory.
+pub(super) struct Pool {
+    memory: MmapRaw,
+    pub size: usize,
+    /// The free buffers, with epoll. The last is used first, because it is still in the CPU's cache.
+    pub free: RefCell<Vec<u16>>,
+}
+
+struct SharedRing {
+    entries: MmapMut,
+    count: u16,
     tail: u16,
 }
 
+impl Pool {
+    pub fn address(&self, buffer: u16) -> *mut u8 {
+        let start = usize::from(buffer) * self.size;
+        assert!(start + self.size <= self.memory.len(), "a ring names buffers that it was given");
+        self.memory.as_mut_ptr().wrapping_add(start)
+    }
+}
+
 impl BufferRing {
-    /// Makes `count` (a power of two) buffers of `size` bytes and gives them all to the kernel.
+    /// Creates `count` (a power of two) buffers of `size` bytes, and gives them all to the ring.
     ///
     /// # Errors
     /// When there is no memory, or the group exists already.
     pub fn new(ring: &Ring, group: u16, count: u16, size: usize) -> io::Result<BufferRing> {
         assert!(count.is_power_of_two(), "the kernel's ring wraps by a mask");
-        let entries = MmapMut::map_anon(usize::from(count) * size_of::<BufRingEntry>())?;
-        let memory = MmapMut::map_anon(usize::from(count) * size)?;
-        let address = entries.as_ptr() as u64;
-        // SAFETY: the entries are page-aligned, large enough, and live as long as this value, which
-        // outlives the ring, as its documentation demands.
-        unsafe { ring.ring.submitter().register_buf_ring_with_flags(address, count, group, 0)? };
-        let mut buffers = BufferRing { entries, memory, count, size, group, tail: 0 };
-        for buffer in 0..count {
-            buffers.give(buffer);
+        let memory = MmapMut::map_anon(usize::from(count) * size)?.into();
+        let pool = Rc::new(Pool { memory, size, free: RefCell::default() });
+        let mut buffers = BufferRing { pool, shared: None, group };
+        if let Driver::Uring(uring) = &ring.0 {
+            let entries = MmapMut::map_anon(usize::from(count) * size_of::<BufRingEntry>())?;
+            let (submitter, address) = (uring.ring.submitter(), entries.as_ptr() as u64);
+            // SAFETY: the entries are page-aligned, large enough, and live as long as this value, which
+            // outlives the ring, as its documentation demands.
+            unsafe { submitter.register_buf_ring_with_flags(address, count, group, 0)? };
+            buffers.shared = Some(SharedRing { entries, count, tail: 0 });
         }
-        buffers.publish();
+        (0..count).for_each(|buffer| buffers.give(buffer));
         Ok(buffers)
     }
 
@@ -53,43 +78,38 @@ impl BufferRing {
 
     /// The bytes that a receive brought, or `None` when it brought none.
     pub fn filled(&self, completion: &Completion) -> Option<&[u8]> {
-        let start = usize::from(completion.buffer()?) * self.size;
+        let start = self.pool.address(completion.buffer()?);
         let length = usize::try_from(completion.result).ok()?;
-        assert!(length <= self.size, "the kernel fills one buffer a completion");
-        Some(&self.memory[start..start + length])
+        assert!(length <= self.pool.size, "a completion fills one buffer");
+        // SAFETY: the range lies in the mapping. The ring does not write to the buffer before it is given back, which
+        // needs `&mut self`.
+        Some(unsafe { std::slice::from_raw_parts(start, length) })
     }
 
-    /// Gives the buffer of a completion back to the kernel.
+    /// Gives the buffer of a completion back to the ring.
     pub fn give_back(&mut self, completion: &Completion) {
         if let Some(buffer) = completion.buffer() {
             self.give(buffer);
-            self.publish();
         }
     }
 
     fn give(&mut self, buffer: u16) {
-        assert!(buffer < self.count, "the kernel names buffers that it was given");
-        let address = self.memory[usize::from(buffer) * self.size..].as_ptr() as u64;
-        let at = usize::from(self.tail & (self.count - 1));
-        let length = u32::try_from(self.size).expect("buffers are small");
-        // SAFETY: `at` is below `count`, so the entry is inside the mapping, which is page-aligned; the
-        // kernel reads it only after the tail that `publish` stores.
+        let Some(SharedRing { entries, count, tail }) = &mut self.shared else {
+            return self.pool.free.borrow_mut().push(buffer);
+        };
+        let length = u32::try_from(self.pool.size).expect("buffers are small");
+        let (entries, at) = (entries.as_mut_ptr().cast::<BufRingEntry>(), *tail & (*count - 1));
+        *tail = tail.wrapping_add(1);
+        // SAFETY: `at` is below `count`, so the entry is inside the mapping, which is page-aligned. The kernel reads it
+        // only after the tail is stored. The tail lies inside the first entry, aligned to two bytes, and only this thread
+        // writes it.
         unsafe {
-            let entry = &mut *self.entries.as_mut_ptr().cast::<BufRingEntry>().add(at);
-            entry.set_addr(address);
+            let entry = &mut *entries.add(at.into());
+            entry.set_addr(self.pool.address(buffer) as u64);
             entry.set_len(length);
             entry.set_bid(buffer);
-        }
-        self.tail = self.tail.wrapping_add(1);
-    }
-
-    fn publish(&mut self) {
-        // SAFETY: the tail lies inside the first entry, aligned to two bytes; the kernel only reads it,
-        // and this thread alone writes it.
-        unsafe {
-            let tail = BufRingEntry::tail(self.entries.as_ptr().cast());
-            let tail = AtomicU16::from_ptr(tail.cast_mut());
-            tail.store(self.tail, Ordering::Release);
+            let shared_tail = AtomicU16::from_ptr(BufRingEntry::tail(entries).cast_mut());
+            shared_tail.store(*tail, Ordering::Release);
         }
     }
 }

@@ -45,7 +45,6 @@ use engine::ids::Position;
 use engine::limits::UNIT_BYTES_MAX;
 use engine::wal::Write;
 use engine::wal::witness::{WITNESSES, Witness};
-use io_uring::{opcode, types::Fd};
 use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -303,14 +302,9 @@ impl Wal {
             &staging[..bytes.len()]
         };
         let length = u32::try_from(bytes.len()).expect("a unit is small");
-        let entry = opcode::Write::new(Fd(fd), bytes.as_ptr(), length)
-            .offset(write.offset)
-            .rw_flags(libc::RWF_DSYNC)
-            .build()
-            .user_data(token);
         // SAFETY: the engine's bytes stay, as our caller vouches, and the staging buffer is not touched
         // again before `under_way` was taken.
-        unsafe { ring.push(&entry)? };
+        unsafe { ring.write_durably(fd, bytes, write.offset, token)? };
         Ok(length.cast_signed())
     }
 

@@ -14,6 +14,7 @@ use memmap2::MmapMut;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tracing::warn;
@@ -60,7 +61,7 @@ impl fmt::Display for Report {
 /// Tries both writers in `dir`, in turn, and takes the faster one. Removes what it made.
 ///
 /// # Errors
-/// When not even the mapped writer works: the disk is full or broken, or there is no io_uring.
+/// When not even the mapped writer works: the disk is full or broken.
 pub fn trial(dir: &Path) -> io::Result<(Writer, Report)> {
     let place = dir.join("trial");
     let known = is_known_to_sync(dir)?;
@@ -77,6 +78,19 @@ pub fn trial(dir: &Path) -> io::Result<(Writer, Report)> {
     };
     let [mapped, direct] = [mapped, direct].map(|result| result.map_err(|error| error.to_string()));
     Ok((writer, Report { writer, mapped, direct }))
+}
+
+/// Checks that a file in `dir` can be opened for direct I/O.
+///
+/// # Errors
+/// `EINVAL` if the file system does not support that.
+pub fn check_direct(dir: &Path) -> io::Result<()> {
+    let path = dir.join("trial.direct");
+    let opened =
+        fs::File::options().append(true).create(true).custom_flags(libc::O_DIRECT).open(&path);
+    // A refused open may have created the file all the same.
+    let removed = fs::remove_file(&path);
+    opened.and(removed)
 }
 
 /// Whether a write with `RWF_DSYNC` in a directory is known to be durable when it returns.

@@ -30,8 +30,10 @@ pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
                 .note(format!("startup took {}", show::span(Some(facts.startup)))),
             Tile::count("Engines", facts.engines)
                 .note(format!("threads: {}, {pinned}", facts.threads)),
-            Tile::new("WAL writer", facts.writer.into())
-                .note(facts.writer_why.trim_start_matches("WAL writer: ")),
+            Tile::new("I/O backend", facts.io.into()).note(facts.io_why.as_str()),
+            Tile::new("WAL writer", facts.writer.into()).note(
+                facts.writer_why.split_once(" writer: ").map_or(&*facts.writer_why, |it| it.1),
+            ),
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],

@@ -124,9 +124,11 @@ type CoreCount = (&'static str, &'static str, fn(&Counters) -> &Count);
 
 const CORE_COUNTERS: [CoreCount; 17] = [
     ("core_turns", "Event loop iterations", |c| &c.turns),
-    ("core_completions", "Completions received from io_uring", |c| &c.completions),
-    ("core_enters", "System calls made to io_uring", |c| &c.enters),
-    ("core_sleeps", "System calls to io_uring that were allowed to block", |c| &c.sleeps),
+    ("core_completions", "Completed I/O operations", |c| &c.completions),
+    ("core_enters", "System calls made for I/O: to io_uring, or to epoll and sockets", |c| {
+        &c.enters
+    }),
+    ("core_sleeps", "System calls for I/O that were allowed to block", |c| &c.sleeps),
     ("core_received_bytes", "Bytes received from the network", |c| &c.bytes_in),
     ("core_sent_bytes", "Bytes sent to the network", |c| &c.bytes_out),
     ("core_sends", "Socket sends submitted", |c| &c.sends),

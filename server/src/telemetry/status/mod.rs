@@ -40,6 +40,10 @@ pub struct Facts {
     pub renewed: Vec<u32>,
     /// Shards of the cluster.
     pub shards: u32,
+    /// The I/O backend.
+    pub io: &'static str,
+    /// The reason for that backend.
+    pub io_why: String,
     /// How the journal is written.
     pub writer: &'static str,
     /// What chose the writer.
@@ -190,6 +194,8 @@ pub struct Report<'a> {
     threads: u32,
     cpus: Option<&'a [usize]>,
     shards: u32,
+    io: &'a str,
+    io_why: &'a str,
     writer: &'a str,
     writer_why: &'a str,
     /// What is left of the data directory's file system.
@@ -422,6 +428,8 @@ impl<'a> Report<'a> {
             threads: facts.threads,
             cpus: facts.cpus.as_deref(),
             shards: facts.shards,
+            io: facts.io,
+            io_why: &facts.io_why,
             writer: facts.writer,
             writer_why: &facts.writer_why,
             disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),

@@ -1,0 +1,401 @@
+//! The epoll backend of a [`Ring`](super::Ring), for hosts that refuse io_uring. It needs nothing newer than Linux 5.10.
+//!
+//! # How it works
+//!
+//! A send or a connect is tried when it is submitted. Any operation that cannot complete at once is recorded under its
+//! descriptor. When epoll reports that descriptor as ready, the operation runs as a non-blocking system call, and its result
+//! becomes the completion that io_uring would have posted. Files go to [`FileWorkers`].
+//!
+//! epoll is level-triggered, so each ready socket gets one bounded read in each wait, and none can starve the others.
+//!
+//! # Invariants
+//!
+//! - A descriptor is registered exactly while it has a pending operation. After its last completion the caller may
+//!   therefore close it, or pass it to another thread, without telling the ring.
+
+use super::buffers::Pool;
+use super::file_workers::{FileOp, FileWorkers};
+use super::{BufferRing, Completion, Park, RingStats, WATCH_MAX, block_max};
+use libc::{EAGAIN, EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, MSG_DONTWAIT, MSG_NOSIGNAL};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::ptr::null_mut;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// The most descriptors that one wait serves.
+const EVENTS_MAX: usize = 1024;
+/// The most buffers that one read fills. The kernel allocates for a longer list.
+const READ_BUFFERS_MAX: usize = 8;
+/// The most connections that one wait accepts.
+const ACCEPTS_MAX: usize = 64;
+
+pub(super) struct Epoll {
+    epoll: OwnedFd,
+    pending: HashMap<RawFd, Pending, foldhash::fast::FixedState>,
+    files: FileWorkers,
+    events: Vec<libc::epoll_event>,
+    done: Vec<Completion>,
+    stats: RingStats,
+}
+
+/// The operations that wait for one descriptor, with their tokens.
+#[derive(Default)]
+struct Pending {
+    input: Option<(Input, u64)>,
+    output: Option<(Output, u64)>,
+    /// The events that the descriptor is registered for.
+    registered: i32,
+}
+
+enum Input {
+    Accept,
+    Receive { pool: Rc<Pool>, is_multishot: bool },
+    Event,
+}
+
+enum Output {
+    Send { bytes: *const [u8], sent: usize },
+    Connect,
+}
+
+impl Epoll {
+    pub fn new() -> io::Result<Epoll> {
+        let (epoll, files) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, FileWorkers::new()?);
+        check(control(&epoll, libc::EPOLL_CTL_ADD, files.event(), EPOLLIN))?;
+        Ok(Epoll {
+            epoll,
+            pending: HashMap::default(),
+            files,
+            events: vec![libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX],
+            done: Vec::new(),
+            stats: RingStats::default(),
+        })
+    }
+
+    pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
+        // Another thread may take the connection between the event and the accept.
+        check(set_nonblocking(listener))?;
+        self.add_input(listener, Input::Accept, token)
+    }
+
+    pub fn recv_multi(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
+        let pool = Rc::clone(&buffers.pool);
+        self.add_input(fd, Input::Receive { pool, is_multishot: true }, token)
+    }
+
+    pub fn recv_once(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
+        let pool = Rc::clone(&buffers.pool);
+        self.add_input(fd, Input::Receive { pool, is_multishot: false }, token)
+    }
+
+    pub fn read_event(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
+        self.add_input(fd, Input::Event, token)
+    }
+
+    pub unsafe fn send(&mut self, fd: RawFd, bytes: &[u8], token: u64) -> io::Result<()> {
+        let mut send = Output::Send { bytes, sent: 0 };
+        self.stats.enters += 1;
+        match send.run(fd) {
+            Some(result) => self.done.push(Completion::last(token, result)),
+            None => self.add_output(fd, send, token),
+        }
+        Ok(())
+    }
+
+    pub unsafe fn connect(
+        &mut self,
+        fd: RawFd,
+        address: *const libc::sockaddr,
+        length: libc::socklen_t,
+        token: u64,
+    ) -> io::Result<()> {
+        check(set_nonblocking(fd))?;
+        // SAFETY: the caller passes an address of that length.
+        let result = retrying(|| (unsafe { libc::connect(fd, address, length) }) as isize);
+        match -result {
+            libc::EINPROGRESS => self.add_output(fd, Output::Connect, token),
+            _ => self.done.push(Completion::last(token, result)),
+        }
+        Ok(())
+    }
+
+    pub unsafe fn write_durably(
+        &mut self,
+        fd: RawFd,
+        bytes: &[u8],
+        offset: u64,
+        token: u64,
+    ) -> io::Result<()> {
+        // SAFETY: the caller keeps the file open and the bytes in place.
+        unsafe { self.files.submit(fd, FileOp::Write { bytes, offset }, token) };
+        Ok(())
+    }
+
+    pub fn fdatasync(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
+        // SAFETY: a sync names no memory, and does no harm to another file.
+        unsafe { self.files.submit(fd, FileOp::Sync, token) };
+        Ok(())
+    }
+
+    pub fn cancel(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
+        let cancelled = self.fail(fd, -libc::ECANCELED);
+        self.done.push(Completion::last(token, cancelled));
+        Ok(())
+    }
+
+    pub fn cancel_all(&mut self) {
+        for fd in self.pending.keys().copied().collect::<Vec<_>>() {
+            self.fail(fd, -libc::ECANCELED);
+        }
+        self.files.finish(&mut self.done);
+    }
+
+    pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
+        let since = Instant::now();
+        let watch = if park == Park::Watch { WATCH_MAX.min(timeout) } else { Duration::ZERO };
+        loop {
+            self.serve_ready()?;
+            if self.done.len() > inline as usize || timeout.is_zero() {
+                return Ok(());
+            }
+            if since.elapsed() >= watch {
+                break;
+            }
+            std::thread::yield_now();
+        }
+        // epoll_wait counts in milliseconds, and epoll_pwait2 needs Linux 5.11.
+        let timeout = Timespec::try_from(block_max(inline, timeout)).ok();
+        self.stats.enters += 1;
+        self.stats.sleeps += 1;
+        match poll(&mut [PollFd::new(&self.epoll, PollFlags::IN)], timeout.as_ref()) {
+            Ok(0) | Err(rustix::io::Errno::INTR) => Ok(()),
+            Ok(_) => self.serve_ready(),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub fn drain(&mut self, into: &mut Vec<Completion>) {
+        into.append(&mut self.done);
+    }
+
+    pub fn stats(&self) -> RingStats {
+        self.stats
+    }
+
+    /// Runs the operations of all descriptors that are ready now.
+    fn serve_ready(&mut self) -> io::Result<()> {
+        let (epoll, events) = (self.epoll.as_raw_fd(), self.events.as_mut_ptr());
+        // SAFETY: `events` has room for EVENTS_MAX events.
+        let wait = || (unsafe { libc::epoll_wait(epoll, events, EVENTS_MAX as i32, 0) }) as isize;
+        let count = check(retrying(wait))?;
+        self.stats.enters += 1 + count as u64;
+        for at in 0..count {
+            let event = self.events[at];
+            let (fd, ready) = (event.u64 as RawFd, event.events.cast_signed());
+            let Some(pending) = self.pending.get_mut(&fd) else {
+                assert_eq!(
+                    fd,
+                    self.files.event(),
+                    "only descriptors with operations are registered"
+                );
+                self.files.collect(&mut self.done);
+                continue;
+            };
+            if ready & (EPOLLOUT | EPOLLERR | EPOLLHUP) != 0
+                && let Some((output, token)) = &mut pending.output
+                && let Some(result) = output.run(fd)
+            {
+                self.done.push(Completion::last(*token, result));
+                pending.output = None;
+            }
+            if ready & (EPOLLIN | EPOLLERR | EPOLLHUP) != 0
+                && let Some((input, token)) = &pending.input
+                && !input.run(fd, *token, count - at, &mut self.done)
+            {
+                pending.input = None;
+            }
+            if pending.wanted() != pending.registered {
+                self.register(fd);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_input(&mut self, fd: RawFd, input: Input, token: u64) -> io::Result<()> {
+        let before = self.pending.entry(fd).or_default().input.replace((input, token));
+        assert!(before.is_none(), "a descriptor has one input operation at a time");
+        self.register(fd);
+        Ok(())
+    }
+
+    fn add_output(&mut self, fd: RawFd, output: Output, token: u64) {
+        let before = self.pending.entry(fd).or_default().output.replace((output, token));
+        assert!(before.is_none(), "a descriptor has one output operation at a time");
+        self.register(fd);
+    }
+
+    /// Makes a descriptor's registration match its operations. If epoll refuses, they complete with that error.
+    fn register(&mut self, fd: RawFd) {
+        let pending = self.pending.get_mut(&fd).expect("its operations have just changed");
+        let wanted = pending.wanted();
+        let op = match (pending.registered, wanted) {
+            (_, 0) => return self.forget(fd),
+            (0, _) => libc::EPOLL_CTL_ADD,
+            _ => libc::EPOLL_CTL_MOD,
+        };
+        self.stats.enters += 1;
+        match control(&self.epoll, op, fd, wanted) {
+            0 => pending.registered = wanted,
+            error => _ = self.fail(fd, error),
+        }
+    }
+
+    /// Completes a descriptor's operations with `result`, and forgets it. Returns their number.
+    fn fail(&mut self, fd: RawFd, result: i32) -> i32 {
+        let Some(Pending { input, output, .. }) = self.pending.get(&fd) else { return 0 };
+        let tokens = [input.as_ref().map(|it| it.1), output.as_ref().map(|it| it.1)];
+        let tokens = tokens.into_iter().flatten();
+        self.done.extend(tokens.clone().map(|token| Completion::last(token, result)));
+        self.forget(fd);
+        tokens.count() as i32
+    }
+
+    fn forget(&mut self, fd: RawFd) {
+        self.pending.remove(&fd);
+        // This fails only if the descriptor was never added.
+        control(&self.epoll, libc::EPOLL_CTL_DEL, fd, 0);
+    }
+}
+
+impl Pending {
+    fn wanted(&self) -> i32 {
+        let input = if self.input.is_some() { EPOLLIN } else { 0 };
+        input | if self.output.is_some() { EPOLLOUT } else { 0 }
+    }
+}
+
+impl Input {
+    /// Runs the operation on a ready descriptor, one of `ready` that are still to be served. True if it stays armed.
+    fn run(&self, fd: RawFd, token: u64, ready: usize, done: &mut Vec<Completion>) -> bool {
+        let last = match self {
+            Input::Accept => accept(fd, token, done),
+            Input::Receive { pool, is_multishot } => {
+                return receive(fd, token, pool, is_multishot.then_some(ready), done);
+            }
+            // SAFETY: the target has the 8 bytes that are read.
+            Input::Event => retrying(|| unsafe { libc::read(fd, [0u64].as_mut_ptr().cast(), 8) }),
+        };
+        if last != -EAGAIN {
+            done.push(Completion::last(token, last));
+        }
+        last == -EAGAIN
+    }
+}
+
+/// Accepts connections. Returns the error that stopped it, which is `-EAGAIN` if the listener is fine.
+fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
+    for _ in 0..ACCEPTS_MAX {
+        // SAFETY: the call gets no memory.
+        let accept =
+            || unsafe { libc::accept4(listener, null_mut(), null_mut(), libc::SOCK_CLOEXEC) };
+        match retrying(|| accept() as isize) {
+            fd @ 0.. => done.push(Completion::new(token, fd, None, true)),
+            error if error == -libc::ECONNABORTED => {}
+            error => return error,
+        }
+    }
+    -EAGAIN
+}
+
+/// Reads once from a socket, with a completion for each buffer that it fills. A multishot receive takes its share of the
+/// free buffers among `sharers`. True if the receive stays armed.
+fn receive(
+    fd: RawFd,
+    token: u64,
+    pool: &Pool,
+    sharers: Option<usize>,
+    done: &mut Vec<Completion>,
+) -> bool {
+    let mut free = pool.free.borrow_mut();
+    let share = sharers.map_or(1, |sharers| (free.len() / sharers).clamp(1, READ_BUFFERS_MAX));
+    let mut parts = [libc::iovec { iov_base: null_mut(), iov_len: pool.size }; READ_BUFFERS_MAX];
+    for (part, buffer) in parts.iter_mut().zip(free.iter().rev().take(share)) {
+        part.iov_base = pool.address(*buffer).cast();
+    }
+    // SAFETY: all zeros are a valid message header.
+    let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
+    (header.msg_iov, header.msg_iovlen) = (parts.as_mut_ptr(), share as _);
+    let result = match free.is_empty() {
+        true => -libc::ENOBUFS,
+        // SAFETY: the first `share` parts are free buffers of the pool, to which nothing else refers.
+        false => retrying(|| unsafe { libc::recvmsg(fd, &raw mut header, MSG_DONTWAIT) }),
+    };
+    if result <= 0 {
+        done.extend((result != -EAGAIN).then(|| Completion::last(token, result)));
+        return result == -EAGAIN;
+    }
+    let size = i32::try_from(pool.size).expect("buffers are small");
+    for start in (0..result).step_by(pool.size) {
+        done.push(Completion::new(token, size.min(result - start), free.pop(), sharers.is_some()));
+    }
+    sharers.is_some()
+}
+
+impl Output {
+    /// Continues the operation. Returns its result, or `None` if it has to wait for the socket.
+    fn run(&mut self, fd: RawFd) -> Option<i32> {
+        match self {
+            Output::Send { bytes, sent } => {
+                let (rest, left) = (bytes.cast::<u8>().wrapping_add(*sent), bytes.len() - *sent);
+                // SAFETY: the submitter keeps the bytes in place until the completion, and `sent` is within them.
+                let send =
+                    || unsafe { libc::send(fd, rest.cast(), left, MSG_DONTWAIT | MSG_NOSIGNAL) };
+                let result = retrying(send);
+                let Ok(more) = usize::try_from(result) else {
+                    return (result != -EAGAIN).then_some(result);
+                };
+                *sent += more;
+                (more == left).then(|| i32::try_from(*sent).expect("a send is far below 2 GiB"))
+            }
+            Output::Connect => {
+                // SAFETY: the descriptor stays open until the completion.
+                let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
+                let result = rustix::net::sockopt::socket_error(socket).and_then(|result| result);
+                Some(result.map_or_else(|error| -error.raw_os_error(), |()| 0))
+            }
+        }
+    }
+}
+
+/// Makes a system call, again if a signal interrupts it. Returns its result, or the negated error number.
+pub(super) fn retrying(mut call: impl FnMut() -> isize) -> i32 {
+    loop {
+        let result = call();
+        if result >= 0 {
+            return i32::try_from(result).expect("Linux transfers less than 2 GiB in one call");
+        }
+        let error = io::Error::last_os_error().raw_os_error().expect("it is the OS's error");
+        if error != libc::EINTR {
+            return -error;
+        }
+    }
+}
+
+fn check(result: i32) -> io::Result<usize> {
+    usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
+}
+
+fn control(epoll: &OwnedFd, op: i32, fd: RawFd, events: i32) -> i32 {
+    let mut event = libc::epoll_event { events: events.cast_unsigned(), u64: fd as u64 };
+    // SAFETY: `event` lives until the call returns.
+    retrying(|| (unsafe { libc::epoll_ctl(epoll.as_raw_fd(), op, fd, &raw mut event) }) as isize)
+}
+
+fn set_nonblocking(fd: RawFd) -> i32 {
+    let on: libc::c_int = 1;
+    // SAFETY: FIONBIO reads one int, which lives until the call returns.
+    retrying(|| (unsafe { libc::ioctl(fd, libc::FIONBIO, &raw const on) }) as isize)
+}

@@ -1,0 +1,116 @@
+//! Threads that write and sync files for the epoll backend, because epoll cannot wait for a disk.
+//!
+//! There is one thread for each operation in flight, so that one engine's sync does not delay another's. An engine has
+//! at most one in flight, which bounds the threads. They inherit the CPU affinity of the ring's thread.
+
+use super::Completion;
+use super::epoll::retrying;
+use crossbeam::channel::{Receiver, Sender, unbounded};
+use rustix::event::{EventfdFlags, eventfd};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::Arc;
+
+/// An operation on a file.
+pub(super) enum FileOp {
+    /// A write with `RWF_DSYNC`.
+    Write { bytes: *const [u8], offset: u64 },
+    /// `fdatasync`.
+    Sync,
+}
+
+// SAFETY: the submitter keeps the bytes in place and unchanged until the completion, and a worker only reads them.
+unsafe impl Send for FileOp {}
+
+pub(super) struct FileWorkers {
+    jobs: (Sender<Job>, Receiver<Job>),
+    results: (Sender<Completion>, Receiver<Completion>),
+    /// Signalled after each result.
+    event: Arc<OwnedFd>,
+    threads: usize,
+    in_flight: usize,
+}
+
+type Job = (RawFd, FileOp, u64);
+
+impl FileWorkers {
+    pub fn new() -> io::Result<FileWorkers> {
+        let event = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let mut workers = FileWorkers {
+            jobs: unbounded(),
+            results: unbounded(),
+            event,
+            threads: 0,
+            in_flight: 0,
+        };
+        workers.add_thread()?;
+        Ok(workers)
+    }
+
+    /// The descriptor that is readable when there are results.
+    pub fn event(&self) -> RawFd {
+        self.event.as_raw_fd()
+    }
+
+    /// # Safety
+    /// `fd`, and the bytes of a write, must stay valid until the completion is collected.
+    pub unsafe fn submit(&mut self, fd: RawFd, op: FileOp, token: u64) {
+        self.in_flight += 1;
+        if self.in_flight > self.threads {
+            // Without another thread, the operation waits for a busy one.
+            let _ = self.add_thread();
+        }
+        self.jobs.0.send((fd, op, token)).expect("this value has a receiver too");
+    }
+
+    /// Moves the results that are ready to `into`.
+    pub fn collect(&mut self, into: &mut Vec<Completion>) {
+        // Reset first: a result that comes later signals again.
+        let _ = rustix::io::read(&self.event, &mut [0; 8]);
+        for completion in self.results.1.try_iter() {
+            self.in_flight -= 1;
+            into.push(completion);
+        }
+    }
+
+    /// Waits for all operations in flight, and moves their results to `into`.
+    pub fn finish(&mut self, into: &mut Vec<Completion>) {
+        into.extend(self.results.1.iter().take(std::mem::take(&mut self.in_flight)));
+    }
+
+    fn add_thread(&mut self) -> io::Result<()> {
+        let (jobs, results) = (self.jobs.1.clone(), self.results.0.clone());
+        let event = Arc::clone(&self.event);
+        // The thread ends when the sender of jobs is dropped.
+        std::thread::Builder::new().name("tercet-wal".into()).spawn(move || {
+            for (fd, op, token) in jobs {
+                let _ = results.send(Completion::last(token, run(fd, &op)));
+                let _ = rustix::io::write(&event, &1u64.to_ne_bytes());
+            }
+        })?;
+        self.threads += 1;
+        Ok(())
+    }
+}
+
+impl Drop for FileWorkers {
+    fn drop(&mut self) {
+        // A worker must not write to a descriptor that has been closed and reused.
+        self.finish(&mut Vec::new());
+    }
+}
+
+/// Runs an operation, and returns its result as io_uring would.
+fn run(fd: RawFd, op: &FileOp) -> i32 {
+    retrying(|| match *op {
+        FileOp::Write { bytes, offset } => {
+            let bytes = libc::iovec { iov_base: bytes.cast_mut().cast(), iov_len: bytes.len() };
+            // SAFETY: the submitter keeps the bytes valid, and the call only reads them.
+            unsafe {
+                libc::pwritev2(fd, &raw const bytes, 1, offset.cast_signed(), libc::RWF_DSYNC)
+            }
+        }
+        // SAFETY: the call takes no memory.
+        FileOp::Sync => (unsafe { libc::fdatasync(fd) }) as isize,
+    })
+}

@@ -1,0 +1,276 @@
+//! The io_uring backend of a [`Ring`](super::Ring).
+//!
+//! Submissions are queued, and the next wait submits them in one system call. `SINGLE_ISSUER` and `DEFER_TASKRUN` keep the
+//! kernel's work on this thread and inside that call. The `TASKRUN` flag in shared memory shows, without a system call, that
+//! such work is pending. `ETIME`, `EINTR` and `EBUSY` are normal results of a wait.
+//!
+//! Not used: submission polling (it occupies a core), registered files (no measured gain), and receive bundles (Linux 6.10).
+//!
+//! Sources: io_uring_enter(2), io_uring_setup(2); Axboe, Efficient IO with io_uring, 2019.
+
+use super::{BufferRing, Completion, Park, RingError, RingStats, Sizes, WATCH_MAX, block_max};
+use io_uring::types::{CancelBuilder, Fd, Timespec};
+use io_uring::{IoUring, opcode, squeue};
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant};
+
+const ENTER_GETEVENTS: u32 = 1;
+const ENTER_EXT_ARG: u32 = 1 << 3;
+const ENTER_REGISTERED_RING: u32 = 1 << 4;
+const REGISTER_RING_FDS: u32 = 20;
+
+/// The target of every read from an eventfd. The count is of no use.
+static EVENT_COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// An io_uring that belongs to one thread.
+pub(super) struct Uring {
+    pub(super) ring: IoUring,
+    /// The descriptor, or its index in the ring's own table (cheaper to look up).
+    enter_fd: RawFd,
+    enter_flags: u32,
+    stats: RingStats,
+}
+
+/// `struct io_uring_getevents_arg`.
+#[repr(C)]
+struct EventsArg {
+    sigmask: u64,
+    sigmask_bytes: u32,
+    min_wait_us: u32,
+    timespec: u64,
+}
+
+/// `struct io_uring_rsrc_update`.
+#[repr(C)]
+struct ResourceUpdate {
+    offset: u32,
+    reserved: u32,
+    data: u64,
+}
+
+impl Uring {
+    /// Makes a ring for the calling thread.
+    ///
+    /// # Errors
+    /// [`RingError`], which says what the machine lacks.
+    pub fn new(sizes: Sizes) -> Result<Uring, RingError> {
+        let ring = IoUring::builder()
+            .setup_single_issuer()
+            .setup_defer_taskrun()
+            .setup_taskrun_flag()
+            .setup_cqsize(sizes.completions)
+            .build(sizes.submissions)
+            .map_err(RingError::of)?;
+        let raw = ring.as_raw_fd();
+        let mut update =
+            ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::from(raw.cast_unsigned()) };
+        // SAFETY: `update` is a valid io_uring_rsrc_update for the length of the call; one is passed.
+        let registered = unsafe {
+            let update: *mut ResourceUpdate = &raw mut update;
+            libc::syscall(libc::SYS_io_uring_register, raw, REGISTER_RING_FDS, update, 1u32)
+        };
+        // A kernel that refuses costs a few nanoseconds a call and nothing else.
+        let (enter_fd, enter_flags) = if registered == 1 {
+            (update.offset.cast_signed(), ENTER_REGISTERED_RING)
+        } else {
+            (raw, 0)
+        };
+        Ok(Uring { ring, enter_fd, enter_flags, stats: RingStats::default() })
+    }
+
+    /// Queues a submission. It leaves with the next [`Uring::wait`].
+    ///
+    /// # Errors
+    /// When the queue is full and the kernel takes nothing.
+    ///
+    /// # Safety
+    /// All memory and descriptors that `entry` names must stay valid, and what the kernel writes to
+    /// unread, until its last completion was drained.
+    unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
+        // SAFETY: the caller vouches for what the entry names.
+        if unsafe { self.ring.submission().push(entry) }.is_ok() {
+            return Ok(());
+        }
+        self.enter(0, None)?;
+        // SAFETY: as above.
+        unsafe { self.ring.submission().push(entry) }
+            .map_err(|_| io::Error::other("the submission queue stays full"))
+    }
+
+    pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
+        let entry = opcode::AcceptMulti::new(Fd(listener)).flags(libc::SOCK_CLOEXEC).build();
+        // SAFETY: the entry names no memory; a stale descriptor is an error completion.
+        unsafe { self.push(&entry.user_data(token)) }
+    }
+
+    pub fn recv_multi(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
+        let entry = opcode::RecvMulti::new(Fd(fd), buffers.group()).build();
+        // SAFETY: the kernel picks a buffer that `buffers` gave it and that lives as long as the ring.
+        unsafe { self.push(&entry.user_data(token)) }
+    }
+
+    pub fn recv_once(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
+        let entry = opcode::Recv::new(Fd(fd), std::ptr::null_mut(), 0)
+            .buf_group(buffers.group())
+            .build()
+            .flags(squeue::Flags::BUFFER_SELECT);
+        // SAFETY: as for recv_multi.
+        unsafe { self.push(&entry.user_data(token)) }
+    }
+
+    pub unsafe fn send(&mut self, fd: RawFd, bytes: &[u8], token: u64) -> io::Result<()> {
+        let entry = opcode::Send::new(Fd(fd), bytes.as_ptr(), length(bytes));
+        let entry = entry.flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL).build();
+        // SAFETY: the caller keeps the bytes in place.
+        unsafe { self.push(&entry.user_data(token)) }
+    }
+
+    pub unsafe fn connect(
+        &mut self,
+        fd: RawFd,
+        address: *const libc::sockaddr,
+        length: libc::socklen_t,
+        token: u64,
+    ) -> io::Result<()> {
+        // SAFETY: the caller keeps the address in place.
+        unsafe {
+            self.push(&opcode::Connect::new(Fd(fd), address, length).build().user_data(token))
+        }
+    }
+
+    pub fn read_event(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
+        let entry = opcode::Read::new(Fd(fd), EVENT_COUNT.as_ptr().cast(), 8).build();
+        // SAFETY: the target is static, and only the kernel ever accesses it.
+        unsafe { self.push(&entry.user_data(token)) }
+    }
+
+    pub unsafe fn write_durably(
+        &mut self,
+        fd: RawFd,
+        bytes: &[u8],
+        offset: u64,
+        token: u64,
+    ) -> io::Result<()> {
+        let entry = opcode::Write::new(Fd(fd), bytes.as_ptr(), length(bytes)).offset(offset);
+        // SAFETY: the caller keeps the bytes in place.
+        unsafe { self.push(&entry.rw_flags(libc::RWF_DSYNC).build().user_data(token)) }
+    }
+
+    pub fn fdatasync(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
+        let flags = io_uring::types::FsyncFlags::DATASYNC;
+        let entry = opcode::Fsync::new(Fd(fd)).flags(flags).build();
+        // SAFETY: the entry names no memory; a stale descriptor is an error completion.
+        unsafe { self.push(&entry.user_data(token)) }
+    }
+
+    pub fn cancel(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
+        let entry = opcode::AsyncCancel2::new(CancelBuilder::fd(Fd(fd)).all()).build();
+        // SAFETY: the entry names no memory.
+        unsafe { self.push(&entry.user_data(token)) }
+    }
+
+    pub fn cancel_all(&mut self, wait_max: Duration) {
+        // Nothing to cancel, or a disk that is slower than `wait_max`: the caller has no use for either.
+        let _ = self.enter(0, None);
+        let wait_max = Timespec::from(wait_max);
+        let _ = self.ring.submitter().register_sync_cancel(Some(wait_max), CancelBuilder::any());
+        let _ = self.enter(0, None);
+    }
+
+    pub fn keep_workers_on(&self, cpu: usize) -> io::Result<()> {
+        // SAFETY: an all-zero cpu_set_t is the empty set; CPU_SET checks nothing, so we do.
+        let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+        assert!(cpu < 8 * size_of::<libc::cpu_set_t>(), "CPU numbers are small");
+        // SAFETY: `cpu` is inside the set, as just asserted.
+        unsafe { libc::CPU_SET(cpu, &mut set) };
+        self.ring.submitter().register_iowq_aff(&set)
+    }
+
+    pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
+        if timeout.is_zero() {
+            return self.enter(0, None);
+        }
+        if park == Park::Watch {
+            self.enter(0, None)?;
+            if self.ready() > inline {
+                return Ok(());
+            }
+            let since = Instant::now();
+            loop {
+                if self.ring.submission().taskrun() {
+                    self.enter(0, None)?;
+                    if self.ready() > inline {
+                        return Ok(());
+                    }
+                }
+                let watched = since.elapsed();
+                if watched > WATCH_MAX.min(timeout) {
+                    break;
+                }
+                // SAFETY: takes nothing, touches nothing.
+                unsafe { libc::sched_yield() };
+            }
+        }
+        self.stats.sleeps += 1;
+        self.enter(inline + 1, Some(block_max(inline, timeout)))
+    }
+
+    pub fn drain(&mut self, into: &mut Vec<Completion>) {
+        into.extend(self.ring.completion().map(|entry| Completion {
+            token: entry.user_data(),
+            result: entry.result(),
+            flags: entry.flags(),
+        }));
+    }
+
+    pub fn stats(&self) -> RingStats {
+        self.stats
+    }
+
+    /// Completions that can be drained.
+    fn ready(&mut self) -> u32 {
+        u32::try_from(self.ring.completion().len()).expect("the queue's size is a u32")
+    }
+
+    fn enter(&mut self, want: u32, timeout: Option<Duration>) -> io::Result<()> {
+        let submit = self.ring.submission().len();
+        let timespec = timeout.map(|timeout| libc::timespec {
+            tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
+            tv_nsec: i64::from(timeout.subsec_nanos()),
+        });
+        let arg = EventsArg {
+            sigmask: 0,
+            sigmask_bytes: 8,
+            min_wait_us: 0,
+            timespec: timespec.as_ref().map_or(0, |t| std::ptr::from_ref(t) as u64),
+        };
+        self.stats.enters += 1;
+        // SAFETY: `arg` and the timespec that it names live until the call returns; what the pushed
+        // entries name is vouched for by those who pushed them.
+        let rc = unsafe {
+            libc::syscall(
+                libc::SYS_io_uring_enter,
+                self.enter_fd,
+                submit,
+                want,
+                self.enter_flags | ENTER_GETEVENTS | ENTER_EXT_ARG,
+                &raw const arg,
+                size_of::<EventsArg>(),
+            )
+        };
+        if rc >= 0 {
+            return Ok(());
+        }
+        let error = io::Error::last_os_error();
+        match error.raw_os_error() {
+            Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(()),
+            _ => Err(error),
+        }
+    }
+}
+
+fn length(bytes: &[u8]) -> u32 {
+    u32::try_from(bytes.len()).expect("sends and WAL writes are bounded far below 4 GiB")
+}
