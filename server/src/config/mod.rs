@@ -11,10 +11,12 @@
 
 mod collector;
 mod filter;
+mod host;
 mod sources;
 mod values;
 
 pub use collector::Collector;
+pub use host::Host;
 use node::host::interfaces;
 pub use values::{Bytes, Io, LogFormat, Peers, Pin, ReadMode, Wal};
 
@@ -308,11 +310,12 @@ settings! {
     /// The origins whose web pages may call the HTTP API (CORS), such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
-    /// The number of data-plane threads. The node uses at most one per engine [default: the number of available CPUs]
+    /// The number of data-plane threads. The node uses at most one per engine [default: the number of available CPUs;
+    /// a new cluster uses at most 32, and one per 512MiB of memory and per 512 open files]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
     cores: u32 = values::number,
     /// CPU pinning of the data-plane threads: auto, none, or a list of CPUs such as 0,2,4-7. With auto, threads are
-    /// pinned only if there is a CPU for each [default: auto]
+    /// pinned only if there are as many threads as available CPUs and no CPU quota applies [default: auto]
     #[arg(long, env = "TERCET_PIN", value_name = "auto|none|CPUS", help_heading = "Machine")]
     pin: Pin,
     /// The I/O backend: uring (io_uring, the fastest), epoll, or auto, which uses io_uring unless the host refuses it
@@ -407,8 +410,10 @@ pub struct Config {
     pub http_connections: Option<u32>,
     /// The origins whose pages may call the API, with commas between them.
     pub cors_origins: Option<String>,
-    /// Data-plane threads.
+    /// Data-plane threads in a new cluster.
     pub cores: u32,
+    /// The limit on data-plane threads. By default it exceeds `cores` on a large host, for a cluster with more engines.
+    pub threads_max: u32,
     /// Where they run.
     pub pin: Pin,
     /// How the journal is written.
@@ -489,7 +494,11 @@ impl Config {
     /// # Errors
     /// [`ConfigError::Setting`].
     pub fn resolve(s: Settings) -> Result<Config, ConfigError> {
-        let cores = s.cores.unwrap_or_else(cpus);
+        Config::resolve_on(&Host::of_process(), s)
+    }
+
+    fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
+        let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
         // Each engine keeps at least one shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
         let peers = s.peers.unwrap_or_default();
@@ -526,6 +535,7 @@ impl Config {
             http_connections: s.http_connections,
             cors_origins: s.cors_origins,
             cores,
+            threads_max: s.cores.unwrap_or_else(|| host.cores(Some(ENGINES_MAX))),
             pin: s.pin.unwrap_or_default(),
             io: s.io.unwrap_or_default(),
             wal: s.wal.unwrap_or_default(),
@@ -548,6 +558,15 @@ impl Config {
         };
         config.check()?;
         Ok(config)
+    }
+
+    /// The number of data-plane threads for a data directory with `engines` engines.
+    pub fn threads(&self, engines: u32) -> u32 {
+        let listed = match &self.pin {
+            Pin::Cpus(cpus) => u32::try_from(cpus.len()).unwrap_or(u32::MAX),
+            Pin::Auto | Pin::None => u32::MAX,
+        };
+        self.threads_max.min(engines).min(listed)
     }
 
     /// Which requests the engines tell of.
@@ -729,11 +748,6 @@ impl Config {
 
 fn invalid(key: &'static str, why: String) -> ConfigError {
     ConfigError::Setting { key, why }
-}
-
-/// How many CPUs this process may use.
-pub fn cpus() -> u32 {
-    std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(1))
 }
 
 #[cfg(test)]

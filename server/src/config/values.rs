@@ -142,7 +142,7 @@ impl fmt::Display for Bytes {
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
 #[serde(into = "String")]
 pub enum Pin {
-    /// One CPU each, when there are as many CPUs as threads; otherwise none.
+    /// One CPU each, when there are as many CPUs as threads and no CPU quota; otherwise none.
     #[default]
     Auto,
     /// Not pinned.

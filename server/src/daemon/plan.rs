@@ -2,7 +2,7 @@
 
 use super::LOG_TARGET;
 use super::failure::Failure;
-use crate::config::{Config, Pin, REPLICATION};
+use crate::config::{Config, Host, Pin, REPLICATION};
 use crate::descriptors;
 use engine::engine::EngineConfig;
 use engine::level::Kinds;
@@ -15,23 +15,18 @@ use tracing::{info, warn};
 
 /// The CPU of each thread, or `None` where the kernel shall choose.
 pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
-    let threads = threads as usize;
     match pin {
         Pin::None => None,
-        Pin::Cpus(cpus) => Some(cpus.iter().take(threads).map(|cpu| *cpu as usize).collect()),
-        Pin::Auto => {
-            let usable = environment::usable_cpus();
-            if usable.len() < threads {
-                info!(
-                    target: LOG_TARGET,
-                    threads,
-                    cpus = usable.len(),
-                    "there are fewer CPUs than threads, so no thread is pinned"
-                );
-                return None;
-            }
-            Some(usable.into_iter().take(threads).collect())
+        Pin::Cpus(cpus) => {
+            Some(cpus.iter().take(threads as usize).map(|cpu| *cpu as usize).collect())
         }
+        Pin::Auto => match Host::of_process().pinned(threads) {
+            Ok(cpus) => Some(cpus.to_vec()),
+            Err(why) => {
+                info!(target: LOG_TARGET, threads, "no thread is pinned, because {why}");
+                None
+            }
+        },
     }
 }
 

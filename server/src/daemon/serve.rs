@@ -31,7 +31,7 @@ const EXIT_NOT_STOPPED: i32 = 75;
 /// Starts both planes and waits until the node is to stop, or can't go on.
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     keep_durable(&mut node.manifest, node.dir.path());
-    let threads = node.config.cores.min(node.manifest.engines);
+    let threads = node.config.threads(node.manifest.engines);
     if threads < node.config.cores {
         info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {}", node.config.cores);
     }

@@ -1,0 +1,160 @@
+//! The host's resources, and the defaults for `--cores` and `--pin auto` that follow from them.
+//!
+//! [`Host::of_process`] reads the resources. The choices are pure functions of them.
+
+use super::ENGINES_MAX;
+use node::host::environment;
+use rustix::process::{Resource, getrlimit};
+
+/// The most engines that a new cluster gets by default. The number is permanent, and each engine costs every node a
+/// WAL of up to 768 MiB and every client a connection.
+const ENGINES_DEFAULT_MAX: u32 = 32;
+/// The memory that the default allows for an engine, in bytes. Its 3 shards each take up to 64 MiB of cache and 64 MiB
+/// of log, and queues take 25 % of the total.
+const MEMORY_BYTES_PER_ENGINE: u64 = 512 << 20;
+/// The file descriptors that the default allows for an engine: enough for its files, its peers and 250 clients.
+const FILES_PER_ENGINE: u64 = 512;
+
+const _: () = assert!(ENGINES_DEFAULT_MAX <= ENGINES_MAX);
+
+/// The resources that this process may use.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Host {
+    /// The CPUs in the affinity mask.
+    cpus: Vec<usize>,
+    /// The number of CPUs that the process can keep busy. A CPU quota makes it smaller than the mask.
+    parallelism: u32,
+    memory_bytes: u64,
+    /// The hard open-file limit, to which the node raises its soft limit.
+    files: u64,
+}
+
+impl Host {
+    /// Reads the limits of this process and of its control groups.
+    pub fn of_process() -> Host {
+        let parallelism = std::thread::available_parallelism().map_or(1, usize::from);
+        Host {
+            cpus: environment::usable_cpus(),
+            parallelism: u32::try_from(parallelism).unwrap_or(u32::MAX),
+            memory_bytes: environment::memory_max(),
+            files: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
+        }
+    }
+
+    /// The default number of threads: one per engine, up to the available CPUs. If the number of engines is still open,
+    /// it is as many as memory and file descriptors allow.
+    pub fn cores(&self, engines: Option<u32>) -> u32 {
+        let fitting = (self.memory_bytes / MEMORY_BYTES_PER_ENGINE)
+            .min(self.files / FILES_PER_ENGINE)
+            .clamp(1, ENGINES_DEFAULT_MAX.into());
+        let fitting = u32::try_from(fitting).expect("it was clamped to a u32");
+        engines.unwrap_or(fitting).min(self.parallelism)
+    }
+
+    /// The CPU of each thread under `--pin auto`.
+    ///
+    /// A node cannot see where other processes are pinned. If it chose among its CPUs, every node on the machine would
+    /// choose the same ones. It therefore pins only if it uses all of them.
+    ///
+    /// # Errors
+    /// The reason for leaving the threads to the scheduler.
+    pub fn pinned(&self, threads: u32) -> Result<&[usize], &'static str> {
+        if (self.parallelism as usize) < self.cpus.len() {
+            Err("a CPU quota applies")
+        } else if threads as usize != self.cpus.len() {
+            Err("the numbers of threads and CPUs differ")
+        } else {
+            Ok(&self.cpus)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Arguments, Config, FOUNDERS_MAX, Pin, SEGMENTS_MAX_DEFAULT};
+    use crate::descriptors::{self, Needs};
+    use clap::Parser;
+
+    fn host(cpus: u32) -> Host {
+        Host {
+            cpus: (0..cpus as usize).collect(),
+            parallelism: cpus,
+            memory_bytes: 1 << 40,
+            files: 1 << 19,
+        }
+    }
+
+    fn config(host: &Host, flags: &str) -> Config {
+        let arguments = Arguments::parse_from(format!("tercetd {flags}").split_whitespace());
+        Config::resolve_on(host, arguments.settings).unwrap()
+    }
+
+    #[test]
+    fn the_scarcest_resource_sets_the_default_cores() {
+        for (host, cores) in [
+            (host(8), 8),
+            (host(384), 32),
+            (Host { parallelism: 4, ..host(384) }, 4),
+            (Host { memory_bytes: 4 << 30, ..host(384) }, 8),
+            (Host { memory_bytes: 256 << 20, ..host(384) }, 1),
+            (Host { files: 1024, ..host(384) }, 2),
+        ] {
+            assert_eq!(host.cores(None), cores, "{host:?}");
+        }
+    }
+
+    #[test]
+    fn the_defaults_on_384_cpus_are_valid_and_leave_descriptors_for_clients() {
+        for files in [1024, 4096, 20_000, 1 << 19] {
+            let config = config(&Host { files, ..host(384) }, "");
+            let needs = Needs {
+                engines: config.engines,
+                threads: config.cores,
+                segments_max: SEGMENTS_MAX_DEFAULT,
+                peers: FOUNDERS_MAX - 1,
+                http: descriptors::http_connections(files),
+            };
+            let seats = descriptors::seats(files, needs).unwrap();
+            assert!(seats.clients >= 250, "{files} files: {seats:?}");
+        }
+    }
+
+    #[test]
+    fn explicit_settings_override_the_default_limit() {
+        for flags in ["--cores 96", "--engines 96"] {
+            let config = config(&host(384), flags);
+            assert_eq!((config.cores, config.engines), (96, 96), "{flags}");
+        }
+    }
+
+    #[test]
+    fn an_existing_data_directory_keeps_a_thread_per_engine() {
+        assert_eq!(config(&host(384), "").threads(96), 96);
+        assert_eq!(config(&host(16), "").threads(96), 16);
+        assert_eq!(config(&host(384), "--cores 4").threads(96), 4);
+        assert_eq!(config(&host(384), "").threads(2), 2);
+    }
+
+    #[test]
+    fn there_are_never_more_threads_than_listed_cpus() {
+        let config = Config { pin: Pin::Cpus((0..40).collect()), ..config(&host(384), "") };
+        assert_eq!(config.threads(96), 40);
+    }
+
+    #[test]
+    fn containers_under_a_quota_are_not_pinned() {
+        let host = Host { parallelism: 2, ..host(384) };
+        for threads in [1, 2, 384] {
+            assert_eq!(host.pinned(threads), Err("a CPU quota applies"));
+        }
+    }
+
+    #[test]
+    fn threads_are_pinned_only_if_they_use_the_whole_cpu_set() {
+        let host = Host { cpus: vec![6, 7], ..host(2) };
+        assert_eq!(host.pinned(2), Ok(&[6, 7][..]));
+        assert!(host.pinned(1).is_err());
+        assert!(host.pinned(3).is_err());
+    }
+}
