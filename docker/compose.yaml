@@ -7,6 +7,8 @@
 # Node N has HTTP at 127.0.0.1:748N. A client that begins at 127.0.0.1:740N is told where everything is, and goes on to the
 # nodes' own addresses. So these are numbers, which a Linux machine reaches too. (Where Docker runs inside a virtual machine,
 # use HTTP, or run clients in this network.) Settings: tercet.toml and .env.example.
+#
+# The nodes use epoll under Docker's default seccomp profile. compose.io-uring.yaml allows io_uring.
 
 x-hardened: &hardened
   read_only: true
@@ -17,12 +19,6 @@ x-node: &node
   <<: *hardened
   image: &image ${TERCET_IMAGE:-tercet:latest}
   restart: unless-stopped
-  security_opt:
-    - no-new-privileges:true
-    # Docker's own profile forbids io_uring. This one allows it, and fewer calls in all.
-    - seccomp:./seccomp.json
-  ulimits:
-    memlock: ${TERCET_MEMLOCK:-8388608}
   stop_grace_period: 20s
 
 x-file: &file ${TERCET_TOML:-./tercet.toml}:/etc/tercet/tercet.toml:ro
