@@ -1,6 +1,7 @@
-# Three nodes, for Kubernetes 1.31 or newer. docs/operate/deploy.md says what each machine needs before:
+# Three nodes, for Kubernetes 1.31 or newer. See docs/operate/deploy.md.
 #
-#   kubectl apply -f deploy/kubernetes/tercet.yaml
+#   kubectl apply -k deploy/kubernetes
+#   deploy/kubernetes/rollout.sh        # after every later change
 
 # Gives each pod its name, for nodes and clients alike.
 apiVersion: v1
@@ -59,9 +60,11 @@ spec:
   replicas: 3
   # A pod's number is its node's id.
   ordinals: { start: 1 }
-  # In order, the second would wait for the first to be ready, and that one for the second.
-  # An update still takes one pod at a time, and the next once that is ready.
+  # No pod is ready without a majority, so OrderedReady would never get past the first pod.
   podManagementPolicy: Parallel
+  # With Parallel, RollingUpdate deletes tercet-3 even while tercet-1 is down, and it ignores the disruption budget.
+  # rollout.sh replaces the pods instead. The null clears the default of a StatefulSet that used RollingUpdate.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   # The others may know its old address for as long as the cluster's DNS keeps an answer.
   minReadySeconds: 30
   selector:
@@ -86,8 +89,7 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        # RuntimeDefault forbids io_uring. This is docker/seccomp.json, in the kubelet's directory seccomp/.
-        seccompProfile: { type: Localhost, localhostProfile: tercet.json }
+        seccompProfile: { type: RuntimeDefault }
       containers:
         - name: tercet
           image: tercet:latest

@@ -1,4 +1,5 @@
-//! What an image, a unit and a package rely on: layers of settings, the health check, `sd_notify`, the manual.
+//! What an image, a unit and a package rely on: layers of settings, the health check, `sd_notify`, the manual. The
+//! Kubernetes manifest and its rollout script are tested here too.
 
 use crate::server::{Node, PATIENCE, Place, free, tercetd};
 use std::fs;
@@ -125,4 +126,96 @@ fn the_manual_and_the_completions_know_the_settings() {
         "COMP_WORDS=(tercetd --adv) COMP_CWORD=1; _tercetd tercetd --adv tercetd; echo $COMPREPLY";
     let completed = printed(Command::new("bash").arg("-c").arg(script + asks));
     assert_eq!(completed, "--advertise\n");
+}
+
+/// The lines of the Kubernetes manifest, without indentation.
+fn manifest() -> Vec<String> {
+    let text = fs::read_to_string(format!("{ROOT}/deploy/kubernetes/tercet.yaml")).unwrap();
+    text.lines().map(|line| line.trim().to_owned()).collect()
+}
+
+#[test]
+fn the_manifest_lets_pods_find_each_other_before_any_is_ready() {
+    for line in ["podManagementPolicy: Parallel", "publishNotReadyAddresses: true"] {
+        assert!(manifest().iter().any(|it| it == line), "{line}");
+    }
+}
+
+#[test]
+fn the_manifest_leaves_updates_to_evictions_of_one_pod_at_a_time() {
+    for line in [
+        "updateStrategy: { type: OnDelete, rollingUpdate: null }",
+        "maxUnavailable: 1",
+        "httpGet: { path: /readyz, port: http }",
+    ] {
+        assert!(manifest().iter().any(|it| it == line), "{line}");
+    }
+}
+
+#[test]
+fn the_manifest_needs_no_privileges_and_no_prepared_host() {
+    for line in [
+        "seccompProfile: { type: RuntimeDefault }",
+        "capabilities: { drop: [ALL] }",
+        "runAsNonRoot: true",
+    ] {
+        assert!(manifest().iter().any(|it| it == line), "{line}");
+    }
+}
+
+/// A `kubectl` for 3 pods, which are the lines of the file `pods`. An evicted pod is replaced at once by a ready one.
+const KUBECTL: &str = r#"#!/bin/sh
+case "$1 $2" in
+"get statefulset") echo "default,2,2,new,3,$(grep -c True pods)" ;;
+"get pods") cat pods ;;
+exec*) exit "$STATUS" ;;
+"create --raw") pod=$(basename "${3%/eviction}"); sed -i "s/^$pod,.*/$pod,uid,new,True,/" pods ;;
+*) exit 2 ;;
+esac
+"#;
+
+/// Runs `rollout.sh`, and returns its exit code and the pods that it evicted. Each pod is given as
+/// `REVISION,READY,DELETED`, and `status` is the exit code of `tercet cluster status`.
+fn rollout(name: &str, pods: &[&str], status: u8) -> (Option<i32>, String) {
+    let place = Place::new(name);
+    let line = |(n, pod)| format!("tercet-{n},uid,{pod}\n");
+    fs::write(place.0.join("pods"), (1..).zip(pods).map(line).collect::<String>()).unwrap();
+    // A shell writes the file. If this process did, a concurrent test's child could hold it open, and exec would fail.
+    let write = ["-c", "printf %s \"$0\" >kubectl && chmod +x kubectl", KUBECTL];
+    printed(Command::new("sh").args(write).current_dir(&place.0));
+    let ended = Command::new(format!("{ROOT}/deploy/kubernetes/rollout.sh"))
+        .current_dir(&place.0)
+        .env("PATH", format!("{}:{}", place.0.display(), std::env::var("PATH").unwrap()))
+        .envs([("PATIENCE", "0"), ("STATUS", &status.to_string())])
+        .output()
+        .unwrap();
+    let said = String::from_utf8(ended.stdout).unwrap();
+    let evicted = said.lines().filter_map(|line| line.strip_prefix("replacing tercet-"));
+    (ended.status.code(), evicted.collect())
+}
+
+#[test]
+fn a_rollout_replaces_every_outdated_pod_of_a_healthy_cluster() {
+    assert_eq!(rollout("rollout", &["old,True,"; 3], 0), (Some(0), "321".into()));
+    assert_eq!(rollout("rollout", &["new,True,"; 3], 0), (Some(0), String::new()));
+}
+
+#[test]
+fn a_rollout_replaces_a_broken_pod_first() {
+    let pods = ["old,True,", "old,False,", "old,True,"];
+    assert_eq!(rollout("broken", &pods, 0), (Some(0), "231".into()));
+}
+
+#[test]
+fn a_rollout_evicts_no_pod_while_another_is_down_or_behind() {
+    for (pods, status) in [
+        (&["new,False,", "old,True,", "old,True,"][..], 0),
+        (&["old,True,", "old,True,", "new,,"], 0),
+        (&["old,False,", "old,True,", "old,False,"], 0),
+        (&["old,True,2030-01-01T00:00:00Z", "old,True,", "old,True,"], 0),
+        (&["old,True,", "old,False,"], 0),
+        (&["old,True,"; 3], 8),
+    ] {
+        assert_eq!(rollout("held", pods, status), (Some(1), String::new()), "{pods:?}");
+    }
 }
