@@ -7,15 +7,15 @@
 //! | [`bootstrap`] | the driver that joins a cluster before any engine runs |
 //! | [`net`] | connections, framing and peer links |
 //! | [`storage`] | the files of a data directory |
-//! | [`io`] | io_uring, and other low-level I/O |
+//! | [`io`] | io_uring or epoll, and the control plane's executor |
 //! | [`host`] | clocks, resource limits and other facts of the host |
 //! | [`mailbox`], [`fatal`], [`startup`] | communication with the server's control plane |
 //! | [`mod@bench`] | helpers that only the harness uses |
 //!
 //! # Invariants
 //!
-//! - A data thread takes no lock, allocates nothing per request, and makes no blocking sync. The one exception is the lock
-//!   on the peers' addresses, which it takes to connect to a peer and when the membership changes.
+//! - A data thread takes no lock, allocates nothing per request, and makes no blocking sync. It locks the peers' addresses
+//!   to connect to a peer and when the membership changes, and with epoll a channel's lock wakes a WAL writer thread.
 //! - Malformed input closes the connection that sent it, and affects nothing else.
 //! - A failed write or sync is fatal, and is never retried.
 
