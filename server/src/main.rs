@@ -1,7 +1,9 @@
 //! `tercetd`, the Tercet server. All of its code is in the library.
 
+use node::host::allocator::Allocator;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> std::process::ExitCode {
     server::daemon::main()

@@ -17,6 +17,7 @@ pub use error::StartError;
 pub use plan::{LoadSnapshot, MakeConfig, Plan};
 
 use crate::fatal::{Fatal, Latch};
+use crate::host::allocator::GLOMMIO_BUFFER_BYTES;
 use crate::io::ring::backend::{self, Backend};
 use crate::mailbox::{CORE_MAILBOX_MAX, TIMINGS_MAX, ToCore, mailbox};
 use crate::net::links::{AddressBook, Identity};
@@ -34,8 +35,6 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use worker::{Pause, Worker, WorkerSetup};
 
-/// Memory that glommio registers for files of its own, in bytes: its least. Ours go through our ring.
-const GLOMMIO_IO_BYTES: usize = 64 << 10;
 /// Entries of glommio's own rings.
 const GLOMMIO_RING_DEPTH: usize = 16;
 /// How often a thread asks glommio whether something is due there, unless it is rung.
@@ -117,7 +116,7 @@ fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), 
         Backend::Uring => {
             let builder =
                 LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
-                    .io_memory(GLOMMIO_IO_BYTES)
+                    .io_memory(GLOMMIO_BUFFER_BYTES)
                     .ring_depth(GLOMMIO_RING_DEPTH)
                     .preempt_timer(GLOMMIO_PREEMPT);
             match builder.make() {

@@ -1,15 +1,19 @@
-//! A background thread that returns freed memory to the operating system.
+//! The server's allocator, which is mimalloc with one exception, and a thread that returns freed memory to the operating system.
 //!
 //! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever thread next frees or allocates
 //! a page. After a state of 1 GB is replaced, that can stall a data thread for 90 ms. Automatic purging is therefore
 //! disabled, and this thread purges every 10 seconds.
 
+use mimalloc::MiMalloc;
+use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 use std::io;
+use std::ptr::null_mut;
 use std::time::Duration;
 
-// So that it is linked.
-use mimalloc as _;
+/// The size of the buffer that every glommio executor registers with its three rings. It cannot be smaller, or absent.
+pub(crate) const GLOMMIO_BUFFER_BYTES: usize = 64 << 10;
+const PAGE_BYTES: usize = 4096;
 
 /// How often. A node under load takes much of it again at once, and a core waits for each page of that.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -22,6 +26,80 @@ unsafe extern "C" {
     fn mi_option_get(option: c_int) -> c_long;
     fn mi_option_set(option: c_int, value: c_long);
     fn mi_collect(force: bool);
+}
+
+/// mimalloc, except that glommio's buffer never lies in a huge page.
+///
+/// The kernel charges a registered buffer's whole huge page to the locked-memory limit, once for each ring. That would be
+/// 6 MiB for each data thread, of an ordinary user's 8 MiB.
+pub struct Allocator;
+
+fn is_glommio_buffer(size: usize, align: usize) -> bool {
+    align == PAGE_BYTES && size == GLOMMIO_BUFFER_BYTES
+}
+
+#[cold]
+fn map_small_pages() -> *mut u8 {
+    let (access, flags) =
+        (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    // SAFETY: a new anonymous mapping overlaps nothing, and the advice does not change its content.
+    unsafe {
+        let memory = libc::mmap(null_mut(), GLOMMIO_BUFFER_BYTES, access, flags, -1, 0);
+        if memory == libc::MAP_FAILED {
+            return null_mut();
+        }
+        libc::madvise(memory, GLOMMIO_BUFFER_BYTES, libc::MADV_NOHUGEPAGE);
+        memory.cast()
+    }
+}
+
+// SAFETY: the layout alone decides where memory comes from, so it is returned there. A mapping is page-aligned and zeroed.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if is_glommio_buffer(layout.size(), layout.align()) {
+            return map_small_pages();
+        }
+        // SAFETY: the caller's promises are mimalloc's requirements.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if is_glommio_buffer(layout.size(), layout.align()) {
+            return map_small_pages();
+        }
+        // SAFETY: as above.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
+        // SAFETY: the caller passes the layout that `memory` was allocated with.
+        unsafe {
+            match is_glommio_buffer(layout.size(), layout.align()) {
+                true => _ = libc::munmap(memory.cast(), layout.size()),
+                false => MiMalloc.dealloc(memory, layout),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        let (old_size, align) = (layout.size(), layout.align());
+        // SAFETY: the caller passes the layout of `memory`, and a size that is valid with its alignment.
+        unsafe {
+            if !is_glommio_buffer(old_size, align) && !is_glommio_buffer(size, align) {
+                return MiMalloc.realloc(memory, layout, size);
+            }
+            let moved = self.alloc(Layout::from_size_align_unchecked(size, align));
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(memory, old_size.min(size));
+                self.dealloc(memory, layout);
+            }
+            moved
+        }
+    }
 }
 
 /// Starts the thread. It runs as long as the process.
@@ -49,4 +127,35 @@ pub fn start() -> io::Result<()> {
     // SAFETY: as above. Only once the thread is there: else nobody would give anything back.
     unsafe { mi_option_set(PURGE_DELAY, NEVER_MS) };
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The size of the mapping that starts at `memory`, if one does and it excludes huge pages.
+    fn small_page_mapping(memory: *mut u8) -> Option<String> {
+        let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let (_, mapping) = maps.split_once(&format!("\n{:x}-", memory.addr()))?;
+        let field = |name| mapping.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        field("VmFlags:").contains(" nh").then(|| field("Size:").trim().to_owned())
+    }
+
+    #[test]
+    fn a_buffer_like_glommios_has_small_pages_and_can_be_resized() {
+        let layout = |size| Layout::from_size_align(size, PAGE_BYTES).unwrap();
+        let (small, large) = (PAGE_BYTES, 2 * GLOMMIO_BUFFER_BYTES);
+        // SAFETY: each call gets the layout that its memory has at that time.
+        unsafe {
+            let memory = Allocator.alloc(layout(small));
+            memory.write(7);
+            let memory = Allocator.realloc(memory, layout(small), GLOMMIO_BUFFER_BYTES);
+            if std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap() {
+                assert_eq!(small_page_mapping(memory).as_deref(), Some("64 kB"));
+            }
+            let memory = Allocator.realloc(memory, layout(GLOMMIO_BUFFER_BYTES), large);
+            assert_eq!(memory.read(), 7);
+            Allocator.dealloc(memory, layout(large));
+        }
+    }
 }
