@@ -8,7 +8,7 @@
 # nodes' own addresses. So these are numbers, which a Linux machine reaches too. (Where Docker runs inside a virtual machine,
 # use HTTP, or run clients in this network.) Settings: tercet.toml and .env.example.
 #
-# The nodes use epoll under Docker's default seccomp profile. compose.io-uring.yaml allows io_uring.
+# The nodes use epoll under the default seccomp profile of Docker 25 and later. compose.io-uring.yaml allows io_uring.
 
 x-hardened: &hardened
   read_only: true
