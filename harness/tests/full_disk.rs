@@ -83,7 +83,9 @@ impl Drop for SmallDisk {
 }
 
 /// Three nodes under load until the small one ends; then the others alone, room, and all of them.
-fn fill(test: &str, mebibytes: u32, segments_max: &str, says: &str) {
+///
+/// The first `overwrites` puts go to one key. They fill the WAL, but keep snapshots small.
+fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says: &str) {
     let mut config = three_nodes(test);
     let disk = SmallDisk::mount(&config.data_dir.join(format!("node-{SMALL}")), mebibytes);
     let flags = ["--segment-size", "20MiB", "--segments-max", segments_max, "--wal", "mapped"];
@@ -100,6 +102,7 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, says: &str) {
             .expect("a put is acknowledged")
     };
 
+    (0..overwrites).for_each(|_| _ = put(0));
     let mut puts = 0;
     let (status, tail) = loop {
         put(puts);
@@ -161,10 +164,11 @@ fn wait_end(cluster: &mut Cluster) -> (ExitStatus, String) {
 
 #[test]
 fn a_disk_without_room_for_a_segment_stops_its_node_alone_until_there_is_room() {
-    fill("full-segment", 3 * 20 + 8, "12", ".seg: ");
+    fill("full-segment", 3 * 20 + 8, "12", 0, ".seg: ");
 }
 
 #[test]
 fn a_disk_without_room_for_a_snapshot_stops_its_node_alone_until_there_is_room() {
-    fill("full-snapshot", 4 * 20 + 8, "4", "the snapshot of group 1 in ");
+    // All 4 segments must exist before a snapshot is large. Otherwise either may be the first to find no room.
+    fill("full-snapshot", 4 * 20 + 8, "4", (60 << 20) / VALUE_BYTES, "the snapshot of group 1 in ");
 }
