@@ -107,6 +107,25 @@ fn a_mounted_file_goes_before_the_image_and_leaves_what_it_does_not_name() {
 }
 
 #[test]
+fn the_image_advertises_the_published_port_only_without_network_settings() {
+    let settings = |flags: &[&str]| {
+        let mut command = tercetd(&["--check-config"]);
+        printed(command.args(flags).env("TERCET_DEFAULTS", format!("{ROOT}/docker/defaults.toml")))
+    };
+    let plain = settings(&[]);
+    assert!(
+        plain.contains("listen = \"0.0.0.0:7400\"") && plain.contains("\"127.0.0.1:7400\""),
+        "{plain}"
+    );
+    for flags in
+        [["--peers", "1=a:7400,2=b:7400"], ["--listen", "0.0.0.0:7400"], ["--advertise", "a:1"]]
+    {
+        let settings = settings(&flags);
+        assert!(!settings.contains("127.0.0.1:7400"), "{settings}");
+    }
+}
+
+#[test]
 fn the_server_takes_the_files_that_come_with_it() {
     for file in ["docker/tercet.toml", "deploy/systemd/tercet.toml"] {
         let file = format!("{ROOT}/{file}");

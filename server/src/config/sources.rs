@@ -64,6 +64,10 @@ fn with_variable(mut error: clap::Error) -> clap::Error {
     error
 }
 
+/// The address in the image's defaults, at which a published port is reached from the host. It suits only a node with no
+/// network settings of its own, so `peers` and `listen` override it too.
+const IMAGE_ADVERTISE: &str = "127.0.0.1:7400";
+
 impl Config {
     /// Takes the arguments (flags and environment) over the file over the defaults, and checks them.
     ///
@@ -76,10 +80,19 @@ impl Config {
             _ => ([&arguments.config, &arguments.defaults], arguments.settings.clone()),
         };
         let (mut sources, mut warnings) = (arguments.sources.clone(), Vec::new());
+        let defaults = files[1].as_ref();
         for path in files.into_iter().flatten() {
             let text = std::fs::read_to_string(path)
                 .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
-            let below = read_file(path, &text, &mut sources)?;
+            let mut below = read_file(path, &text, &mut sources)?;
+            let has_network = settings.peers.is_some() || settings.listen.is_some();
+            if Some(path) == defaults
+                && has_network
+                && settings.advertise.is_none()
+                && below.advertise.take_if(|it| it == IMAGE_ADVERTISE).is_some()
+            {
+                sources.remove("advertise");
+            }
             if settings.peers.as_ref().is_some_and(|peers| peers.is_empty())
                 && below.peers.as_ref().is_some_and(|peers| !peers.is_empty())
             {
