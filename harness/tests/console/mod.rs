@@ -335,7 +335,7 @@ fn pages_links_and_actions_work_under_a_path_prefix() {
     let (browser, topic) = (&scene.browser, scene.client.topic("wide"));
     topic.create(Policy { partitions: 120, ..Policy::DEFAULT }).wait().unwrap();
     topic
-        .send_all((0..2_000).map(|n| client::topic::Outgoing::new("x").key(format!("{n}"))))
+        .send_all((0..1_000).map(|n| client::topic::Outgoing::new("x").key(format!("{n}"))))
         .wait()
         .unwrap();
     let proxy = proxy::Proxy::start(scene.cluster.nodes()[0].http, "/ops/tercet");
@@ -349,6 +349,7 @@ fn pages_links_and_actions_work_under_a_path_prefix() {
     browser.until_shown("#partitions", "#119");
     browser.until_shown("#messages", "119:");
     browser.until("'live' in document.documentElement.dataset");
+    browser.until("document.querySelector('#depth polyline').points.length > 1");
     scene.confirm("Pause");
     assert!(topic.stats().wait().unwrap().total.policy.paused);
     assert_eq!(browser.complaints(), json!([]));
