@@ -12,7 +12,7 @@ CARGO  ?= cargo
 # Where cargo builds, and where the tools that only developers need are kept.
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 TOOLS  := $(abspath $(TARGET))/tools
-PROGRAM_PACKAGES := -p server -p cli -p harness
+PROGRAM_PACKAGES := -p tercet-server -p tercet-cli -p harness
 BENCH  := $(TARGET)/release/tercet-bench
 # The cluster of docker/, by whichever compose this machine has. The old one reads the seccomp
 # profile relative to where it is called, the new one relative to its file: in docker/ both find it.
@@ -295,7 +295,7 @@ fix: ## Write what can be written: formatting, clippy's own fixes, and what foll
 .PHONY: docs
 docs: ## Write what follows from the code: the documents' tables, the Python client's, golden vectors of new messages
 	TERCET_WRITE=1 $(CARGO) test --quiet -p wire --features archive --test main -- vectors:: protocol_doc::
-	TERCET_WRITE=1 $(CARGO) test --quiet -p server --test main docs::
+	TERCET_WRITE=1 $(CARGO) test --quiet -p tercet-server --test main docs::
 
 .PHONY: tools
 tools: ## Install the developers' tools (cargo-deny, inferno) under the target directory

@@ -13,7 +13,7 @@ COPY . .
 # they are: so the build needs no git.
 RUN cargo fetch --locked \
     && export GLOMMIO_LIBURING_DIR=$(echo "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/glommio-*/liburing) \
-    && cargo build --release --locked -p server -p cli --bins \
+    && cargo build --release --locked -p tercet-server -p tercet-cli --bins \
     && docker/root.sh target/release /out \
     && rm -rf target
 

@@ -6,5 +6,5 @@ use node::host::allocator::Allocator;
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> std::process::ExitCode {
-    server::daemon::main()
+    server::daemon::main(commit::version!())
 }

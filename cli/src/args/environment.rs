@@ -14,6 +14,7 @@ impl Args {
         let is_empty =
             |name: &OsStr| std::env::var(name).is_ok_and(|value| items(&value).next().is_none());
         let command = Args::command()
+            .version(commit::version!())
             .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg });
         let matches = command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit());
         let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -15,13 +15,12 @@ pub(super) type Sources = BTreeMap<String, String>;
 impl Arguments {
     /// This process's flags and environment. An empty variable counts as unset. Exits on a usage error, as clap does.
     pub fn matches() -> ArgMatches {
-        let command = without_empty_variables(Arguments::command());
-        command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit())
+        parse(Arguments::command())
     }
 
-    /// As [`Arguments::matches`], with the source of each setting.
-    pub fn of_process() -> Arguments {
-        let matches = Arguments::matches();
+    /// As [`Arguments::matches`], with the source of each setting. `--version` prints `version`.
+    pub fn of_process(version: &'static str) -> Arguments {
+        let matches = parse(Arguments::command().version(version));
         let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
         let given = matches.subcommand().map_or(&matches, |(_, matches)| matches);
         for id in given.ids().map(clap::Id::as_str) {
@@ -35,6 +34,11 @@ impl Arguments {
         }
         arguments
     }
+}
+
+fn parse(command: clap::Command) -> ArgMatches {
+    let command = without_empty_variables(command);
+    command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit())
 }
 
 fn variable(key: &str) -> String {

@@ -27,11 +27,11 @@ use tracing::info;
 /// The target of this folder's log lines, which `--log tercetd=LEVEL` selects.
 const LOG_TARGET: &str = "tercetd";
 
-/// Runs `tercetd` with the arguments and the environment of this process, and returns its exit code.
-pub fn main() -> ExitCode {
+/// Runs `tercetd` with the arguments and the environment of this process, and returns its exit code. `--version` prints `version`.
+pub fn main(version: &'static str) -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
-    let arguments = Arguments::of_process();
+    let arguments = Arguments::of_process(version);
     match run(&arguments, started) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

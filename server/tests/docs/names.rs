@@ -8,6 +8,7 @@ const ROOTS: &[&str] = &[
     "wire/",
     "client/",
     "cli/",
+    "commit/",
     "engine/",
     "node/",
     "server/",
