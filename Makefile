@@ -263,6 +263,7 @@ fuzz: ## Feed the readers of frames, messages and journals with bad bytes, T sec
 # ---- Keep in order ----
 
 # Its commands choose features as `make test` does, with those of tests and examples: what one of them built, the others use.
+# The library `tercet` is documented apart, because the tool has the same name.
 .PHONY: verify
 verify: ## Check formatting, lints, tidy, purity, documentation and dependencies; writes nothing
 	$(CARGO) fmt --all --check
@@ -274,7 +275,8 @@ verify: ## Check formatting, lints, tidy, purity, documentation and dependencies
 	$(MAKE) tidy
 	$(MAKE) pure-proof
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
-		$(CARGO) doc --workspace --exclude client-core --all-features --no-deps --document-private-items --lib --bins --examples
+		$(CARGO) doc --workspace --exclude client-core --exclude tercet --all-features --no-deps --document-private-items --lib --bins --examples
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc -p tercet --no-deps
 	$(MAKE) deny
 
 .PHONY: lint-python

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// Directories of the workspace that are read; what is built or measured is not.
 const ROOTS: &[&str] = &[
     "wire", "client", "cli", "engine", "node", "server", "harness", "docs", "docker", "deploy",
-    ".ci", ".cargo", "commit",
+    ".ci", ".cargo", "commit", "tercet",
 ];
 /// Files beside them.
 const FILES: &[&str] = &[

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 const ROOTS: &[&str] = &[
     "wire/",
     "client/",
+    "tercet/",
     "cli/",
     "commit/",
     "engine/",
