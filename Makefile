@@ -8,7 +8,22 @@ SHELL := bash
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-print-directory
 
-CARGO  ?= cargo
+# $(call need,PROGRAMS) stops make if any is missing, and names the Debian packages. It expands to nothing.
+need = $(call lack,$(strip $(foreach it,$(1),$(if $(shell command -v $(it)),,$(it)))))
+lack = $(if $(1),$(error `make $(MAKECMDGOALS)` needs $(1). Install $(sort $(foreach it,$(1),$(or $(package.$(it)),$(it))))))
+package.cargo := rustup
+package.cc := gcc
+package.chromedriver := chromium-driver
+package.dpkg-shlibdeps := dpkg-dev
+package.nft := nftables
+package.ip := iproute2
+package.nsenter := util-linux
+package.promtool := prometheus
+package.strip := binutils
+package.systemd-analyze := systemd
+package.unshare := util-linux
+
+CARGO  ?= $(call need,cargo cc)cargo
 # Where cargo builds, and where the tools that only developers need are kept.
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 TOOLS  := $(abspath $(TARGET))/tools
@@ -16,7 +31,7 @@ PROGRAM_PACKAGES := -p tercet-server -p tercet-cli -p harness
 BENCH  := $(TARGET)/release/tercet-bench
 # The cluster of docker/, by whichever compose this machine has. The old one reads the seccomp
 # profile relative to where it is called, the new one relative to its file: in docker/ both find it.
-COMPOSE = cd docker && $$(docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) \
+COMPOSE = $(call need,docker)cd docker && $$(docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) \
 	-f compose.yaml
 
 # What a recipe can be told: make bench QUICK=1 KEEP=1, make sim SEED=7, make sims N=500.
@@ -90,17 +105,20 @@ run: release ## Start three local nodes until Ctrl-C
 # It builds what `make test` builds, so after that it builds nothing.
 .PHONY: demo
 demo: ## Walk through failover, a deadlock, dead letters, a near cache and a rolling restart (QUICK=1: unattended)
+	$(call need,curl)
 	$(CARGO) build --workspace --all-features --bins --examples
 	QUICK=$(QUICK) docs/demo.sh "$(TARGET)/debug"
 
 .PHONY: demo-record
 demo-record: ## Run the demo, and write docs/demo.svg of it
+	$(call need,curl)
 	$(CARGO) build --workspace --all-features --bins --examples
 	QUICK=1 docs/demo.sh "$(TARGET)/debug" | tee "$(TARGET)/demo.txt"
 	.ci/record <"$(TARGET)/demo.txt" >docs/demo.svg
 
 .PHONY: cost
 cost: ## Count the instructions of each operation in the pure core (needs valgrind); fails when one rose by 3 %
+	$(call need,valgrind)
 	$(CARGO) build --release -p simulator --bin tercet-cost
 	.ci/cost
 
@@ -125,27 +143,39 @@ bench-programs:
 
 # ---- Prove ----
 
+# The tests that run outside programs, and those programs. The full disk also needs root or user namespaces.
+EXTERNAL_TESTS := full_disk:: monitoring:: raw_client:: readme::
+EXTERNAL_TOOLS := curl jq mount nsenter prometheus promtool python3 unshare
+
 .PHONY: test
-test: pure ## Run every test, and check that the core builds without std
-	$(CARGO) test --workspace --all-features
+test: pure ## Run the tests that need only Rust, make and a C compiler, and check that the core builds without std
+	$(CARGO) test --workspace --all-features -- $(addprefix --skip ,$(EXTERNAL_TESTS))
 	$(CARGO) test -p wire
+
+# These two choose the same packages and features as `make test`, so they use its build.
+.PHONY: test-external
+test-external: ## Run the other tests, and make compat (needs curl, jq, prometheus, python3, and root or user namespaces)
+	$(call need,$(EXTERNAL_TOOLS))
+	$(CARGO) test --workspace --all-features --tests -- $(EXTERNAL_TESTS)
 	$(MAKE) compat
 
-# It chooses the same packages and features as `make test`, so after that it builds nothing.
 .PHONY: test-epoll
-test-epoll: ## Run the tests that do I/O again with io_uring denied, so that everything falls back to epoll
+test-epoll: ## Run all tests that do I/O, external ones too, with io_uring denied, so that everything falls back to epoll
+	$(call need,$(EXTERNAL_TOOLS))
 	.ci/without_io_uring.py $(CARGO) test --workspace --all-features --lib -- bench:: data_plane:: io:: net:: storage::
 	.ci/without_io_uring.py $(CARGO) test --workspace --all-features --test main
 
 # The first command links `client` without features, which a build of the whole workspace cannot do.
 .PHONY: compat
 compat: ## Check that the programs and the stored data of each release still work (ONLY=stored, surface or programs)
+	$(call need,python3)
 	$(CARGO) check -p compat --all-targets
 	$(CARGO) build --workspace --all-features --bins --examples
 	TERCET_BIN="$(TARGET)/debug" python3 -B -m unittest discover -s compat/tests -p "test_$(or $(ONLY),*).py"
 
 .PHONY: golden
 golden: ## Have this build write compat/stored/level-N.tar.xz (PROGRAMS=DIR: the build in DIR does)
+	$(call need,python3)
 	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
 	python3 -B -m compat.tools.stored "$(or $(PROGRAMS),$(TARGET)/debug)"
 
@@ -159,6 +189,7 @@ api-test: $(TOOLS)/python/bin/st ## Hold three nodes to their OpenAPI document w
 		$(CARGO) test --workspace --all-features --test main -- --ignored --nocapture http::schema::
 
 $(TOOLS)/python/bin/st:
+	$(call need,python3)
 	python3 -m venv "$(TOOLS)/python"
 	"$(TOOLS)/python/bin/pip" install --quiet 'schemathesis==4.32.5'
 
@@ -175,6 +206,7 @@ pure: ## Check that wire, the engine and the client's core build without std: no
 
 .PHONY: pure-proof
 pure-proof: ## Plant a clock in each pure module and see `make pure` fail
+	$(call need,git)
 	.ci/pure-proof
 
 .PHONY: adding
@@ -187,10 +219,12 @@ tidy: ## Check what rustfmt and clippy cannot
 
 .PHONY: console-test
 console-test: ## Drive the console of three real nodes in headless Chromium (needs chromium-driver)
+	$(call need,chromedriver)
 	$(CARGO) test --workspace --all-features --test main -- --ignored --nocapture --test-threads 1 console::
 
 .PHONY: console-pictures
 console-pictures: ## Take the pictures of docs/operate/console.md anew (needs chromium-driver and pngquant)
+	$(call need,pngquant)
 	mkdir -p "$(TARGET)/console"
 	TERCET_PICTURES="$(abspath $(TARGET))/console" $(MAKE) console-test
 	for picture in $$(grep -oE 'console/[a-z-]+\.png' docs/operate/console.md); do \
@@ -204,6 +238,7 @@ chaos: release ## Real nodes under faults and load, 3 then 5 of them, 14 minutes
 
 .PHONY: networks
 networks: ## Real nodes in network namespaces: addresses, silence, distance, restarts, probes; 2 minutes (as root; needs ip, nft, vde)
+	$(call need,ip nft python3)
 	$(CARGO) test --workspace --all-features --test main -- networks:: --ignored --test-threads 6 --show-output
 
 .PHONY: upgrade
@@ -281,6 +316,7 @@ verify: ## Check formatting, lints, tidy, purity, documentation and dependencies
 
 .PHONY: lint-python
 lint-python: ## Check Python files with ruff, and those that are not tests with mypy (needs python3-venv)
+	$(call need,git python3)
 	.ci/lint-python "$(TOOLS)"
 
 .PHONY: deny
@@ -312,6 +348,7 @@ clean: ## Remove what was built and what was measured but not kept
 
 .PHONY: docker
 docker: $(if $(PREBUILT),release) ## Build the image (PREBUILT=1: of this machine's build, with no other image)
+	$(call need,docker)
 	$(if $(PREBUILT),docker/prebuilt.sh "$(TARGET)/release" $(IMAGE),docker build -f docker/Dockerfile -t $(IMAGE) .)
 
 .PHONY: base-images
@@ -336,4 +373,5 @@ deb: release ## Build the Debian package: programs, unit, manual and completions
 
 .PHONY: deploy-test
 deploy-test: release ## Check Kubernetes' manifests, the Debian package and its unit (needs python3-venv and systemd)
+	$(call need,python3 strip dpkg-shlibdeps systemd-analyze)
 	.ci/deploy "$(TOOLS)" "$(TARGET)/release"
