@@ -14,6 +14,7 @@ lack = $(if $(1),$(error `make $(MAKECMDGOALS)` needs $(1). Install $(sort $(for
 package.cargo := rustup
 package.cc := gcc
 package.chromedriver := chromium-driver
+package.docker := docker.io
 package.dpkg-shlibdeps := dpkg-dev
 package.nft := nftables
 package.ip := iproute2
@@ -43,8 +44,11 @@ T     ?= 60
 SCOPE ?=
 STATES ?=
 IMAGE ?= tercet:latest
-# Of compose: monitoring, full, or both.
+# Of compose: monitoring, full, or both. Of install-test: cargo's profile.
 PROFILE ?=
+# A directory with tercetd and tercet, which are then not built.
+PROGRAMS ?=
+PACKED := $(or $(PROGRAMS),$(TARGET)/release)
 # An image is made of what `make release` built, and nothing is compiled in Docker.
 PREBUILT ?=
 TOPICS ?=
@@ -59,7 +63,7 @@ REPORTS := $(if $(KEEP),bench-reports/$(shell date -u +%F)-$(shell git rev-parse
 .PHONY: help
 help: ## List every recipe
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)$$/\1\t\2/' \
-		| while IFS=$$'\t' read -r name what; do printf '  make %-12s %s\n' "$$name" "$$what"; done
+		| while IFS=$$'\t' read -r name what; do printf '  make %-13s %s\n' "$$name" "$$what"; done
 
 # ---- Run and measure ----
 
@@ -368,8 +372,19 @@ compose-test: $(if $(PREBUILT),release) ## Build the image and bring compose up 
 	.ci/compose $(if $(PREBUILT),"$(TARGET)/release")
 
 .PHONY: deb
-deb: release ## Build the Debian package: programs, unit, manual and completions
-	.ci/deb "$(TOOLS)" "$(TARGET)/release"
+deb: $(if $(PROGRAMS),,release) ## Build the Debian package: programs, unit, manual and completions (PROGRAMS=DIR)
+	$(call need,cargo strip dpkg-shlibdeps)
+	.ci/deb "$(TOOLS)" "$(PACKED)" "$(TARGET)/debian"
+
+.PHONY: dist
+dist: $(if $(PROGRAMS),,release) ## Pack the tarball, the Debian package, the crates and their checksums in target/dist (PROGRAMS=DIR)
+	$(call need,cargo strip dpkg-shlibdeps)
+	.ci/dist "$(TOOLS)" "$(PACKED)" "$(TARGET)/dist"
+
+.PHONY: install-test
+install-test: $(if $(filter-out git,$(or $(ONLY),all)),dist) ## Install and use Tercet in each way (ONLY=git, tarball, deb or library; PROGRAMS=DIR; PROFILE=dev)
+	$(call need,cargo cc git)
+	.ci/install-test "$(TARGET)" "$(or $(PROFILE),release)" $(ONLY)
 
 .PHONY: deploy-test
 deploy-test: release ## Check Kubernetes' manifests, the Debian package and its unit (needs python3-venv and systemd)

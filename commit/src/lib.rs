@@ -14,7 +14,7 @@ use std::process::Command;
 /// Without git or without a checkout, it expands to the version alone.
 #[proc_macro]
 pub fn version(_: TokenStream) -> TokenStream {
-    let commit = git(&["--short=9", "HEAD"]).map(|it| format!(" ({it})")).unwrap_or_default();
+    let commit = git(&["HEAD"]).map(|it| format!(" ({it:.9})")).unwrap_or_default();
     // Cargo rebuilds a program when a file that it includes changes. The unused bytes are not linked.
     let watch = |file| format!("#[cfg(not(test))] const _: &[u8] = include_bytes!({file:?});");
     let watched: String = head_files().into_iter().map(watch).collect();
