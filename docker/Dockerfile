@@ -9,11 +9,7 @@ ARG BUILD_IMAGE=rust:1-bookworm
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /src
 COPY . .
-# glommio's build script calls git for its C sources, which its package holds anyway, unless it is told where
-# they are: so the build needs no git.
-RUN cargo fetch --locked \
-    && export GLOMMIO_LIBURING_DIR=$(echo "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/glommio-*/liburing) \
-    && cargo build --release --locked -p tercet-server -p tercet-cli --bins \
+RUN cargo build --release --locked -p tercet-server -p tercet-cli --bins \
     && docker/root.sh target/release /out \
     && rm -rf target
 
