@@ -133,12 +133,16 @@ pub fn start() -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// The size of the mapping that starts at `memory`, if one does and it excludes huge pages.
-    fn small_page_mapping(memory: *mut u8) -> Option<String> {
+    /// True if the mapping that contains `memory` excludes huge pages. It may have merged with a neighbour.
+    fn has_small_pages(memory: *mut u8) -> bool {
         let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
-        let (_, mapping) = maps.split_once(&format!("\n{:x}-", memory.addr()))?;
-        let field = |name| mapping.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-        field("VmFlags:").contains(" nh").then(|| field("Size:").trim().to_owned())
+        let range = |line: &str| {
+            let (start, end) = line.split(' ').next()?.split_once('-')?;
+            Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
+        };
+        let is_other = |line: &&str| !range(line).is_some_and(|it| it.contains(&memory.addr()));
+        let mut mapping = maps.lines().skip_while(is_other);
+        mapping.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" nh")
     }
 
     #[test]
@@ -151,7 +155,7 @@ mod tests {
             memory.write(7);
             let memory = Allocator.realloc(memory, layout(small), GLOMMIO_BUFFER_BYTES);
             if std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap() {
-                assert_eq!(small_page_mapping(memory).as_deref(), Some("64 kB"));
+                assert!(has_small_pages(memory));
             }
             let memory = Allocator.realloc(memory, layout(GLOMMIO_BUFFER_BYTES), large);
             assert_eq!(memory.read(), 7);

@@ -26,7 +26,7 @@ use wire::bytes::Reader;
 use wire::{Kind, Request};
 
 impl Machine {
-    /// Applies the next entry of the shard's log. Whoever's wait it ends is appended to `wakes`,
+    /// Applies the next entry of the shard's log. Each call whose wait it ends is appended to `wakes`,
     /// in an order that is the same on every replica.
     pub fn apply(
         &mut self,

@@ -13,7 +13,7 @@
 //! - **Conversion** (`convert.rs`) makes a shared grant exclusive, ahead of the line, or an exclusive one shared.
 //! - **Semaphores** (`permits.rs`): counted grants stand beside each other as long as there are permits.
 //! - A value, and a time for which others are kept out, may remain when nobody holds it (`retained.rs`).
-//! - **Circles** of transactions that wait for each other are broken by the entry that closes them (`deadlocks.rs`).
+//! - **Deadlock cycles** among transactions are broken by the entry that closes them (`deadlocks.rs`).
 //! - **Lease.** It ends the grant, whatever its count. Without one the grant lasts as long as the session.
 //! - **Force** (`take.rs`) takes a lock away from whoever holds it.
 //! - **Resuming** (`resume.rs`) makes a grant another session's, of the same owner.

@@ -20,7 +20,7 @@ pub struct Caller {
     pub kind: Kind,
     /// When it came.
     pub since: Time,
-    /// What is known of where its time goes.
+    /// The request's progress, for the timing of slow and traced requests.
     pub course: Course,
 }
 

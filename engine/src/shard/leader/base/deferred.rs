@@ -31,9 +31,9 @@ pub enum Wanted {
 /// A deferred reply.
 #[derive(Debug)]
 pub enum Item {
-    /// What a read that was confirmed asks for.
+    /// A read that has passed its barrier.
     Read {
-        /// Who asked.
+        /// The sender of the request.
         caller: Caller,
         /// When the caller gives up.
         deadline: Time,
@@ -44,7 +44,7 @@ pub enum Item {
     },
     /// Messages.
     Messages {
-        /// Who asked.
+        /// The sender of the request.
         caller: Caller,
         /// Which ones.
         wanted: Wanted,

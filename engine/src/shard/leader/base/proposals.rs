@@ -62,7 +62,7 @@ impl Context<'_> {
         }
     }
 
-    /// Agrees with the others for how long they are loyal. If it is refused, it is tried again.
+    /// Proposes the duration of leader stickiness. A refused proposal is tried again.
     fn agree(&mut self, step: &mut Step<'_>) {
         if step
             .shared

@@ -35,7 +35,7 @@ pub struct Query<'a> {
 /// A read that waits.
 #[derive(Clone, Copy, Debug)]
 pub struct HeldRead {
-    /// Who asked.
+    /// The sender of the request.
     pub caller: Caller,
     /// What it waits for.
     pub until: Until,
@@ -134,7 +134,7 @@ pub fn read(
     }
     match state.read(probe, ask, at) {
         View::Line { value, .. } if !responder.takes(caller, value.len()) => return Served::Later,
-        // Whoever has waited for it is not to keep it.
+        // A fill that had to wait gets the value, but may not cache it.
         View::Line { version, value } if ask.kind == CacheFill::KIND => {
             responder.copy(caller, version, 0, value);
         }
