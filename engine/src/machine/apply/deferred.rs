@@ -7,7 +7,7 @@
 //! Clients never observe a half-done job:
 //!
 //! - A session ends, for everyone, with one entry: its calls are refused and its waits are over. A lock that it still holds goes to
-//!   whoever asks (`locks/expiry.rs`).
+//!   the next client that asks (`locks/expiry.rs`).
 //! - Waiters are served in order, and newcomers queue behind them.
 //!
 //! # Invariants

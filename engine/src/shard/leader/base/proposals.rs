@@ -151,7 +151,7 @@ fn are_renewals_done(proposed: Option<Index>) -> bool {
     proposed.is_some() || mutant::on(Mutant::RenewalsForgotten)
 }
 
-/// What is due is ended by itself, and does not wait for the next call.
+/// A due timer fires without waiting for the next call.
 fn ticks_by_itself() -> bool {
     !mutant::on(Mutant::TicksIdle)
 }

@@ -37,7 +37,7 @@ pub struct Query<'a> {
 pub struct HeldRead {
     /// The sender of the request.
     pub caller: Caller,
-    /// What it waits for.
+    /// The barrier that it waits for.
     pub until: Until,
     /// When the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
@@ -70,7 +70,7 @@ impl HeldReads {
         Some((read, ReadAsk { kind: read.kind, body: &self.bodies[self.taken..end] }))
     }
 
-    /// What is asked for, oldest read first.
+    /// The held requests, oldest first.
     pub fn asks(&self) -> impl Iterator<Item = ReadAsk<'_>> {
         let mut rest = &self.bodies[self.taken..];
         self.held.iter().map(move |read| {

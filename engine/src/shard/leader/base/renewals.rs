@@ -44,7 +44,7 @@ impl Renewals {
     /// Notes a heartbeat, and makes the session due unless it was renewed recently.
     pub fn touch(&mut self, now: Time, session: SessionId, ttl: Duration) {
         if self.due.len() >= RENEWALS_PER_ENTRY_MAX {
-            return; // The next sign of life renews it.
+            return; // The next heartbeat renews it.
         }
         let (secret, key) = (self.secret, self.secret.hash(&session.0));
         match self.renewed.find_mut(key, |r| r.session == session) {
@@ -102,7 +102,7 @@ impl Context<'_> {
         self.is_backed(now, session, ttl)
     }
 
-    /// Whether a session lives for a whole time to live from now, whoever leads next.
+    /// True if a session lives for a whole TTL from now, under any later leader too.
     fn is_backed(&self, now: Time, session: SessionId, ttl: Duration) -> bool {
         if mutant::on(Mutant::AliveUnbacked) {
             return true;

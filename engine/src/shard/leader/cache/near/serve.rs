@@ -107,7 +107,7 @@ impl NearCaches {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
-        // Whoever has a copy of any of the lines is told at once. It waits for one of them, and then looks again.
+        // All of the keys are invalidated at once. The write waits for one of them, and is then checked again.
         let mut awaited = None;
         for key in keys_written(request) {
             if !self.is_uncopied(cx.replica, step.now, key) {
@@ -119,7 +119,7 @@ impl NearCaches {
         true
     }
 
-    /// Tells whoever owns a line that a request writes. Whether the state would refuse it for that.
+    /// Recalls the owned keys that a request writes. True if the state machine would refuse it because of an owner.
     fn recalls_owners(&mut self, replica: &Replica, request: &Request<'_>) -> bool {
         let lines = replica.state.lines();
         if !lines.has_owners() {
