@@ -25,10 +25,19 @@ pub const REST_MAX: Duration = Duration::from_secs(1);
 pub const REDIRECTS_AT_ONCE: u32 = 3;
 /// The maximum time that dropping the last handle waits for the session to close.
 pub const DROP_LINGER: Duration = Duration::from_millis(200);
-/// The maximum time that closing waits for threads to exit after their sockets are shut down.
+/// The maximum time that closing waits for the I/O thread to exit.
 pub const THREADS_END_MAX: Duration = Duration::from_secs(3);
-/// The maximum time that closing waits for threads that are still connecting.
+/// The maximum time that closing waits for a host name lookup to finish.
 pub const DIALS_END_MAX: Duration = Duration::from_millis(100);
+/// The time that a host name waits behind another name's lookup before it gets a thread of its own.
+pub const LOOKUP_QUEUE_MAX: Duration = Duration::from_millis(100);
+/// The number of unanswered requests on a connection up to which a caller writes its own request.
+/// Beyond it, the I/O thread writes them in batches.
+pub const DIRECT_WRITES_MAX: u32 = 2;
+/// The maximum time that a blocked caller polls for its reply before it sleeps.
+pub const SPIN_MAX: Duration = Duration::from_micros(50);
+/// The time for which a thread stops polling after another thread has taken its CPU.
+pub const SPIN_PAUSE: Duration = Duration::from_millis(100);
 /// The slots in a shard's call window that are reserved for releases and acknowledgements. It
 /// equals the number of such frames that a server accepts beyond a connection's credit.
 pub const SLOTS_RESERVED: u64 = 64;

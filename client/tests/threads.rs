@@ -1,4 +1,4 @@
-//! A client that is gone leaves nothing behind: no thread, no socket.
+//! A client that is gone leaves nothing behind: no thread, no socket. One that lives has one thread.
 #![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
 #[path = "../src/tests/fake.rs"]
@@ -9,11 +9,22 @@ use client::{Client, Config};
 use fake::{Act, Fake};
 use std::time::{Duration, Instant};
 
-/// The client's own threads in this process.
-fn threads() -> usize {
+/// The status of each of the client's own threads in this process.
+fn statuses() -> Vec<String> {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-    let names = tasks.filter_map(|t| std::fs::read_to_string(t.path().join("comm")).ok());
-    names.filter(|name| name.starts_with("tercet-")).count()
+    let all = tasks.filter_map(|t| std::fs::read_to_string(t.path().join("status")).ok());
+    all.filter(|status| status.starts_with("Name:\ttercet-")).collect()
+}
+
+fn threads() -> usize {
+    statuses().len()
+}
+
+/// How often the I/O thread has slept and been woken.
+fn wake_ups() -> u64 {
+    let status = statuses().remove(0);
+    let count = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
+    count.unwrap().trim().parse().unwrap()
 }
 
 fn no_thread_is_left() {
@@ -27,14 +38,19 @@ fn no_thread_is_left() {
 /// One test, so that no other client of this process is counted.
 #[test]
 fn nothing_is_left_of_a_client() {
-    let fake = Fake::new(3, 12);
+    let fake = Fake::new(12, 12);
+    fake.memory.lock().unwrap().leaders = (1..=12).collect();
 
-    // Used and closed.
-    let client = Client::connect(fake.addresses()).unwrap();
-    for n in 0..12 {
+    // Used with many connections, and closed.
+    let client = Config::new(fake.addresses()).connections_per_engine(4).connect().unwrap();
+    for n in 0..100 {
         client.cache().put(format!("k{n}"), "v").wait().unwrap();
     }
-    assert!(threads() >= 3);
+    assert_eq!(threads(), 1);
+    let before = wake_ups();
+    std::thread::sleep(Duration::from_secs(1));
+    let idle = wake_ups() - before;
+    assert!(idle < 50, "an idle client woke {idle} times, for a round of heartbeats");
     client.close();
     no_thread_is_left();
 
@@ -43,7 +59,7 @@ fn nothing_is_left_of_a_client() {
     let guard = client.lock("l").acquire().wait().unwrap();
     let put = client.cache().put("k", "v").send();
     drop(client);
-    assert!(guard.is_valid() && threads() >= 3, "a guard keeps its client alive");
+    assert!(guard.is_valid() && threads() == 1, "a guard keeps its client alive");
     drop((guard, put));
     no_thread_is_left();
 

@@ -1,8 +1,8 @@
 //! Probing one node for its identity, round-trip time and status.
 
 use crate::limits::CONNECT_MAX;
-use crate::runtime::connection::{read_frame, visit};
 use crate::runtime::error::{Error, text_of};
+use crate::runtime::net::handshake::{read_frame, visit};
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

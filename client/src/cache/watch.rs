@@ -3,10 +3,12 @@
 use super::list::LOOKED_AT;
 use super::{ChangeKind, Position};
 use crate::runtime::call::{Given, Op};
+use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::operation::{Operation, waker_of_this_thread};
+use crate::runtime::operation::Operation;
 use crate::runtime::paging::shards_of;
+use crate::runtime::park::block_until;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -14,7 +16,7 @@ use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use wire::Code;
 use wire::lines::read_changes;
 use wire::message::CacheWatch;
@@ -135,15 +137,7 @@ impl Watch {
     /// # Errors
     /// See [`Watch::changed`].
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Change>, Error> {
-        let (begun, waker) = (Instant::now(), waker_of_this_thread());
-        let mut context = Context::from_waker(&waker);
-        loop {
-            if let Poll::Ready(change) = self.poll(&mut context) {
-                return change.map(Some);
-            }
-            let Some(left) = timeout.checked_sub(begun.elapsed()) else { return Ok(None) };
-            std::thread::park_timeout(left);
-        }
+        block_until(Moment::now() + timeout, |context| self.poll(context)).transpose()
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {

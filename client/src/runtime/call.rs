@@ -18,6 +18,9 @@ use wire::queues::{Envelope, Receipt, Row, Settlement};
 use wire::request::Facts;
 use wire::{Call, Kind, Request, batch};
 
+/// The initial capacity of a request's body. Most requests fit, and so need one allocation.
+const BODY_BYTES: usize = 256;
+
 /// A request to a shard, encoded once. What makes a call exactly-once is written into it whenever it is sent.
 #[derive(Clone)]
 pub(crate) struct Op {
@@ -56,7 +59,7 @@ impl Op {
     /// What a request asks; a call's number is not looked at.
     pub fn new<'a>(request: impl Into<Request<'a>>) -> Op {
         let request = request.into();
-        let mut body = Vec::new();
+        let mut body = Vec::with_capacity(BODY_BYTES);
         request.encode(&mut body);
         Op { facts: request.facts(), body, awaits_level: true }
     }

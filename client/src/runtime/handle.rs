@@ -1,179 +1,24 @@
 //! The handle through which services make calls, and the client's startup and shutdown.
 //!
-//! `Shared` has the mutex around the client's state, and the driver thread that runs its timers.
-//! Every thread of the client references it. A `Handle` adds a session, and is referenced only by
-//! values that the application holds. Dropping the last one stops the client.
-//!
-//! # Invariants
-//! - Slots are completed and threads are started only after the mutex is released.
-//! - A thread of the client never waits for the client's shutdown.
+//! A `Handle` adds a session to the client's shared state. Only values that the application holds
+//! reference it, and dropping the last one stops the client.
 
 use super::call::{Answer, Errand, Op, To};
 use super::clock::Moment;
 use super::config::Config;
-use super::connection;
 use super::error::Error;
+use super::net::poller::Poller;
 use super::pending::{Next, Outcome, Pending, Slot};
-use super::state::{Inner, Left, SESSION, SESSIONS, Todo};
-use crate::core::{
-    CallId, ConnectionError, Phase, Resume, SessionId, SessionKey, Settings, Watermarks,
-};
-use crate::limits::{DIALS_END_MAX, DROP_LINGER, THREADS_END_MAX};
+use super::shared::{Shared, does_io};
+use super::state::{Inner, SESSION, SESSIONS};
+use crate::core::{CallId, Resume, SessionId, SessionKey, Settings, Watermarks};
+use crate::limits::DROP_LINGER;
 use std::any::Any;
-use std::cell::Cell;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::message::QueueSend;
-
-thread_local! {
-    /// Whether this is a thread of some client: it can't wait for its own end.
-    static OURS: Cell<Ours> = const { Cell::new(Ours::No) };
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Ours {
-    No,
-    Yes,
-}
-
-/// What all threads of a client share.
-pub(crate) struct Shared {
-    pub config: Config,
-    /// The machine and the process, as the notes of acquires begin.
-    pub whoami: String,
-    inner: Mutex<Inner>,
-    /// Wakes the driver.
-    alarm: Condvar,
-    /// Done once the session is closed, or the client is gone.
-    left: Slot,
-    threads: Mutex<usize>,
-    /// The threads that are making a connection, which cannot be interrupted.
-    pub dialing: AtomicUsize,
-    ended: Condvar,
-}
-
-impl Shared {
-    /// Lets `f` act on the core, then does what it left to be done.
-    pub fn with<R>(self: &Arc<Shared>, f: impl FnOnce(&mut Inner, Moment) -> R) -> R {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Moment::now();
-        let result = f(&mut inner, now);
-        let todo = inner.take_todo(now);
-        let gone = inner.core.phase() == Phase::Gone;
-        let early = inner.wake_at() < inner.driver_sleeps_until || gone;
-        drop(inner);
-        if early {
-            self.alarm.notify_one();
-        }
-        self.perform(todo);
-        result
-    }
-
-    fn perform(self: &Arc<Shared>, todo: Todo) {
-        if todo.left == Left::Yes {
-            self.left.leave();
-        }
-        for (slot, outcome) in todo.done {
-            if let Some(Ok(answer)) = slot.complete(outcome) {
-                self.with(|inner, now| inner.undo(now, answer));
-            }
-        }
-        for (id, to, outbox) in todo.connect {
-            let shared = Arc::clone(self);
-            let spawned = Shared::spawn(self, "tercet-write", move || {
-                connection::run(&shared, id, &to, &outbox);
-            });
-            if let Err(why) = spawned {
-                self.with(|inner, now| inner.on_closed(now, id, ConnectionError::io(&why)));
-            }
-        }
-    }
-
-    /// The caller of a call has given it up. `unseen`: its outcome, if it was there already.
-    pub fn abandon(self: &Arc<Shared>, call: Option<CallId>, unseen: Option<Outcome>) {
-        self.with(|inner, now| {
-            if let Some(Ok(answer)) = unseen {
-                inner.undo(now, answer);
-            }
-            if let Some(call) = call {
-                inner.core.abandon(now, call);
-            }
-        });
-    }
-
-    /// Starts a thread that [`Shared::end`] waits for.
-    pub fn spawn(
-        shared: &Arc<Shared>,
-        name: &str,
-        run: impl FnOnce() + Send + 'static,
-    ) -> Result<(), String> {
-        let counted = Counted(Arc::clone(shared));
-        *shared.threads.lock().unwrap_or_else(PoisonError::into_inner) += 1;
-        // If the thread can't be made, the closure is dropped, and with it what was counted.
-        let thread = std::thread::Builder::new().name(String::from(name)).spawn(move || {
-            let _counted = counted;
-            OURS.set(Ours::Yes);
-            run();
-        });
-        thread.map(drop).map_err(|e| format!("could not start a thread: {e}"))
-    }
-
-    /// The driver: everything that happens because time passes.
-    fn drive(self: &Arc<Shared>) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        while inner.core.phase() != Phase::Gone {
-            let now = Moment::now();
-            inner.tick(now);
-            let todo = inner.take_todo(now);
-            let sleep = inner.wake_at().since(now).min(Duration::from_secs(60));
-            if todo.is_empty() {
-                inner.driver_sleeps_until = now + sleep;
-                let woken = self.alarm.wait_timeout(inner, sleep);
-                inner = woken.unwrap_or_else(PoisonError::into_inner).0;
-                inner.driver_sleeps_until = Moment(0);
-            } else {
-                drop(inner);
-                self.perform(todo);
-                inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-            }
-        }
-    }
-
-    /// Closes the session within `limit`, then ends every call, connection and thread.
-    fn end(self: &Arc<Shared>, limit: Duration) {
-        let limit = if OURS.get() == Ours::Yes { Duration::ZERO } else { limit };
-        self.with(|inner, now| inner.core.begin_shutdown(now, limit));
-        self.left.wait_until_done(limit);
-        self.vanish();
-    }
-
-    /// Ends every call, connection and thread.
-    fn vanish(self: &Arc<Shared>) {
-        self.with(|inner, now| inner.vanish(now));
-        if OURS.get() == Ours::Yes {
-            return;
-        }
-        let threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
-        // A thread that looks up a name, or connects to a dead host, can take longer: it ends by itself.
-        let waited = self.ended.wait_timeout_while(threads, DIALS_END_MAX, |threads| *threads > 0);
-        let (threads, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        let running = |threads: &mut usize| *threads > self.dialing.load(Ordering::Acquire);
-        let waited = self.ended.wait_timeout_while(threads, THREADS_END_MAX, running);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
-    }
-}
-
-/// Counts a thread for as long as it lives.
-struct Counted(Arc<Shared>);
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        *self.0.threads.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-        self.0.ended.notify_all();
-    }
-}
 
 /// What users hold, in one way or another. The last one to go ends the client.
 pub(crate) struct Handle {
@@ -381,8 +226,7 @@ impl Handle {
         let all: Vec<_> = buffers.iter().filter_map(Weak::upgrade).collect();
         drop(buffers);
         all.iter().for_each(|buffer| buffer.begin_close());
-        // A thread of the client's own would wait for itself.
-        if OURS.get() == Ours::No {
+        if !does_io() {
             all.iter().for_each(|buffer| buffer.await_flush(flushed_by.since(Moment::now())));
         }
         self.shared.end(until.since(Moment::now()));
@@ -412,7 +256,8 @@ fn check(op: &Op) -> Result<(), Error> {
         let length = op.name().len();
         return invalid(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {length}"));
     }
-    let payload = op.value_bytes();
+    // The cheap bound comes first: nearly every request is far smaller.
+    let payload = if op.bytes() > VALUE_BYTES_MAX { op.value_bytes() } else { 0 };
     // Drafts are measured where they are made: the largest payload fits with all that is said of it.
     if payload > VALUE_BYTES_MAX && op.facts().kind() != QueueSend::KIND {
         return invalid(format!(
@@ -422,29 +267,19 @@ fn check(op: &Op) -> Result<(), Error> {
     Ok(())
 }
 
-/// Starts a client's threads. The slot is told when it knows where everything is.
+/// Starts a client. The slot is completed once the topology is known.
 pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
     let mut seed = [0u8; 16];
     if let Err(error) = getrandom::fill(&mut seed) {
         let what = format!("no randomness for a session's id: {error}");
         return Err(Error::Machine { what });
     }
+    let (poller, sleeper, registry) = Poller::new()
+        .map_err(|error| Error::Machine { what: format!("could not create a poller: {error}") })?;
     let slot = Arc::<Slot>::default();
-    let inner = Inner::new(Moment::now(), settings(&config, seed), Arc::clone(&slot));
-    let shared = Arc::new(Shared {
-        config,
-        whoami: whoami(),
-        inner: Mutex::new(inner),
-        alarm: Condvar::new(),
-        left: Slot::default(),
-        threads: Mutex::new(0),
-        dialing: AtomicUsize::new(0),
-        ended: Condvar::new(),
-    });
-    let driver = Arc::clone(&shared);
-    let handle = Handle::new(shared, SESSION, None);
-    Shared::spawn(&handle.shared, "tercet-drive", move || driver.drive())
-        .map_err(|what| Error::Machine { what })?;
+    let inner = Inner::new(Moment::now(), settings(&config, seed), &config.name, registry, &slot);
+    let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None);
+    handle.shared.start(sleeper).map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))
 }
 

@@ -3,8 +3,8 @@
 //!
 //! A service encodes a request as an `Op` (`call`) and submits it through a `Handle` (`handle`).
 //! The handle locks the client's `state`, which contains the core, and returns a `Pending`
-//! (`pending`). Connection threads (`connection`, `inbox`) pass replies to the core and complete
-//! the `Pending`.
+//! (`pending`). The I/O thread (`shared`) or the blocked caller itself (`park`) reads the reply from
+//! the socket (`net`), passes it to the core, and completes the `Pending`.
 //!
 //! The runtime imports no service. A service that needs more than calls registers a background
 //! `Task` (`task`), a `WriteBuffer` to be flushed on close, or state of its own on the handle.
@@ -12,14 +12,15 @@
 pub(crate) mod call;
 pub(crate) mod clock;
 pub(crate) mod config;
-pub(crate) mod connection;
 pub(crate) mod error;
 pub(crate) mod handle;
-mod inbox;
+pub(crate) mod net;
 pub(crate) mod operation;
 pub(crate) mod paging;
+pub(crate) mod park;
 pub(crate) mod pending;
 pub(crate) mod session;
+pub(crate) mod shared;
 pub(crate) mod state;
 pub(crate) mod task;
 pub(crate) mod text;

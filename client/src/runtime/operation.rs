@@ -1,6 +1,7 @@
 //! The future for an operation of several calls, and the waker that lets a thread block on one.
 
 use super::error::Error;
+use super::park::block_on;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,14 +40,7 @@ impl<T> Operation<T> {
     /// # Errors
     /// The error of the first call that failed.
     pub fn wait(mut self) -> Result<T, Error> {
-        let waker = waker_of_this_thread();
-        let mut context = Context::from_waker(&waker);
-        loop {
-            if let Poll::Ready(result) = self.steps.as_mut().poll(&mut context) {
-                return result;
-            }
-            std::thread::park();
-        }
+        block_on(|context| self.steps.as_mut().poll(context))
     }
 }
 

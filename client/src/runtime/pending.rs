@@ -2,13 +2,15 @@
 
 use super::call::Answer;
 use super::error::Error;
-use super::handle::{Handle, Shared};
+use super::handle::Handle;
 use super::operation::Operation;
+use super::park::{block_on, note_awaited};
+use super::shared::Shared;
 use crate::core::CallId;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
 
 /// What a call came to.
 pub(crate) type Outcome = Result<Answer, Error>;
@@ -17,12 +19,12 @@ pub(crate) type Outcome = Result<Answer, Error>;
 #[derive(Default)]
 pub(crate) struct Slot {
     stage: Mutex<Stage>,
-    done: Condvar,
 }
 
+#[allow(clippy::large_enum_variant, reason = "a box would cost each call an allocation")]
 enum Stage {
     Open(Option<Waker>),
-    Done(Box<Outcome>),
+    Done(Outcome),
     /// Nobody waits any more.
     Gone,
 }
@@ -41,24 +43,12 @@ impl Slot {
             Stage::Open(waker) => waker.take(),
             Stage::Done(_) | Stage::Gone => return Some(outcome),
         };
-        *stage = Stage::Done(Box::new(outcome));
+        *stage = Stage::Done(outcome);
         drop(stage);
-        self.done.notify_all();
         if let Some(waker) = waker {
             waker.wake();
         }
         None
-    }
-
-    /// Waits for the outcome.
-    pub fn wait(&self) -> Outcome {
-        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        loop {
-            if let Stage::Done(_) = *stage {
-                return take(&mut stage);
-            }
-            stage = self.done.wait(stage).unwrap_or_else(PoisonError::into_inner);
-        }
     }
 
     /// Whether somebody still waits for the outcome.
@@ -67,25 +57,14 @@ impl Slot {
         matches!(*stage, Stage::Open(_))
     }
 
-    /// Waits until there is nothing to wait for any more, or `limit` has passed.
-    pub fn wait_until_done(&self, limit: std::time::Duration) {
-        let stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = |s: &mut Stage| matches!(s, Stage::Open(_));
-        let waited = self.done.wait_timeout_while(stage, limit, open);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
-    }
-
-    /// Nobody is told anything any more; whoever waits until it is done goes on.
-    pub fn leave(&self) {
-        *self.stage.lock().unwrap_or_else(PoisonError::into_inner) = Stage::Gone;
-        self.done.notify_all();
-    }
-
-    fn poll(&self, context: &Context<'_>) -> Poll<Outcome> {
+    fn poll(&self, shared: &Arc<Shared>, context: &Context<'_>) -> Poll<Outcome> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         match &mut *stage {
             Stage::Open(waker) => {
-                *waker = Some(context.waker().clone());
+                if !waker.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
+                    *waker = Some(context.waker().clone());
+                }
+                note_awaited(shared);
                 Poll::Pending
             }
             Stage::Done(_) | Stage::Gone => Poll::Ready(take(&mut stage)),
@@ -96,7 +75,7 @@ impl Slot {
     fn abandon(&self) -> Option<Outcome> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         match std::mem::replace(&mut *stage, Stage::Gone) {
-            Stage::Done(outcome) => Some(*outcome),
+            Stage::Done(outcome) => Some(outcome),
             Stage::Open(_) | Stage::Gone => None,
         }
     }
@@ -104,7 +83,7 @@ impl Slot {
 
 fn take(stage: &mut Stage) -> Outcome {
     match std::mem::replace(stage, Stage::Gone) {
-        Stage::Done(outcome) => *outcome,
+        Stage::Done(outcome) => outcome,
         Stage::Open(_) | Stage::Gone => panic!("a future is not polled after it was ready"),
     }
 }
@@ -190,18 +169,7 @@ impl<T> Pending<T> {
     /// # Errors
     /// The call's error.
     pub fn wait(mut self) -> Result<T, Error> {
-        match self.stage.take().expect("a pending call is waited for once") {
-            Under::Failed(error) => Err(error),
-            Under::Steps(steps) => steps.wait(),
-            Under::Way { handle, slot, finish, .. } => {
-                let outcome = slot.wait();
-                match finish(handle, outcome)? {
-                    Next::Done(result) => Ok(result),
-                    Next::Steps(steps) => steps.wait(),
-                }
-            }
-            Under::News { slot, finish, .. } => finish(slot.wait()),
-        }
+        block_on(|context| Pin::new(&mut self).poll(context))
     }
 }
 
@@ -216,10 +184,8 @@ impl<T> Future for Pending<T> {
         {
             Under::Failed(_) => None,
             Under::Steps(steps) => return Pin::new(steps).poll(context),
-            Under::Way { slot, .. } | Under::News { slot, .. } => match slot.poll(context) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(outcome) => Some(outcome),
-            },
+            Under::Way { slot, handle, .. } => Some(ready!(slot.poll(handle.shared(), context))),
+            Under::News { slot, shared, .. } => Some(ready!(slot.poll(shared, context))),
         };
         match (self.stage.take().expect("it was there a moment ago"), outcome) {
             (Under::Failed(error), _) => Poll::Ready(Err(error)),

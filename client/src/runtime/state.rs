@@ -1,4 +1,4 @@
-//! The state under the client's mutex: the core, the connections' outboxes, timers, subscriptions
+//! The state under the client's mutex: the core, the connections, timers, subscriptions
 //! and background tasks.
 //!
 //! This module turns the core's borrowed outcomes into owned answers and errors. Work that may run
@@ -7,9 +7,10 @@
 
 use super::call::{Answer, Errand, Given, Op, To};
 use super::clock::Moment;
-use super::connection::{Outbox, Target};
 use super::error::Error;
-use super::inbox::Body;
+use super::net::connections::{Connections, Read, Write};
+use super::net::handshake;
+use super::net::inbox::Body;
 use super::pending::{Outcome, Slot};
 use super::session::{Life, Tenure};
 use super::task::{Context, Task, Tasks};
@@ -19,6 +20,7 @@ use crate::core::{
     SubscriptionId,
 };
 use bytes::Bytes;
+use mio::Registry;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,14 +35,6 @@ pub(crate) const SESSION: SessionKey = SessionKey(0);
 const BUFFER_SESSION: SessionKey = SessionKey(1);
 /// How many those are. Each is opened only where it is used.
 pub(crate) const SESSIONS: u32 = 2;
-
-/// Whether the client has closed its session.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) enum Left {
-    #[default]
-    No,
-    Yes,
-}
 
 /// What whoever subscribed is told.
 pub(crate) enum Told {
@@ -57,29 +51,34 @@ pub(crate) enum Told {
     Nothing(Error),
 }
 
-/// What is to be done once the core is let go.
+/// Outcomes, with the slots in which they are to be left.
+pub(crate) type Completed = Vec<(Arc<Slot>, Outcome)>;
+
+/// Work deferred until the client's mutex is released.
 #[derive(Default)]
 pub(crate) struct Todo {
-    /// Outcomes to hand over.
-    pub done: Vec<(Arc<Slot>, Outcome)>,
-    /// Connections to make.
-    pub connect: Vec<(LinkId, Target, Arc<Outbox>)>,
-    pub left: Left,
+    pub done: Completed,
+    pub write: Option<Write>,
+    pub wakes_io_thread: bool,
+    pub starts_resolver: bool,
+    pub is_session_closed: bool,
 }
 
 impl Todo {
     pub fn is_empty(&self) -> bool {
-        self.done.is_empty() && self.connect.is_empty() && self.left == Left::No
+        let has_flag = self.wakes_io_thread || self.starts_resolver || self.is_session_closed;
+        self.done.is_empty() && self.write.is_none() && !has_flag
     }
 }
 
 /// All that the client knows.
 pub(crate) struct Inner {
     pub core: Core<Errand>,
-    /// What the driver waits for; it is woken for anything earlier.
-    pub driver_sleeps_until: Moment,
-    /// By the place of each connection.
-    outboxes: Vec<Option<(LinkId, Arc<Outbox>)>>,
+    pub connections: Connections,
+    /// The end of the I/O thread's sleep. `None` if it is awake, or is being woken.
+    pub io_sleeps_until: Option<Moment>,
+    /// The name that the client gives in each hello.
+    name: String,
     life: Arc<Life>,
     /// The session's standing in each shard.
     tenures: BTreeMap<u32, Arc<Tenure>>,
@@ -96,15 +95,22 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    /// A client that knows nothing yet. `ready` is told when it knows where everything is.
-    pub fn new(now: Moment, settings: Settings, ready: Arc<Slot>) -> Inner {
+    /// Returns the state of a new client. `ready` is completed once the topology is known.
+    pub fn new(
+        now: Moment,
+        settings: Settings,
+        name: &str,
+        registry: Registry,
+        ready: &Arc<Slot>,
+    ) -> Inner {
         let core = Core::new(now, settings);
         Inner {
-            driver_sleeps_until: Moment(0),
-            outboxes: Vec::new(),
+            connections: Connections::new(registry),
+            io_sleeps_until: None,
+            name: String::from(name),
             life: Life::new(core.session_id(SESSION)),
             tenures: BTreeMap::new(),
-            ready: Some(ready),
+            ready: Some(Arc::clone(ready)),
             readers: Vec::new(),
             tasks: Tasks::new(),
             sleepers: BTreeMap::new(),
@@ -177,6 +183,7 @@ impl Inner {
 
     /// Time passed.
     pub fn tick(&mut self, now: Moment) {
+        self.connections.tick(now);
         self.core.tick(now);
         self.each_task(now, |task, cx| task.tick(cx));
         self.wake_until(now);
@@ -200,7 +207,7 @@ impl Inner {
     /// When [`Inner::tick`] wants to be called next.
     pub fn wake_at(&self) -> Moment {
         let sleeper = self.sleepers.keys().next().copied().unwrap_or(Moment::MAX);
-        self.core.wake_at().min(self.tasks.wake_at()).min(sleeper)
+        self.core.wake_at().min(self.tasks.wake_at()).min(self.connections.wake_at()).min(sleeper)
     }
 
     /// Subscribes to a feed, of which so many pushes may be unread.
@@ -240,20 +247,34 @@ impl Inner {
         self.core.on_wall_clock(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
     }
 
-    /// A frame came.
-    pub fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: &Body<'_>) {
+    /// Handles the frames of completed reads. `spare` is an empty list for their outcomes.
+    pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Completed) {
+        debug_assert!(self.todo.done.is_empty() && spare.is_empty());
+        self.todo.done = spare;
+        for mut read in reads.drain(..) {
+            let (link, mut is_greeting) = (read.link, read.is_greeting);
+            let framed = read.inbox.frames(|header, body| {
+                if std::mem::take(&mut is_greeting) {
+                    self.connections.on_greeted(now, link, (header, body.bytes()), &mut self.core);
+                } else {
+                    self.on_frame(now, link, header, &body);
+                }
+            });
+            if let Err(error) = framed {
+                self.connections.close(link);
+                self.core.on_closed(now, link, ConnectionError::Malformed(error));
+            }
+            self.connections.on_read(read);
+        }
+    }
+
+    fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: &Body<'_>) {
         let finished = self.core.on_frame(now, link, header, body.bytes());
         // Whatever else came of it comes first: an answer is by the session that is there after it.
         self.drain(now);
         if let Some(finished) = finished {
             self.settle(now, finished, |part| body.keep(part));
         }
-    }
-
-    /// A connection is gone, or was never made.
-    pub fn on_closed(&mut self, now: Moment, link: LinkId, why: ConnectionError) {
-        self.close(link);
-        self.core.on_closed(now, link, why);
     }
 
     /// Ends every call and connection.
@@ -265,21 +286,23 @@ impl Inner {
             let closed = Error::Closed { subject: String::from("connect") };
             self.todo.done.push((ready, Err(closed)));
         }
-        self.todo.left = Left::Yes;
+        self.todo.is_session_closed = true;
     }
 
-    /// Takes what is to be done, and hands bytes to the connections' writers.
+    /// Takes the work that is to be done once the mutex is released.
     pub fn take_todo(&mut self, now: Moment) -> Todo {
         while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
             let (_, (session, op, bound)) = self.deferred.swap_remove(at);
             self.submit(now, (session, op.into()), None, Duration::MAX, Some(bound));
         }
         self.drain(now);
-        while let Some(link) = self.core.next_to_send() {
-            let bytes = self.core.bytes_of(link).expect("it has bytes to be sent");
-            let outbox = self.outboxes[link.0.index()].as_ref().filter(|(id, _)| *id == link);
-            let (_, outbox) = outbox.expect("an outbox is made with each connection");
-            outbox.push(bytes);
+        self.todo.write = self.connections.collect(&mut self.core);
+        self.todo.starts_resolver = self.connections.take_wants_resolver();
+        if let Some(until) = self.io_sleeps_until {
+            let has_work = self.connections.unsent() > 0 || self.core.phase() == Phase::Gone;
+            if has_work || self.wake_at() < until {
+                (self.io_sleeps_until, self.todo.wakes_io_thread) = (None, true);
+            }
         }
         std::mem::take(&mut self.todo)
     }
@@ -288,6 +311,10 @@ impl Inner {
         loop {
             while let Some(event) = self.core.next_event() {
                 self.on_event(now, event);
+            }
+            if let Some((link, why)) = self.connections.next_failed() {
+                self.core.on_closed(now, link, why);
+                continue;
             }
             // What it came to may make another call, and that an event.
             let Some(finished) = self.core.next_finished() else { return };
@@ -298,14 +325,10 @@ impl Inner {
     fn on_event(&mut self, now: Moment, event: Event) {
         match event {
             Event::Connect { link, address, engine } => {
-                let (place, outbox) = (link.0.index(), Arc::<Outbox>::default());
-                if self.outboxes.len() <= place {
-                    self.outboxes.resize_with(place + 1, || None);
-                }
-                self.outboxes[place] = Some((link, Arc::clone(&outbox)));
-                self.todo.connect.push((link, Target { address, engine }, outbox));
+                let hello = handshake::frame_of(&self.core.hello(engine, &self.name));
+                self.connections.open(now, link, address, hello);
             }
-            Event::Close { link } => self.close(link),
+            Event::Close { link } => self.connections.close(link),
             Event::Ready => {
                 let answer = Answer::of_news(now, Given::Ready);
                 self.todo.done.extend(self.ready.take().map(|slot| (slot, Ok(answer))));
@@ -339,16 +362,7 @@ impl Inner {
                 }
                 self.each_task(now, |task, cx| task.on_session_ended(cx));
             }
-            Event::Left => self.todo.left = Left::Yes,
-        }
-    }
-
-    /// Shuts a connection, unless that is done.
-    fn close(&mut self, link: LinkId) {
-        if let Some(place) = self.outboxes.get_mut(link.0.index())
-            && let Some((_, outbox)) = place.take_if(|(id, _)| *id == link)
-        {
-            outbox.kill();
+            Event::Left => self.todo.is_session_closed = true,
         }
     }
 

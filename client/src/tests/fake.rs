@@ -61,6 +61,8 @@ type Rule = Box<dyn FnMut(&Seen) -> Act + Send>;
 pub struct Memory {
     pub seen: Vec<Seen>,
     pub leaders: Vec<u32>,
+    /// The credit that new connections get.
+    pub credit_bytes: u32,
     /// Sessions by shard.
     pub open: BTreeSet<(u32, [u8; 16])>,
     pub ended: BTreeSet<(u32, [u8; 16])>,
@@ -95,7 +97,11 @@ impl Fake {
         let listeners: Vec<TcpListener> =
             (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let addresses = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-        let memory = Memory { leaders: vec![1; shards as usize], ..Memory::default() };
+        let memory = Memory {
+            leaders: vec![1; shards as usize],
+            credit_bytes: 1 << 20,
+            ..Memory::default()
+        };
         let fake = Arc::new(Fake {
             memory: Arc::new(Mutex::new(memory)),
             rule: Arc::new(Mutex::new(Box::new(|_| Act::Serve))),
@@ -249,7 +255,7 @@ impl Fake {
                     shards: self.shards,
                     epoch: 1,
                     credit_frames: 512,
-                    credit_bytes: 1 << 20,
+                    credit_bytes: memory.credit_bytes,
                     version: 1,
                 };
                 welcome.encode(&mut out);

@@ -5,6 +5,7 @@ mod backup;
 mod calls;
 mod fake;
 mod give_backs;
+mod io;
 mod leases;
 mod locks;
 mod notices;

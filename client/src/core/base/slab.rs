@@ -18,6 +18,12 @@ impl Key {
     /// Names no row, ever.
     pub(in crate::core) const NONE: Key = Key { index: u32::MAX, generation: 0 };
 
+    /// Returns the first key of an index.
+    #[cfg(test)]
+    pub(crate) fn first(index: u32) -> Key {
+        Key { index, generation: 0 }
+    }
+
     /// Its place. Two rows that are there at one time have two places.
     #[inline]
     pub fn index(self) -> usize {

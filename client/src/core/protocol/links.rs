@@ -299,6 +299,12 @@ impl<A: ShardRequest> Core<A> {
         Ok(id)
     }
 
+    /// Returns the number of requests on a connection whose reply is due at once. Requests that wait
+    /// for a lock, a message or an event are not counted.
+    pub fn replies_due(&self, link: LinkId) -> u32 {
+        self.links.get(link.0).map_or(0, |link| link.prompts)
+    }
+
     /// A connection was welcomed.
     pub fn on_connected(&mut self, now: Moment, id: LinkId, welcome: &Welcome) {
         let cluster = self.map.as_ref().map(|map| map.cluster);

@@ -48,24 +48,22 @@ impl<'a> Body<'a> {
 }
 
 impl Inbox {
-    /// An inbox in which some bytes are already.
-    pub fn new(rest: &[u8]) -> Inbox {
-        let whole = rest.len().max(READ_BYTES);
-        let mut buffer = BytesMut::zeroed(whole);
-        buffer[..rest.len()].copy_from_slice(rest);
-        Inbox { buffer, filled: rest.len(), whole }
+    pub fn new() -> Inbox {
+        Inbox { buffer: BytesMut::new(), filled: 0, whole: 0 }
     }
 
-    /// Reads what is there. An error is why nothing more comes.
-    pub fn read(&mut self, mut from: impl Read) -> Result<(), String> {
+    /// Reads once, and returns whether that filled the buffer. An error says why nothing more will
+    /// come.
+    pub fn read(&mut self, mut from: impl Read) -> Result<bool, String> {
         self.make_room();
         loop {
             match from.read(&mut self.buffer[self.filled..]) {
                 Ok(0) => return Err(String::from("the node closed the connection")),
                 Ok(n) => {
                     self.filled += n;
-                    return Ok(());
+                    return Ok(self.filled == self.buffer.len());
                 }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.to_string()),
             }
@@ -147,7 +145,7 @@ mod tests {
         let lengths = [0, 5, 70_000, 100, 20_000, 20_000, 1 << 20, 1, 60_000, 3];
         let (stream, bodies) = frames_of(&lengths);
         for step in [1_000, 65_536, stream.len()] {
-            let (mut inbox, mut drops) = (Inbox::new(&stream[..7]), Drops(&stream[7..], step));
+            let (mut inbox, mut drops) = (Inbox::new(), Drops(&stream, step));
             let mut kept = Vec::new();
             while kept.len() < bodies.len() {
                 inbox.read(&mut drops).unwrap();
@@ -165,7 +163,8 @@ mod tests {
     #[test]
     fn a_large_value_is_not_copied_and_a_small_one_keeps_no_buffer() {
         let (stream, _) = frames_of(&[40_000, 10]);
-        let mut inbox = Inbox::new(&stream);
+        let mut inbox = Inbox::new();
+        assert_eq!(inbox.read(&stream[..]), Ok(false));
         let memory = inbox.buffer.as_ptr() as usize;
         let within =
             |bytes: &Bytes| (memory..memory + READ_BYTES).contains(&(bytes.as_ptr() as usize));

@@ -1,0 +1,58 @@
+//! Makes blocking calls one at a time, so that `.ci/cost` can count their instructions and
+//! allocations: `library_cost get`, `put` or `lock`.
+//!
+//! The node is the tests' fake, in a child process that is not counted. It answers late, so the
+//! caller always sleeps first and then reads its own reply.
+#![allow(clippy::unwrap_used)] // It is a measuring rig.
+
+#[path = "../src/tests/fake.rs"]
+#[allow(dead_code)]
+mod fake;
+
+use client::Client;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+const ROUNDS: usize = 200;
+
+fn main() {
+    let operation = std::env::args().nth(1).unwrap_or_default();
+    if operation == "node" {
+        return serve();
+    }
+    let mut node = Command::new(std::env::args().next().unwrap());
+    let mut node = node.arg("node").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let address = BufReader::new(node.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let client = Client::connect([address]).unwrap();
+    let (cache, key, value) = (client.cache(), "key/00000042", [7; 128]);
+    cache.put(key, value).wait().unwrap();
+    for _ in 0..ROUNDS {
+        match operation.as_str() {
+            "get" => assert!(cache.get(key).wait().unwrap().is_some()),
+            "put" => assert!(cache.put(key, value).wait().unwrap() > 0),
+            "lock" => client.lock(key).acquire().wait().unwrap().release().wait().unwrap(),
+            _ => panic!("the operation must be get, put or lock"),
+        }
+        end_of_round();
+    }
+    client.close();
+    assert!(node.wait().unwrap().success());
+}
+
+/// Callgrind writes its counts whenever this is called.
+#[inline(never)]
+fn end_of_round() {
+    std::hint::black_box(ROUNDS);
+}
+
+/// Runs the node until its standard input is closed.
+fn serve() {
+    let fake = fake::Fake::new(1, 1);
+    fake.rule(|_| {
+        std::thread::sleep(Duration::from_millis(5));
+        fake::Act::Serve
+    });
+    println!("{}", fake.addresses()[0]);
+    std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
+}

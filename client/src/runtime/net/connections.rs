@@ -1,0 +1,479 @@
+//! The client's connections: name lookup, connecting, the handshake, and buffered output.
+//!
+//! The table is under the client's mutex, but reads and writes are not. A thread takes a [`Read`] or
+//! a [`Write`] out of the table, makes the system call, and then returns it.
+//!
+//! # Invariants
+//! - A connection has at most one `Read` and one `Write` at a time, so its bytes stay in order.
+//! - A connection with bytes to send is in `unsent`, is being written, or waits for its socket to
+//!   become writable.
+//! - Sockets are edge-triggered. A socket that may still be ready after a read or write is
+//!   registered again, which repeats its event.
+//! - A spurious event is harmless. One can come from an earlier socket with the same index.
+
+use super::handshake;
+use super::inbox::Inbox;
+use crate::core::{ConnectionError, Core, LinkId, Moment, ShardRequest};
+use crate::limits::{CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX};
+use mio::event::Event;
+use mio::unix::SourceFd;
+use mio::{Interest, Registry, Token};
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use wire::Header;
+
+const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
+
+/// The connections of one client, by the index of their link.
+pub(crate) struct Connections {
+    registry: Registry,
+    table: Vec<Option<Connection>>,
+    /// Connections whose bytes wait for [`Connections::next_write`].
+    unsent: VecDeque<LinkId>,
+    /// Connections that have failed, until the core is told.
+    failed: Vec<(LinkId, String)>,
+    /// The addresses that are being looked up.
+    lookups: Vec<Arc<str>>,
+    /// The number of lookup threads, including one that is wanted.
+    resolvers: usize,
+    wants_resolver: bool,
+    /// No connection's deadline is earlier.
+    wake_at: Moment,
+}
+
+struct Connection {
+    link: LinkId,
+    address: Arc<str>,
+    stage: Stage,
+    /// The end of the current stage's time.
+    deadline: Moment,
+    socket: Option<Arc<TcpStream>>,
+    /// `None` while a thread reads.
+    inbox: Option<Inbox>,
+    /// `None` while a thread writes.
+    outbox: Option<Outbox>,
+    /// Whether the socket's send buffer is full.
+    is_blocked: bool,
+    /// Whether it is in `unsent`.
+    is_listed: bool,
+}
+
+enum Stage {
+    LookingUp,
+    /// With the socket addresses to try if this one fails, in reverse order.
+    Connecting(Vec<SocketAddr>),
+    Greeting,
+    Open,
+}
+
+/// Bytes to send, and how many of them are sent.
+struct Outbox {
+    bytes: Vec<u8>,
+    sent: usize,
+}
+
+/// A write to be done outside the mutex, and then passed to [`Connections::on_written`].
+pub(crate) struct Write {
+    link: LinkId,
+    socket: Arc<TcpStream>,
+    outbox: Outbox,
+    error: Option<io::Error>,
+}
+
+impl Write {
+    /// Writes as much as the socket takes.
+    pub fn run(&mut self) {
+        let Outbox { bytes, sent } = &mut self.outbox;
+        while *sent < bytes.len() {
+            match (&*self.socket).write(&bytes[*sent..]) {
+                Ok(written) => *sent += written,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return self.error = Some(error),
+            }
+        }
+        bytes.clear();
+        *sent = 0;
+    }
+}
+
+/// A read to be done outside the mutex, and then passed to [`Connections::on_read`].
+pub(crate) struct Read {
+    pub link: LinkId,
+    pub inbox: Inbox,
+    /// Whether the first frame is the answer to the hello.
+    pub is_greeting: bool,
+    socket: Arc<TcpStream>,
+    /// Whether the peer has closed the connection, which takes a further read to notice.
+    is_closing: bool,
+    /// Whether the socket may hold more, or why nothing more will come.
+    result: Result<bool, String>,
+}
+
+impl Read {
+    /// Reads once.
+    pub fn run(&mut self) {
+        self.result = self.inbox.read(&*self.socket).map(|is_full| is_full || self.is_closing);
+    }
+}
+
+impl Connections {
+    pub fn new(registry: Registry) -> Connections {
+        Connections {
+            registry,
+            table: Vec::new(),
+            unsent: VecDeque::new(),
+            failed: Vec::new(),
+            lookups: Vec::new(),
+            resolvers: 0,
+            wants_resolver: false,
+            wake_at: Moment::MAX,
+        }
+    }
+
+    fn get(&mut self, link: LinkId) -> Option<&mut Connection> {
+        self.table.get_mut(link.0.index())?.as_mut().filter(|it| it.link == link)
+    }
+
+    fn links_that(&self, holds: impl Fn(&Connection) -> bool) -> Vec<LinkId> {
+        self.table.iter().flatten().filter(|it| holds(it)).map(|it| it.link).collect()
+    }
+
+    fn enter(&mut self, link: LinkId, stage: Stage, deadline: Moment) {
+        self.wake_at = self.wake_at.min(deadline);
+        let connection = self.get(link).expect("the caller found it");
+        (connection.stage, connection.deadline) = (stage, deadline);
+    }
+
+    /// Starts a connection to "host:port", on which `hello` is sent first.
+    pub fn open(&mut self, now: Moment, link: LinkId, address: Arc<str>, hello: Vec<u8>) {
+        let (index, literal) = (link.0.index(), address.parse());
+        if self.table.len() <= index {
+            self.table.resize_with(index + 1, || None);
+        }
+        self.table[index] = Some(Connection {
+            link,
+            address,
+            stage: Stage::LookingUp,
+            deadline: Moment::MAX,
+            socket: None,
+            inbox: Some(Inbox::new()),
+            outbox: Some(Outbox { bytes: hello, sent: 0 }),
+            is_blocked: false,
+            is_listed: false,
+        });
+        if let Ok(target) = literal {
+            return self.connect(now, link, vec![target], handshake::NO_ADDRESS.into());
+        }
+        self.enter(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
+        if self.resolvers == 0 {
+            self.add_resolver();
+        }
+    }
+
+    /// Closes a connection, unless that is done.
+    pub fn close(&mut self, link: LinkId) {
+        let place = self.table.get_mut(link.0.index());
+        let closed = place.and_then(|place| place.take_if(|it| it.link == link));
+        if let Some(socket) = closed.and_then(|it| it.socket) {
+            // Another thread or a forked child may still have the socket. It may be shut already.
+            let _shut = socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    fn fail(&mut self, link: LinkId, why: String) {
+        self.close(link);
+        self.failed.push((link, why));
+    }
+
+    /// Returns a connection that has failed, and the reason.
+    pub fn next_failed(&mut self) -> Option<(LinkId, ConnectionError)> {
+        self.failed.pop().map(|(link, why)| (link, ConnectionError::io(&why)))
+    }
+
+    /// Returns the time at which [`Connections::tick`] is due.
+    pub fn wake_at(&self) -> Moment {
+        self.wake_at
+    }
+
+    /// Handles connections whose stage has taken too long.
+    pub fn tick(&mut self, now: Moment) {
+        if now < self.wake_at {
+            return;
+        }
+        let mut is_lookup_stuck = false;
+        for link in self.links_that(|it| it.deadline <= now) {
+            match self.get(link).expect("it was just found").stage {
+                Stage::LookingUp => {
+                    self.enter(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
+                    is_lookup_stuck = true;
+                }
+                Stage::Connecting(_) => self.try_next(now, link, "connection timed out".into()),
+                Stage::Greeting => self.fail(link, handshake::NO_WELCOME.into()),
+                Stage::Open => unreachable!("an open connection has no deadline"),
+            }
+        }
+        // A lookup cannot be interrupted, and one slow name must not keep the client from the others.
+        if is_lookup_stuck && self.resolvers == self.lookups.len() && self.queued_name().is_some() {
+            self.add_resolver();
+        }
+        let deadlines = self.table.iter().flatten().map(|it| it.deadline);
+        self.wake_at = deadlines.fold(Moment::MAX, Moment::min);
+    }
+
+    // Name lookup
+
+    fn add_resolver(&mut self) {
+        self.resolvers += 1;
+        self.wants_resolver = true;
+    }
+
+    fn queued_name(&self) -> Option<&Arc<str>> {
+        let waiting = self.table.iter().flatten().filter(|it| matches!(it.stage, Stage::LookingUp));
+        waiting.map(|it| &it.address).find(|address| !self.lookups.contains(address))
+    }
+
+    /// Returns whether a lookup thread must be started. It calls [`Connections::next_lookup`].
+    pub fn take_wants_resolver(&mut self) -> bool {
+        std::mem::take(&mut self.wants_resolver)
+    }
+
+    /// Returns an address to look up. After `None` the lookup thread must end.
+    pub fn next_lookup(&mut self) -> Option<Arc<str>> {
+        let address = self.queued_name().cloned();
+        match &address {
+            Some(address) => self.lookups.push(Arc::clone(address)),
+            None => self.resolvers -= 1,
+        }
+        address
+    }
+
+    /// Handles the result of a lookup, for all connections that wait for it.
+    pub fn on_lookup(
+        &mut self,
+        now: Moment,
+        address: &str,
+        found: Result<Vec<SocketAddr>, String>,
+    ) {
+        self.lookups.retain(|it| **it != *address);
+        let waits =
+            |it: &Connection| matches!(it.stage, Stage::LookingUp) && *it.address == *address;
+        for link in self.links_that(waits) {
+            match &found {
+                Ok(targets) => {
+                    let targets = targets.iter().rev().copied().collect();
+                    self.connect(now, link, targets, handshake::NO_ADDRESS.into());
+                }
+                Err(why) => self.fail(link, why.clone()),
+            }
+        }
+    }
+
+    // Connecting
+
+    /// Starts connecting to the last of `targets`. With none left, the connection fails.
+    fn connect(
+        &mut self,
+        now: Moment,
+        link: LinkId,
+        mut targets: Vec<SocketAddr>,
+        mut why: String,
+    ) {
+        while let Some(target) = targets.pop() {
+            match self.start_socket(link, target) {
+                Ok(socket) => {
+                    self.get(link).expect("the caller found it").socket = Some(Arc::new(socket));
+                    return self.enter(link, Stage::Connecting(targets), now + CONNECT_MAX);
+                }
+                Err(error) => why = error.to_string(),
+            }
+        }
+        self.fail(link, why);
+    }
+
+    fn start_socket(&self, link: LinkId, target: SocketAddr) -> io::Result<TcpStream> {
+        let mut socket = mio::net::TcpStream::connect(target)?;
+        socket.set_nodelay(true)?;
+        self.registry.register(&mut socket, Token(link.0.index()), BOTH)?;
+        Ok(socket.into())
+    }
+
+    fn try_next(&mut self, now: Moment, link: LinkId, why: String) {
+        let stage = &mut self.get(link).expect("the caller found it").stage;
+        let Stage::Connecting(others) = stage else { unreachable!("it is connecting") };
+        let others = std::mem::take(others);
+        self.connect(now, link, others, why);
+    }
+
+    /// Handles the answer to the hello.
+    pub fn on_greeted<A: ShardRequest>(
+        &mut self,
+        now: Moment,
+        link: LinkId,
+        (header, body): (&Header, &[u8]),
+        core: &mut Core<A>,
+    ) {
+        if self.get(link).is_none() {
+            return;
+        }
+        match handshake::welcome(header, body) {
+            Ok(welcome) => {
+                self.enter(link, Stage::Open, Moment::MAX);
+                core.on_connected(now, link, &welcome);
+            }
+            Err(why) => self.fail(link, why),
+        }
+    }
+
+    // Reading
+
+    /// Handles a socket's event, and returns the read that it calls for.
+    pub fn on_event(&mut self, now: Moment, event: &Event) -> Option<Read> {
+        let connection = self.table.get_mut(event.token().0)?.as_mut()?;
+        let (link, socket) = (connection.link, Arc::clone(connection.socket.as_ref()?));
+        if let Stage::Connecting(_) = connection.stage {
+            if let Ok(Some(error)) | Err(error) = socket.take_error() {
+                self.try_next(now, link, error.to_string());
+                return None;
+            }
+            socket.peer_addr().ok()?;
+            self.enter(link, Stage::Greeting, now + CONNECT_MAX);
+            self.list(link);
+        } else if event.is_writable() && std::mem::take(&mut connection.is_blocked) {
+            self.list(link);
+        }
+        let is_closing = event.is_read_closed() || event.is_error();
+        let connection = self.get(link).filter(|_| event.is_readable() || is_closing)?;
+        let is_greeting = matches!(connection.stage, Stage::Greeting);
+        let inbox = connection.inbox.take()?;
+        Some(Read { link, inbox, is_greeting, socket, is_closing, result: Ok(false) })
+    }
+
+    /// Takes a read back, after its frames were handled.
+    pub fn on_read(&mut self, read: Read) {
+        let Some(connection) = self.get(read.link) else { return };
+        connection.inbox = Some(read.inbox);
+        match read.result {
+            Ok(false) => {}
+            Ok(true) => self.repeat_event(read.link, &read.socket),
+            Err(why) => self.fail(read.link, why),
+        }
+    }
+
+    fn repeat_event(&mut self, link: LinkId, socket: &TcpStream) {
+        let (fd, token) = (socket.as_raw_fd(), Token(link.0.index()));
+        if let Err(error) = self.registry.reregister(&mut SourceFd(&fd), token, BOTH) {
+            self.fail(link, error.to_string());
+        }
+    }
+
+    // Writing
+
+    /// Notes the connections for which the core has new bytes, and returns a write for the calling
+    /// thread if one of them has few requests in flight. The others are left to
+    /// [`Connections::next_write`], so that many requests share a system call.
+    pub fn collect<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
+        let mut direct = None;
+        while let Some(link) = core.next_to_send() {
+            if direct.is_none() && core.replies_due(link) <= DIRECT_WRITES_MAX {
+                direct = self.take_write(link, core);
+            } else {
+                self.list(link);
+            }
+        }
+        direct
+    }
+
+    fn list(&mut self, link: LinkId) {
+        if self.get(link).is_some_and(|it| !std::mem::replace(&mut it.is_listed, true)) {
+            self.unsent.push_back(link);
+        }
+    }
+
+    /// Returns the number of connections that wait for [`Connections::next_write`].
+    pub fn unsent(&self) -> usize {
+        self.unsent.len()
+    }
+
+    /// Returns the write of the connection that has waited longest.
+    pub fn next_write<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
+        while let Some(link) = self.unsent.pop_front() {
+            let Some(connection) = self.get(link) else { continue };
+            connection.is_listed = false;
+            if let Some(write) = self.take_write(link, core) {
+                return Some(write);
+            }
+        }
+        None
+    }
+
+    /// Returns `None` if there is nothing to write, or if another thread or event will see to it.
+    fn take_write<A: ShardRequest>(&mut self, link: LinkId, core: &mut Core<A>) -> Option<Write> {
+        let connection = self.get(link).filter(|it| !it.is_blocked)?;
+        let outbox = connection.outbox.as_mut()?;
+        if outbox.bytes.is_empty() {
+            std::mem::swap(&mut outbox.bytes, core.bytes_of(link)?);
+        }
+        let outbox = connection.outbox.take_if(|it| !it.bytes.is_empty())?;
+        let socket = connection.socket.clone().expect("only a connected socket has output");
+        Some(Write { link, socket, outbox, error: None })
+    }
+
+    /// Takes a write back.
+    pub fn on_written<A: ShardRequest>(&mut self, write: Write, core: &mut Core<A>) {
+        let Write { link, socket, outbox, error } = write;
+        let Some(connection) = self.get(link) else { return };
+        connection.outbox = Some(outbox);
+        match error {
+            None if core.bytes_of(link).is_some_and(|more| !more.is_empty()) => self.list(link),
+            None => {}
+            Some(error) if error.kind() == ErrorKind::WouldBlock => {
+                connection.is_blocked = true;
+                self.repeat_event(link, &socket);
+            }
+            Some(error) => self.fail(link, error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::Key;
+
+    /// Returns a table with a new connection to each address.
+    fn opening(addresses: &[&str]) -> Connections {
+        let registry = mio::Poll::new().unwrap().registry().try_clone().unwrap();
+        let mut connections = Connections::new(registry);
+        for (index, address) in (0..).zip(addresses) {
+            connections.open(Moment(0), LinkId(Key::first(index)), Arc::from(*address), Vec::new());
+        }
+        connections
+    }
+
+    #[test]
+    fn one_thread_looks_up_each_name_once() {
+        let mut connections = opening(&["a:1", "b:1", "a:1"]);
+        assert!(connections.take_wants_resolver());
+        for name in ["a:1", "b:1"] {
+            assert_eq!(connections.next_lookup().as_deref(), Some(name));
+            connections.on_lookup(Moment(0), name, Err(String::from("unknown")));
+        }
+        assert!(connections.next_lookup().is_none() && !connections.take_wants_resolver());
+        assert_eq!(std::iter::from_fn(|| connections.next_failed()).count(), 3);
+    }
+
+    #[test]
+    fn a_slow_lookup_does_not_hold_up_other_names() {
+        let mut connections = opening(&["slow:1", "fast:1"]);
+        assert!(connections.take_wants_resolver());
+        assert_eq!(connections.next_lookup().as_deref(), Some("slow:1"));
+        connections.tick(connections.wake_at());
+        assert!(connections.take_wants_resolver());
+        assert_eq!(connections.next_lookup().as_deref(), Some("fast:1"));
+        connections.tick(connections.wake_at());
+        assert!(!connections.take_wants_resolver(), "no name waits for a thread");
+    }
+}

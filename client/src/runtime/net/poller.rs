@@ -1,0 +1,137 @@
+//! Waiting for the client's sockets, either on the I/O thread or on a blocked caller's thread.
+//!
+//! All sockets are in one epoll instance, and the thread that holds the [`Reader`] reads them. The
+//! I/O thread sleeps on a second instance, which watches the first. A caller that takes over turns
+//! that watch off and later on again. Each is one system call that wakes no thread.
+//!
+//! # Invariants
+//! - The watch is turned on after the `Reader` is released, and turning it on reports sockets that
+//!   are already ready. So no event is lost when the I/O thread finds the `Reader` taken.
+
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Registry, Token, Waker};
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::{Mutex, MutexGuard, TryLockError};
+use std::time::Duration;
+
+/// The token of the two wakers, and of the watch. A socket's token is its connection's index.
+const NO_SOCKET: Token = Token(usize::MAX);
+/// The maximum number of events from one system call.
+const EVENTS_MAX: usize = 128;
+
+/// The part of the poller that all threads share.
+pub(crate) struct Poller {
+    reader: Mutex<Reader>,
+    sockets: RawFd,
+    interrupt: Waker,
+    watch: Registry,
+    alarm: Waker,
+}
+
+/// The right to wait for the sockets and to read them.
+pub(crate) struct Reader {
+    poll: Poll,
+    events: Events,
+}
+
+/// The I/O thread's own epoll instance.
+pub(crate) struct Sleeper {
+    poll: Poll,
+    events: Events,
+}
+
+/// A caller's hold on the [`Reader`]. The I/O thread ignores the sockets until it is dropped.
+pub(crate) struct Takeover<'a> {
+    pub reader: MutexGuard<'a, Reader>,
+    // Fields are dropped in order: the watch is turned on after the reader is released.
+    _watch: WatchOff<'a>,
+}
+
+struct WatchOff<'a>(&'a Poller);
+
+impl Drop for WatchOff<'_> {
+    fn drop(&mut self) {
+        self.0.watch_for(Interest::READABLE);
+    }
+}
+
+impl Poller {
+    /// Returns the poller, the I/O thread's part of it, and the registry for sockets.
+    pub fn new() -> io::Result<(Poller, Sleeper, Registry)> {
+        let (sockets, outer) = (Poll::new()?, Poll::new()?);
+        let (fd, registry) = (sockets.as_raw_fd(), sockets.registry().try_clone()?);
+        outer.registry().register(&mut SourceFd(&fd), NO_SOCKET, Interest::READABLE)?;
+        let poller = Poller {
+            sockets: fd,
+            interrupt: Waker::new(&registry, NO_SOCKET)?,
+            watch: outer.registry().try_clone()?,
+            alarm: Waker::new(outer.registry(), NO_SOCKET)?,
+            reader: Mutex::new(Reader { poll: sockets, events: Events::with_capacity(EVENTS_MAX) }),
+        };
+        Ok((poller, Sleeper { poll: outer, events: Events::with_capacity(2) }, registry))
+    }
+
+    /// Returns the reader for the I/O thread, unless a caller has it.
+    pub fn reader(&self) -> Option<MutexGuard<'_, Reader>> {
+        match self.reader.try_lock() {
+            Ok(reader) => Some(reader),
+            Err(TryLockError::Poisoned(reader)) => Some(reader.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
+    }
+
+    /// Returns the reader for a caller, unless another thread has it.
+    pub fn take_over(&self) -> Option<Takeover<'_>> {
+        let reader = self.reader()?;
+        // mio has no empty interest, but an epoll instance is never writable.
+        self.watch_for(Interest::WRITABLE);
+        Some(Takeover { reader, _watch: WatchOff(self) })
+    }
+
+    fn watch_for(&self, interest: Interest) {
+        let changed = self.watch.reregister(&mut SourceFd(&self.sockets), NO_SOCKET, interest);
+        changed.expect("the sockets stay registered, and a change allocates nothing");
+    }
+
+    /// Ends a wait in [`Reader::wait`].
+    pub fn interrupt_reader(&self) {
+        self.interrupt.wake().expect("an eventfd can be written");
+    }
+
+    /// Ends a wait in [`Sleeper::sleep`].
+    pub fn wake_sleeper(&self) {
+        self.alarm.wake().expect("an eventfd can be written");
+    }
+}
+
+impl Reader {
+    /// Waits for events, for at most `timeout`. Returns whether there are any.
+    pub fn wait(&mut self, timeout: Option<Duration>) -> bool {
+        wait(&mut self.poll, &mut self.events, timeout);
+        !self.events.is_empty()
+    }
+
+    /// Returns the events of the last wait.
+    pub fn events(&self) -> &Events {
+        &self.events
+    }
+
+    /// Returns whether the last wait may have left events for the next one.
+    pub fn has_more(&self) -> bool {
+        self.events.iter().count() == EVENTS_MAX
+    }
+}
+
+impl Sleeper {
+    /// Waits for a socket or for [`Poller::wake_sleeper`], for at most `timeout`.
+    pub fn sleep(&mut self, timeout: Duration) {
+        wait(&mut self.poll, &mut self.events, Some(timeout));
+    }
+}
+
+fn wait(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) {
+    if let Err(error) = poll.poll(events, timeout) {
+        assert!(error.kind() == io::ErrorKind::Interrupted, "epoll_wait failed: {error}");
+    }
+}

@@ -1,0 +1,232 @@
+//! Blocking on a future.
+//!
+//! A thread that blocks on a call reads the client's sockets itself if no other thread does. Its
+//! reply then reaches it without a second thread being woken. Other blocked threads are parked.
+
+use super::clock::Moment;
+use super::shared::Shared;
+use crate::limits::{SPIN_MAX, SPIN_PAUSE};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
+use std::time::Duration;
+
+thread_local! {
+    /// This thread's parker, unless it is in use.
+    static PARKER: Cell<Option<Box<Parker>>> = const { Cell::new(None) };
+    static AWAITED: Cell<Awaited> = const { Cell::new(Awaited::NotAsked) };
+}
+
+/// The client that the future being polled on this thread waits for.
+enum Awaited {
+    /// An executor polls the future, so nothing is recorded.
+    NotAsked,
+    Unknown,
+    Client(Arc<Shared>),
+}
+
+/// Records that the future being polled waits for a call of this client.
+pub(super) fn note_awaited(shared: &Arc<Shared>) {
+    // Thread-local values are gone only while the thread exits. It is then parked instead.
+    let _exiting = AWAITED.try_with(|awaited| match awaited.replace(Awaited::NotAsked) {
+        Awaited::NotAsked => {}
+        Awaited::Unknown => awaited.set(Awaited::Client(Arc::clone(shared))),
+        known @ Awaited::Client(_) => awaited.set(known),
+    });
+}
+
+fn swap_awaited(new: Awaited) -> Awaited {
+    AWAITED.try_with(|awaited| awaited.replace(new)).unwrap_or(Awaited::NotAsked)
+}
+
+/// Blocks until `poll` is ready.
+pub(crate) fn block_on<T>(poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
+    block_until(Moment::MAX, poll).expect("there is no deadline")
+}
+
+/// Blocks until `poll` is ready, or returns `None` at the deadline.
+pub(crate) fn block_until<T>(
+    deadline: Moment,
+    mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Option<T> {
+    let mut parker = PARKER.try_with(Cell::take).ok().flatten().unwrap_or_else(Parker::new);
+    let result = loop {
+        parker.signal.is_set.swap(false, Ordering::SeqCst);
+        let outer = swap_awaited(Awaited::Unknown);
+        let polled = poll(&mut Context::from_waker(&parker.waker));
+        let awaited = swap_awaited(outer);
+        if let Poll::Ready(result) = polled {
+            break Some(result);
+        }
+        if time_until(deadline) == Some(Duration::ZERO) {
+            break None;
+        }
+        if let Awaited::Client(shared) = awaited {
+            parker.read(&shared, deadline);
+        }
+        parker.park(deadline);
+    };
+    let _exiting = PARKER.try_with(|kept| kept.set(Some(parker)));
+    result
+}
+
+fn time_until(deadline: Moment) -> Option<Duration> {
+    (deadline != Moment::MAX).then(|| deadline.since(Moment::now()))
+}
+
+/// The waker of a blocked thread.
+struct Signal {
+    thread: Thread,
+    is_set: AtomicBool,
+    /// The client on whose sockets the thread sleeps, if it is not parked.
+    sleeps_on: Mutex<Option<Arc<Shared>>>,
+}
+
+impl Signal {
+    fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::SeqCst)
+    }
+
+    fn sleep_on(&self, shared: Option<&Arc<Shared>>) {
+        *self.sleeps_on.lock().unwrap_or_else(PoisonError::into_inner) = shared.cloned();
+    }
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.is_set.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let sleeps_on = self.sleeps_on.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match sleeps_on {
+            Some(shared) => shared.poller.interrupt_reader(),
+            None => self.thread.unpark(),
+        }
+    }
+}
+
+struct Parker {
+    signal: Arc<Signal>,
+    waker: Waker,
+    spin: Spin,
+}
+
+impl Parker {
+    fn new() -> Box<Parker> {
+        let (thread, (is_set, sleeps_on)) = (std::thread::current(), Default::default());
+        let signal = Arc::new(Signal { thread, is_set, sleeps_on });
+        Box::new(Parker { waker: Waker::from(Arc::clone(&signal)), signal, spin: Spin::default() })
+    }
+
+    fn park(&self, deadline: Moment) {
+        while !self.signal.is_set() {
+            match time_until(deadline) {
+                None => std::thread::park(),
+                Some(Duration::ZERO) => return,
+                Some(left) => std::thread::park_timeout(left),
+            }
+        }
+    }
+
+    /// Reads the client's sockets until the thread is woken or the deadline passes. Returns at once
+    /// if another thread reads them.
+    fn read(&mut self, shared: &Arc<Shared>, deadline: Moment) {
+        let Some(mut takeover) = shared.poller.take_over() else { return };
+        let (reader, begun) = (&mut *takeover.reader, Moment::now());
+        let (mut now, spin_until) = (begun, self.spin.until(begun));
+        while !self.signal.is_set() && now < deadline {
+            shared.flush();
+            let has_events = if now < spin_until {
+                reader.wait(Some(Duration::ZERO))
+            } else {
+                self.signal.sleep_on(Some(shared));
+                let has_events = !self.signal.is_set() && reader.wait(time_until(deadline));
+                self.signal.sleep_on(None);
+                has_events
+            };
+            if has_events {
+                shared.read_for_caller(reader);
+            } else if now < spin_until {
+                std::thread::yield_now();
+                self.spin.on_yield(now, Moment::now());
+            }
+            now = Moment::now();
+        }
+        self.spin.on_wait(now.since(begun));
+    }
+}
+
+/// The decision whether a thread polls the sockets before it sleeps. Polling saves a wake-up, which
+/// costs as much as a read over loopback, but only if the reply comes within [`SPIN_MAX`].
+#[derive(Default)]
+struct Spin {
+    /// Whether each of the last two waits was short.
+    were_short: [bool; 2],
+    paused_until: Option<Moment>,
+}
+
+impl Spin {
+    /// Returns the time until which a wait that begins now polls.
+    fn until(&self, now: Moment) -> Moment {
+        let pays = self.were_short.contains(&true) && Some(now) >= self.paused_until;
+        if pays { now + SPIN_MAX } else { now }
+    }
+
+    /// Records a wait. One in which the thread slept includes the time to wake it.
+    fn on_wait(&mut self, length: Duration) {
+        self.were_short = [length < 2 * SPIN_MAX, self.were_short[0]];
+    }
+
+    /// Records a yield. A busy thread on the same CPU takes a whole time slice from a thread that
+    /// yields, whereas a thread that sleeps preempts it when the reply comes.
+    fn on_yield(&mut self, before: Moment, after: Moment) {
+        if after.since(before) > 20 * SPIN_MAX {
+            self.paused_until = Some(after + SPIN_PAUSE);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Moment = Moment(1_000_000_000);
+
+    #[test]
+    fn a_thread_polls_only_while_replies_come_quickly() {
+        let mut spin = Spin::default();
+        assert_eq!(spin.until(NOW), NOW);
+        spin.on_wait(SPIN_MAX);
+        spin.on_wait(10 * SPIN_MAX);
+        assert_eq!(spin.until(NOW), NOW + SPIN_MAX, "reads and writes may alternate");
+        spin.on_wait(10 * SPIN_MAX);
+        assert_eq!(spin.until(NOW), NOW);
+    }
+
+    #[test]
+    fn a_thread_that_lost_its_cpu_pauses_polling() {
+        let (mut spin, back) = (Spin::default(), NOW + Duration::from_millis(3));
+        spin.on_wait(SPIN_MAX);
+        spin.on_yield(NOW, back);
+        assert_eq!(spin.until(back), back);
+        assert_eq!(spin.until(back + SPIN_PAUSE), back + SPIN_PAUSE + SPIN_MAX);
+    }
+
+    #[test]
+    fn a_nested_wait_does_not_swallow_the_outer_wake_up() {
+        let mut polls = 0;
+        let outer = block_until(Moment::now() + Duration::from_secs(60), |context| {
+            polls += 1;
+            context.waker().wake_by_ref();
+            block_on(|_| Poll::Ready(()));
+            if polls < 2 { Poll::Pending } else { Poll::Ready(Moment::now()) }
+        });
+        assert!(outer.is_some() && polls == 2);
+    }
+}

@@ -1,0 +1,279 @@
+//! The state that all threads of a client share, and the I/O thread.
+//!
+//! A client has one I/O thread. It runs the timers, writes batches of requests, and reads the
+//! sockets while no blocked caller does (see `park`). A second thread exists only while a host name
+//! is being looked up.
+//!
+//! # Invariants
+//! - Slots are completed, threads are started and sockets are read or written only after the mutex
+//!   is released.
+//! - The I/O thread is awake while a connection waits for a flush.
+//! - A thread that does the client's I/O never waits for the client's shutdown.
+
+use super::clock::Moment;
+use super::config::Config;
+use super::net::connections::Read;
+use super::net::handshake::look_up;
+use super::net::poller::{Poller, Reader, Sleeper};
+use super::pending::Outcome;
+use super::state::{Completed, Inner, Todo};
+use crate::core::{CallId, Phase};
+use crate::limits::{DIALS_END_MAX, THREADS_END_MAX};
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The longest sleep of the I/O thread. Its timeout does not advance while the host is suspended.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+thread_local! {
+    /// Whether this thread is doing some client's I/O.
+    static DOES_IO: Cell<bool> = const { Cell::new(false) };
+    /// Empty lists that keep their capacity from one read to the next.
+    static SPARE: Cell<(Vec<Read>, Completed)> = const { Cell::new((Vec::new(), Vec::new())) };
+}
+
+/// Returns whether this thread is doing some client's I/O, and so must not wait for any.
+pub(super) fn does_io() -> bool {
+    DOES_IO.get()
+}
+
+/// Marks this thread as doing I/O until it is dropped.
+struct DoingIo(bool);
+
+impl DoingIo {
+    fn begin() -> DoingIo {
+        DoingIo(DOES_IO.replace(true))
+    }
+}
+
+impl Drop for DoingIo {
+    fn drop(&mut self) {
+        DOES_IO.set(self.0);
+    }
+}
+
+/// The state that all threads of a client share.
+pub(crate) struct Shared {
+    pub config: Config,
+    /// The host name and process id, with which the notes of acquires begin.
+    pub whoami: String,
+    pub(super) poller: Poller,
+    inner: Mutex<Inner>,
+    progress: Mutex<Progress>,
+    progressed: Condvar,
+}
+
+/// The conditions that a shutdown waits for.
+#[derive(Default)]
+struct Progress {
+    is_session_closed: bool,
+    io_threads: usize,
+    lookup_threads: usize,
+}
+
+type Counter = fn(&mut Progress) -> &mut usize;
+
+/// Counts a thread for as long as it lives.
+struct Counted(Arc<Shared>, Counter);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.advance(|progress| *self.1(progress) -= 1);
+    }
+}
+
+impl Shared {
+    pub(super) fn new(config: Config, whoami: String, poller: Poller, inner: Inner) -> Arc<Shared> {
+        let (inner, (progress, progressed)) = (Mutex::new(inner), Default::default());
+        Arc::new(Shared { config, whoami, poller, inner, progress, progressed })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `f` on the client's state, and then does the work that it caused.
+    pub fn with<R>(self: &Arc<Shared>, f: impl FnOnce(&mut Inner, Moment) -> R) -> R {
+        let (result, mut todo) = self.change(f);
+        if !todo.is_empty() {
+            self.perform(&mut todo);
+        }
+        result
+    }
+
+    fn change<R>(&self, f: impl FnOnce(&mut Inner, Moment) -> R) -> (R, Todo) {
+        let mut inner = self.lock();
+        let now = Moment::now();
+        let result = f(&mut inner, now);
+        (result, inner.take_todo(now))
+    }
+
+    fn perform(self: &Arc<Shared>, todo: &mut Todo) {
+        if todo.wakes_io_thread {
+            self.poller.wake_sleeper();
+        }
+        if let Some(mut write) = todo.write.take() {
+            write.run();
+            self.with(|inner, _| inner.connections.on_written(write, &mut inner.core));
+        }
+        if todo.is_session_closed {
+            self.advance(|progress| progress.is_session_closed = true);
+        }
+        for (slot, outcome) in todo.done.drain(..) {
+            if let Some(Ok(answer)) = slot.complete(outcome) {
+                self.with(|inner, now| inner.undo(now, answer));
+            }
+        }
+        if todo.starts_resolver {
+            self.start_resolver();
+        }
+    }
+
+    /// Abandons a call for its caller. `unseen` is its outcome, if that had already arrived.
+    pub fn abandon(self: &Arc<Shared>, call: Option<CallId>, unseen: Option<Outcome>) {
+        self.with(|inner, now| {
+            if let Some(Ok(answer)) = unseen {
+                inner.undo(now, answer);
+            }
+            if let Some(call) = call {
+                inner.core.abandon(now, call);
+            }
+        });
+    }
+
+    /// Writes once to each connection that has bytes waiting.
+    pub(super) fn flush(self: &Arc<Shared>) {
+        let waiting = self.lock().connections.unsent();
+        for _ in 0..waiting {
+            let next = {
+                let inner = &mut *self.lock();
+                inner.connections.next_write(&mut inner.core)
+            };
+            let Some(mut write) = next else { return };
+            write.run();
+            self.with(|inner, _| inner.connections.on_written(write, &mut inner.core));
+        }
+    }
+
+    /// Handles the events that a blocked caller has waited for.
+    pub(super) fn read_for_caller(self: &Arc<Shared>, reader: &Reader) {
+        let _io = DoingIo::begin();
+        self.read(reader);
+    }
+
+    /// Handles the reader's events. The reader is dropped before callers are woken, because a woken
+    /// caller may preempt this thread, and should find the reader free.
+    fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
+        let (mut reads, done) = SPARE.try_with(Cell::take).unwrap_or_default();
+        let (mut inner, now) = (self.lock(), Moment::now());
+        reads.extend(reader.events().iter().filter_map(|it| inner.connections.on_event(now, it)));
+        drop(inner);
+        reads.iter_mut().for_each(Read::run);
+        let ((), mut todo) = self.change(|inner, now| inner.on_reads(now, &mut reads, done));
+        drop(reader);
+        self.perform(&mut todo);
+        let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.done)));
+    }
+
+    /// Starts the I/O thread.
+    pub(super) fn start(self: &Arc<Shared>, sleeper: Sleeper) -> Result<(), String> {
+        self.spawn("tercet-io", |it| &mut it.io_threads, |shared| shared.run_io(sleeper))
+    }
+
+    fn run_io(self: &Arc<Shared>, mut sleeper: Sleeper) {
+        let mut has_more = false;
+        loop {
+            self.flush();
+            let (mut inner, now) = (self.lock(), Moment::now());
+            if inner.core.phase() == Phase::Gone {
+                return;
+            }
+            if inner.wake_at() <= now {
+                inner.tick(now);
+            }
+            let mut todo = inner.take_todo(now);
+            if todo.is_empty() && inner.connections.unsent() == 0 && !has_more {
+                let sleep = inner.wake_at().since(now).min(SLEEP_MAX);
+                inner.io_sleeps_until = Some(now + sleep);
+                drop(inner);
+                sleeper.sleep(sleep);
+                self.lock().io_sleeps_until = None;
+            } else {
+                drop(inner);
+                self.perform(&mut todo);
+            }
+            has_more = false;
+            if let Some(mut reader) = self.poller.reader()
+                && reader.wait(Some(Duration::ZERO))
+            {
+                has_more = reader.has_more();
+                self.read(reader);
+            }
+        }
+    }
+
+    fn start_resolver(self: &Arc<Shared>) {
+        let started =
+            self.spawn("tercet-lookup", |it| &mut it.lookup_threads, |it| it.resolve(look_up));
+        if let Err(why) = started {
+            self.resolve(|_| Err(why.clone()));
+        }
+    }
+
+    /// Looks up host names until no connection waits for one.
+    fn resolve(self: &Arc<Shared>, look_up: impl Fn(&str) -> Result<Vec<SocketAddr>, String>) {
+        while let Some(address) = self.with(|inner, _| inner.connections.next_lookup()) {
+            let found = look_up(&address);
+            self.with(|inner, now| inner.connections.on_lookup(now, &address, found));
+        }
+    }
+
+    /// Starts a thread that [`Shared::vanish`] waits for.
+    fn spawn(
+        self: &Arc<Shared>,
+        name: &str,
+        counter: Counter,
+        run: impl FnOnce(&Arc<Shared>) + Send + 'static,
+    ) -> Result<(), String> {
+        self.advance(|progress| *counter(progress) += 1);
+        // If the thread cannot be started, the closure is dropped, which corrects the count.
+        let counted = Counted(Arc::clone(self), counter);
+        let thread = std::thread::Builder::new().name(String::from(name)).spawn(move || {
+            let (counted, _io) = (counted, DoingIo::begin());
+            run(&counted.0);
+        });
+        thread.map(drop).map_err(|e| format!("could not start a thread: {e}"))
+    }
+
+    fn advance(&self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner));
+        self.progressed.notify_all();
+    }
+
+    /// Waits for a condition, for at most `limit`. A thread that does I/O does not wait.
+    fn wait_for(&self, limit: Duration, holds: impl Fn(&Progress) -> bool) {
+        let limit = if does_io() { Duration::ZERO } else { limit };
+        let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.progressed.wait_timeout_while(progress, limit, |it| !holds(it));
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Closes the session within `limit`, then ends every call, connection and thread.
+    pub(super) fn end(self: &Arc<Shared>, limit: Duration) {
+        self.with(|inner, now| inner.core.begin_shutdown(now, limit));
+        self.flush();
+        self.wait_for(limit, |it| it.is_session_closed);
+        self.vanish();
+    }
+
+    /// Ends every call, connection and thread.
+    pub(super) fn vanish(self: &Arc<Shared>) {
+        self.with(|inner, now| inner.vanish(now));
+        self.wait_for(THREADS_END_MAX, |it| it.io_threads == 0);
+        // A lookup cannot be interrupted. If it takes longer, its thread ends by itself.
+        self.wait_for(DIALS_END_MAX, |it| it.lookup_threads == 0);
+    }
+}
