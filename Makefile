@@ -121,9 +121,9 @@ demo-record: ## Run the demo, and write docs/demo.svg of it
 	.ci/record <"$(TARGET)/demo.txt" >docs/demo.svg
 
 .PHONY: cost
-cost: ## Count the instructions of each operation in the pure core (needs valgrind); fails when one rose by 3 %
+cost: ## Count the instructions of each operation in the engine and the library (needs valgrind); fails when one rose by 3 %
 	$(call need,valgrind)
-	$(CARGO) build --release -p simulator --bin tercet-cost
+	$(CARGO) build --release -p simulator -p client --bin tercet-cost --example library_cost
 	.ci/cost
 
 .PHONY: micro

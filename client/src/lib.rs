@@ -21,14 +21,14 @@
 //! ```
 //!
 //! Most calls return a [`Pending`] or an [`Operation`]. Block on either with `.wait()`, or `.await`
-//! it on any executor: the client's own threads do the I/O.
+//! it on any executor: the client has an I/O thread of its own.
 //!
 //! # How it works
 //! A call goes directly to the engine that leads its name's shard. Calls are pipelined, by default
 //! on one connection per engine. All protocol state and decisions are in [`core`], which receives
-//! events and the time as arguments. The runtime's threads do the network I/O and run the core's
-//! timers. Within a call's deadline, the client follows redirects, retries transient errors and
-//! reconnects.
+//! events and the time as arguments. The I/O thread serves all connections and runs the core's
+//! timers. A blocked caller reads its own reply, so a lone call stays on one thread. Within a
+//! call's deadline, the client follows redirects, retries transient errors and reconnects.
 //!
 //! Imports go one way. [`Client`] uses the services ([`locks`], [`queues`], [`cache`] and
 //! [`admin`]), the services use the runtime, and the runtime uses the core.

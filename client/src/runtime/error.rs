@@ -95,8 +95,8 @@ pub enum Error {
         /// The operation.
         subject: String,
     },
-    /// An operating system error: no thread or no randomness was available, or a near cache was
-    /// used in a forked child process.
+    /// An operating system error: no thread, file descriptor or randomness was available, or a near
+    /// cache was used in a forked child process.
     #[error("operating system error: {what}")]
     Machine {
         /// A description of the failure.
