@@ -1,7 +1,8 @@
 //! Blocking on a future.
 //!
-//! A thread that blocks on a call reads the client's sockets itself if no other thread does. Its
-//! reply then reaches it without a second thread being woken. Other blocked threads are parked.
+//! A thread that blocks on a call reads the client's sockets itself if it is the only one blocked.
+//! Its reply then reaches it without a second thread being woken. Further threads are parked: with
+//! many of them, passing the sockets from one to the next costs more than it saves.
 
 use super::clock::Moment;
 use super::shared::Shared;
@@ -63,10 +64,15 @@ pub(crate) fn block_until<T>(
         if time_until(deadline) == Some(Duration::ZERO) {
             break None;
         }
-        if let Awaited::Client(shared) = awaited {
+        let Awaited::Client(shared) = awaited else {
+            parker.park(deadline);
+            continue;
+        };
+        if shared.blocked.fetch_add(1, Ordering::Relaxed) == 0 {
             parker.read(&shared, deadline);
         }
         parker.park(deadline);
+        shared.blocked.fetch_sub(1, Ordering::Relaxed);
     };
     let _exiting = PARKER.try_with(|kept| kept.set(Some(parker)));
     result

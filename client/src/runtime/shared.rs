@@ -22,6 +22,7 @@ use crate::limits::{DIALS_END_MAX, THREADS_END_MAX};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -61,6 +62,8 @@ pub(crate) struct Shared {
     /// The host name and process id, with which the notes of acquires begin.
     pub whoami: String,
     pub(super) poller: Poller,
+    /// The number of threads that are blocked on a call.
+    pub(super) blocked: AtomicUsize,
     inner: Mutex<Inner>,
     progress: Mutex<Progress>,
     progressed: Condvar,
@@ -87,8 +90,8 @@ impl Drop for Counted {
 
 impl Shared {
     pub(super) fn new(config: Config, whoami: String, poller: Poller, inner: Inner) -> Arc<Shared> {
-        let (inner, (progress, progressed)) = (Mutex::new(inner), Default::default());
-        Arc::new(Shared { config, whoami, poller, inner, progress, progressed })
+        let (inner, (blocked, progress, progressed)) = (Mutex::new(inner), Default::default());
+        Arc::new(Shared { config, whoami, poller, blocked, inner, progress, progressed })
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

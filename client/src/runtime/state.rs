@@ -16,8 +16,8 @@ use super::session::{Life, Tenure};
 use super::task::{Context, Task, Tasks};
 use crate::core::{
     CallId, Caller, ConnectionError, Core, Event, Feed, Finished, LinkId, Numbering,
-    Outcome as Came, Phase, SessionId, SessionKey, SessionLease, Settings, Submission,
-    SubscriptionId,
+    Outcome as Came, Phase, SessionId, SessionKey, SessionLease, Settings, ShardRequest,
+    Submission, SubscriptionId,
 };
 use bytes::Bytes;
 use mio::Registry;
@@ -388,8 +388,7 @@ impl Inner {
             Came::Done { reply, standing, granted_at } => {
                 let buffers = self.core.session_id(BUFFER_SESSION);
                 let standing = standing.filter(|standing| standing.session != buffers);
-                let undo = crate::core::ShardRequest::undo(&finished.ask, &reply);
-                let undo = undo.zip(standing).map(|(errand, standing)| (errand.op, standing));
+                let undo = standing.and_then(|it| Some((finished.ask.undo(&reply)?.op, it)));
                 let tenure = standing.map(|standing| self.tenure(&standing));
                 Ok(Answer { given: Given::of(reply, keep), tenure, granted_at, came_at: now, undo })
             }
