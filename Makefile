@@ -52,6 +52,8 @@ PACKED := $(or $(PROGRAMS),$(TARGET)/release)
 # An image is made of what `make release` built, and nothing is compiled in Docker.
 PREBUILT ?=
 TOPICS ?=
+# Further flags of `tercet-bench library`.
+ARGS ?=
 EXAMPLES ?= 100
 MESSAGES ?= 10000000
 # The last version of feature level 2.
@@ -85,6 +87,10 @@ pair: release ## Compare the server with that of an older version, loaded in tur
 pair-io: bench-programs ## Compare the epoll backend (after) with io_uring (before), loaded in turns: ratios
 	TERCET_IO=uring $(BENCH) pair --before "$(TARGET)/release/tercetd" --after "$(TARGET)/release/tercetd" \
 		--after-flag=--io=epoll --scenario cache-put,cache-get --shape 64x1,64x16
+
+.PHONY: pair-library
+pair-library: bench-programs ## Compare the Rust library with the load generator, in turns: ratios (ARGS="--rounds 3 --rows get-one")
+	$(BENCH) library $(ARGS)
 
 .PHONY: crowds
 crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessions fall silent, ten million locks be held (12 GB of memory)

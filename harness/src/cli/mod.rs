@@ -3,6 +3,7 @@
 mod backlog;
 mod bench;
 mod chaos;
+mod library;
 mod nodes;
 mod crowds;
 mod pair;
@@ -124,6 +125,8 @@ enum Command {
     Suite(SuiteArguments),
     /// Compare two builds of the server: a cluster of each, loaded in turns.
     Pair(PairArguments),
+    /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
+    Library(library::LibraryArguments),
     /// Have very many wait for a lock, hold locks, or fall silent at one moment.
     Crowds(crowds::CrowdsArguments),
     /// Fill queues with far more than the nodes have memory for, restart a node, and drain them.
@@ -397,6 +400,7 @@ pub fn main() -> ExitCode {
         Command::Run(run) => run::run(run, words),
         Command::Suite(suite) => suite::suite(suite, words),
         Command::Pair(pair) => pair::pair(pair),
+        Command::Library(arguments) => library::library(arguments),
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
         Command::Restarts(arguments) => restarts::restarts(arguments),

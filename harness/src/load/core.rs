@@ -7,7 +7,7 @@ use super::names::Names;
 use super::parcels::Parcel;
 use super::record::Record;
 use super::slot::{Material, Slot, State, encode};
-use super::{LoadConfig, Owners, SessionId};
+use super::{Access, LoadConfig, Owners, SessionId};
 use crate::checks::{CacheCheck, CircleCheck, LockCheck, QueueCheck, Violations};
 use crate::scenario::{Scenario, Step};
 use client::core::Window;
@@ -116,16 +116,18 @@ pub(super) struct Core {
 
 impl Core {
     /// Everything idle, all connections down.
-    pub fn new(config: &LoadConfig, shards: u32, run: u64) -> Core {
-        let scenario = config.scenario;
+    pub fn new(config: &LoadConfig, access: &Access<'_>, shards: u32, run: u64) -> Core {
+        let (scenario, prefix) = (config.scenario, access.prefix);
         let few = if scenario.has_few_names() { config.names as u32 } else { shards };
         let used = if scenario.is_paced() { 1 } else { shards.min(few) };
-        let fill_depth = match scenario.uses_lines() {
+        let fill_depth = match scenario.uses_lines() && !access.has_keys {
             true => (FILL_SLOTS / config.connections).clamp(1, FILL_DEPTH_MAX),
             false => 0,
         };
         let sessions_each = if scenario.waits() { config.depth } else { 1 };
-        let lines = Lines::new(keys(config.keys, shards), run, config.payload_bytes);
+        let keys = Keys::numbered(prefix, config.keys, shards);
+        let lines = Lines::new(keys, run, config.payload_bytes);
+        let queues = Names::queues(prefix, run, shards);
         let mut chance = Random::new(config.seed ^ run);
         let sessions = (0..config.connections * sessions_each).map(|_| Session::new(&mut chance));
         let mut core = Core {
@@ -142,12 +144,12 @@ impl Core {
             fill_depth,
             depth: config.depth,
             unfilled: (0..shards).map(|shard| lines.keys.in_shard(shard)).collect(),
-            locks: locks::names(config, shards, used),
+            locks: locks::names(config, prefix, shards, used),
             owners: config.owners,
             together: Vec::new(),
             released_ns: Vec::new(),
             epoch_ms: locks::since_1970_ms(),
-            queues: (0..shards).map(|shard| queue(run, shards, shard)).collect(),
+            queues: (0..shards).map(|shard| queues.get(shard).to_vec()).collect(),
             parcels: Parcel::all(config),
             check_locks: LockCheck::new(0, 0),
             check_circles: CircleCheck::new(0),
@@ -166,14 +168,14 @@ impl Core {
             chance: chance.fork(),
         };
         for number in 0..config.connections {
-            core.add_connection(number, used, sessions_each);
+            core.add_connection(prefix, number, used, sessions_each);
         }
         core.prepare_locks();
         core
     }
 
     /// Adds a connection to one of the first `used` shards, with its slots.
-    fn add_connection(&mut self, number: usize, used: u32, sessions_each: usize) {
+    fn add_connection(&mut self, prefix: &str, number: usize, used: u32, sessions_each: usize) {
         // The slots of a pair are on two connections, which speak to one shard.
         let beside = if self.scenario == Scenario::Deadlock { 2 } else { 1 };
         let shard = (number / beside) as u32 % used;
@@ -191,7 +193,7 @@ impl Core {
             let session = first + if sessions_each > 1 { at as u32 } else { 0 };
             let lock = match self.scenario.waits() {
                 true => 0,
-                false => self.locks.add_in(&format!("bench/lock-{number}-{at}"), shard),
+                false => self.locks.add_in(&format!("{prefix}lock-{number}-{at}"), shard),
             };
             let step = self.scenario.first(self.draw());
             self.slots.push(Slot::new(number as u32, session, step, lock));
@@ -433,25 +435,4 @@ impl Session {
         self.id[8..].copy_from_slice(&second.to_le_bytes());
         self.window = Window::new(1);
     }
-}
-
-/// The name of a run's queue in a shard.
-fn queue(run: u64, shards: u32, shard: u32) -> Vec<u8> {
-    let mut names = Names::new(shards);
-    let index = names.add_in(&format!("bench/queue-{run:x}"), shard);
-    names.get(index).to_vec()
-}
-
-/// The same keys in every load of a cluster, so that its memory does not grow from load to load.
-fn keys(keys: usize, shards: u32) -> Keys {
-    let mut names = Names::new(shards);
-    for key in 0..keys {
-        names.add(format!("bench/line-{key:07}").as_bytes());
-    }
-    for shard in 0..shards {
-        if names.in_shard(shard).is_empty() {
-            names.add_in(&format!("bench/line-of-{shard}"), shard);
-        }
-    }
-    Keys::new(&names, shards)
 }

@@ -4,7 +4,7 @@ use super::core::{Core, Phase};
 use super::finish::finish;
 use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
-use super::{CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress};
+use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress};
 use crate::cluster::launch::take_cpus;
 use node::bench::streams::{Event, Streams};
 use node::io::ring::{CORE_SIZES, Park};
@@ -46,9 +46,10 @@ struct Drive<'a> {
 /// Runs a load in this thread.
 pub(super) fn run(
     config: &LoadConfig,
-    addresses: &[SocketAddr],
+    access: &Access<'_>,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
+    let addresses = access.addresses;
     take_cpus(&config.cpus)?;
     // A kernel that refuses makes an open loop a little coarser.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
@@ -56,7 +57,7 @@ pub(super) fn run(
     let run = RandomState::new().hash_one(config.seed);
     let mut drive = Drive {
         config,
-        core: Core::new(config, shards, run),
+        core: Core::new(config, access, shards, run),
         streams: Streams::new(CORE_SIZES, config.connections)?,
         router: Router::start(
             addresses.to_vec(),

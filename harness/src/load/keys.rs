@@ -33,6 +33,21 @@ impl Keys {
         Keys { ends: ends.collect(), rows, row_bytes }
     }
 
+    /// Returns `count` keys under `prefix`, and one more for each shard that would have none. Every load of a cluster
+    /// uses the same keys, so that its memory does not grow from load to load.
+    pub fn numbered(prefix: &str, count: usize, shards: u32) -> Keys {
+        let mut names = Names::new(shards);
+        for key in 0..count {
+            names.add(format!("{prefix}line-{key:07}").as_bytes());
+        }
+        for shard in 0..shards {
+            if names.in_shard(shard).is_empty() {
+                names.add_in(&format!("{prefix}line-of-{shard}"), shard);
+            }
+        }
+        Keys::new(&names, shards)
+    }
+
     /// A line's name.
     #[inline]
     pub fn name(&self, line: u32) -> &[u8] {

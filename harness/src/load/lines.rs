@@ -41,11 +41,14 @@ impl Lines {
 
     /// Marks the payload.
     pub fn stamp(&mut self, what: u64, stamp: u64) {
-        self.payload[..8].copy_from_slice(&what.to_le_bytes());
-        self.payload[8..16].copy_from_slice(&stamp.to_le_bytes());
-        if let Some(at) = self.payload.len().checked_sub(8).filter(|at| at + 8 >= TWICE_BYTES) {
-            self.payload[at..].copy_from_slice(&stamp.to_le_bytes());
-        }
+        mark(&mut self.payload, what, stamp);
+    }
+
+    /// Returns a marked copy of the payload.
+    pub fn value(&self, what: u64, stamp: u64) -> Vec<u8> {
+        let mut value = self.payload.clone();
+        mark(&mut value, what, stamp);
+        value
     }
 
     /// Marks the payload and gives it.
@@ -69,6 +72,15 @@ impl Lines {
         let last = value.last_chunk::<8>().map(|last| u64::from_le_bytes(*last));
         let whole = value.len() < TWICE_BYTES || last == Some(stamp);
         whole.then_some((what, stamp))
+    }
+}
+
+#[inline]
+fn mark(payload: &mut [u8], what: u64, stamp: u64) {
+    payload[..8].copy_from_slice(&what.to_le_bytes());
+    payload[8..16].copy_from_slice(&stamp.to_le_bytes());
+    if let Some(at) = payload.len().checked_sub(8).filter(|at| at + 8 >= TWICE_BYTES) {
+        payload[at..].copy_from_slice(&stamp.to_le_bytes());
     }
 }
 

@@ -47,12 +47,12 @@ pub(super) fn since_1970_ms() -> u64 {
 }
 
 /// The names of which slots choose, in the first `used` shards; none where each slot has one of its own.
-pub(super) fn names(config: &LoadConfig, shards: u32, used: u32) -> Names {
+pub(super) fn names(config: &LoadConfig, prefix: &str, shards: u32, used: u32) -> Names {
     let mut names = Names::new(shards);
     match config.scenario {
         Scenario::LocksContended | Scenario::LocksShared | Scenario::Semaphore => {
             for name in 0..config.names {
-                names.add_in(&format!("bench/hot-{name}"), name as u32 % used);
+                names.add_in(&format!("{prefix}hot-{name}"), name as u32 % used);
             }
         }
         Scenario::Multilock => {
@@ -60,13 +60,13 @@ pub(super) fn names(config: &LoadConfig, shards: u32, used: u32) -> Names {
             let each =
                 MULTILOCK_NAMES * (config.connections * config.depth).div_ceil(used as usize);
             for name in 0..each * used as usize {
-                names.add_in(&format!("bench/multi-{name}"), name as u32 % used);
+                names.add_in(&format!("{prefix}multi-{name}"), name as u32 % used);
             }
         }
         Scenario::Deadlock => {
             for pair in 0..config.connections / 2 {
                 for at in 0..config.depth {
-                    let tag = format!("bench/{{pair-{pair}-{at}");
+                    let tag = format!("{prefix}{{pair-{pair}-{at}");
                     names.add_tagged(&tag, pair as u32 % used, ["/a", "/b"]);
                 }
             }

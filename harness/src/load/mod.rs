@@ -56,10 +56,11 @@ pub use lines::Lines;
 
 use crate::checks::Violations;
 use crate::cluster::ask::AskError;
-use crate::scenario::Scenario;
+use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
 use clients::near::Hits;
 use node::io::ring::RingError;
 use record::Record;
+use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -103,6 +104,42 @@ pub struct LoadConfig {
     pub seed: u64,
     /// How the clients bear what goes wrong.
     pub patience: Patience,
+}
+
+/// The cluster that a load runs on, and the interface that it uses.
+#[derive(Clone, Copy, Debug)]
+pub struct Access<'a> {
+    /// The client ports of some nodes.
+    pub addresses: &'a [SocketAddr],
+    /// The interface.
+    pub via: Via,
+    /// The prefix of all names. The scenarios of near caches and watches ignore it.
+    pub prefix: &'a str,
+    /// True if [`clients::library::write_keys`] has written the keys, so that the load need not write them first.
+    pub has_keys: bool,
+}
+
+/// An interface of the cluster.
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Default,
+    Debug,
+    clap::ValueEnum,
+    serde::Deserialize,
+    serde::Serialize,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Via {
+    /// The binary protocol, from the load generator.
+    #[default]
+    Wire,
+    /// The Rust library. A connection is a thread, the depth is its number of futures, and all share one client.
+    Library,
+    /// HTTP, with a thread and a session for each connection.
+    Http,
 }
 
 /// Who owns the locks that slots take one at a time.
@@ -209,6 +246,14 @@ pub enum LoadError {
     /// A client could not do what the load begins or ends with.
     #[error(transparent)]
     Client(#[from] client::Error),
+    /// No session could be opened over HTTP.
+    #[error("opening a session over HTTP at {address} failed: {why}")]
+    Http {
+        /// The node's HTTP port.
+        address: SocketAddr,
+        /// The cause.
+        why: io::Error,
+    },
     /// Near caches are given no copy.
     #[error("{without} of {agents} near caches were given no copy of the line in time")]
     NoCopies {
@@ -222,20 +267,71 @@ pub enum LoadError {
 /// How long the first connections may take.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
+impl<'a> Access<'a> {
+    /// Returns the generator's access to a cluster that exists only for the benchmark.
+    pub fn new(addresses: &'a [SocketAddr]) -> Access<'a> {
+        Access { addresses, via: Via::Wire, prefix: "bench/", has_keys: false }
+    }
+}
+
+impl Via {
+    /// Returns the interface that `scenario` uses when this one is asked for: `http` is `mixed` over HTTP.
+    pub fn of(self, scenario: Scenario) -> Via {
+        if scenario == Scenario::Http { Via::Http } else { self }
+    }
+}
+
+impl fmt::Display for Via {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Via::Wire => "wire",
+            Via::Library => "library",
+            Via::Http => "http",
+        })
+    }
+}
+
 impl LoadConfig {
-    /// Checks the ranges.
+    /// Returns a closed loop of 1 s without warm-up, with the usual payload, keys and names.
+    pub fn new(scenario: Scenario, (connections, depth): (usize, usize)) -> LoadConfig {
+        LoadConfig {
+            scenario,
+            connections,
+            depth,
+            measure: Duration::from_secs(1),
+            warmup: Duration::ZERO,
+            payload_bytes: PAYLOAD_BYTES,
+            keys: 100_000,
+            names: CONTENDED_NAMES,
+            owners: Owners::default(),
+            rate: None,
+            cpus: Vec::new(),
+            seed: 0,
+            patience: Patience::default(),
+        }
+    }
+
+    /// Checks the ranges for a load by the generator.
     ///
     /// # Errors
     /// [`LoadError::Config`], naming what is out of range.
     pub fn check(&self) -> Result<(), LoadError> {
+        self.check_via(Via::Wire)
+    }
+
+    /// Checks the ranges for a load through `via`.
+    ///
+    /// # Errors
+    /// [`LoadError::Config`], naming what is out of range.
+    pub fn check_via(&self, via: Via) -> Result<(), LoadError> {
         let refuse = |what: String| Err(LoadError::Config(what));
         if self.connections == 0 || self.depth == 0 {
             return refuse("--connections and --depth are at least 1".into());
         }
-        if self.depth > DEPTH_MAX {
+        if self.depth > DEPTH_MAX && via == Via::Wire {
             return refuse(format!("--depth is at most {DEPTH_MAX}: a session's window"));
         }
-        if self.connections * self.depth > SLOTS_MAX {
+        if self.connections.saturating_mul(self.depth) > SLOTS_MAX {
             return refuse(format!("--connections times --depth is at most {SLOTS_MAX}"));
         }
         let bytes_max = wire::limits::VALUE_BYTES_MAX;
@@ -265,6 +361,9 @@ impl LoadConfig {
         if self.rate.is_some_and(|rate| !(1.0..=1e9).contains(&rate)) {
             return refuse("--rate is 1 to 1,000,000,000 a second".into());
         }
+        if via != Via::Wire {
+            return clients::callers::check(self, via).map_err(LoadError::Config);
+        }
         if self.scenario.is_by_clients() {
             return clients::check(self).map_err(LoadError::Config);
         }
@@ -272,7 +371,7 @@ impl LoadConfig {
     }
 }
 
-/// Loads the cluster at `addresses`.
+/// Loads the cluster at `addresses` with [`Access::new`].
 ///
 /// # Errors
 /// [`LoadError`]. Broken promises are in the report, not here.
@@ -281,14 +380,30 @@ pub fn run(
     addresses: &[SocketAddr],
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
-    config.check()?;
+    run_with(config, &Access::new(addresses), progress)
+}
+
+/// Loads a cluster.
+///
+/// # Errors
+/// [`LoadError`]. Violated guarantees are in the report, not here.
+pub fn run_with(
+    config: &LoadConfig,
+    access: &Access<'_>,
+    progress: Listener<'_>,
+) -> Result<LoadReport, LoadError> {
+    let via = access.via.of(config.scenario);
+    config.check_via(via)?;
+    if via != Via::Wire {
+        return clients::callers::run(config, &Access { via, ..*access }, progress);
+    }
     if config.scenario.is_by_clients() {
-        return clients::run(config, addresses, progress);
+        return clients::run(config, access.addresses, progress);
     }
     // A thread of its own, so that the CPUs it takes stay its own.
     std::thread::scope(|scope| {
         let generator = std::thread::Builder::new().name("generator".into());
-        let generator = generator.spawn_scoped(scope, || drive::run(config, addresses, progress));
+        let generator = generator.spawn_scoped(scope, || drive::run(config, access, progress));
         let generator = generator.expect("a process may have one more thread");
         generator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })

@@ -16,6 +16,15 @@ impl Names {
         Names { by_shard: vec![Vec::new(); shards as usize], ..Names::default() }
     }
 
+    /// Returns the names of a run's queues, one in each shard. The index of a name is its shard.
+    pub fn queues(prefix: &str, run: u64, shards: u32) -> Names {
+        let mut names = Names::new(shards);
+        for shard in 0..shards {
+            names.add_in(&format!("{prefix}queue-{run:x}"), shard);
+        }
+        names
+    }
+
     /// Adds a name, wherever it lives. Gives its index.
     pub fn add(&mut self, name: &[u8]) -> u32 {
         let index = u32::try_from(self.ends.len()).expect("there are few names");

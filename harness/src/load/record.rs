@@ -3,17 +3,21 @@
 use crate::scenario::{Span, Step};
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 /// The longest latency that is told apart, in nanoseconds.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
 /// Significant figures of a latency.
 const FIGURES: u8 = 3;
 
-/// The figures of one load.
+static EMPTY: LazyLock<Histogram<u64>> = LazyLock::new(histogram);
+
+/// The figures of one load. Each histogram takes about 230 KB and is created at its first use, because every thread of a load
+/// has a record.
 #[derive(Clone, Debug)]
 pub struct Record {
-    steps: Vec<Histogram<u64>>,
-    spans: Vec<Histogram<u64>>,
+    steps: Vec<Option<Histogram<u64>>>,
+    spans: Vec<Option<Histogram<u64>>>,
     /// Refusals and losses that no retry made good, by what they were.
     pub errors: BTreeMap<String, u64>,
     /// Requests that were sent again and then answered well.
@@ -30,8 +34,8 @@ pub struct Record {
 impl Default for Record {
     fn default() -> Record {
         Record {
-            steps: Step::ALL.iter().map(|_| histogram()).collect(),
-            spans: Span::ALL.iter().map(|_| histogram()).collect(),
+            steps: vec![None; Step::ALL.len()],
+            spans: vec![None; Span::ALL.len()],
             errors: BTreeMap::new(),
             retries: 0,
             unserved: 0,
@@ -54,7 +58,8 @@ impl Record {
         for record in records {
             let pairs = all.steps.iter_mut().zip(&record.steps);
             for (sum, part) in pairs.chain(all.spans.iter_mut().zip(&record.spans)) {
-                sum.add(part).expect("all have the same bounds");
+                let Some(part) = part else { continue };
+                sum.get_or_insert_with(histogram).add(part).expect("all have the same bounds");
             }
             for (what, count) in record.errors {
                 *all.errors.entry(what).or_default() += count;
@@ -74,7 +79,7 @@ impl Record {
     /// A request that was begun at `begun_ns` was answered well at `now_ns`.
     pub fn success(&mut self, step: Step, begun_ns: u64, now_ns: u64) {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
-        self.steps[step as usize].saturating_record(latency);
+        self.steps[step as usize].get_or_insert_with(histogram).saturating_record(latency);
         self.silence_until(now_ns);
         self.success_last_ns = now_ns;
     }
@@ -82,7 +87,7 @@ impl Record {
     /// What began with one request at `begun_ns` ended with the answer of another at `now_ns`.
     pub fn span(&mut self, span: Span, begun_ns: u64, now_ns: u64) {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
-        self.spans[span as usize].saturating_record(latency);
+        self.spans[span as usize].get_or_insert_with(histogram).saturating_record(latency);
     }
 
     /// Nothing succeeded since the last success until `now_ns`.
@@ -107,18 +112,18 @@ impl Record {
 
     /// The latencies of one step.
     pub fn step(&self, step: Step) -> &Histogram<u64> {
-        &self.steps[step as usize]
+        self.steps[step as usize].as_ref().unwrap_or(&EMPTY)
     }
 
     /// How long a span took.
     pub fn of_span(&self, span: Span) -> &Histogram<u64> {
-        &self.spans[span as usize]
+        self.spans[span as usize].as_ref().unwrap_or(&EMPTY)
     }
 
     /// The latencies of all steps together.
     pub fn all(&self) -> Histogram<u64> {
         let mut all = histogram();
-        for step in &self.steps {
+        for step in self.steps.iter().flatten() {
             all.add(step).expect("all have the same bounds");
         }
         all
@@ -126,7 +131,7 @@ impl Record {
 
     /// Successes a second.
     pub fn ops_per_s(&self) -> f64 {
-        let ops: u64 = self.steps.iter().map(Histogram::len).sum();
+        let ops: u64 = self.steps.iter().flatten().map(Histogram::len).sum();
         if self.measured_ns == 0 { 0.0 } else { ops as f64 * 1e9 / self.measured_ns as f64 }
     }
 }

@@ -13,9 +13,9 @@ use wire::message::{
 use wire::{Call, Header, Kind, Request};
 
 /// How long an acquire waits, in milliseconds.
-const ACQUIRE_WAIT_MS: u32 = 10_000;
+pub(super) const ACQUIRE_WAIT_MS: u32 = 10_000;
 /// How long a pop waits for a message, in milliseconds.
-const POP_WAIT_MS: u32 = 1_000;
+pub(super) const POP_WAIT_MS: u32 = 1_000;
 /// How long a popped message is hidden from others, in milliseconds.
 pub const VISIBILITY_MS: u32 = 60_000;
 /// A value's marks: what it is of, which write it is, and the latter again at its end.

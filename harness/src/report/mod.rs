@@ -9,6 +9,7 @@
 pub mod machine;
 pub mod markdown;
 pub mod picture;
+pub mod spread;
 pub mod table;
 pub mod targets;
 #[cfg(test)]

@@ -1,61 +1,40 @@
-//! What `mixed` does, over HTTP: each connection takes a lock, goes through a queue, and writes and reads a line, in turn.
-//!
-//! Connections are dealt out to the nodes. Each has a session and names of its own, so it knows what every answer must be.
+//! Calls over HTTP. Each caller has one connection and one session, as a long-running application would.
 
-use super::super::record::Record;
-use super::{Course, DEADLINE, Listener, LoadConfig, LoadError, LoadReport, since};
-use crate::checks::{Violation, Violations};
+use super::super::slot::POP_WAIT_MS;
+use super::callers::Caller;
+use super::{DEADLINE, LoadError};
 use crate::cluster::http::{Answer, Http};
-use crate::scenario::Step;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_encode};
 use std::io;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::str::FromStr;
 
-/// One connection.
-struct Caller<'a> {
+/// The bytes that are escaped when a name is a segment of a path.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+
+/// A connection and its session, which is closed on drop.
+pub(super) struct HttpCaller {
     http: Http,
-    course: &'a Course,
-    begun: Instant,
-    /// Its session, which is also the name of its lock, its queue and its line.
     session: String,
-    fence: u64,
-    record: Record,
-    was_measuring: bool,
-    violations: Violations,
+    /// The token of the lock that was acquired last.
+    token: String,
+    /// The receipt of the message that was popped last.
+    receipt: String,
 }
 
-/// Runs it.
-pub(super) fn run(
-    config: &LoadConfig,
+/// Opens `count` connections, spread evenly over the nodes.
+pub(super) fn connect(
     addresses: &[SocketAddr],
-    progress: Listener<'_>,
-) -> Result<LoadReport, LoadError> {
+    count: usize,
+) -> Result<Vec<HttpCaller>, LoadError> {
     let ports: Vec<_> = addresses.iter().map(port_of).collect::<Result<_, _>>()?;
-    let (course, begun) = (Course::default(), Instant::now());
-    let callers = ports
-        .iter()
-        .cycle()
-        .take(config.connections)
-        .map(|port| Caller::new(*port, &course, begun));
-    let callers: Vec<_> = callers.collect::<io::Result<_>>()?;
-    let (measured, callers) = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            callers.into_iter().map(|it| scope.spawn(|| it.run(config.payload_bytes))).collect();
-        let measured = course.run(config, progress);
-        let ended = threads.into_iter().map(|it| it.join().expect("a caller does not panic"));
-        (measured, ended.collect::<Vec<_>>())
-    });
-    let mut violations = Violations::default();
-    callers
-        .iter()
-        .flat_map(|it| &it.violations.first)
-        .for_each(|it| violations.take(Err(it.clone())));
-    let mut record = Record::together(callers.into_iter().map(|it| it.record).collect());
-    record.measured_ns = u64::try_from(measured?.as_nanos()).unwrap_or(u64::MAX);
-    Ok(LoadReport { record, violations, ..LoadReport::default() })
+    let open = |port: &SocketAddr| {
+        HttpCaller::new(*port).map_err(|why| LoadError::Http { address: *port, why })
+    };
+    ports.iter().cycle().take(count).map(open).collect()
 }
 
-/// A node's HTTP port, as it tells that itself.
+/// Asks a node for the address of its HTTP port.
 fn port_of(address: &SocketAddr) -> Result<SocketAddr, LoadError> {
     let status = client::probe(&address.to_string())?.status.unwrap_or_default();
     let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
@@ -65,88 +44,83 @@ fn port_of(address: &SocketAddr) -> Result<SocketAddr, LoadError> {
     Ok(if port.ip().is_unspecified() { SocketAddr::new(address.ip(), port.port()) } else { port })
 }
 
-impl Caller<'_> {
-    fn new(port: SocketAddr, course: &Course, begun: Instant) -> io::Result<Caller<'_>> {
+impl HttpCaller {
+    fn new(port: SocketAddr) -> io::Result<HttpCaller> {
         let mut http = Http::connect(port, DEADLINE)?;
         let opened = http.ask("POST /v1/sessions?ttl=10m", b"")?;
         if opened.status != 201 {
             return Err(io::Error::other(opened.text("/detail")));
         }
-        let (session, (record, violations)) = (opened.text("/session"), Default::default());
-        Ok(Caller {
-            http,
-            course,
-            begun,
-            session,
-            fence: 0,
-            record,
-            was_measuring: false,
-            violations,
-        })
+        let session = opened.text("/session");
+        Ok(HttpCaller { http, session, token: String::new(), receipt: String::new() })
     }
 
-    /// The first error ends it: what it holds then is not known.
-    fn run(mut self, payload_bytes: usize) -> Self {
-        let course = self.course;
-        let rounds = (0u64..).take_while(|_| !course.is_over());
-        let ran = rounds
-            .into_iter()
-            .try_for_each(|round| self.round(format!("{round:0payload_bytes$}").as_bytes()));
-        let closed = self.http.ask(&format!("DELETE /v1/sessions/{}", self.session), b"");
-        if let Err(why) = ran.and(closed.map(drop).map_err(|why| why.to_string())) {
-            self.record.error(&why);
-        }
-        self
+    fn ask(&mut self, line: &str, body: &[u8]) -> Result<Answer, String> {
+        let answer = self.http.ask(line, body).map_err(|why| why.to_string())?;
+        if answer.status >= 300 { Err(answer.text("/title")) } else { Ok(answer) }
+    }
+}
+
+impl Caller for HttpCaller {
+    type Bytes = Vec<u8>;
+
+    async fn acquire(&mut self, lock: &[u8]) -> Result<u64, String> {
+        let line = format!("POST /v1/locks/{}?session={}", segment(lock), self.session);
+        let grant = self.ask(&line, b"")?.json();
+        self.token = grant["token"].as_str().unwrap_or_default().into();
+        number(grant["fence"].as_str())
     }
 
-    fn round(&mut self, payload: &[u8]) -> Result<(), String> {
-        let name = self.session.clone();
-        let grant =
-            self.ask(Step::Acquire, format!("POST /v1/locks/{name}?session={name}"), b"")?;
-        let fence = grant.text("/fence").parse().unwrap_or(0);
-        self.expect("a fence rises", fence > self.fence);
-        self.fence = fence;
-        self.ask(
-            Step::Release,
-            format!("POST /v1/locks/{name}/release?token={}", grant.text("/token")),
-            b"",
-        )?;
-
-        self.ask(Step::Push, format!("POST /v1/queues/{name}/push"), payload)?;
-        let popped = self.ask(
-            Step::Pop,
-            format!("POST /v1/queues/{name}/pop\nAccept: application/octet-stream"),
-            b"",
-        )?;
-        self.expect("what was pushed is popped", popped.body == payload);
-        let receipt = popped.header("tercet-receipt").unwrap_or_default();
-        self.ask(Step::Ack, format!("POST /v1/queues/{name}/ack?receipt={receipt}"), b"")?;
-
-        self.ask(Step::Put, format!("PUT /v1/cache/{name}"), payload)?;
-        let read = self.ask(Step::Get, format!("GET /v1/cache/{name}"), b"")?;
-        self.expect("what was written is read", read.body == payload);
-        Ok(())
+    async fn release(&mut self, lock: &[u8]) -> Result<(), String> {
+        let line = format!("POST /v1/locks/{}/release?token={}", segment(lock), self.token);
+        self.ask(&line, b"").map(drop)
     }
 
-    fn ask(&mut self, step: Step, line: String, body: &[u8]) -> Result<Answer, String> {
-        let (at, is_measuring) = (since(self.begun), self.course.is_measuring());
-        let answer = self.http.ask(&line, body).map_err(|why| why.to_string())?;
-        if answer.status >= 300 {
-            return Err(answer.text("/title"));
-        }
-        if is_measuring {
-            if !std::mem::replace(&mut self.was_measuring, true) {
-                self.record.begin(at);
-            }
-            self.record.success(step, at, since(self.begun));
-        }
-        Ok(answer)
+    async fn push(&mut self, queue: &[u8], payload: Vec<u8>) -> Result<(), String> {
+        self.ask(&format!("POST /v1/queues/{}/push", segment(queue)), &payload).map(drop)
     }
 
-    fn expect(&mut self, rule: &'static str, holds: bool) {
-        if !holds {
-            self.violations
-                .take(Err(Violation { rule, what: format!("over HTTP, of {}", self.session) }));
-        }
+    async fn pop(&mut self, queue: &[u8]) -> Result<(u32, Vec<u8>), String> {
+        let line = format!(
+            "POST /v1/queues/{}/pop?wait={POP_WAIT_MS}ms\nAccept: application/octet-stream",
+            segment(queue)
+        );
+        let popped = self.ask(&line, b"")?;
+        self.receipt = popped.header("tercet-receipt").ok_or("queue-empty")?.into();
+        // A raw reply has no delivery number. The check does not compare the highest one.
+        Ok((u32::MAX, popped.body))
     }
+
+    async fn ack(&mut self, queue: &[u8]) -> Result<(), String> {
+        let line = format!("POST /v1/queues/{}/ack?receipt={}", segment(queue), self.receipt);
+        self.ask(&line, b"").map(drop)
+    }
+
+    async fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<u64, String> {
+        version(&self.ask(&format!("PUT /v1/cache/{}", segment(key)), &value)?)
+    }
+
+    async fn get(&mut self, key: &[u8]) -> Result<(u64, Vec<u8>), String> {
+        let read = self.ask(&format!("GET /v1/cache/{}", segment(key)), b"")?;
+        Ok((version(&read)?, read.body))
+    }
+}
+
+impl Drop for HttpCaller {
+    fn drop(&mut self) {
+        // If this fails, the session ends when its TTL expires.
+        let _ = self.http.ask(&format!("DELETE /v1/sessions/{}", self.session), b"");
+    }
+}
+
+fn segment(name: &[u8]) -> PercentEncode<'_> {
+    percent_encode(name, ESCAPED)
+}
+
+fn version(answer: &Answer) -> Result<u64, String> {
+    number(answer.header("etag").map(|tag| tag.trim_matches('"')))
+}
+
+fn number<T: FromStr>(text: Option<&str>) -> Result<T, String> {
+    text.and_then(|text| text.parse().ok()).ok_or_else(|| "malformed-reply".into())
 }

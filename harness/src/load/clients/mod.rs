@@ -5,12 +5,14 @@
 //! | [`near`] | agents read and write lines, with near caches and without |
 //! | [`invalidation`] | a line is written of which every agent has a copy |
 //! | [`watch`] | watchers are told what a writer writes |
-//! | [`http`] | callers use locks, queues and the cache over HTTP |
+//! | [`callers`] | workers run the generator's basic scenarios through the [`library`] or over [`http`] |
 //!
 //! Here a "connection" of [`LoadConfig`] is an agent or a watcher. The threads are not pinned: there are many more of them than CPUs.
 
+pub mod callers;
 pub mod http;
 pub mod invalidation;
+pub mod library;
 pub mod near;
 pub mod watch;
 
@@ -45,7 +47,6 @@ pub(super) fn run(
         Scenario::NearCache | Scenario::NearCacheOff => near::run(config, addresses, progress),
         Scenario::Invalidation => invalidation::run(config, addresses, progress),
         Scenario::Watch => watch::run(config, addresses, progress),
-        Scenario::Http => http::run(config, addresses, progress),
         _ => unreachable!("it has slots"),
     }
 }

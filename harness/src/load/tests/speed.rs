@@ -95,7 +95,7 @@ fn speed() {
     let mut config = config(scenario);
     (config.connections, config.depth, config.payload_bytes) = (64, 16, 128);
     config.keys = std::env::var("KEYS").map_or(10_000, |keys| keys.parse().unwrap());
-    let mut core = Core::new(&config, 2, 7);
+    let mut core = Core::new(&config, &Access::new(&[]), 2, 7);
     let mut node = Node::default();
     let (mut sent, mut got) = (Vec::new(), Vec::new());
     let mut now = 1_000;

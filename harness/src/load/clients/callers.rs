@@ -1,0 +1,325 @@
+//! The generator's basic scenarios, run through the [`library`] or over [`http`].
+//!
+//! # How it works
+//!
+//! A worker makes one call at a time and follows the scenario's cycle of steps. Each "connection" of [`LoadConfig`] is a
+//! thread with `depth` workers. At depth 1 the thread blocks on each call; at a greater depth its workers are tasks of a
+//! single-threaded executor. All library workers share one `Client`. Each HTTP worker has its own connection and session.
+//!
+//! Worker i uses only names in shard i modulo the shard count, as the generator's connection i does, so both put the same
+//! load on the nodes. They also use the same keys and value format, so each can read what the other wrote.
+//!
+//! # Invariants
+//!
+//! - A worker ends only when it holds no lock and no message, or at its first error.
+//! - Every reply is checked.
+
+use super::super::keys::Keys;
+use super::super::names::Names;
+use super::super::record::Record;
+use super::super::{Access, Lines, Via};
+use super::{
+    Course, Listener, LoadConfig, LoadError, LoadReport, THREADS_MAX, http, library, since,
+};
+use crate::checks::{QueueCheck, SeenCheck, Violation, Violations};
+use crate::scenario::{Scenario, Step};
+use async_executor::LocalExecutor;
+use futures_lite::future::block_on;
+use std::cell::RefCell;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use wire::random::Random;
+
+/// The scenarios that workers can run.
+const SCENARIOS: [Scenario; 7] = [
+    Scenario::Locks,
+    Scenario::Queue,
+    Scenario::CachePut,
+    Scenario::CacheGet,
+    Scenario::CacheMixed,
+    Scenario::Mixed,
+    Scenario::Http,
+];
+
+/// One worker's access to the cluster. An error is the name under which the report counts it.
+pub(super) trait Caller: Send {
+    /// A payload or a value.
+    type Bytes: AsRef<[u8]>;
+
+    /// Acquires an exclusive lock, and returns its fencing token.
+    async fn acquire(&mut self, lock: &[u8]) -> Result<u64, String>;
+    /// Releases the lock that was acquired last.
+    async fn release(&mut self, lock: &[u8]) -> Result<(), String>;
+    async fn push(&mut self, queue: &[u8], payload: Vec<u8>) -> Result<(), String>;
+    /// Pops a message, and returns its delivery number and payload.
+    async fn pop(&mut self, queue: &[u8]) -> Result<(u32, Self::Bytes), String>;
+    /// Acknowledges the message that was popped last.
+    async fn ack(&mut self, queue: &[u8]) -> Result<(), String>;
+    /// Writes a key, and returns its new version.
+    async fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<u64, String>;
+    /// Reads a key that exists, and returns its version and value.
+    async fn get(&mut self, key: &[u8]) -> Result<(u64, Self::Bytes), String>;
+}
+
+/// The state that all workers share.
+struct Workload<'a> {
+    config: &'a LoadConfig,
+    prefix: &'a str,
+    scenario: Scenario,
+    shards: u32,
+    course: Course,
+    begun: Instant,
+    lines: Lines,
+    /// One queue in each shard.
+    queues: Names,
+    versions: SeenCheck,
+    messages: Mutex<QueueCheck>,
+}
+
+/// The results of one thread.
+#[derive(Default)]
+struct Tally {
+    record: Record,
+    violations: Violations,
+    has_begun: bool,
+}
+
+struct Worker<'a, C> {
+    workload: &'a Workload<'a>,
+    tally: &'a RefCell<Tally>,
+    caller: C,
+    random: Random,
+    shard: u32,
+    lock: Vec<u8>,
+    fence: u64,
+    /// The number of the message that was popped last, if this load pushed it.
+    popped: Option<u64>,
+    /// The key of the last put or get.
+    key: u32,
+}
+
+/// Checks the settings that concern only workers.
+pub(in crate::load) fn check(config: &LoadConfig, via: Via) -> Result<(), String> {
+    let LoadConfig { scenario, connections, depth, .. } = *config;
+    if !SCENARIOS.contains(&scenario) {
+        let all = SCENARIOS.map(Scenario::name).join(", ");
+        return Err(format!("--via {via} cannot run this scenario; it runs {all}"));
+    }
+    if config.rate.is_some() {
+        return Err(format!("--via {via} takes no --rate"));
+    }
+    if via == Via::Http && depth > 1 {
+        return Err("HTTP takes no --depth".into());
+    }
+    let calls_max = client::limits::CALLS_MAX;
+    if connections > THREADS_MAX || connections * depth > calls_max {
+        return Err(format!(
+            "--via {via} takes at most {THREADS_MAX} --connections and {calls_max} calls in flight"
+        ));
+    }
+    Ok(())
+}
+
+/// Runs a load through the library or over HTTP.
+pub(in crate::load) fn run(
+    config: &LoadConfig,
+    access: &Access<'_>,
+    progress: Listener<'_>,
+) -> Result<LoadReport, LoadError> {
+    let client = library::connect(access.addresses)?;
+    let workload = Workload::new(config, access.prefix, library::shards(&client));
+    if workload.scenario.uses_lines() && !access.has_keys {
+        library::write_all(&client, &workload.lines)?;
+    }
+    let workers = config.connections * config.depth;
+    if access.via == Via::Http {
+        client.close();
+        return workload.run(http::connect(access.addresses, workers)?, progress);
+    }
+    let style = if config.depth == 1 { library::Style::Blocking } else { library::Style::Async };
+    let callers = (0..workers).map(|_| library::LibraryCaller::new(&client, style));
+    let report = workload.run(callers.collect(), progress);
+    client.close();
+    report
+}
+
+impl<'a> Workload<'a> {
+    fn new(config: &'a LoadConfig, prefix: &'a str, shards: u32) -> Workload<'a> {
+        let run = RandomState::new().hash_one(config.seed);
+        let scenario = match config.scenario {
+            Scenario::Http => Scenario::Mixed,
+            scenario => scenario,
+        };
+        let keys = Keys::numbered(prefix, config.keys, shards);
+        Workload {
+            config,
+            prefix,
+            scenario,
+            shards,
+            course: Course::default(),
+            begun: Instant::now(),
+            queues: Names::queues(prefix, run, shards),
+            versions: SeenCheck::new(keys.len()),
+            messages: Mutex::new(QueueCheck::new(0)),
+            lines: Lines::new(keys, run, config.payload_bytes),
+        }
+    }
+
+    fn run<C: Caller>(
+        &self,
+        mut callers: Vec<C>,
+        progress: Listener<'_>,
+    ) -> Result<LoadReport, LoadError> {
+        let (measured, tallies) = std::thread::scope(|scope| {
+            let mut threads = Vec::new();
+            while let Some(first) = callers.len().checked_sub(self.config.depth) {
+                let own = callers.split_off(first);
+                let thread = std::thread::Builder::new().name("caller".into());
+                let thread = thread.spawn_scoped(scope, move || self.run_thread(first, own));
+                threads.push(thread.inspect_err(|_| self.course.end())?);
+            }
+            let measured = self.course.run(self.config, progress);
+            let joined = threads.into_iter().map(|thread| {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            });
+            Ok::<_, LoadError>((measured?, joined.collect::<Vec<Tally>>()))
+        })?;
+        let (mut report, mut records) = (LoadReport::default(), Vec::new());
+        for tally in tallies {
+            records.push(tally.record);
+            report.violations.add(tally.violations);
+        }
+        report.record = Record::together(records);
+        report.record.measured_ns = u64::try_from(measured.as_nanos()).unwrap_or(u64::MAX);
+        // Each worker pops once for each push, so the queues are empty unless a worker failed.
+        if report.record.errors_total() == 0 {
+            report.violations.take(self.messages().drained());
+        }
+        Ok(report)
+    }
+
+    /// Runs the workers from number `first` on.
+    fn run_thread<C: Caller>(&self, first: usize, callers: Vec<C>) -> Tally {
+        let tally = RefCell::new(Tally::default());
+        let mut workers: Vec<_> = (first..)
+            .zip(callers)
+            .map(|(number, caller)| Worker::new(self, &tally, number as u32, caller))
+            .collect();
+        if let [worker] = &mut workers[..] {
+            block_on(worker.run());
+        } else {
+            let executor = LocalExecutor::new();
+            let tasks: Vec<_> = workers.iter_mut().map(|it| executor.spawn(it.run())).collect();
+            block_on(executor.run(async {
+                for task in tasks {
+                    task.await;
+                }
+            }));
+        }
+        drop(workers);
+        tally.into_inner()
+    }
+
+    fn messages(&self) -> MutexGuard<'_, QueueCheck> {
+        self.messages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<'a, C: Caller> Worker<'a, C> {
+    fn new(workload: &'a Workload<'a>, tally: &'a RefCell<Tally>, number: u32, caller: C) -> Self {
+        let shard = number % workload.shards;
+        let mut names = Names::new(workload.shards);
+        let lock = names.add_in(&format!("{}lock-{number}-0", workload.prefix), shard);
+        let lock = names.get(lock).to_vec();
+        let random = Random::new(workload.lines.run ^ u64::from(number)).fork();
+        Worker { workload, tally, caller, random, shard, lock, fence: 0, popped: None, key: 0 }
+    }
+
+    async fn run(&mut self) {
+        let Workload { scenario, course, begun, .. } = self.workload;
+        let mut step = scenario.first(self.random.draw());
+        while !(step.is_rest() && course.is_over()) {
+            let begun_ns = since(*begun);
+            let outcome = self.call(step).await;
+            let tally = &mut *self.tally.borrow_mut();
+            match outcome {
+                Ok(verdict) => tally.violations.take(verdict),
+                Err(error) => return tally.record.error(&error),
+            }
+            if course.is_measuring() {
+                if !std::mem::replace(&mut tally.has_begun, true) {
+                    tally.record.begin(begun_ns);
+                }
+                tally.record.success(step, begun_ns, since(*begun));
+            }
+            step = scenario.next(step, self.random.draw());
+        }
+    }
+
+    /// Makes one call, and returns the verdict on its reply.
+    async fn call(&mut self, step: Step) -> Result<Result<(), Violation>, String> {
+        let workload = self.workload;
+        let (lines, queue) = (&workload.lines, workload.queues.get(self.shard));
+        match step {
+            Step::Acquire => {
+                let (before, fence) = (self.fence, self.caller.acquire(&self.lock).await?);
+                self.fence = fence;
+                if fence <= before {
+                    let what = format!("fencing token {fence} was granted after {before}");
+                    return Ok(Err(Violation { rule: "fence-not-rising", what }));
+                }
+            }
+            Step::Release => self.caller.release(&self.lock).await?,
+            Step::Push => {
+                let number = workload.messages().new_message();
+                self.caller.push(queue, lines.value(number, lines.run)).await?;
+                workload.messages().pushed(number);
+            }
+            Step::Pop => {
+                let (delivery, payload) = self.caller.pop(queue).await?;
+                let marks = lines.marks(payload.as_ref()).filter(|(_, run)| *run == lines.run);
+                self.popped = marks.map(|(number, _)| number);
+                let number = self.popped.unwrap_or(u64::MAX);
+                return Ok(workload.messages().delivered(number, delivery));
+            }
+            Step::Ack => {
+                self.caller.ack(queue).await?;
+                if let Some(number) = self.popped {
+                    workload.messages().acked(number);
+                }
+            }
+            Step::Put => return self.put().await,
+            Step::Get => return self.get().await,
+            _ => unreachable!("no scenario of workers has the step {}", step.name()),
+        }
+        Ok(Ok(()))
+    }
+
+    async fn put(&mut self) -> Result<Result<(), Violation>, String> {
+        let Workload { lines, versions, .. } = self.workload;
+        let key = self.draw_key();
+        let (floor, value) = (versions.floor(key), lines.value(key.into(), self.random.draw()));
+        let version = self.caller.put(lines.keys.name(key), value).await?;
+        Ok(versions.wrote(key, floor, version))
+    }
+
+    async fn get(&mut self) -> Result<Result<(), Violation>, String> {
+        let Workload { lines, versions, scenario, .. } = self.workload;
+        // `mixed` writes no keys beforehand, so it reads the key of its last put.
+        let key = if scenario.uses_lines() { self.draw_key() } else { self.key };
+        let floor = versions.floor(key);
+        let (version, value) = self.caller.get(lines.keys.name(key)).await?;
+        if lines.marks(value.as_ref()).is_none_or(|(what, _)| what != u64::from(key)) {
+            let what = format!("key {key}, version {version}: the value was never written");
+            return Ok(Err(Violation { rule: "value-torn", what }));
+        }
+        Ok(versions.saw(key, floor, version))
+    }
+
+    fn draw_key(&mut self) -> u32 {
+        let keys = self.workload.lines.keys.in_shard(self.shard);
+        self.key = keys.start + self.random.below(u64::from(keys.end - keys.start)) as u32;
+        self.key
+    }
+}

@@ -1,0 +1,177 @@
+//! Calls through the public API of the Rust library, written as an application would write them.
+
+use super::super::keys::Keys;
+use super::super::slot::{ACQUIRE_WAIT_MS, POP_WAIT_MS, VISIBILITY_MS};
+use super::super::{Access, Lines};
+use super::callers::Caller;
+use super::{DEADLINE, LoadError, name_of};
+use client::{Cache, Client, Config, Error, LockGuard, Message, Pending, Queue};
+use std::collections::{BTreeSet, VecDeque};
+use std::ffi::OsString;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// The number of calls in flight while keys are written or deleted in bulk.
+const BULK_CALLS: usize = 512;
+
+/// The way in which a caller waits for a reply.
+#[derive(Clone, Copy)]
+pub(super) enum Style {
+    /// With `.wait()`.
+    Blocking,
+    /// With `.await`.
+    Async,
+}
+
+/// One worker's handles on the shared client.
+pub(super) struct LibraryCaller {
+    client: Client,
+    cache: Cache,
+    style: Style,
+    /// Created at the first use. A worker uses only one queue.
+    queue: Option<Queue>,
+    guard: Option<LockGuard>,
+    message: Option<Message>,
+}
+
+/// The bytes of a reply, which are not copied.
+pub(super) enum Received {
+    Message(Message),
+    Entry(client::Entry),
+}
+
+/// Writes the `keys` keys of the cache scenarios, so that later loads can set [`Access::has_keys`].
+///
+/// # Errors
+/// The error of the first write that failed.
+pub fn write_keys(access: &Access<'_>, keys: usize, value_bytes: usize) -> Result<(), LoadError> {
+    let client = connect(access.addresses)?;
+    let keys = Keys::numbered(access.prefix, keys, shards(&client));
+    write_all(&client, &Lines::new(keys, 0, value_bytes))?;
+    client.close();
+    Ok(())
+}
+
+/// Counts the threads that a client adds to this process once it has called every shard. No other thread may start
+/// meanwhile.
+///
+/// # Errors
+/// When the cluster does not answer, or `/proc` cannot be read.
+pub fn threads_added(access: &Access<'_>) -> Result<usize, LoadError> {
+    let threads = || -> io::Result<BTreeSet<OsString>> {
+        std::fs::read_dir("/proc/self/task")?.map(|task| Ok(task?.file_name())).collect()
+    };
+    let before = threads()?;
+    let client = connect(access.addresses)?;
+    let keys = Keys::numbered(access.prefix, 0, shards(&client));
+    for key in 0..keys.len() as u32 {
+        client.cache().get(keys.name(key)).wait()?;
+    }
+    let added = threads()?.difference(&before).count();
+    client.close();
+    Ok(added)
+}
+
+/// Connects a client that has the default settings, except for a longer deadline.
+pub(super) fn connect(addresses: &[SocketAddr]) -> Result<Client, Error> {
+    let config = Config::new(addresses.iter().map(ToString::to_string));
+    config.name("bench").deadline(DEADLINE).connect()
+}
+
+pub(super) fn shards(client: &Client) -> u32 {
+    u32::try_from(client.topology().1.len()).expect("shards are counted in a u32")
+}
+
+/// Writes every key once.
+pub(super) fn write_all(client: &Client, lines: &Lines) -> Result<(), Error> {
+    let cache = client.cache();
+    let put = |key: u32| cache.put(lines.keys.name(key), lines.value(key.into(), lines.run)).send();
+    pipeline((0..lines.keys.len() as u32).map(put))
+}
+
+/// Waits for all `calls`, with at most [`BULK_CALLS`] of them in flight.
+fn pipeline<T>(calls: impl Iterator<Item = Pending<T>>) -> Result<(), Error> {
+    let mut open: VecDeque<Pending<T>> = VecDeque::new();
+    for call in calls {
+        open.push_back(call);
+        if open.len() == BULK_CALLS {
+            open.pop_front().expect("a call was just added").wait()?;
+        }
+    }
+    open.into_iter().try_for_each(|call| call.wait().map(drop))
+}
+
+impl Style {
+    async fn finish<T>(self, call: Pending<T>) -> Result<T, String> {
+        let outcome = match self {
+            Style::Blocking => call.wait(),
+            Style::Async => call.await,
+        };
+        outcome.map_err(|error| name_of(&error))
+    }
+}
+
+impl LibraryCaller {
+    pub fn new(client: &Client, style: Style) -> LibraryCaller {
+        let (client, cache) = (client.clone(), client.cache());
+        LibraryCaller { client, cache, style, queue: None, guard: None, message: None }
+    }
+
+    fn queue(&mut self, name: &[u8]) -> &Queue {
+        self.queue.get_or_insert_with(|| self.client.queue(name))
+    }
+}
+
+impl Caller for LibraryCaller {
+    type Bytes = Received;
+
+    async fn acquire(&mut self, lock: &[u8]) -> Result<u64, String> {
+        let call = self.client.lock(lock).wait(millis(ACQUIRE_WAIT_MS)).acquire();
+        Ok(self.guard.insert(self.style.finish(call).await?).fence())
+    }
+
+    async fn release(&mut self, _: &[u8]) -> Result<(), String> {
+        let guard = self.guard.take().expect("a release follows an acquire");
+        self.style.finish(guard.release()).await
+    }
+
+    async fn push(&mut self, queue: &[u8], payload: Vec<u8>) -> Result<(), String> {
+        let call = self.queue(queue).push(payload);
+        self.style.finish(call).await.map(drop)
+    }
+
+    async fn pop(&mut self, queue: &[u8]) -> Result<(u32, Received), String> {
+        let call = self.queue(queue).pop(millis(VISIBILITY_MS), millis(POP_WAIT_MS));
+        let message = self.style.finish(call).await?.ok_or("queue-empty")?;
+        self.message = Some(message.clone());
+        Ok((message.delivery, Received::Message(message)))
+    }
+
+    async fn ack(&mut self, _: &[u8]) -> Result<(), String> {
+        let message = self.message.take().expect("an ack follows a pop");
+        self.style.finish(message.ack()).await
+    }
+
+    async fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<u64, String> {
+        self.style.finish(self.cache.put(key, value).send()).await
+    }
+
+    async fn get(&mut self, key: &[u8]) -> Result<(u64, Received), String> {
+        let entry = self.style.finish(self.cache.get(key)).await?.ok_or("key-unknown")?;
+        Ok((entry.version, Received::Entry(entry)))
+    }
+}
+
+impl AsRef<[u8]> for Received {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Received::Message(message) => &message.payload,
+            Received::Entry(entry) => &entry.value,
+        }
+    }
+}
+
+fn millis(ms: u32) -> Duration {
+    Duration::from_millis(ms.into())
+}
