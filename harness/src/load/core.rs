@@ -12,7 +12,8 @@ use crate::checks::{CacheCheck, CircleCheck, LockCheck, QueueCheck, Violations};
 use crate::scenario::{Scenario, Step};
 use client::core::Window;
 use std::collections::VecDeque;
-use wire::limits::WINDOW_REPLIES_MAX;
+use wire::Call;
+use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::random::Random;
 
 /// Room for messages before the check's table grows.
@@ -21,6 +22,8 @@ const MESSAGES_EXPECTED: usize = 4 << 20;
 const FILL_SLOTS: usize = 512;
 /// Of them on one connection, at most.
 const FILL_DEPTH_MAX: usize = 64;
+/// The sizes of a session's windows.
+const WINDOW_SIZES: [u64; 2] = [WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX];
 
 /// Where the load is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +41,8 @@ pub(super) enum Phase {
 /// One client's session in its shard.
 pub(super) struct Session {
     pub id: SessionId,
-    pub window: Window,
+    /// The ordinary call window and the wait window.
+    windows: [Window; 2],
     /// When its last known sign of life left: it lives for its time to live from here, and maybe no longer.
     pub alive_ns: u64,
     /// When the last heartbeat left whose answer promised a whole time to live.
@@ -82,6 +86,8 @@ pub(super) struct Core {
     pub locks: Names,
     /// Who owns what a slot takes by itself.
     pub owners: Owners,
+    /// The note of every acquire.
+    pub note: Vec<u8>,
     /// By slot: what it takes together; empty where each holds one lock at most.
     pub together: Vec<Together>,
     /// By lock: when its last release left, in nanoseconds; empty where nobody waits in line for one alone.
@@ -146,6 +152,7 @@ impl Core {
             unfilled: (0..shards).map(|shard| lines.keys.in_shard(shard)).collect(),
             locks: locks::names(config, prefix, shards, used),
             owners: config.owners,
+            note: locks::note(),
             together: Vec::new(),
             released_ns: Vec::new(),
             epoch_ms: locks::since_1970_ms(),
@@ -279,10 +286,11 @@ impl Core {
 
     /// Takes the step's sequence and sends it, or parks it until the window has room.
     pub fn take_sequence(&mut self, index: u32) {
+        let at = usize::from(self.uses_wait_window(self.slots[index as usize].step));
         let slot = &mut self.slots[index as usize];
         if slot.step.is_write() {
-            let window = &mut self.sessions[slot.session as usize].window;
-            let Some(sequence) = window.take(index, WINDOW_REPLIES_MAX) else {
+            let window = &mut self.sessions[slot.session as usize].windows[at];
+            let Some(sequence) = window.take(index, WINDOW_SIZES[at]) else {
                 slot.state = State::Parked;
                 self.waiting.push(index);
                 return;
@@ -306,13 +314,14 @@ impl Core {
             return;
         }
         slot.attempts += 1;
-        let session = &self.sessions[slot.session as usize];
+        let session = &mut self.sessions[slot.session as usize];
         let mut material = Material {
             session: session.id,
-            answered_below: session.window.answered_below(),
+            answered_below: session.window_of(slot.sequence).answered_below(),
             shard: conn.shard,
             locks: &self.locks,
-            alone: self.owners.transaction(slot.sequence, self.epoch_ms),
+            begun_ms: if self.owners == Owners::Watched { self.epoch_ms } else { 0 },
+            note: &self.note,
             together: self.together.get(index as usize),
             queue: &self.queues[conn.shard as usize],
             parcel: self.parcels.get(index as usize),
@@ -381,7 +390,8 @@ impl Core {
             let slot = &self.slots[index as usize];
             let ready = match slot.state {
                 State::Parked => {
-                    self.sessions[slot.session as usize].window.has_room(WINDOW_REPLIES_MAX)
+                    let at = usize::from(self.uses_wait_window(slot.step));
+                    self.sessions[slot.session as usize].windows[at].has_room(WINDOW_SIZES[at])
                 }
                 State::Later(at_ns) | State::Pauses(at_ns) => at_ns <= self.now_ns,
                 State::Idle | State::Asked => true,
@@ -424,7 +434,17 @@ impl Session {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&chance.draw().to_le_bytes());
         id[8..].copy_from_slice(&chance.draw().to_le_bytes());
-        Session { id, window: Window::new(1), alive_ns: 0, promised_ns: None }
+        Session { id, windows: Session::windows(), alive_ns: 0, promised_ns: None }
+    }
+
+    fn windows() -> [Window; 2] {
+        [Window::new(1), Window::new(Call::WAIT_WINDOW_START | 1)]
+    }
+
+    /// Returns the window that `sequence` belongs to.
+    #[inline]
+    pub fn window_of(&mut self, sequence: u64) -> &mut Window {
+        &mut self.windows[usize::from(Call::is_in_wait_window(sequence))]
     }
 
     /// Another session in its place: the old one ended.
@@ -433,6 +453,6 @@ impl Session {
         self.promised_ns = None;
         self.id[..8].copy_from_slice(&first.to_le_bytes());
         self.id[8..].copy_from_slice(&second.to_le_bytes());
-        self.window = Window::new(1);
+        self.windows = Session::windows();
     }
 }

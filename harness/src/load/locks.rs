@@ -76,19 +76,25 @@ pub(super) fn names(config: &LoadConfig, prefix: &str, shards: u32, used: u32) -
     names
 }
 
-impl Owners {
-    /// The transaction that takes a lock by a call of this sequence, and when it began, in milliseconds since 1970.
-    #[inline]
-    pub(super) fn transaction(self, sequence: u64, epoch_ms: u64) -> Option<(u64, u64)> {
-        match self {
-            Owners::Sessions => None,
-            Owners::Alone => Some((sequence, 0)),
-            Owners::Watched => Some((sequence, epoch_ms)),
-        }
-    }
+/// Returns the note that the library attaches to an acquire: the host name and the process id.
+pub(super) fn note() -> Vec<u8> {
+    let host = rustix::system::uname();
+    format!("{} {}", host.nodename().to_string_lossy(), std::process::id()).into_bytes()
 }
 
 impl Core {
+    /// Returns whether `step` is an acquire on behalf of a transaction. As in the library, such a call is numbered in its
+    /// session's wait window, so that it holds back no other call while it waits.
+    #[inline]
+    pub(super) fn uses_wait_window(&self, step: Step) -> bool {
+        match step {
+            Step::Acquire | Step::AcquireShared => {
+                self.owners != Owners::Sessions || !self.together.is_empty()
+            }
+            step => step == Step::AcquirePermit,
+        }
+    }
+
     /// Chooses the lock that a slot's step is about.
     pub(super) fn choose_lock(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];

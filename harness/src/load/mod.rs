@@ -142,15 +142,15 @@ pub enum Via {
     Http,
 }
 
-/// Who owns the locks that slots take one at a time.
+/// The owner of a lock that a slot takes by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Owners {
-    /// The slot's session.
-    #[default]
+    /// The slot's session. The library sends such requests only to a cluster below feature level 6.
     Sessions,
-    /// A transaction for each, which takes no other lock. So it is in no circle, and nobody looks for one.
+    /// A transaction that takes no other lock, so that deadlock detection ignores it. `Client::lock` sends such requests.
+    #[default]
     Alone,
-    /// A transaction for each, which may take others. So whoever waits is looked for.
+    /// A transaction that may take other locks, so that deadlock detection follows it. `Transaction::lock` sends such requests.
     Watched,
 }
 

@@ -7,8 +7,8 @@ use super::parcels::Parcel;
 use crate::checks::PERMITS;
 use crate::scenario::Step;
 use wire::message::{
-    CacheGet, CachePut, Expect, LockAcquire, LockAcquireFor, LockAcquireIn, LockMode, LockRelease,
-    QueueAck, QueuePop, QueuePush,
+    CacheGet, CachePut, Expect, LockAcquire, LockAcquireFor, LockMode, LockRelease, QueueAck,
+    QueuePop, QueuePush,
 };
 use wire::{Call, Header, Kind, Request};
 
@@ -134,8 +134,10 @@ pub(super) struct Material<'a> {
     pub shard: u32,
     /// The locks' names.
     pub locks: &'a Names,
-    /// Else by which transaction the slot takes a lock, and when that began; none: its session takes it.
-    pub alone: Option<(u64, u64)>,
+    /// The age that the transaction of a single lock states, in milliseconds since 1970; 0 if it takes no other lock.
+    pub begun_ms: u64,
+    /// The note of an acquire.
+    pub note: &'a [u8],
     /// What the slot takes together, if it does: its acquires are by a transaction.
     pub together: Option<&'a Together>,
     /// What the slot sends or settles together, if it does.
@@ -157,44 +159,37 @@ pub(super) fn encode(slot: &Slot, index: u32, material: &mut Material<'_>, out: 
 
 #[inline]
 fn request<'a>(slot: &Slot, material: &'a mut Material<'_>) -> Request<'a> {
-    let Material { session, answered_below, locks, alone, together, queue, lines, .. } = material;
+    let Material { session, answered_below, locks, together, queue, lines, .. } = material;
     let (session, answered_below) = (*session, *answered_below);
     let call = Call { session, sequence: slot.sequence, answered_below };
     match slot.step {
-        Step::Acquire | Step::AcquireShared => {
+        Step::Acquire | Step::AcquireShared | Step::AcquirePermit => {
             let (wait_ms, lease_ms, mode) = (ACQUIRE_WAIT_MS, 0, slot.mode());
             let name = locks.get(slot.lock);
-            let together = together.map(|together| (together.transaction, together.begun_ms));
-            let Some((transaction, begun_ms)) = together.or(*alone) else {
+            if !Call::is_in_wait_window(slot.sequence) {
                 return LockAcquire { call, wait_ms, lease_ms, mode, name }.into();
+            }
+            let (transaction, begun_ms) = match together {
+                Some(together) => (together.transaction, together.begun_ms),
+                None => (slot.sequence, material.begun_ms),
             };
-            LockAcquireIn {
+            let (permits, weight) = if mode == LockMode::Counted { (PERMITS, 1) } else { (0, 0) };
+            LockAcquireFor {
                 call,
                 transaction,
                 begun_ms,
                 wait_ms,
                 lease_ms,
+                hold_min_ms: 0,
                 ahead_max: u32::MAX,
+                permits,
+                weight,
                 mode,
                 name,
+                note: material.note,
             }
             .into()
         }
-        Step::AcquirePermit => LockAcquireFor {
-            call,
-            transaction: u64::from(slot.session) + 1,
-            begun_ms: 0,
-            wait_ms: ACQUIRE_WAIT_MS,
-            lease_ms: 0,
-            hold_min_ms: 0,
-            ahead_max: u32::MAX,
-            permits: PERMITS,
-            weight: 1,
-            mode: LockMode::Counted,
-            name: locks.get(slot.lock),
-            note: b"",
-        }
-        .into(),
         Step::Release => LockRelease { call, fence: slot.fence, name: locks.get(slot.lock) }.into(),
         Step::Push => {
             let payload = lines.stamped(slot.message, lines.run);

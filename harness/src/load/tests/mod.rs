@@ -6,22 +6,16 @@ mod speed;
 use super::*;
 use crate::scenario::{Span, Step};
 use rote::{Misdeed, Node};
+use wire::message::{LockAcquireFor, LockRelease};
 
 fn config(scenario: Scenario) -> LoadConfig {
     LoadConfig {
-        scenario,
-        connections: 4,
-        depth: 4,
         measure: Duration::from_millis(150),
         warmup: Duration::from_millis(30),
         payload_bytes: 32,
         keys: 40,
-        names: 16,
-        owners: Owners::Sessions,
-        rate: None,
-        cpus: Vec::new(),
         seed: 7,
-        patience: Default::default(),
+        ..LoadConfig::new(scenario, (4, 4))
     }
 }
 
@@ -115,6 +109,45 @@ fn locks_granted_to_two_are_caught() {
 /// One slot: it waits for nobody.
 fn alone(scenario: Scenario) -> LoadConfig {
     LoadConfig { connections: 1, depth: 1, ..config(scenario) }
+}
+
+fn load_via(via: Via, config: &LoadConfig, misdeed: Misdeed) -> (LoadReport, Node) {
+    let node = Node::start(misdeed);
+    let addresses = [node.address];
+    let report = run_with(config, &Access { via, ..Access::new(&addresses) }, &mut |_| Go::On);
+    (report.unwrap(), node)
+}
+
+#[test]
+fn the_generator_sends_the_lock_requests_that_the_library_sends() {
+    let [generator, library] = [Via::Wire, Via::Library].map(|via| {
+        let mut calls = load_via(via, &alone(Scenario::Locks), Misdeed::None).1.first_calls();
+        for (kind, body) in &mut calls {
+            // Only the ids of the session and of the transaction are random.
+            let mut same = Vec::new();
+            if *kind == LockRelease::KIND {
+                let release = LockRelease::decode(body).unwrap();
+                let call = wire::Call { session: [0; 16], ..release.call };
+                LockRelease { call, ..release }.encode(&mut same);
+            } else {
+                assert_eq!(*kind, LockAcquireFor::KIND, "{via}");
+                let acquire = LockAcquireFor::decode(body).unwrap();
+                assert_ne!(acquire.transaction, 0, "{via}");
+                let call = wire::Call { session: [0; 16], ..acquire.call };
+                LockAcquireFor { call, transaction: 1, ..acquire }.encode(&mut same);
+            }
+            *body = same;
+        }
+        calls
+    });
+    assert_eq!(generator.len(), 2, "an acquire and a release");
+    assert_eq!(generator, library);
+}
+
+#[test]
+fn library_workers_catch_stale_reads() {
+    let (report, _) = load_via(Via::Library, &config(Scenario::CacheMixed), Misdeed::StaleEvery(5));
+    assert_eq!(rules(&report), ["stale-read"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::message::*;
 use wire::topology::{Placement, write_node, write_placement};
 use wire::{Code, Header, Kind, Request};
@@ -53,6 +54,8 @@ struct State {
     flying: BTreeMap<u64, Vec<u8>>,
     lines: BTreeMap<Vec<u8>, Vec<(u64, Vec<u8>)>>,
     replayed: u64,
+    /// The body of the first call of each kind.
+    firsts: BTreeMap<u16, Vec<u8>>,
 }
 
 pub struct Node {
@@ -73,6 +76,12 @@ impl Node {
             }
         });
         Node { address, state }
+    }
+
+    /// Returns the first call of each kind that the node has applied.
+    pub fn first_calls(&self) -> Vec<(Kind, Vec<u8>)> {
+        let state = self.state.lock().unwrap();
+        state.firsts.iter().map(|(kind, body)| (Kind(*kind), body.clone())).collect()
     }
 
     pub fn left(&self) -> Left {
@@ -108,7 +117,7 @@ fn serve(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>, misde
                 Misdeed::NotLeaderEvery(every) if now(every) => Some(Code::NotLeader),
                 Misdeed::EndSessionEvery(every) if now(every) => Some(Code::SessionUnknown),
                 Misdeed::DeadlockEvery(every) if now(every) => {
-                    (frame.header.kind == LockAcquireIn::KIND).then_some(Code::Deadlock)
+                    (frame.header.kind == LockAcquireFor::KIND).then_some(Code::Deadlock)
                 }
                 _ => None,
             };
@@ -189,7 +198,9 @@ impl State {
         assert!(self.sessions.contains(&session), "a session is opened before it is used");
         assert_eq!(wire::name::shard(name, SHARDS), header.shard, "names live in their shard");
         assert!(sequence >= answered_below, "an answered call is not sent again");
-        assert!(sequence - answered_below < wire::limits::WINDOW_REPLIES_MAX, "the window holds");
+        let waits = wire::Call::is_in_wait_window(sequence);
+        let window = if waits { WINDOW_WAITS_MAX } else { WINDOW_REPLIES_MAX };
+        assert!(sequence - answered_below < window, "the window holds");
         if let Some(reply) = self.replies.get(&(session, sequence)) {
             self.replayed += 1;
             return reply.clone();
@@ -201,15 +212,10 @@ impl State {
 
     fn apply(&mut self, kind: Kind, body: &[u8], misdeed: Misdeed) -> Reply {
         self.token += 1;
+        self.firsts.entry(kind.0).or_insert_with(|| body.to_vec());
         match kind {
             LockAcquire::KIND => {
                 let ask = LockAcquire::decode(body).unwrap();
-                self.held.insert((ask.name.to_vec(), self.token));
-                done(self.token)
-            }
-            LockAcquireIn::KIND => {
-                let ask = LockAcquireIn::decode(body).unwrap();
-                assert!(ask.begun_ms > 0, "a transaction that takes several locks says its age");
                 self.held.insert((ask.name.to_vec(), self.token));
                 done(self.token)
             }
