@@ -7,6 +7,7 @@ use super::session::Tenure;
 use crate::core::{Reply, SessionId, SessionLease, ShardRequest};
 use bytes::Bytes;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use wire::message::{
     self, CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRead, CacheRows,
@@ -26,6 +27,9 @@ const BODY_BYTES: usize = 256;
 pub(crate) struct Op {
     facts: &'static Facts,
     body: Vec<u8>,
+    /// The place of its name in the body. It is kept, as the wait is, to save decoding the body.
+    name: Option<Range<u32>>,
+    wait_ms: u32,
     awaits_level: bool,
 }
 
@@ -61,7 +65,8 @@ impl Op {
         let request = request.into();
         let mut body = Vec::with_capacity(BODY_BYTES);
         request.encode(&mut body);
-        Op { facts: request.facts(), body, awaits_level: true }
+        let name = request.name().map(|name| locate(name, &body, request.facts().kind()));
+        Op { facts: request.facts(), body, name, wait_ms: request.wait_ms(), awaits_level: true }
     }
 
     /// The same, refused at once by a cluster below its feature level.
@@ -88,12 +93,13 @@ impl Op {
 
     /// The write that it is, under a lock or not: what is known of its kind, and its body.
     fn write(&self) -> (&'static Facts, &[u8]) {
-        match self.request() {
-            Request::Lock(LockRequest::LockGuarded(LockGuarded { kind, request, .. })) => {
-                (Request::facts_of(Kind(kind)).expect("it was encoded here"), request)
-            }
-            _ => (self.facts, &self.body),
+        if self.facts.kind() != LockGuarded::KIND {
+            return (self.facts, &self.body);
         }
+        let Request::Lock(LockRequest::LockGuarded(guarded)) = self.request() else {
+            unreachable!("it has that kind")
+        };
+        (Request::facts_of(Kind(guarded.kind)).expect("it was encoded here"), guarded.request)
     }
 
     /// Whether it gives something back, under a lock or not.
@@ -115,7 +121,12 @@ impl Op {
 
     /// The name that decides the shard.
     pub fn name(&self) -> &[u8] {
-        self.request().name().unwrap_or_default()
+        self.name.as_ref().map_or(&[], |at| &self.body[at.start as usize..at.end as usize])
+    }
+
+    /// Whether its name, if its kind has one, is within the limits.
+    pub fn has_valid_name(&self) -> bool {
+        self.name.is_none() || wire::name::is_valid(self.name())
     }
 
     /// Bytes that it brings along.
@@ -131,6 +142,19 @@ impl Op {
             call.stamp(self.facts, &mut out[begin..]);
         }
     }
+}
+
+/// Returns the place of a request's name in its body. Most requests begin with their name.
+fn locate(name: &[u8], body: &[u8], kind: Kind) -> Range<u32> {
+    let start = if body.starts_with(name) {
+        0
+    } else {
+        let decoded = Request::read(kind, body).ok().and_then(|it| it.name());
+        decoded.expect("it was encoded here").as_ptr().addr() - body.as_ptr().addr()
+    };
+    // A body this long is refused before it is sent.
+    let narrow = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
+    narrow(start)..narrow(start + name.len())
 }
 
 impl fmt::Display for Op {
@@ -212,7 +236,7 @@ impl ShardRequest for Errand {
     }
 
     fn wait_ms(&self) -> u32 {
-        self.op.request().wait_ms()
+        self.op.wait_ms
     }
 
     fn set_wait_ms(&mut self, to_ms: u32) {
@@ -230,6 +254,9 @@ impl ShardRequest for Errand {
     }
 
     fn undo(&self, reply: &Reply<'_>) -> Option<Errand> {
+        if !self.op.facts.grants {
+            return None;
+        }
         let call = Call::NONE;
         // A conversion that leaves the fence as it was gave nothing: the guard releases it.
         if let (

@@ -251,8 +251,7 @@ impl Handle {
 /// Whether its name and its value are within their limits.
 fn check(op: &Op) -> Result<(), Error> {
     let invalid = |what: String| Err(Error::Invalid { subject: op.to_string(), what });
-    let named = op.request().name();
-    if named.is_some_and(|name| !wire::name::is_valid(name)) {
+    if !op.has_valid_name() {
         let length = op.name().len();
         return invalid(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {length}"));
     }
