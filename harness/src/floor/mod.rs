@@ -90,6 +90,13 @@ impl FloorMeter {
         FloorMeter { dir, nodes, writer, length, echoes: BTreeMap::new(), appends: BTreeMap::new() }
     }
 
+    /// Forgets all measurements, so that the next floors are measured again, each part for `length`.
+    pub fn reset(&mut self, length: Duration) {
+        self.length = length;
+        self.echoes.clear();
+        self.appends.clear();
+    }
+
     /// The floor of a scenario.
     ///
     /// # Errors

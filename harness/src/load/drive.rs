@@ -1,10 +1,10 @@
 //! The generator's loop: the ring's turns, the phases, the arrivals of an open loop.
 
 use super::core::{Core, Phase};
-use super::finish::finish;
+use super::finish::{abandon, finish};
 use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
-use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress};
+use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress, Via};
 use crate::cluster::launch::take_cpus;
 use node::bench::streams::{Event, Streams};
 use node::io::ring::{CORE_SIZES, Park};
@@ -72,14 +72,14 @@ pub(super) fn run(
         heartbeat_at_ns: 0,
         progress_at_ns: 0,
     };
-    drive.connect()?;
-    drive.begin();
-    while !drive.turn(progress)? {}
+    let driven = drive.run(progress);
     let Drive { mut core, streams, .. } = drive;
     let enters = streams.stats().enters;
     drop(streams);
+    driven.inspect_err(|_| abandon(&mut core, addresses))?;
     let drained = finish(&mut core, addresses)?;
     Ok(LoadReport {
+        via: Via::Wire,
         record: core.record,
         violations: core.violations,
         reconnects: core.reconnects,
@@ -109,6 +109,13 @@ fn nanos(length: Duration) -> u64 {
 }
 
 impl Drive<'_> {
+    fn run(&mut self, progress: Listener<'_>) -> Result<(), LoadError> {
+        self.connect()?;
+        self.begin();
+        while !self.turn(progress)? {}
+        Ok(())
+    }
+
     /// Makes all connections.
     fn connect(&mut self) -> Result<(), LoadError> {
         for conn in 0..self.core.conns.len() {

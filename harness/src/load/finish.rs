@@ -8,6 +8,7 @@ use super::core::Core;
 use super::router::{leader, topology};
 use crate::cluster::ask::{Ask, AskError};
 use crate::scenario::Scenario;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -24,22 +25,20 @@ const FINISH_MAX: Duration = Duration::from_secs(20);
 /// Between two tries.
 const TRY_EVERY: Duration = Duration::from_millis(20);
 
+/// Closes the sessions of a load that was cut short, which releases what they hold. A session that cannot be closed now
+/// ends when its TTL expires.
+pub(super) fn abandon(core: &mut Core, addresses: &[SocketAddr]) {
+    for (shard, sessions) in sessions_by_shard(core) {
+        let ask = leader_of(addresses, shard, drainer(core));
+        let _ = ask.and_then(|mut ask| close(&mut ask, shard, &sessions));
+    }
+}
+
 /// Closes all sessions and drains the queues. Gives the number of messages that were left.
 pub(super) fn finish(core: &mut Core, addresses: &[SocketAddr]) -> Result<u64, LoadError> {
-    let mut shards: Vec<u32> = core.conns.iter().map(|conn| conn.shard).collect();
-    shards.sort_unstable();
-    shards.dedup();
     let until = Instant::now() + FINISH_MAX;
     let mut drained = 0;
-    for shard in shards {
-        let mut sessions: Vec<SessionId> = core
-            .conns
-            .iter()
-            .filter(|conn| conn.shard == shard)
-            .flat_map(|conn| conn.sessions.clone())
-            .map(|session| core.sessions[session as usize].id)
-            .collect();
-        sessions.extend(core.ended.iter().filter(|it| it.0 == shard).map(|it| it.1));
+    for (shard, mut sessions) in sessions_by_shard(core) {
         loop {
             // A drain that broke off began calls under its session: the next one closes it.
             let drainer = drainer(core);
@@ -73,6 +72,18 @@ pub(super) fn finish(core: &mut Core, addresses: &[SocketAddr]) -> Result<u64, L
         core.violations.take(verdict);
     }
     Ok(drained)
+}
+
+fn sessions_by_shard(core: &Core) -> BTreeMap<u32, Vec<SessionId>> {
+    let mut all = BTreeMap::<u32, Vec<SessionId>>::new();
+    for conn in &core.conns {
+        let ids = conn.sessions.clone().map(|session| core.sessions[session as usize].id);
+        all.entry(conn.shard).or_default().extend(ids);
+    }
+    for (shard, session) in &core.ended {
+        all.entry(*shard).or_default().push(*session);
+    }
+    all
 }
 
 fn drainer(core: &mut Core) -> SessionId {

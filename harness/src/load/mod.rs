@@ -24,6 +24,7 @@
 //! step needs lies in dense tables ([`keys`], the slots, the checks' rows).
 //!
 //! Near caches and watches live in the client library. Their scenarios have no slots: [`clients`] runs them, with threads of their own.
+//! It also runs the basic scenarios through the library and over HTTP ([`Via`]).
 //!
 //! # Invariants
 //!
@@ -179,6 +180,8 @@ impl Default for Patience {
 /// What a load came to.
 #[derive(Clone, Default, Debug)]
 pub struct LoadReport {
+    /// The interface that was loaded.
+    pub via: Via,
     /// The figures.
     pub record: Record,
     /// The broken promises.
@@ -395,10 +398,12 @@ pub fn run_with(
     let via = access.via.of(config.scenario);
     config.check_via(via)?;
     if via != Via::Wire {
-        return clients::callers::run(config, &Access { via, ..*access }, progress);
+        let report = clients::callers::run(config, &Access { via, ..*access }, progress)?;
+        return Ok(LoadReport { via, ..report });
     }
     if config.scenario.is_by_clients() {
-        return clients::run(config, access.addresses, progress);
+        let report = clients::run(config, access.addresses, progress)?;
+        return Ok(LoadReport { via: Via::Library, ..report });
     }
     // A thread of its own, so that the CPUs it takes stay its own.
     std::thread::scope(|scope| {

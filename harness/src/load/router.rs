@@ -3,7 +3,7 @@
 
 use super::SessionId;
 use crate::cluster::ask::{Ask, AskError, Topology};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
@@ -164,6 +164,10 @@ pub fn leader(
     let unknown = |what: &str| AskError::Nonsense { address: unspecified, what: what.into() };
     let node = topology.leader_of(shard).and_then(|id| topology.node(id));
     let node = node.ok_or_else(|| unknown("no leader is known"))?;
-    let address = node.address.parse().map_err(|_| unknown("the leader has no plain address"))?;
-    Ask::connect(address, engine_of_group(shard + 1, node.engines), client, ASK_MAX)
+    let engine = engine_of_group(shard + 1, node.engines);
+    let mut tried = Err(unknown("the leader's address cannot be resolved"));
+    for address in node.address.to_socket_addrs().into_iter().flatten() {
+        tried = tried.or_else(|_| Ask::connect(address, engine, client, ASK_MAX));
+    }
+    tried
 }

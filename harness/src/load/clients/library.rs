@@ -53,6 +53,24 @@ pub fn write_keys(access: &Access<'_>, keys: usize, value_bytes: usize) -> Resul
     Ok(())
 }
 
+/// Deletes all keys and queues whose names begin with the prefix of `access`, and returns how many of each there were.
+///
+/// # Errors
+/// The error of the first call that failed.
+pub fn delete_all(access: &Access<'_>) -> Result<(usize, usize), Error> {
+    assert!(access.prefix.ends_with('/'), "only a namespace of the benchmark is emptied");
+    let client = connect(access.addresses)?;
+    let cache = client.cache();
+    let entries: Vec<_> = cache.list().prefix(access.prefix).each().collect::<Result<_, _>>()?;
+    pipeline(entries.iter().map(|entry| cache.delete(&entry.key).send()))?;
+    let queues = client.topics().list(access.prefix).wait()?;
+    for queue in &queues {
+        client.topic(&queue.name).delete().wait()?;
+    }
+    client.close();
+    Ok((entries.len(), queues.len()))
+}
+
 /// Counts the threads that a client adds to this process once it has called every shard. No other thread may start
 /// meanwhile.
 ///
@@ -74,7 +92,10 @@ pub fn threads_added(access: &Access<'_>) -> Result<usize, LoadError> {
 }
 
 /// Connects a client that has the default settings, except for a longer deadline.
-pub(super) fn connect(addresses: &[SocketAddr]) -> Result<Client, Error> {
+///
+/// # Errors
+/// When no node answers.
+pub fn connect(addresses: &[SocketAddr]) -> Result<Client, Error> {
     let config = Config::new(addresses.iter().map(ToString::to_string));
     config.name("bench").deadline(DEADLINE).connect()
 }

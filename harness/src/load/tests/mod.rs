@@ -203,10 +203,11 @@ fn an_open_loop_keeps_its_rate_and_counts_a_stall() {
 }
 
 #[test]
-fn a_load_that_is_stopped_says_so() {
+fn a_load_that_is_stopped_says_so_and_closes_its_sessions() {
     let node = Node::start(Misdeed::None);
     let stopped = run(&config(Scenario::Locks), &[node.address], &mut |_| Go::Stop);
     assert!(matches!(stopped, Err(LoadError::Interrupted)));
+    assert_eq!(node.left().sessions, 0);
 }
 
 #[test]
