@@ -37,6 +37,7 @@ COMPOSE = $(call need,docker)cd docker && $$(docker compose version >/dev/null 2
 
 # What a recipe can be told: make bench QUICK=1 KEEP=1, make sim SEED=7, make sims N=500.
 QUICK ?=
+FULL  ?=
 SEED  ?= 1
 N     ?= 200
 SEEDS ?= 10000
@@ -70,9 +71,9 @@ help: ## List every recipe
 # ---- Run and measure ----
 
 .PHONY: bench
-bench: bench-programs ## Measure everything with three local nodes (QUICK=1: under 40 s; KEEP=1: keep the report)
-	$(BENCH) suite $(if $(QUICK),--quick) --out "$(REPORTS)"
-	$(if $(QUICK),,$(MAKE) cache-traces)
+bench: bench-programs ## Measure three local nodes in 2 minutes; fails at a missed service-level target (QUICK=1: under 40 s; FULL=1: every scenario; KEEP=1)
+	$(if $(FULL),$(MAKE) cache-traces)
+	$(BENCH) suite $(if $(QUICK),--quick) $(if $(FULL),--full) --out "$(REPORTS)"
 
 .PHONY: cache-traces
 cache-traces: bench-programs ## Hit rates under six traces, beside LRU and the optimum, with a picture; fails a tenth below LRU

@@ -8,7 +8,7 @@
 //! - [`load`]: one thread, one ring, all connections; closed and open loop.
 //! - [`scenario`]: what the connections do, step by step.
 //! - [`floor`]: what physics allows, measured on the same ring code and the same disk.
-//! - [`report`]: figures beside targets and floors, as a table, JSON, Markdown and a picture.
+//! - [`report`]: figures beside targets and floors, as a table, JSON and a web page.
 //! - [`chaos`]: real nodes under faults and load: killed, stopped, cut off, without room.
 //! - [`crowds`]: what becomes of latency when very many want, hold or leave something at one moment.
 //! - [`traces`]: what share of reads a cache of some size serves.

@@ -7,6 +7,7 @@ mod coherence;
 mod common;
 mod console;
 mod damage;
+mod existing;
 mod full_disk;
 mod http;
 mod lines;

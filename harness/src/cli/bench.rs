@@ -1,5 +1,6 @@
 //! What `run` and `suite` share: a cluster, loads one after the other, their floors, the report.
 
+use super::existing::Existing;
 use super::{ClusterArguments, Failure, ReadsChoice, WalChoice};
 use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
@@ -7,7 +8,9 @@ use crate::cluster::place::{Placement, place};
 use crate::cluster::weigh::Weight;
 use crate::cluster::{Cluster, ClusterConfig, file_system};
 use crate::floor::{Floor, FloorMeter, frame_bytes};
-use crate::load::{self, Go, LoadConfig, Progress};
+use crate::load::clients::library;
+use crate::load::names::Names;
+use crate::load::{self, Access, Go, LoadConfig, LoadError, LoadReport, Progress, Via};
 use crate::report::machine::{Disk, Origin};
 use crate::report::{ClusterReport, Latency, Report, ScenarioReport, distribution};
 use crate::scenario::Scenario;
@@ -15,6 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use node::storage::wal::Writer;
 use node::storage::wal::trial::trial;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -104,12 +108,18 @@ pub(super) enum Runner<'a> {
 /// A cluster under measurement. One serves all scenarios of a run.
 pub(super) struct Bench {
     // First, so that the cluster finds its directory empty of it.
-    floors: FloorMeter,
+    // An existing cluster has none: its disks and its network are not this machine's.
+    floors: Option<FloorMeter>,
     cluster: Option<Cluster>,
     // After the cluster, which stops its nodes in order.
     _containers: Option<Containers>,
-    placement: Placement,
-    report: ClusterReport,
+    addresses: Vec<SocketAddr>,
+    prefix: String,
+    has_keys: bool,
+    generator_cpus: Vec<usize>,
+    pub report: ClusterReport,
+    /// The most anonymous memory that all nodes together had at the end of a measurement, in bytes.
+    pub memory_bytes_max: u64,
     interrupted: Arc<AtomicBool>,
     disk: Disk,
     flags: Vec<String>,
@@ -162,29 +172,53 @@ impl Bench {
             }
         };
         if let Some(cluster) = &cluster {
-            report.startup_ms = cluster.nodes().iter().map(|node| node.startup_ms).collect();
-            report.leaders_ms = cluster.leaders_ms;
-            report.shards = cluster.topology_of(1).map_or(0, |topology| topology.shards);
-            eprintln!(
-                "{} nodes ready after {:.0} ms, all {} shards led after {:.0} ms",
-                report.nodes,
-                report.startup_ms.iter().copied().fold(0.0, f64::max),
-                report.shards,
-                report.leaders_ms
-            );
+            describe(cluster, &mut report);
         }
         Ok(Bench {
+            addresses: cluster.as_ref().map(Cluster::addresses).unwrap_or_default(),
             cluster,
             _containers,
-            floors,
-            placement,
-            report,
-            interrupted,
+            floors: Some(floors),
+            generator_cpus: placement.generator,
             disk,
+            notes,
+            ..Bench::new(report, flags, interrupted)
+        })
+    }
+
+    /// Prepares to load a cluster that runs already.
+    pub fn attach(existing: &Existing, flags: Vec<String>) -> Bench {
+        let Existing { addresses, prefix, topology } = existing;
+        let report = ClusterReport {
+            nodes: topology.nodes.len() as u32,
+            cores: topology.nodes.iter().map(|node| node.engines).max().unwrap_or(0),
+            shards: topology.shards,
+            placement: "an existing cluster".into(),
+            ..ClusterReport::default()
+        };
+        let bench = Bench::new(report, flags, interrupts());
+        let (nodes, shards) = (bench.report.nodes, bench.report.shards);
+        eprintln!("loading {nodes} nodes with {shards} shards under the prefix {prefix}");
+        Bench { addresses: addresses.clone(), prefix: prefix.clone(), ..bench }
+    }
+
+    fn new(report: ClusterReport, flags: Vec<String>, interrupted: Arc<AtomicBool>) -> Bench {
+        Bench {
+            floors: None,
+            cluster: None,
+            _containers: None,
+            addresses: Vec::new(),
+            prefix: Access::new(&[]).prefix.into(),
+            has_keys: false,
+            generator_cpus: Vec::new(),
+            report,
+            memory_bytes_max: 0,
+            interrupted,
+            disk: Disk::default(),
             flags,
             scenarios: Vec::new(),
-            notes,
-        })
+            notes: Vec::new(),
+        }
     }
 
     /// Weighs the nodes while nobody asks them anything.
@@ -199,115 +233,164 @@ impl Bench {
         self.report.idle_rss_anon_bytes = after.iter().map(|it| it.rss_anon_bytes).collect();
     }
 
-    /// Runs one load and adds it to the report. What it is compared with runs first, unless it did.
-    pub fn load(&mut self, config: LoadConfig) -> Result<(), Failure> {
-        let Some(scenario) = config.scenario.baseline() else { return self.measure(config) };
-        let off = LoadConfig { scenario, ..config.clone() };
-        let is_off = |it: &ScenarioReport| {
-            it.name == off.scenario.name()
-                && (it.connections, it.depth) == (off.connections, off.depth)
-        };
-        let at = match self.scenarios.iter().position(is_off) {
-            Some(at) => at,
-            None => {
-                self.measure(off)?;
-                self.scenarios.len() - 1
-            }
-        };
-        self.measure(config)?;
-        let (near, before) = self.scenarios.split_last_mut().expect("it was just measured");
-        near.compare(&before[at]);
+    /// Writes the keys once for all later loads, which must have the same number of keys and the same payload size.
+    pub fn write_keys(&mut self, keys: usize, value_bytes: usize) -> Result<(), Failure> {
+        let access = Access { prefix: &self.prefix, ..Access::new(&self.addresses) };
+        let written = library::write_keys(&access, keys, value_bytes);
+        written.map_err(|why| self.failure(Scenario::CachePut, why))?;
+        self.has_keys = true;
         Ok(())
     }
 
-    /// Runs one load and adds it, with its floor if it has one, to the report.
-    fn measure(&mut self, mut config: LoadConfig) -> Result<(), Failure> {
-        if self.interrupted.load(Ordering::Relaxed) {
-            return Err(Failure::Interrupted);
-        }
-        let scenario = config.scenario;
-        config.check().map_err(|why| Failure::Load { scenario, why })?;
-        config.cpus.clone_from(&self.placement.generator);
-        let (connections, depth) = (config.connections, config.depth);
-        let floor = if scenario.is_by_clients() {
-            None
-        } else {
-            let floor = self.floors.of(scenario, connections, depth, config.payload_bytes);
-            Some(floor.map_err(Failure::Floor)?)
+    /// Has the next loads measure their floors again, each part for `length`.
+    pub fn reset_floors(&mut self, length: Duration) {
+        self.floors.iter_mut().for_each(|floors| floors.reset(length));
+    }
+
+    /// Like [`Bench::load_via`], with the generator.
+    pub fn load(&mut self, config: LoadConfig) -> Result<(), Failure> {
+        self.load_via(Via::Wire, config)
+    }
+
+    /// Runs one load and adds it to the report. Its baseline runs first, unless the report has it.
+    pub fn load_via(&mut self, via: Via, config: LoadConfig) -> Result<(), Failure> {
+        let is_baseline = |it: &ScenarioReport| {
+            Some(it.name.as_str()) == config.scenario.baseline().map(Scenario::name)
+                && (it.connections, it.depth) == (config.connections, config.depth)
         };
-        if let Some(floor) = floor.filter(|_| scenario == Scenario::Floor) {
-            return self.add_floor(&config, floor);
+        if let Some(scenario) = config.scenario.baseline()
+            && !self.scenarios.iter().any(is_baseline)
+        {
+            self.load_via(via, LoadConfig { scenario, ..config.clone() })?;
         }
-        let cluster = self.cluster.as_mut().expect("a load has a cluster");
-        let addresses = cluster.addresses();
-        let bar = bar(&config);
-        let before = cluster.weights();
-        let mut cost = Vec::new();
-        let mut begun = before;
-        let mut measuring = false;
-        let mut listener = |progress: Progress| {
-            let now_measuring = progress.phase == "measuring";
-            if now_measuring && !measuring {
-                begun = cluster.weights();
-            }
-            if !now_measuring && measuring {
-                let ended = cluster.weights();
-                cost = ended.iter().zip(&begun).map(|(end, begin)| end.since(begin)).collect();
-            }
-            measuring = now_measuring;
-            bar.set_position((progress.done * BAR_STEPS) as u64);
-            bar.set_message(progress.phase);
-            let stop = self.interrupted.load(Ordering::Relaxed);
-            if stop { Go::Stop } else { Go::On }
-        };
-        let loaded = load::run(&config, &addresses, &mut listener);
-        bar.finish_and_clear();
-        if cost.is_empty() {
-            let ended = cluster.weights();
-            cost = ended.iter().zip(&begun).map(|(end, begin)| end.since(begin)).collect();
+        let mut report = self.measure(via, config.clone())?;
+        if let Some(baseline) = self.scenarios.iter().find(|it| is_baseline(it)) {
+            report.compare(baseline);
         }
-        if loaded.is_err() {
-            eprintln!("what the nodes say and wrote is kept in {}", cluster.witness().display());
-            // A node that ended is the reason, whatever the load made of it.
-            (1..=self.report.nodes).try_for_each(|node| cluster.check(node))?;
-        }
-        let loaded = loaded.map_err(|why| Failure::Load { scenario, why })?;
-        let report = ScenarioReport::of(&config, &loaded, &cost, floor);
         say(&report);
-        for node in 1..=self.report.nodes {
-            cluster.check(node)?;
-        }
         self.scenarios.push(report);
         Ok(())
     }
 
+    /// Runs one load, and returns it with its floor and its cost for the nodes.
+    pub fn measure(&mut self, via: Via, config: LoadConfig) -> Result<ScenarioReport, Failure> {
+        let LoadConfig { scenario, connections, depth, payload_bytes, .. } = config;
+        self.check_interrupt()?;
+        let floors = self.floors.as_mut().filter(|_| !scenario.is_by_clients());
+        let floor = floors.map(|it| it.of(scenario, connections, depth, payload_bytes));
+        let floor = floor.transpose().map_err(Failure::Floor)?;
+        if let Some(floor) = floor.filter(|_| scenario == Scenario::Floor) {
+            return self.floor_report(&config, floor);
+        }
+        let weigh = || self.cluster.as_ref().map(Cluster::weights).unwrap_or_default();
+        let (mut begun, mut ended, mut was_measuring) = (weigh(), None, false);
+        let loaded = self.run(via, &config, &mut |progress| {
+            if (progress.phase == "measuring") != was_measuring {
+                was_measuring = !was_measuring;
+                if was_measuring { begun = weigh() } else { ended = Some(weigh()) }
+            }
+        });
+        let ended = ended.unwrap_or_else(weigh);
+        let loaded = loaded.map_err(|why| self.failure(scenario, why))?;
+        self.check_nodes()?;
+        let cost: Vec<_> = ended.iter().zip(&begun).map(|(end, begin)| end.since(begin)).collect();
+        let memory_bytes = cost.iter().map(|it| it.rss_anon_bytes).sum();
+        self.memory_bytes_max = self.memory_bytes_max.max(memory_bytes);
+        Ok(ScenarioReport::of(&config, &loaded, &cost, floor))
+    }
+
+    /// Like [`Bench::measure`], but without floor and cost. Reading the cost pauses the generator, which a short open
+    /// loop would count as latency.
+    pub fn measure_latency(&mut self, config: &LoadConfig) -> Result<ScenarioReport, Failure> {
+        let loaded = self.run(Via::Wire, config, &mut |_| {});
+        let loaded = loaded.map_err(|why| self.failure(config.scenario, why))?;
+        Ok(ScenarioReport::of(config, &loaded, &[], None))
+    }
+
+    fn run(
+        &self,
+        via: Via,
+        config: &LoadConfig,
+        on_progress: &mut (dyn FnMut(Progress) + Send),
+    ) -> Result<LoadReport, LoadError> {
+        let config = LoadConfig { cpus: self.generator_cpus.clone(), ..config.clone() };
+        let Bench { addresses, prefix, has_keys, interrupted, .. } = self;
+        let bar = bar(via, &config);
+        let access = Access { addresses, via, prefix, has_keys: *has_keys };
+        let loaded = load::run_with(&config, &access, &mut |progress| {
+            on_progress(progress);
+            bar.set_position((progress.done * BAR_STEPS) as u64);
+            bar.set_message(progress.phase);
+            if interrupted.load(Ordering::Relaxed) { Go::Stop } else { Go::On }
+        });
+        bar.finish_and_clear();
+        loaded
+    }
+
+    /// Keeps the evidence of a failed load, and returns the cause.
+    fn failure(&mut self, scenario: Scenario, why: LoadError) -> Failure {
+        if let Some(cluster) = &mut self.cluster
+            && !matches!(why, LoadError::Interrupted)
+        {
+            eprintln!(
+                "the nodes' data, logs and status are kept in {}",
+                cluster.witness().display()
+            );
+        }
+        // A node that has ended is the cause, whatever the load made of it.
+        self.check_nodes().err().unwrap_or(Failure::Load { scenario, why })
+    }
+
+    fn check_nodes(&mut self) -> Result<(), Failure> {
+        let Some(cluster) = &mut self.cluster else { return Ok(()) };
+        Ok((1..=self.report.nodes).try_for_each(|node| cluster.check(node))?)
+    }
+
+    fn check_interrupt(&self) -> Result<(), Failure> {
+        if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
+    }
+
     /// The floor as a scenario of its own: the echo's latencies at the shape.
-    fn add_floor(&mut self, config: &LoadConfig, floor: Floor) -> Result<(), Failure> {
+    fn floor_report(
+        &mut self,
+        config: &LoadConfig,
+        floor: Floor,
+    ) -> Result<ScenarioReport, Failure> {
+        let floors = self.floors.as_mut().expect("it has measured this floor");
         let sizes = frame_bytes(config.scenario, config.payload_bytes);
-        let seconds = self.floors.length.as_secs_f64();
-        let echo = self.floors.echo(config.connections, config.depth, sizes);
+        let mut report = ScenarioReport::of(config, &LoadReport::default(), &[], Some(floor));
+        report.seconds = floors.length.as_secs_f64();
+        let echo = floors.echo(config.connections, config.depth, sizes);
         let latencies = &echo.map_err(Failure::Floor)?.latencies;
-        let load = load::LoadReport::default();
-        let mut report = ScenarioReport::of(config, &load, &[], Some(floor));
         report.ops_per_s = floor.ops_per_s;
         report.operations = latencies.len();
-        report.seconds = seconds;
         report.latency_us = Latency::of(latencies);
         report.distribution = distribution(latencies);
         report.ops_of_floor = Some(1.0);
         report.p50_of_floor = None;
-        say(&report);
-        self.scenarios.push(report);
-        Ok(())
+        Ok(report)
     }
 
-    /// Stops one node and starts it again: how long does a node take after all that?
-    pub fn restart(&mut self) -> Result<(), Failure> {
-        if let Some(cluster) = &mut self.cluster {
-            cluster.stop_node(1)?;
-            let took = cluster.restart(1, &[])?;
-            self.report.restart_after_ms = Some(took.as_secs_f64() * 1e3);
+    /// Kills the leader of shard 0 and starts it again. Records the time until a write to that shard succeeds, if the
+    /// other nodes are a majority, and the time that the node takes to start.
+    pub fn kill_leader(&mut self) -> Result<(), Failure> {
+        self.check_interrupt()?;
+        let Some(cluster) = &mut self.cluster else { return Ok(()) };
+        let mut names = Names::new(self.report.shards);
+        let key = names.add_in("bench/election", 0);
+        let client = library::connect(&self.addresses).map_err(Failure::Election)?;
+        let write = || client.cache().put(names.get(key), "").wait().map_err(Failure::Election);
+        write()?;
+        let leader = cluster.wait_leaders()?.leader_of(0).expect("every shard has a leader");
+        let killed = Instant::now();
+        cluster.kill(leader)?;
+        if self.report.nodes >= 3 {
+            write()?;
+            self.report.election_ms.push(killed.elapsed().as_secs_f64() * 1e3);
         }
+        let took = cluster.restart(leader, &[])?;
+        self.report.restart_after_ms.get_or_insert(took.as_secs_f64() * 1e3);
+        client.close();
         Ok(())
     }
 
@@ -339,8 +422,29 @@ impl Bench {
             cluster: self.report,
             violations_total: self.scenarios.iter().map(|it| it.violations_total).sum(),
             scenarios: self.scenarios,
+            sweep: None,
+            service_levels: Vec::new(),
             notes: self.notes,
         })
+    }
+}
+
+/// Records and prints how a cluster has started. `.ci/flamegraph` reads the lines about the processes.
+fn describe(cluster: &Cluster, report: &mut ClusterReport) {
+    let topology = cluster.topology_of(1).ok();
+    report.startup_ms = cluster.nodes().iter().map(|node| node.startup_ms).collect();
+    report.leaders_ms = cluster.leaders_ms;
+    report.shards = topology.as_ref().map_or(0, |topology| topology.shards);
+    for process in cluster.nodes() {
+        let (node, shards) = (process.node, report.shards);
+        let leads =
+            |shard: &u32| topology.as_ref().and_then(|it| it.leader_of(*shard)) == Some(node);
+        eprintln!(
+            "node {node}: process {}, ready after {:.0} ms, leads {} of {shards} shards",
+            cluster.pid(node).unwrap_or_default(),
+            process.startup_ms,
+            (0..shards).filter(leads).count(),
+        );
     }
 }
 
@@ -371,11 +475,11 @@ fn say(report: &ScenarioReport) {
 }
 
 /// A progress bar, which is only drawn on a terminal.
-fn bar(config: &LoadConfig) -> ProgressBar {
+fn bar(via: Via, config: &LoadConfig) -> ProgressBar {
     let bar = ProgressBar::new(BAR_STEPS as u64);
-    let style = ProgressStyle::with_template("{prefix:<26} [{bar:40}] {msg}");
+    let style = ProgressStyle::with_template("{prefix:<30} [{bar:40}] {msg}");
     bar.set_style(style.expect("the template is well-formed").progress_chars("=> "));
-    bar.set_prefix(format!("{} {} x {}", config.scenario, config.connections, config.depth));
+    bar.set_prefix(format!("{} {via} {} x {}", config.scenario, config.connections, config.depth));
     bar
 }
 

@@ -3,6 +3,7 @@
 mod backlog;
 mod bench;
 mod chaos;
+mod existing;
 mod library;
 mod nodes;
 mod crowds;
@@ -19,7 +20,7 @@ use crate::cluster::launch::{LAUNCH, become_program};
 use crate::cluster::place::Pin;
 use crate::cluster::{ClusterError, Keep};
 use crate::crowds::CrowdError;
-use crate::load::LoadError;
+use crate::load::{LoadError, Via};
 use crate::scenario::{CONTENDED_NAMES, Scenario};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::io;
@@ -30,6 +31,8 @@ use std::process::ExitCode;
 const EXIT_VIOLATED: u8 = 3;
 /// Faults that were asked for can't be done here.
 const EXIT_NOT_RUN: u8 = 4;
+/// A service-level target was missed.
+const EXIT_MISSED: u8 = 5;
 /// The run was stopped from outside.
 const EXIT_INTERRUPTED: u8 = 130;
 
@@ -57,6 +60,7 @@ SCENARIOS:
   invalidation     write one line of which --connections near caches have a copy
   watch            write lines that --connections clients watch, at a --rate or one after the other
   mixed            a lock, a queue, a write and a read in turn
+  http             mixed, over HTTP
   floor            what physics allows: loopback echo and durable append, no cluster
 
 CHECKS:
@@ -67,11 +71,14 @@ CHECKS:
   in order. A broken promise fails the run, whatever its speed.
 
 EXAMPLES:
-  The whole benchmark, as `make bench` does it:
+  The benchmark, as `make bench` does it:
       tercet-bench suite --out target/bench-reports
 
   One scenario for ten seconds, the figures into a file:
       tercet-bench run --scenario locks --connections 64 --depth 16 --seconds 10 --json locks.json
+
+  The same through the Rust library, from 64 threads, on a cluster that runs already:
+      tercet-bench run --scenario locks --via library --servers 10.0.0.1,10.0.0.2,10.0.0.3
 
   How long a lock takes from a release to the next holder, when all want the same one:
       tercet-bench run --scenario locks-contended --names 1
@@ -83,7 +90,7 @@ EXAMPLES:
       tercet-bench run --scenario near-cache
       tercet-bench run --scenario invalidation --connections 1000
 
-  All that queues have targets for:
+  All scenarios of queues:
       tercet-bench run --queues
       tercet-bench queue-backlog
 
@@ -107,6 +114,7 @@ EXIT CODES:
     1  the cluster or the load could not run; the reason and the end of the node's log are shown
     2  a flag is not known or malformed
     3  a check failed: a promise of Tercet was broken
+    5  suite: a service-level target was missed
   130  interrupted";
 
 /// Loads Tercet, measures it, and checks what came back.
@@ -119,9 +127,9 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Start local nodes, load them with scenarios one after the other, and stop them.
+    /// Load local nodes, or an existing cluster, with scenarios one after the other.
     Run(RunArguments),
-    /// Measure every scenario at 64 x 1, 64 x 16 and 1 x 1, and write a report.
+    /// Measure locks, queues and the cache, judge the service-level targets, and write a report.
     Suite(SuiteArguments),
     /// Compare two builds of the server: a cluster of each, loaded in turns.
     Pair(PairArguments),
@@ -219,9 +227,19 @@ struct RunArguments {
         value_name = "S[,S...]"
     )]
     scenario: Vec<Scenario>,
-    /// Measure all scenarios of queues, each at the shape of its target.
+    /// Measure all scenarios of queues, each at its usual shape.
     #[arg(long, conflicts_with_all = ["scenario", "connections", "depth", "payload", "rate"])]
     queues: bool,
+    /// The interface to load. The library and HTTP run locks, queue, cache-put, cache-get, cache-mixed and mixed.
+    #[arg(long, value_enum, default_value_t = Via::Wire)]
+    via: Via,
+    /// Load this existing cluster instead of starting nodes. All names begin with a random prefix, under which the keys and
+    /// queues are deleted at the end, also after Ctrl-C. The load slows other clients, and a full cache evicts their keys.
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT[,...]")]
+    #[arg(conflicts_with_all = [
+        "docker", "nodes", "cores", "shards", "pin", "wal", "reads", "tercetd", "data_dir", "keep", "node_flag",
+    ])]
+    servers: Vec<String>,
     /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for queue-push-delivery]
     #[arg(long, value_name = "C")]
     connections: Option<usize>,
@@ -261,10 +279,13 @@ struct RunArguments {
 struct SuiteArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Under 40 seconds instead of under seven minutes: coarser figures, no near caches or watches, and of queues only `queue`.
+    /// Take under 40 seconds instead of about 2 minutes: 1 short round instead of 3.
     #[arg(long)]
     quick: bool,
-    /// Where report.json, report.md and latency.svg are written.
+    /// Also measure every other scenario once, which takes about 5 more minutes.
+    #[arg(long, conflicts_with = "quick")]
+    full: bool,
+    /// The directory for report.html, report.json and offered-load.svg.
     #[arg(long, default_value = "target/bench-reports", value_name = "DIR")]
     out: PathBuf,
 }
@@ -366,8 +387,27 @@ enum Failure {
     /// What this machine does not allow.
     #[error("NOT RUN on this machine (see above; --faults leaves faults out): {0}")]
     NotRun(String),
+    /// The existing cluster was not found.
+    #[error("--servers: {0}")]
+    Servers(String),
+    /// The existing cluster still has data of the run.
+    #[error(
+        "cleaning up failed: {why}. Delete the keys and queues whose names begin with {prefix}"
+    )]
+    CleanUp {
+        /// The prefix of the run's names.
+        prefix: String,
+        /// The cause.
+        why: Box<client::Error>,
+    },
+    /// A write failed before or after a leader was killed.
+    #[error("measuring an election: {0}")]
+    Election(client::Error),
+    /// The service-level targets that were missed.
+    #[error("MISSED service-level targets: {0}")]
+    Missed(String),
     /// Ctrl-C.
-    #[error("interrupted; the nodes are stopped")]
+    #[error("interrupted")]
     Interrupted,
 }
 
@@ -423,6 +463,7 @@ pub fn main() -> ExitCode {
                 | Failure::Load { why: LoadError::Interrupted, .. } => {
                     ExitCode::from(EXIT_INTERRUPTED)
                 }
+                Failure::Missed(_) => ExitCode::from(EXIT_MISSED),
                 Failure::NotRun(_) => ExitCode::from(EXIT_NOT_RUN),
                 _ => ExitCode::FAILURE,
             }

@@ -10,10 +10,15 @@ use super::bench::{cluster_config, data_dir};
 use super::{Failure, PairArguments};
 use crate::cluster::Cluster;
 use crate::cluster::weigh::Weight;
-use crate::load::{self, Go, LoadConfig, Owners, Patience, Progress};
-use crate::scenario::{CONTENDED_NAMES, Scenario};
+use crate::load::{self, Go, LoadConfig, Owners, Progress};
+use crate::report::spread::Spread;
+use crate::scenario::Scenario;
+use client::limits::LEVEL_RISES_WITHIN;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// The feature level from which the library acquires every lock on behalf of a transaction.
+const TRANSACTIONS_LEVEL: u64 = 6;
 
 /// What one load of one of the two came to.
 struct Figure {
@@ -35,9 +40,12 @@ pub(super) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
     let (dir, mut violations) = (data_dir(&arguments.cluster)?, 0);
     for life in 0..arguments.lives {
         let clusters = [start(arguments, &dir, 0)?, start(arguments, &dir, 1)?];
+        // Both get the same requests, so the older build decides.
+        let is_recent = clusters.iter().all(knows_transactions);
+        let owners = if is_recent { Owners::Alone } else { Owners::Sessions };
         for (cell, lives) in cells.iter().zip(&mut lives) {
             let mut rounds = Vec::new();
-            let mut config = load_config(arguments, *cell);
+            let mut config = LoadConfig { owners, ..load_config(arguments, *cell) };
             for round in 0..arguments.rounds {
                 let mut both = [None, None];
                 for at in [round % 2, 1 - round % 2].map(|at| at as usize) {
@@ -73,22 +81,27 @@ fn start(arguments: &PairArguments, dir: &Path, at: usize) -> Result<Cluster, Fa
     Ok(Cluster::start(config)?)
 }
 
-fn load_config(arguments: &PairArguments, (scenario, (connections, depth)): Cell) -> LoadConfig {
+fn load_config(arguments: &PairArguments, (scenario, shape): Cell) -> LoadConfig {
     LoadConfig {
-        scenario,
-        connections,
-        depth,
         measure: Duration::from_secs_f64(arguments.seconds),
         warmup: Duration::from_secs_f64(arguments.seconds / 2.0),
-        payload_bytes: 128,
         keys: arguments.keys,
-        names: CONTENDED_NAMES,
-        owners: Owners::Sessions,
-        rate: None,
-        cpus: Vec::new(),
         seed: 1,
-        patience: Patience::default(),
+        ..LoadConfig::new(scenario, shape)
     }
+}
+
+/// Returns whether a cluster knows the library's usual acquire, or comes to know it within the time that the library waits.
+fn knows_transactions(cluster: &Cluster) -> bool {
+    let until = Instant::now() + LEVEL_RISES_WITHIN;
+    let level = || cluster.status(1).and_then(|status| status["level"].as_u64());
+    while level().is_none_or(|level| level < TRANSACTIONS_LEVEL) {
+        if Instant::now() > until {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    true
 }
 
 fn measure(cluster: &Cluster, config: &LoadConfig) -> Result<(Figure, u64), Failure> {
@@ -125,32 +138,17 @@ impl Figure {
 
 fn say((scenario, (connections, depth)): Cell, lives: &[[Figure; 2]]) {
     let [before, after] = [0, 1].map(|at| Figure::median(lives, at).ops_per_s);
-    let ratios = || lives.iter().map(|[before, after]| after.ops_per_s / before.ops_per_s);
+    let ratio = Spread::of(lives.iter().map(|[before, after]| after.ops_per_s / before.ops_per_s));
     let cpu = median(lives.iter().map(|[before, after]| after.cpu_us / before.cpu_us));
-    let (lowest, highest) = (ratios().fold(f64::MAX, f64::min), ratios().fold(0.0, f64::max));
     println!(
         "{:<16} {:>7} {before:>11.0} {after:>11.0} {:>7.3} {:>15} {cpu:>11.3}",
         scenario.to_string(),
         format!("{connections}x{depth}"),
-        median(ratios()),
-        format!("{lowest:.3} to {highest:.3}"),
+        ratio.median,
+        format!("{:.3} to {:.3}", ratio.low, ratio.high),
     );
 }
 
 fn median(of: impl Iterator<Item = f64>) -> f64 {
-    let mut all: Vec<f64> = of.collect();
-    all.sort_by(f64::total_cmp);
-    let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
-    f64::midpoint(low, high)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_median_of_an_even_number_lies_between_the_two_in_the_middle() {
-        assert_eq!(median([4.0, 1.0, 2.0, 100.0].into_iter()), 3.0);
-        assert_eq!(median([4.0, 1.0, 100.0].into_iter()), 4.0);
-    }
+    Spread::of(of).median
 }

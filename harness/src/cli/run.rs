@@ -1,10 +1,11 @@
 //! `tercet-bench run`: scenarios at one shape.
 
 use super::bench::{Bench, Runner, write};
+use super::existing::Existing;
 use super::suite::QUEUES;
 use super::{Failure, RunArguments};
-use crate::load::{LoadConfig, Owners};
-use crate::report::table;
+use crate::load::LoadConfig;
+use crate::report::{Report, table};
 use crate::scenario::Scenario;
 use std::time::Duration;
 
@@ -15,6 +16,36 @@ const IDLE_LENGTH: Duration = Duration::from_millis(1000);
 
 /// Runs it. Gives the number of broken promises.
 pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, Failure> {
+    let loads = loads(arguments)?;
+    if arguments.servers.is_empty() {
+        let runner = match &arguments.docker {
+            _ if loads.iter().all(|it| it.scenario == Scenario::Floor) => Runner::Nothing,
+            Some(image) => Runner::Docker(image),
+            None => Runner::Local,
+        };
+        let bench = Bench::start(&arguments.cluster, flags, runner, FLOOR_LENGTH)?;
+        return measure(arguments, bench, loads).map(|report| report.violations_total);
+    }
+    loads.iter().try_for_each(|it| Existing::admit(it.scenario, arguments.via))?;
+    let existing = Existing::find(&arguments.servers)?;
+    let measured = measure(arguments, Bench::attach(&existing, flags), loads);
+    let cleaned = existing.clean_up();
+    match (measured, cleaned) {
+        (Ok(report), Ok(())) => Ok(report.violations_total),
+        (Ok(report), Err(failure)) if report.violations_total > 0 => {
+            eprintln!("tercet-bench: {failure}");
+            Ok(report.violations_total)
+        }
+        (Ok(_), Err(failure)) | (Err(failure), Ok(())) => Err(failure),
+        (Err(first), Err(failure)) => {
+            eprintln!("tercet-bench: {first}");
+            Err(failure)
+        }
+    }
+}
+
+/// Returns the loads that the arguments ask for, if all of them are valid.
+fn loads(arguments: &RunArguments) -> Result<Vec<LoadConfig>, Failure> {
     let cell = |it: &Scenario| {
         let connections = arguments.connections.unwrap_or(it.connections_usual());
         (*it, (connections, arguments.depth), arguments.payload)
@@ -24,29 +55,31 @@ pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, F
     } else {
         arguments.scenario.iter().map(cell).collect()
     };
-    let runner = match &arguments.docker {
-        _ if cells.iter().all(|it| it.0 == Scenario::Floor) => Runner::Nothing,
-        Some(image) => Runner::Docker(image),
-        None => Runner::Local,
-    };
-    let mut bench = Bench::start(&arguments.cluster, flags, runner, FLOOR_LENGTH)?;
-    bench.idle(IDLE_LENGTH);
-    for (scenario, (connections, depth), payload_bytes) in cells {
-        bench.load(LoadConfig {
-            scenario,
-            connections,
-            depth,
+    let load = |(scenario, shape, payload_bytes)| {
+        let config = LoadConfig {
             measure: Duration::from_secs_f64(arguments.seconds.clamp(0.01, 1e6)),
             warmup: Duration::from_secs_f64(arguments.warmup.clamp(0.0, 1e6)),
             payload_bytes,
             keys: arguments.keys,
             names: arguments.names,
-            owners: Owners::Sessions,
             rate: arguments.rate,
-            cpus: Vec::new(),
-            seed: 0,
-            patience: Default::default(),
-        })?;
+            ..LoadConfig::new(scenario, shape)
+        };
+        let checked = config.check_via(arguments.via.of(scenario));
+        checked.map(|()| config).map_err(|why| Failure::Load { scenario, why })
+    };
+    cells.into_iter().map(load).collect()
+}
+
+/// Runs the loads, prints the table and writes the JSON file.
+fn measure(
+    arguments: &RunArguments,
+    mut bench: Bench,
+    loads: Vec<LoadConfig>,
+) -> Result<Report, Failure> {
+    bench.idle(IDLE_LENGTH);
+    for config in loads {
+        bench.load_via(arguments.via, config)?;
     }
     bench.weigh();
     let report = bench.finish()?;
@@ -54,5 +87,5 @@ pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, F
     if let Some(path) = &arguments.json {
         write(path, &report.json())?;
     }
-    Ok(report.violations_total)
+    Ok(report)
 }

@@ -1,26 +1,39 @@
-//! `tercet-bench suite`: what `make bench` runs.
+//! `tercet-bench suite`, which `make bench` runs.
 //!
-//! One cluster serves all scenarios, one after the other, as a cluster in use would: so the last of
-//! them meets a journal that was reused many times, and its size, a node's memory and its start
-//! after all that can be told.
+//! One cluster serves all loads. A round measures every row of the table with its floor, and then puts in an open loop at
+//! rising rates. Each row's measurements are thus spread over the whole run, and a slow minute affects all rows alike. Every
+//! figure is the median of the rounds. With `--full`, all other scenarios follow, once each. Last, leaders are killed.
 
 use super::bench::{Bench, Runner, write};
 use super::{Failure, SuiteArguments};
-use crate::load::{LoadConfig, Owners};
-use crate::report::{ScenarioReport, markdown, picture, table};
+use crate::load::{LoadConfig, Via};
+use crate::report::sweep::{SHARES, Sweep, SweepRound};
+use crate::report::{Report, ScenarioReport, html, picture, service, table};
 use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
+use std::path::Path;
 use std::time::Duration;
 
-const KEYS: usize = 100_000;
-const KEYS_QUICK: usize = 20_000;
+/// Connections and depth.
+type Shape = (usize, usize);
 
-/// Connections and depth, what is measured there, and on how many locks where everybody wants the same.
-const SHAPES: [(usize, usize, &[Scenario], usize); 5] = [
-    (64, 1, &FULL, CONTENDED_NAMES),
-    (64, 1, &[Scenario::LocksContended], 1),
-    (64, 16, &FULL, CONTENDED_NAMES),
-    (64, 16, &[Scenario::LocksContended], 1),
-    (1, 1, &ALONE, CONTENDED_NAMES),
+const LONE: Shape = (1, 1);
+const PIPELINED: Shape = (64, 16);
+
+/// The ways in which the table loads each service.
+const WAYS: [(Via, Shape); 5] = [
+    (Via::Wire, LONE),
+    (Via::Wire, service::SHAPE),
+    (Via::Wire, PIPELINED),
+    (Via::Library, service::SHAPE),
+    (Via::Http, service::SHAPE),
+];
+
+/// The generator's loads of `--full`: a shape, its scenarios, and the number of contended locks.
+const SHAPES: [(Shape, &[Scenario], usize); 4] = [
+    ((64, 1), &FURTHER, CONTENDED_NAMES),
+    ((64, 1), &[Scenario::LocksContended], 1),
+    (PIPELINED, &FURTHER, CONTENDED_NAMES),
+    (PIPELINED, &[Scenario::LocksContended], 1),
 ];
 
 /// What clients load, how many of them and with how many threads each, and writes a second in an open loop.
@@ -36,13 +49,11 @@ const BY_CLIENTS: [ByClients; 8] = [
     (Scenario::Watch, (16, 1), None),
     (Scenario::Watch, (16, 1), Some(2_000.0)),
 ];
-const WARMUP_BY_CLIENTS: Duration = Duration::from_millis(500);
-const MEASURE_BY_CLIENTS: Duration = Duration::from_millis(2_000);
 
 /// A scenario, its connections and depth, and the bytes of a payload.
 pub(super) type Cell = (Scenario, (usize, usize), usize);
 
-/// What is measured of queues. [`SHAPES`] has the first one too. What leaves the nodes most to clear away is last.
+/// What is measured of queues. The table has the first one too. What leaves the nodes most to clear away is last.
 pub(super) const QUEUES: [Cell; 8] = [
     (Scenario::Queue, (64, 16), PAYLOAD_BYTES),
     (Scenario::QueuePushDelivery, (2, 1), PAYLOAD_BYTES),
@@ -54,149 +65,168 @@ pub(super) const QUEUES: [Cell; 8] = [
     (Scenario::QueuePush, (64, 16), PAYLOAD_BYTES),
 ];
 
-const ALONE: [Scenario; 4] =
-    [Scenario::Locks, Scenario::Queue, Scenario::CachePut, Scenario::CacheGet];
-
-const FULL: [Scenario; 11] = [
-    Scenario::Locks,
+/// The scenarios that `--full` adds at 64 x 1 and 64 x 16.
+const FURTHER: [Scenario; 7] = [
     Scenario::LocksContended,
     Scenario::LocksShared,
     Scenario::Semaphore,
     Scenario::Multilock,
     Scenario::Deadlock,
-    Scenario::Queue,
-    Scenario::CachePut,
-    Scenario::CacheGet,
     Scenario::CacheMixed,
     Scenario::Mixed,
 ];
 
-/// How long everything takes.
+/// The warm-up and the measurement of one load, in milliseconds.
+#[derive(Clone, Copy)]
+struct Length(u64, u64);
+
+/// The lengths of everything in a run.
 struct Pace {
-    warmup_first: Duration,
-    warmup: Duration,
-    measure: Duration,
+    /// The number of rounds, and of leaders that are killed.
+    rounds: usize,
+    row: Length,
+    sweep: Length,
+    /// The length of each part of a floor.
     floor: Duration,
     idle: Duration,
     keys: usize,
-    by_clients: &'static [ByClients],
-    queues: &'static [Cell],
 }
 
-const FULL_PACE: Pace = Pace {
-    warmup_first: Duration::from_millis(3_000),
-    warmup: Duration::from_millis(1_500),
-    measure: Duration::from_millis(5_500),
-    floor: Duration::from_millis(700),
-    idle: Duration::from_millis(3_000),
-    keys: KEYS,
-    by_clients: &BY_CLIENTS,
-    queues: QUEUES.split_at(1).1,
+const DEFAULT_PACE: Pace = Pace {
+    rounds: 3,
+    row: Length(250, 900),
+    sweep: Length(150, 600),
+    floor: Duration::from_millis(150),
+    idle: Duration::from_millis(1_000),
+    keys: 100_000,
 };
 
 const QUICK_PACE: Pace = Pace {
-    warmup_first: Duration::from_millis(1_000),
-    warmup: Duration::from_millis(250),
-    measure: Duration::from_millis(750),
-    floor: Duration::from_millis(150),
-    idle: Duration::from_millis(1_000),
-    keys: KEYS_QUICK,
-    // They would take too long.
-    by_clients: &[],
-    queues: &[],
+    rounds: 1,
+    row: Length(200, 500),
+    sweep: Length(100, 400),
+    floor: Duration::from_millis(100),
+    idle: Duration::from_millis(500),
+    keys: 20_000,
 };
 
-/// Runs it. Gives the number of broken promises.
+/// The lengths of the loads and floors that `--full` adds.
+const FURTHER_LENGTH: Length = Length(1_500, 5_500);
+const BY_CLIENTS_LENGTH: Length = Length(500, 2_000);
+const FURTHER_FLOOR: Duration = Duration::from_millis(700);
+
+/// Runs the suite, and returns the number of violated guarantees.
 pub(super) fn suite(arguments: &SuiteArguments, flags: Vec<String>) -> Result<u64, Failure> {
-    let pace = if arguments.quick { QUICK_PACE } else { FULL_PACE };
+    let pace = if arguments.quick { QUICK_PACE } else { DEFAULT_PACE };
     let mut bench = Bench::start(&arguments.cluster, flags, Runner::Local, pace.floor)?;
     bench.idle(pace.idle);
-    let mut warmup = pace.warmup_first;
-    for (connections, depth, scenarios, names) in SHAPES {
-        for scenario in scenarios.iter().copied() {
-            let shape = (connections, depth);
-            bench.load(LoadConfig { warmup, names, ..load_config(&pace, scenario, shape) })?;
-            warmup = pace.warmup;
-        }
-    }
-    // Before the clients come, as it was when there were no such loads: so reports can be compared.
+    bench.write_keys(pace.keys, PAYLOAD_BYTES)?;
+    let sweep = measure_rounds(&mut bench, &pace)?;
+    bench.report.rss_anon_bytes_max = Some(bench.memory_bytes_max);
     bench.weigh();
-    for (scenario, shape, rate) in pace.by_clients.iter().copied() {
-        let (warmup, measure) = (WARMUP_BY_CLIENTS, MEASURE_BY_CLIENTS);
-        bench.load(LoadConfig { warmup, measure, rate, ..load_config(&pace, scenario, shape) })?;
+    if arguments.full {
+        measure_further(&mut bench, &pace)?;
     }
-    for (scenario, shape, payload_bytes) in pace.queues.iter().copied() {
-        bench.load(LoadConfig { payload_bytes, ..load_config(&pace, scenario, shape) })?;
-    }
-    bench.restart()?;
-    if arguments.quick {
-        bench.notes.push("measured with --quick: short, so the figures are coarse".into());
-    }
+    eprintln!("killing leaders");
+    (0..pace.rounds).try_for_each(|_| bench.kill_leader())?;
+    let Length(warmup_ms, measure_ms) = pace.row;
     bench.notes.push(format!(
-        "closed loop, {PAYLOAD_BYTES}-byte payloads, {} keys; one cluster for all scenarios, one after \
-         the other; warm-up {:.1} s, the first {:.1} s",
-        pace.keys,
-        pace.warmup.as_secs_f64(),
-        pace.warmup_first.as_secs_f64()
+        "{PAYLOAD_BYTES}-byte payloads and {} keys, on one cluster. Rounds: {}, in which each row was warmed up for \
+         {warmup_ms} ms and measured for {measure_ms} ms.",
+        pace.keys, pace.rounds
     ));
-    if !pace.by_clients.is_empty() {
-        bench.notes.push(format!(
-            "near-cache, invalidation and watch: clients with their own threads, after the nodes were weighed; warm-up {:.1} s",
-            WARMUP_BY_CLIENTS.as_secs_f64()
-        ));
-    }
-    let report = bench.finish()?;
-    let svg = arguments.out.join("latency.svg");
-    write(&arguments.out.join("report.json"), &report.json())?;
-    write(&arguments.out.join("report.md"), &markdown::render(&report, Some("latency.svg")))?;
-    let drawn: Vec<ScenarioReport> = report
-        .scenarios
-        .iter()
-        .filter(|it| (it.connections, it.depth) == (64, 1) && it.floor.is_some())
-        .cloned()
-        .collect();
-    picture::draw(&svg, &drawn).map_err(Failure::Picture)?;
+    let mut report = bench.finish()?;
+    report.violations_total += sweep.points.iter().map(|it| it.violations_total).sum::<u64>();
+    report.sweep = Some(sweep);
+    report.service_levels = service::judge(&report);
     println!("{}", table::render(&report));
-    println!("{}", summary(&report.cluster));
-    println!("written: {}/report.json report.md latency.svg", arguments.out.display());
+    write_files(&report, &arguments.out)?;
+    let missed = report.service_levels.iter().filter(|it| !it.met);
+    let missed: Vec<String> = missed.map(|it| format!("{} ({})", it.target, it.measured)).collect();
+    if report.violations_total == 0 && !missed.is_empty() {
+        return Err(Failure::Missed(missed.join("; ")));
+    }
     Ok(report.violations_total)
 }
 
-fn load_config(
-    pace: &Pace,
-    scenario: Scenario,
-    (connections, depth): (usize, usize),
-) -> LoadConfig {
-    LoadConfig {
-        scenario,
-        connections,
-        depth,
-        measure: pace.measure,
-        warmup: pace.warmup,
-        payload_bytes: PAYLOAD_BYTES,
-        keys: pace.keys,
-        names: CONTENDED_NAMES,
-        owners: Owners::Sessions,
-        rate: None,
-        cpus: Vec::new(),
-        seed: 0,
-        patience: Default::default(),
+/// Returns the rows of the table, in the order in which they are measured and shown.
+fn rows() -> Vec<(Scenario, Via, Shape)> {
+    let mut rows = Vec::new();
+    for scenario in service::SERVICES {
+        rows.extend(WAYS.map(|(via, shape)| (scenario, via, shape)));
+        if scenario == Scenario::Queue {
+            rows.push((Scenario::QueuePush, Via::Wire, service::SHAPE));
+        }
     }
+    rows
 }
 
-/// What the nodes took, in one line.
-fn summary(cluster: &crate::report::ClusterReport) -> String {
-    let mib = |bytes: &[u64]| bytes.iter().sum::<u64>() as f64 / f64::from(1 << 20);
-    let most = |ms: &[f64]| ms.iter().copied().fold(0.0, f64::max);
-    let wal = cluster.wal_bytes.iter().copied().max().unwrap_or(0) as f64 / f64::from(1 << 20);
-    format!(
-        "nodes: ready in {:.0} ms, after everything again in {:.0} ms; anonymous memory {:.0} MiB \
-         idle, {:.0} MiB after, all together; idle CPU {:.1} % of one, all together; largest \
-         journal {wal:.0} MiB",
-        most(&cluster.startup_ms),
-        cluster.restart_after_ms.unwrap_or_default(),
-        mib(&cluster.idle_rss_anon_bytes),
-        mib(&cluster.rss_anon_bytes),
-        cluster.idle_cpu_percent.iter().sum::<f64>(),
-    )
+/// Measures all rounds, adds the table's rows to the report, and returns the open-loop sweep.
+fn measure_rounds(bench: &mut Bench, pace: &Pace) -> Result<Sweep, Failure> {
+    let rows = rows();
+    let mut measured = vec![Vec::new(); rows.len()];
+    let mut sweeps = Vec::new();
+    for round in 1..=pace.rounds {
+        eprintln!("round {round} of {}", pace.rounds);
+        bench.reset_floors(pace.floor);
+        for ((scenario, via, shape), measured) in rows.iter().copied().zip(&mut measured) {
+            measured.push(bench.measure(via, load_config(pace, scenario, shape, pace.row))?);
+        }
+        let puts = |shape| {
+            let at = rows.iter().position(|row| *row == (Scenario::CachePut, Via::Wire, shape));
+            &measured[at.expect("the table has these puts")][round - 1]
+        };
+        let (lone_p50_us, saturation_per_s) =
+            (puts(LONE).latency_us.p50, puts(PIPELINED).ops_per_s);
+        let mut points = Vec::new();
+        for share in SHARES {
+            let config = load_config(pace, Scenario::CachePut, PIPELINED, pace.sweep);
+            let rate = Some((share * saturation_per_s).max(1.0));
+            points.push(bench.measure_latency(&LoadConfig { rate, ..config })?);
+        }
+        sweeps.push(SweepRound { lone_p50_us, saturation_per_s, points });
+    }
+    bench.scenarios.extend(measured.iter().map(|rounds| ScenarioReport::of_rounds(rounds)));
+    Ok(Sweep::of(&sweeps))
+}
+
+/// Measures the scenarios that the table leaves out.
+fn measure_further(bench: &mut Bench, pace: &Pace) -> Result<(), Failure> {
+    bench.reset_floors(FURTHER_FLOOR);
+    for (shape, scenarios, names) in SHAPES {
+        for scenario in scenarios.iter().copied() {
+            bench
+                .load(LoadConfig { names, ..load_config(pace, scenario, shape, FURTHER_LENGTH) })?;
+        }
+    }
+    // The nodes' costs cover the generator's loads of 128 bytes, and not those that follow.
+    bench.weigh();
+    for (scenario, shape, rate) in BY_CLIENTS {
+        bench.load(LoadConfig { rate, ..load_config(pace, scenario, shape, BY_CLIENTS_LENGTH) })?;
+    }
+    for (scenario, shape, payload_bytes) in QUEUES[1..].iter().copied() {
+        let config = load_config(pace, scenario, shape, FURTHER_LENGTH);
+        bench.load(LoadConfig { payload_bytes, ..config })?;
+    }
+    Ok(())
+}
+
+fn load_config(pace: &Pace, scenario: Scenario, shape: Shape, length: Length) -> LoadConfig {
+    let (warmup, measure) = (Duration::from_millis(length.0), Duration::from_millis(length.1));
+    LoadConfig { warmup, measure, keys: pace.keys, ..LoadConfig::new(scenario, shape) }
+}
+
+fn write_files(report: &Report, out: &Path) -> Result<(), Failure> {
+    let page = out.join("report.html");
+    write(&out.join("report.json"), &report.json())?;
+    write(&page, &html::render(report).map_err(Failure::Picture)?)?;
+    if let Some(sweep) = &report.sweep {
+        let svg = picture::offered_load(sweep).map_err(Failure::Picture)?;
+        write(&out.join("offered-load.svg"), &svg)?;
+    }
+    println!(
+        "\nOpen the report in a browser: {}",
+        std::path::absolute(&page).unwrap_or(page).display()
+    );
+    Ok(())
 }

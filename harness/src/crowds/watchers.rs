@@ -70,7 +70,7 @@ fn locks(cluster: &Cluster, seed: u64) -> Result<Round, CrowdError> {
         payload_bytes: PAYLOAD_BYTES,
         keys: 1,
         names: CONTENDED_NAMES,
-        owners: Owners::Sessions,
+        owners: Owners::Alone,
         rate: None,
         cpus: Vec::new(),
         seed,

@@ -38,7 +38,7 @@ pub struct Machine {
 }
 
 /// The nodes' disk.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Disk {
     /// The file system.
     pub file_system: String,

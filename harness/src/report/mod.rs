@@ -1,24 +1,29 @@
-//! Figures beside targets and floors: as data, as a table, as Markdown, as a picture.
+//! The results of a run, beside their floors and targets: as data, as a table and as a web page.
 //!
 //! ```text
-//! report.json   everything, for programs
-//! report.md     the same, for people
-//! latency.svg   the latency distribution, one line per scenario
+//! report.json        everything, for programs
+//! report.html        the same with pictures, in one self-contained page
+//! offered-load.svg   the page's picture of latency against offered load
 //! ```
 
+pub mod html;
 pub mod machine;
-pub mod markdown;
 pub mod picture;
+mod rounds;
+pub mod service;
 pub mod spread;
+pub mod sweep;
 pub mod table;
 pub mod targets;
 #[cfg(test)]
 mod tests;
 
+pub use rounds::Round;
+
 use crate::cluster::weigh::Weight;
 use crate::floor::Floor;
 use crate::load::clients::near::{Hits, hit_rate_max};
-use crate::load::{LoadConfig, LoadReport};
+use crate::load::{LoadConfig, LoadReport, Via};
 use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario, Span, Step};
 use hdrhistogram::Histogram;
 use machine::{Disk, Origin};
@@ -43,6 +48,10 @@ pub struct Report {
     pub cluster: ClusterReport,
     /// What was measured.
     pub scenarios: Vec<ScenarioReport>,
+    /// Latency against offered load. Only the suite measures it.
+    pub sweep: Option<sweep::Sweep>,
+    /// The verdicts on the service-level targets. Only the suite judges them.
+    pub service_levels: Vec<service::Check>,
     /// Broken promises, all together. Anything but 0 fails the run.
     pub violations_total: u64,
     /// What a reader should know.
@@ -70,6 +79,10 @@ pub struct ClusterReport {
     pub leaders_ms: f64,
     /// Anonymous memory after the load, in bytes.
     pub rss_anon_bytes: Vec<u64>,
+    /// The most anonymous memory that all nodes together had after a row of the suite's table, in bytes.
+    pub rss_anon_bytes_max: Option<u64>,
+    /// For each leader that was killed, the time until a write succeeded again, in milliseconds.
+    pub election_ms: Vec<f64>,
     /// CPU time, in seconds.
     pub cpu_seconds: Vec<f64>,
     /// Context switches that waited.
@@ -86,7 +99,7 @@ pub struct ClusterReport {
     pub idle_rss_anon_bytes: Vec<u64>,
     /// Before the load: CPU time of the idle nodes, in percent of one CPU.
     pub idle_cpu_percent: Vec<f64>,
-    /// After everything, one node was stopped and started again: from start to readiness, in
+    /// After everything, one node was killed and started again: from start to readiness, in
     /// milliseconds.
     pub restart_after_ms: Option<f64>,
     /// Nodes that did not stop in order and had to be killed.
@@ -124,6 +137,10 @@ pub struct StepReport {
 pub struct ScenarioReport {
     /// The scenario.
     pub name: String,
+    /// The interface that was loaded.
+    pub via: Via,
+    /// The rounds of which the figures are the medians; empty for a load that is not measured in rounds.
+    pub rounds: Vec<Round>,
     /// Locks that everybody wants, in a scenario that has such.
     pub names: Option<usize>,
     /// Connections.
@@ -298,6 +315,8 @@ impl ScenarioReport {
         let latency_us = Latency::of(&all);
         let mut report = ScenarioReport {
             name: config.scenario.name().into(),
+            via: load.via,
+            rounds: Vec::new(),
             names: config.scenario.has_few_names().then_some(config.names),
             connections: config.connections,
             depth: config.depth,

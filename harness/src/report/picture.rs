@@ -1,12 +1,13 @@
-//! The latency distribution as a picture: the rarer, the further right; both axes logarithmic.
+//! The pictures of a report, as SVG.
 
-use super::ScenarioReport;
+use super::sweep::Sweep;
+use super::{Latency, ScenarioReport};
 use plotters::prelude::*;
 use plotters::series::LineSeries;
 use std::path::Path;
 
 /// The picture's size, in pixels.
-const SIZE: (u32, u32) = (1100, 640);
+const SIZE: (u32, u32) = (1100, 520);
 /// The rarest that is drawn: one in so many.
 const RAREST: f64 = 100_000.0;
 
@@ -22,36 +23,100 @@ const COLORS: [RGBColor; 8] = [
     RGBColor(60, 60, 60),
 ];
 
-/// Draws the distributions of `scenarios` into an SVG file.
+/// Draws the p50, p95 and p99 of puts against the offered load, and returns the SVG text.
 ///
 /// # Errors
-/// What the drawing says, as text.
-pub fn draw(path: &Path, scenarios: &[ScenarioReport]) -> Result<(), String> {
+/// The drawing's error, as text.
+pub fn offered_load(sweep: &Sweep) -> Result<String, String> {
+    let line = |part: fn(&Latency) -> f64| -> Vec<(f64, f64)> {
+        let point =
+            |it: &ScenarioReport| (it.rate.unwrap_or_default(), part(&it.latency_us).max(1.0));
+        sweep.points.iter().map(point).collect()
+    };
+    let (saturation, lone_us) =
+        (sweep.saturation_per_s.median.max(1.0), sweep.lone_p50_us.median.max(1.0));
+    let lines =
+        [("p99", line(|it| it.p99)), ("p95", line(|it| it.p95)), ("p50", line(|it| it.p50))];
+    let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|point| point.1));
+    let (low, high) = (values().fold(lone_us, f64::min), values().fold(lone_us * 10.0, f64::max));
+    let mut svg = String::new();
+    let root = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+    root.fill(&WHITE).map_err(failed)?;
+    let mut chart = ChartBuilder::on(&root)
+        .caption("Latency of puts against offered load (open loop)", ("sans-serif", 22))
+        .margin(14)
+        .margin_right(30)
+        .x_label_area_size(44)
+        .y_label_area_size(110)
+        .build_cartesian_2d(0.0..saturation, (low * 0.7..high * 1.5).log_scale())
+        .map_err(failed)?;
+    chart
+        .configure_mesh()
+        .x_desc("offered puts a second; the axis ends at saturation")
+        .y_desc("latency")
+        .label_style(("sans-serif", 15))
+        .x_label_formatter(&|rate| super::short(*rate))
+        .y_label_formatter(&|us| super::time(*us))
+        .x_max_light_lines(0)
+        .light_line_style(RGBColor(236, 236, 236))
+        .draw()
+        .map_err(failed)?;
+    let lone = ("p50 of a lone put", vec![(0.0, lone_us), (saturation, lone_us)]);
+    let colors = [COLORS[3], COLORS[1], COLORS[0], COLORS[6]];
+    for (((name, points), color), dot) in
+        lines.into_iter().chain([lone]).zip(colors).zip([4, 4, 4, 0])
+    {
+        let style = color.stroke_width(2).filled();
+        chart
+            .draw_series(LineSeries::new(points, style).point_size(dot))
+            .map_err(failed)?
+            .label(name)
+            .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
+    }
+    chart
+        .configure_series_labels()
+        .position(SeriesLabelPosition::UpperLeft)
+        .label_font(("sans-serif", 15))
+        .background_style(WHITE.mix(0.85))
+        .border_style(RGBColor(200, 200, 200))
+        .draw()
+        .map_err(failed)?;
+    root.present().map_err(failed)?;
+    drop((chart, root));
+    Ok(svg)
+}
+
+/// Draws the latency distributions of `scenarios` on two logarithmic axes, and returns the SVG text.
+///
+/// # Errors
+/// The drawing's error, as text.
+pub fn percentiles(scenarios: &[&ScenarioReport]) -> Result<String, String> {
     let lines: Vec<_> = scenarios.iter().map(|it| (label(it), points(it))).collect();
     let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|point| point.1));
     let low = values().fold(f64::INFINITY, f64::min).clamp(1.0, 1e3);
     let high = values().fold(0.0, f64::max).max(low * 10.0);
-    let root = SVGBackend::new(path, SIZE).into_drawing_area();
-    let text = |error: DrawingAreaErrorKind<_>| format!("drawing {}: {error}", path.display());
-    root.fill(&WHITE).map_err(text)?;
+    let mut svg = String::new();
+    let root = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+    root.fill(&WHITE).map_err(failed)?;
     let mut chart = ChartBuilder::on(&root)
         .caption("Latency by percentile", ("sans-serif", 22))
         .margin(14)
         .margin_right(30)
         .x_label_area_size(44)
-        .y_label_area_size(76)
+        .y_label_area_size(110)
         .build_cartesian_2d((1.0..RAREST).log_scale(), (low * 0.8..high * 1.3).log_scale())
-        .map_err(text)?;
+        .map_err(failed)?;
     chart
         .configure_mesh()
         .x_desc("percentile")
         .y_desc("latency")
+        .label_style(("sans-serif", 15))
         .x_labels(6)
         .x_label_formatter(&percentile)
         .y_label_formatter(&|us| super::time(*us))
         .light_line_style(RGBColor(236, 236, 236))
         .draw()
-        .map_err(text)?;
+        .map_err(failed)?;
     for (number, (label, points)) in lines.iter().enumerate() {
         let color = COLORS[number % COLORS.len()];
         // Lines past the colours' number are thinner.
@@ -59,18 +124,21 @@ pub fn draw(path: &Path, scenarios: &[ScenarioReport]) -> Result<(), String> {
         let style = color.stroke_width(width);
         chart
             .draw_series(LineSeries::new(points.iter().copied(), style))
-            .map_err(text)?
+            .map_err(failed)?
             .label(label)
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
     }
     chart
         .configure_series_labels()
         .position(SeriesLabelPosition::UpperLeft)
+        .label_font(("sans-serif", 15))
         .background_style(WHITE.mix(0.85))
         .border_style(RGBColor(200, 200, 200))
         .draw()
-        .map_err(text)?;
-    root.present().map_err(text)
+        .map_err(failed)?;
+    root.present().map_err(failed)?;
+    drop((chart, root));
+    Ok(svg)
 }
 
 /// A trace's name, and of each policy its name and its hit rates in percent by room.
@@ -122,6 +190,10 @@ pub fn draw_rates(path: &Path, panels: &[RatesPanel<'_>]) -> Result<(), String> 
     root.present().map_err(text)
 }
 
+fn failed(error: DrawingAreaErrorKind<std::io::Error>) -> String {
+    format!("drawing a picture: {error}")
+}
+
 fn label(it: &ScenarioReport) -> String {
     format!("{} {} x {}", it.label(), it.connections, it.depth)
 }
@@ -130,7 +202,7 @@ fn label(it: &ScenarioReport) -> String {
 fn points(it: &ScenarioReport) -> Vec<(f64, f64)> {
     let rare = |share: f64| (1.0 / (1.0 - share).max(1.0 / RAREST)).min(RAREST);
     // The distribution ends where there are too few operations to speak of.
-    let known = (it.operations as f64).max(2.0);
+    let known = (it.operations as f64 / it.rounds.len().max(1) as f64).max(2.0);
     let points = it.distribution.iter().map(|(share, us)| (rare(*share), us.max(0.1)));
     points.filter(|(rare, _)| *rare <= known).collect()
 }

@@ -1,81 +1,174 @@
-//! The table on the terminal.
+//! The tables of a report, and their rendering on a terminal.
 
+use super::spread::Spread;
 use super::{Latency, Report, ScenarioReport, grouped, short, time};
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table};
+use std::ops::Range;
 
-const HEAD: [&str; 11] = [
-    "scenario",
-    "shape",
-    "ops/s",
-    "p50",
-    "p95",
-    "p99",
-    "p99.9",
-    "max",
-    "errors",
-    "of floor",
-    "of target",
-];
+/// The text of a table, which the terminal and the web page share.
+pub(super) struct Grid {
+    pub head: &'static [&'static str],
+    /// The columns that are aligned to the right.
+    pub numbers: Range<usize>,
+    pub rows: Vec<Vec<String>>,
+}
 
-/// One row per scenario: figures, then the floor and the target, with ratios. Beneath it one for each of its parts that is
-/// told by itself.
+/// The meaning of a cell that begins with a verdict.
+#[derive(Clone, Copy)]
+pub(super) enum Tone {
+    Good,
+    Warning,
+    Bad,
+}
+
+/// The explanation of [`summary`].
+pub(super) const LEGEND: &str = "\
+An operation is one request: a lock takes 2 and a message 3. 64x16 is 64 connections or threads with 16 requests in flight on each.
+Figures are medians, and the spread is the slowest and the fastest round. The floor is a loopback echo plus, for writes, a durable
+append without Tercet; at 1x1 it compares the p50, otherwise the rate. A missed goal does not fail the run.";
+
+/// Renders the parts that a report has: the rows measured in rounds, those measured once, and the verdicts.
 pub fn render(report: &Report) -> String {
-    let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(HEAD.map(|name| Cell::new(name).add_attribute(Attribute::Bold)));
-    for scenario in &report.scenarios {
-        table.add_row(row(scenario));
-        for (name, part, beside) in scenario.parts() {
-            let mut cells = vec![Cell::new(format!("  {name}")), Cell::new("")];
-            cells.push(Cell::new(grouped(part.ops_per_s)));
-            cells.extend(times(&part.latency_us));
-            cells.extend([Cell::new(""), Cell::new(beside), Cell::new("")]);
-            table.add_row(cells);
+    let mut parts = Vec::new();
+    let (once, in_rounds) = (details(report), summary(report));
+    if !once.rows.is_empty() {
+        parts.push(once.render());
+    }
+    if !in_rounds.rows.is_empty() {
+        parts.push(format!("{}\n{LEGEND}", in_rounds.render()));
+    }
+    parts.extend(report.sweep.iter().map(ToString::to_string));
+    parts.extend(Some(violations(report).join("\n")).filter(|text| !text.is_empty()));
+    if !report.service_levels.is_empty() {
+        let line = |row: &Vec<String>| format!("\n  {:<7} {:<46} {}", row[0], row[1], row[2]);
+        let lines: String = service_levels(report).rows.iter().map(line).collect();
+        parts.push(format!("Service-level targets:{lines}"));
+    }
+    parts.join("\n\n")
+}
+
+/// Returns the table of the loads that were measured in rounds.
+pub(super) fn summary(report: &Report) -> Grid {
+    let row = |it: &ScenarioReport| {
+        let mut row = vec![it.label(), it.via.to_string(), shape(it), grouped(it.ops_per_s)];
+        row.push(spread(it));
+        row.extend(times(&it.latency_us).into_iter().take(3));
+        row.extend([floor(it), goal(it)]);
+        row
+    };
+    Grid {
+        head: &[
+            "scenario", "via", "shape", "ops/s", "spread", "p50", "p95", "p99", "of floor", "goal",
+        ],
+        numbers: 3..8,
+        rows: report.scenarios.iter().filter(|it| !it.rounds.is_empty()).map(row).collect(),
+    }
+}
+
+/// Returns the table of the loads that were measured once, with a further row for each step or span that is reported by itself.
+pub(super) fn details(report: &Report) -> Grid {
+    let mut rows = Vec::new();
+    for it in report.scenarios.iter().filter(|it| it.rounds.is_empty()) {
+        let mut row = vec![it.label(), it.via.to_string(), shape(it), grouped(it.ops_per_s)];
+        row.extend(times(&it.latency_us));
+        row.extend([grouped(it.errors_total as f64), floor(it), goal(it)]);
+        rows.push(row);
+        for (name, part, beside) in it.parts() {
+            let mut row = vec![format!("  {name}"), String::new(), String::new()];
+            row.push(grouped(part.ops_per_s));
+            row.extend(times(&part.latency_us));
+            row.extend([String::new(), beside, String::new()]);
+            rows.push(row);
         }
     }
-    for column in 2..9 {
-        let column = table.column_mut(column).expect("the head has as many columns");
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    table.to_string()
+    #[rustfmt::skip]
+    let head = &["scenario", "via", "shape", "ops/s", "p50", "p95", "p99", "p99.9", "max", "errors", "of floor", "goal"];
+    Grid { head, numbers: 3..10, rows }
 }
 
-fn row(scenario: &ScenarioReport) -> Vec<Cell> {
-    let mut shape = format!("{}x{}", scenario.connections, scenario.depth);
-    if let Some(rate) = scenario.rate {
-        shape += &format!(" @{}/s", grouped(rate));
-    }
-    let wrong = scenario.errors_total > 0 || scenario.violations_total > 0;
-    let mut errors = Cell::new(grouped(scenario.errors_total as f64));
-    if scenario.violations_total > 0 {
-        errors = Cell::new(format!("VIOLATED {}", scenario.violations_total));
-    }
-    if wrong {
-        errors = errors.fg(Color::Red);
-    }
-    let mut cells = vec![Cell::new(scenario.label()), Cell::new(shape)];
-    cells.push(Cell::new(grouped(scenario.ops_per_s)).add_attribute(Attribute::Bold));
-    cells.extend(times(&scenario.latency_us));
-    cells.push(errors);
-    cells.push(Cell::new(floor(scenario)));
-    let Some(target) = &scenario.target else {
-        cells.push(Cell::new("-"));
-        return cells;
-    };
-    let (word, color) = if target.met { ("met", Color::Green) } else { ("missed", Color::Yellow) };
-    cells.push(Cell::new(format!("{:.2} {word}: {}", target.ratio(), target.wanted)).fg(color));
-    cells
+pub(super) fn service_levels(report: &Report) -> Grid {
+    let rows = report.service_levels.iter().map(|it| {
+        vec![if it.met { "met" } else { "MISSED" }.into(), it.target.clone(), it.measured.clone()]
+    });
+    Grid { head: &["verdict", "target", "worst measurement"], numbers: 0..0, rows: rows.collect() }
 }
 
-fn times(latency: &Latency) -> [Cell; 5] {
-    let all = [latency.p50, latency.p95, latency.p99, latency.p999, latency.max];
-    all.map(|us| Cell::new(time(us)))
+/// Returns one line for each violation whose text was kept.
+pub(super) fn violations(report: &Report) -> Vec<String> {
+    let loads = report.scenarios.iter().chain(report.sweep.iter().flat_map(|it| &it.points));
+    let lines = loads.flat_map(|it| {
+        let load = format!("{} via {} at {}", it.label(), it.via, shape(it));
+        it.violations.iter().map(move |violation| format!("VIOLATION in {load}: {violation}"))
+    });
+    lines.collect()
 }
 
-/// The floor that says most at the shape: the median for one request at a time, else the rate. Near caches stand beside what there
-/// is without them.
-pub(super) fn floor(scenario: &ScenarioReport) -> String {
+impl Grid {
+    fn render(&self) -> String {
+        let mut table = Table::new();
+        table
+            .load_preset(UTF8_FULL_CONDENSED)
+            .set_content_arrangement(ContentArrangement::Disabled);
+        table.set_header(
+            self.head.iter().map(|name| Cell::new(name).add_attribute(Attribute::Bold)),
+        );
+        let cell = |text: &String| match Tone::of(text) {
+            Some(Tone::Good) => Cell::new(text).fg(Color::Green),
+            Some(Tone::Warning) => Cell::new(text).fg(Color::Yellow),
+            Some(Tone::Bad) => Cell::new(text).fg(Color::Red),
+            None => Cell::new(text),
+        };
+        table.add_rows(self.rows.iter().map(|row| row.iter().map(cell)));
+        for column in self.numbers.clone() {
+            let column = table.column_mut(column).expect("the head has as many columns");
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+        table.to_string()
+    }
+}
+
+impl Tone {
+    pub fn of(cell: &str) -> Option<Tone> {
+        match cell.split([':', ' ']).next()? {
+            "met" => Some(Tone::Good),
+            "missed" => Some(Tone::Warning),
+            "MISSED" | "VIOLATED" => Some(Tone::Bad),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn shape(it: &ScenarioReport) -> String {
+    let rate = it.rate.map_or(String::new(), |rate| format!(" @{}/s", grouped(rate)));
+    format!("{}x{}{rate}", it.connections, it.depth)
+}
+
+pub(super) fn times(latency: &Latency) -> [String; 5] {
+    [latency.p50, latency.p95, latency.p99, latency.p999, latency.max].map(time)
+}
+
+/// Returns the rates of the slowest and the fastest round, relative to the median.
+fn spread(it: &ScenarioReport) -> String {
+    let Spread { median, low, high } = Spread::of(it.rounds.iter().map(|round| round.ops_per_s));
+    if it.rounds.len() < 2 || median <= 0.0 {
+        return "-".into();
+    }
+    format!("-{:.0}/+{:.0} %", 100.0 * (1.0 - low / median), 100.0 * (high / median - 1.0))
+}
+
+fn goal(it: &ScenarioReport) -> String {
+    match &it.target {
+        _ if it.violations_total > 0 => format!("VIOLATED {}", it.violations_total),
+        Some(verdict) if verdict.met => format!("met: {}", verdict.wanted),
+        Some(verdict) => format!("missed: {}", verdict.wanted),
+        None => "-".into(),
+    }
+}
+
+/// Returns the ratio to the floor: of the p50 for one request at a time, and otherwise of the rate. A scenario with a baseline
+/// is compared with that instead.
+fn floor(scenario: &ScenarioReport) -> String {
     if let Some(over) = scenario.ops_of_off {
         return format!("{over:.2} x without near caches");
     }

@@ -1,6 +1,7 @@
-//! Targets and published figures, from `targets.toml`.
+//! The targets and goals in `targets.toml`, and the verdicts on the goals.
 
-use super::{ScenarioReport, StepReport};
+use super::{ScenarioReport, service};
+use crate::load::Via;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::LazyLock;
@@ -9,152 +10,111 @@ static KNOWN: LazyLock<Targets> = LazyLock::new(|| {
     toml::from_str(include_str!("../../targets.toml")).expect("a test reads the same text")
 });
 
-/// What figures stand beside.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+/// The contents of `targets.toml`.
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Targets {
-    /// Our goals.
-    pub target: Vec<Target>,
-    /// What others reach.
-    pub published: Vec<Published>,
+    pub(super) service_level: service::Limits,
+    /// The goal for the p99 of puts at half of saturation, as a multiple of the p50 of a lone put.
+    pub half_p99_of_lone_p50: f64,
+    /// The goals of scenarios.
+    pub goals: Vec<Goal>,
 }
 
-/// A goal for a scenario at a shape.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+/// A goal for a scenario at a shape. Each bound is a ratio of two measurements of the same run.
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Target {
+pub struct Goal {
     /// The scenario.
     pub scenario: String,
-    /// Connections.
-    pub connections: usize,
-    /// Depth.
-    pub depth: usize,
-    /// What goes from one step to another, by its name: the figures are its own; none = all steps.
+    /// The interface.
+    #[serde(default)]
+    pub via: Via,
+    /// Connections and depth.
+    pub shape: (usize, usize),
+    /// The span whose p50 is judged instead of that of all steps.
     pub span: Option<String>,
-    /// Operations a second, at least.
-    pub ops_per_s: Option<f64>,
-    /// The median, at most, in microseconds.
-    pub p50_us: Option<f64>,
-    /// p99, at most, in microseconds.
-    pub p99_us: Option<f64>,
-    /// The median, at most, as a multiple of the floor's.
+    /// The lowest rate, as a share of the floor's.
+    pub ops_of_floor: Option<f64>,
+    /// The highest p50, as a multiple of the floor's.
     pub p50_of_floor: Option<f64>,
-    /// Reads that near caches answer, in all reads, at least.
+    /// The lowest share of reads that near caches answer.
     pub hit_rate: Option<f64>,
-    /// Operations a second, at least, as a multiple of those without near caches.
+    /// The lowest rate, as a multiple of the rate without near caches.
     pub ops_of_off: Option<f64>,
-    /// p99, at most, as a multiple of that without the noisy tenant.
+    /// The highest p99, as a multiple of the p99 without the noisy tenant.
     pub p99_of_alone: Option<f64>,
-    /// Where it comes from.
-    pub source: String,
 }
 
-/// What another system reaches.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct Published {
-    /// The system.
-    pub system: String,
-    /// Our scenario that it compares with.
-    pub like: String,
-    /// Connections, if it is known.
-    pub connections: Option<usize>,
-    /// Depth, if it is known.
-    pub depth: Option<usize>,
-    /// Operations a second.
-    pub ops_per_s: Option<f64>,
-    /// The median, in microseconds.
-    pub p50_us: Option<f64>,
-    /// p99, in microseconds.
-    pub p99_us: Option<f64>,
-    /// Where it comes from.
-    pub source: String,
-}
-
-/// A figure beside its target.
+/// The verdict on a goal. Each ratio is a measurement divided by its bound.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Verdict {
-    /// Whether all of it is met.
+    /// True if every bound is met.
     pub met: bool,
-    /// The target, in words.
+    /// The goal, in words.
     pub wanted: String,
-    /// Operations a second, as a part of the target's.
+    /// The ratio for [`Goal::ops_of_floor`].
     pub ops_ratio: Option<f64>,
-    /// p99, as a part of the most that is allowed.
+    /// The ratio for [`Goal::p99_of_alone`].
     pub p99_ratio: Option<f64>,
-    /// The median, or the median over the floor, as a part of the most that is allowed.
+    /// The ratio for [`Goal::p50_of_floor`].
     pub p50_ratio: Option<f64>,
-    /// Hits in all reads, as a part of the target's.
+    /// The ratio for [`Goal::hit_rate`].
     pub hit_ratio: Option<f64>,
-    /// What near caches make faster, as a part of the target's.
+    /// The ratio for [`Goal::ops_of_off`].
     pub off_ratio: Option<f64>,
 }
 
-impl Verdict {
-    /// The ratio that says most. Of what near caches are to do it is the worse one.
-    pub fn ratio(&self) -> f64 {
-        let near = self.hit_ratio.into_iter().chain(self.off_ratio).reduce(f64::min);
-        self.ops_ratio.or(self.p50_ratio).or(self.p99_ratio).or(near).unwrap_or_default()
-    }
-}
-
 impl Targets {
-    /// The ones of this project.
+    /// Returns the targets of this project.
     pub fn known() -> &'static Targets {
         &KNOWN
     }
 
-    /// How a scenario stands, if there is a target for it at its shape. An open loop has none.
+    /// Judges a closed loop, if it has a goal and the floor that the goal refers to.
     pub fn verdict(&self, report: &ScenarioReport) -> Option<Verdict> {
-        let fits = |target: &&Target| {
-            target.scenario == report.label()
-                && (target.connections, target.depth) == (report.connections, report.depth)
+        let fits = |goal: &&Goal| {
+            (&goal.scenario, goal.via) == (&report.label(), report.via)
+                && goal.shape == (report.connections, report.depth)
         };
-        let target = self.target.iter().find(fits).filter(|_| report.rate.is_none())?;
-        let whole = StepReport { ops_per_s: report.ops_per_s, latency_us: report.latency_us };
-        let own = match &target.span {
-            Some(span) => report.spans.get(span.as_str()).copied().unwrap_or_default(),
-            None => whole,
+        let goal = self.goals.iter().find(fits).filter(|_| report.rate.is_none())?;
+        if goal.ops_of_floor.or(goal.p50_of_floor).is_some() && report.floor.is_none() {
+            return None;
+        }
+        let p50_of_floor = match &goal.span {
+            Some(span) => report
+                .spans
+                .get(span.as_str())
+                .zip(report.floor)
+                .map(|(it, floor)| it.latency_us.p50 / floor.p50_us),
+            None => report.p50_of_floor.filter(|_| report.operations > 0),
         };
-        let ops_ratio = target.ops_per_s.map(|wanted| own.ops_per_s / wanted);
-        let at_most = |us: f64, wanted: f64| if us > 0.0 { us / wanted } else { f64::INFINITY };
-        let p99_ratio = target.p99_us.map(|wanted| at_most(own.latency_us.p99, wanted));
-        let beside = report.p99_of_alone.unwrap_or(f64::INFINITY);
-        let p99_ratio = p99_ratio.or(target.p99_of_alone.map(|wanted| beside / wanted));
-        let over = report.floor.map_or(f64::INFINITY, |it| at_most(own.latency_us.p50, it.p50_us));
-        let p50_ratio = target.p50_of_floor.map(|wanted| over / wanted);
-        let p50_ratio =
-            p50_ratio.or(target.p50_us.map(|wanted| at_most(own.latency_us.p50, wanted)));
-        let is_of = |is: Option<f64>, wanted| is.unwrap_or_default() / wanted;
-        let hit_ratio = target.hit_rate.map(|wanted| is_of(report.hit_rate, wanted));
-        let off_ratio = target.ops_of_off.map(|wanted| is_of(report.ops_of_off, wanted));
-        let met = ops_ratio.is_none_or(|ratio| ratio >= 1.0)
-            && p99_ratio.is_none_or(|ratio| ratio <= 1.0)
-            && p50_ratio.is_none_or(|ratio| ratio <= 1.0)
-            && hit_ratio.is_none_or(|ratio| ratio >= 1.0)
-            && off_ratio.is_none_or(|ratio| ratio >= 1.0);
-        let wanted = target.to_string();
+        // A missing measurement misses its bound.
+        let at_least = |is: Option<f64>, bound: Option<f64>| Some(is.unwrap_or(0.0) / bound?);
+        let at_most =
+            |is: Option<f64>, bound: Option<f64>| Some(is.unwrap_or(f64::INFINITY) / bound?);
+        let ops_ratio = at_least(report.ops_of_floor, goal.ops_of_floor);
+        let hit_ratio = at_least(report.hit_rate, goal.hit_rate);
+        let off_ratio = at_least(report.ops_of_off, goal.ops_of_off);
+        let p50_ratio = at_most(p50_of_floor, goal.p50_of_floor);
+        let p99_ratio = at_most(report.p99_of_alone, goal.p99_of_alone);
+        let met = [ops_ratio, hit_ratio, off_ratio].iter().flatten().all(|ratio| *ratio >= 1.0)
+            && [p50_ratio, p99_ratio].iter().flatten().all(|ratio| *ratio <= 1.0);
+        let wanted = goal.to_string();
         Some(Verdict { met, wanted, ops_ratio, p99_ratio, p50_ratio, hit_ratio, off_ratio })
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for Goal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rate = self.ops_per_s.map(|ops| format!("{}/s", super::short(ops)));
-        let median = self.p50_us.map(|us| format!("p50 < {}", bound(us)));
-        let tail = self.p99_us.map(|us| format!("p99 < {}", bound(us)));
-        let over = self.p50_of_floor.map(|over| format!("p50 <= {over} x"));
-        let hits = self.hit_rate.map(|rate| format!("hits > {:.0} %", 100.0 * rate));
-        let off = self.ops_of_off.map(|over| format!("{over} x without near caches"));
-        let alone = self.p99_of_alone.map(|over| format!("p99 <= {over} x alone"));
-        let all = [rate, median, tail, over, hits, off, alone].into_iter().flatten();
-        let all: Vec<String> = all.collect();
-        let span = self.span.as_ref().map_or(String::new(), |span| format!("{span}: "));
-        write!(f, "{span}{}", all.join(", "))
+        let bounds = [
+            self.ops_of_floor.map(|share| format!("rate >= {share} x")),
+            self.p50_of_floor.map(|times| format!("p50 <= {times} x")),
+            self.hit_rate.map(|rate| format!("hits >= {:.0} %", 100.0 * rate)),
+            self.ops_of_off.map(|times| format!("rate >= {times} x")),
+            self.p99_of_alone.map(|times| format!("p99 <= {times} x")),
+        ];
+        let span = self.span.as_ref().map_or(String::new(), |span| format!("{span} "));
+        write!(f, "{span}{}", bounds.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
-}
-
-/// The most that is allowed: `400 us`, `3 ms`.
-fn bound(us: f64) -> String {
-    if us < 1e3 { format!("{us:.0} us") } else { format!("{:.0} ms", us / 1e3) }
 }

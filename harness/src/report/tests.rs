@@ -1,26 +1,10 @@
 use super::*;
-use crate::load::Owners;
 use crate::load::clients::near::Hits;
 use crate::load::record::Record;
 use crate::scenario::{Scenario, Span};
-use std::time::Duration;
 
 fn config(scenario: Scenario, connections: usize, depth: usize) -> LoadConfig {
-    LoadConfig {
-        scenario,
-        connections,
-        depth,
-        measure: Duration::from_secs(1),
-        warmup: Duration::from_secs(3),
-        payload_bytes: 128,
-        keys: 1000,
-        names: 16,
-        owners: Owners::Sessions,
-        rate: None,
-        cpus: Vec::new(),
-        seed: 1,
-        patience: Default::default(),
-    }
+    LoadConfig { keys: 1000, ..LoadConfig::new(scenario, (connections, depth)) }
 }
 
 fn load(step: Step, count: u64, latency_ns: u64) -> LoadReport {
@@ -58,6 +42,8 @@ fn report(scenarios: Vec<ScenarioReport>) -> Report {
         },
         violations_total: scenarios.iter().map(|it| it.violations_total).sum(),
         scenarios,
+        sweep: None,
+        service_levels: Vec::new(),
         notes: vec!["a note".into()],
     }
 }
@@ -87,31 +73,124 @@ fn the_json_has_the_promised_shape() {
 }
 
 #[test]
-fn a_target_is_met_or_missed_by_its_shape() {
-    let slow = load(Step::Put, 1000, 500_000);
-    let of = |connections, depth, load| {
-        let config = config(Scenario::CachePut, connections, depth);
-        ScenarioReport::of(&config, load, &[], Some(floor())).target
+fn a_goal_is_met_or_missed_by_the_ratio_to_the_floor() {
+    let of = |connections, load: &LoadReport, floor| {
+        ScenarioReport::of(&config(Scenario::CachePut, connections, 1), load, &[], floor).target
     };
-    let missed = of(64, 1, &slow).unwrap();
+    let slow = load(Step::Put, 1000, 500_000);
+    let missed = of(64, &slow, Some(floor())).unwrap();
     assert!(!missed.met);
-    assert_eq!(missed.ops_ratio, Some(1000.0 / 80_000.0));
-    assert!(!of(1, 1, &slow).unwrap().met, "500 us is twice the floor of 250");
-    let quick = load(Step::Put, 90_000, 300_000);
-    assert!(of(64, 1, &quick).unwrap().met);
-    assert!(of(1, 1, &quick).unwrap().met, "300 us is 1.2 times the floor");
-    assert_eq!(of(7, 1, &quick), None);
+    assert_eq!(missed.ops_ratio, Some(1000.0 / 200_000.0 / 0.5));
+    assert!(!of(1, &slow, Some(floor())).unwrap().met, "500 us is twice the floor of 250");
+    let quick = load(Step::Put, 110_000, 300_000);
+    assert!(of(64, &quick, Some(floor())).unwrap().met);
+    assert!(of(1, &quick, Some(floor())).unwrap().met, "300 us is 1.2 times the floor");
+    assert_eq!(of(7, &quick, Some(floor())), None, "no goal has this shape");
+    assert_eq!(of(64, &quick, None), None, "an existing cluster has no floor");
+    assert_eq!(of(64, &LoadReport { via: Via::Http, ..quick }, Some(floor())), None);
+}
+
+fn texts(report: &Report) -> [String; 2] {
+    [table::render(report), html::render(report).unwrap()]
+}
+
+/// One round at 64 x 1.
+fn round(scenario: Scenario, via: Via, count: u64, latency_ns: u64) -> ScenarioReport {
+    let load = LoadReport { via, ..load(Step::Put, count, latency_ns) };
+    ScenarioReport::of(&config(scenario, 64, 1), &load, &[], Some(floor()))
 }
 
 #[test]
-fn the_tables_name_figures_floor_and_target() {
-    let load = load(Step::Put, 90_000, 300_000);
-    let config = config(Scenario::CachePut, 64, 1);
-    let report = report(vec![ScenarioReport::of(&config, &load, &[], Some(floor()))]);
-    for text in [table::render(&report), markdown::render(&report, Some("latency.svg"))] {
-        for part in ["cache-put", "90,000", "300 us", "200 k/s", "80 k/s", "met"] {
+fn rounds_give_medians_and_hide_no_error() {
+    let mut rounds = [(110_000, 900_000), (55_000, 100_000), (121_000, 300_000)]
+        .map(|(count, latency_ns)| round(Scenario::CachePut, Via::Wire, count, latency_ns));
+    (rounds[1].errors_total, rounds[1].errors) = (2, [("busy".to_string(), 2)].into());
+    let all = ScenarioReport::of_rounds(&rounds);
+    assert_eq!((all.errors_total, all.errors["busy"], all.operations), (2, 2, 286_000));
+    for text in texts(&report(vec![all])) {
+        for part in ["cache-put", "110,000", "-50/+10 %", "300 us", "0.55 x 200 k/s", "met: rate"] {
             assert!(text.contains(part), "no \"{part}\" in\n{text}");
         }
+    }
+}
+
+/// The report of a suite that meets every service-level target, and misses its goals.
+fn passing() -> Report {
+    let scenarios = service::SERVICES.into_iter().chain([Scenario::QueuePush]);
+    let rows = scenarios
+        .flat_map(|it| [Via::Wire, Via::Library].map(|via| round(it, via, 10_000, 8_000_000)));
+    let mut report = report(rows.map(|it| ScenarioReport::of_rounds(&[it])).collect());
+    report.cluster.rss_anon_bytes_max = Some(511_000_000);
+    report.cluster.election_ms = vec![200.0, 999.0];
+    report
+}
+
+#[test]
+fn each_service_level_target_is_missed_by_its_own_measurement() {
+    let missed = |change: fn(&mut Report)| {
+        let mut report = passing();
+        change(&mut report);
+        let missed = service::judge(&report).into_iter().filter(|it| !it.met);
+        missed.map(|it| format!("{}; {}", it.target, it.measured)).collect::<Vec<_>>()
+    };
+    assert_eq!(missed(|_| {}), [""; 0]);
+    let cases: [(fn(&mut Report), &str); 9] = [
+        (
+            |it| it.scenarios[3].ops_per_s = 9_999.0,
+            "10,000 operations/s; 9,999/s, queue via library",
+        ),
+        (|it| it.scenarios[6].latency_us.p95 = 10_000.0, "10 ms; 10.00 ms, cache-get via wire"),
+        (|it| it.scenarios[0].latency_us.p95 = 8_800.0, "locks: p95 under 8.7 ms"),
+        (|it| it.scenarios[8].ops_per_s = 7_999.0, "pushes: at least 8,000"),
+        (|it| it.scenarios[2].errors_total = 1, "no request fails; queue via wire"),
+        (|it| it.cluster.rss_anon_bytes_max = Some(513_000_000), "512 MB; 513 MB"),
+        (|it| it.cluster.startup_ms[1] = 2_001.0, "start: under 2,000 ms; 2,001 ms"),
+        (|it| it.cluster.election_ms.push(1_001.0), "election: under 1,000 ms; 1,001 ms"),
+        (|it| it.cluster.election_ms.clear(), "not measured"),
+    ];
+    for (change, expected) in cases {
+        let missed = missed(change);
+        assert!(missed.len() == 1 && missed[0].contains(expected), "{expected}: {missed:?}");
+    }
+}
+
+#[test]
+fn the_sweep_compares_each_round_with_its_own_lone_put() {
+    let rounds =
+        [(100.0, 400_000), (1_000.0, 4_500_000), (100.0, 900_000)].map(|(lone_p50_us, half_ns)| {
+            let point = |share: f64| ScenarioReport {
+                rate: Some(share * 1e5),
+                ..round(
+                    Scenario::CachePut,
+                    Via::Wire,
+                    10,
+                    (2.0 * share * f64::from(half_ns)) as u64,
+                )
+            };
+            sweep::SweepRound {
+                lone_p50_us,
+                saturation_per_s: 1e5,
+                points: sweep::SHARES.map(point).into(),
+            }
+        });
+    let sweep = sweep::Sweep::of(&rounds);
+    assert!(sweep.met, "the ratio of the medians would be 9");
+    let [text, page] = texts(&Report { sweep: Some(sweep), ..passing() });
+    assert!(text.contains("4.5 x the p50 of a lone put (range 4.0 to 9.0)"), "{text}");
+    assert_eq!(page.matches("<svg").count(), 2);
+}
+
+#[test]
+fn the_page_escapes_text_and_loads_nothing() {
+    let mut report = passing();
+    let markup = "<script src=a&b>";
+    report.notes.push(markup.into());
+    report.origin.flags.push(markup.into());
+    report.scenarios[0].name = markup.into();
+    let page = html::render(&report).unwrap();
+    assert!(page.contains("&lt;script src=a&amp;b&gt;"));
+    for part in ["<script", "<link", "<img", "href=", "url("] {
+        assert!(!page.contains(part), "{part}");
     }
 }
 
@@ -127,8 +206,6 @@ fn acquires_releases_and_hand_overs_of_locks_are_told_apart() {
         (config(Scenario::LocksContended, 64, 1), config(Scenario::LocksContended, 64, 1));
     alone.names = 1;
     let report = report(vec![of(contended), of(alone), of(config(Scenario::Mixed, 64, 1))]);
-    let target = report.scenarios[0].target.as_ref().unwrap();
-    assert!(target.met && target.wanted == "hand-over: p50 < 400 us", "{target:?}");
     assert!(report.scenarios[2].parts().is_empty(), "only those of locks are");
     let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
     let it = &json["scenarios"][0];
@@ -136,7 +213,7 @@ fn acquires_releases_and_hand_overs_of_locks_are_told_apart() {
         assert_eq!(part["ops_per_s"], 100.0);
         assert!(part["latency_us"]["p95"].as_f64().unwrap() >= 299.0);
     }
-    for text in [table::render(&report), markdown::render(&report, None)] {
+    for text in texts(&report) {
         for part in ["locks-contended on 1", "2.00 ms", "300 us", "hand-over", "1.40 x 250 us"] {
             assert!(text.contains(part), "no \"{part}\" in\n{text}");
         }
@@ -146,7 +223,7 @@ fn acquires_releases_and_hand_overs_of_locks_are_told_apart() {
 #[test]
 fn near_caches_stand_beside_their_absence() {
     let of = |scenario, operations, hits| {
-        let load = LoadReport { hits, ..load(Step::Get, operations, 120) };
+        let load = LoadReport { hits, via: Via::Library, ..load(Step::Get, operations, 120) };
         ScenarioReport::of(&config(scenario, 16, 1), &load, &[], None)
     };
     let off = of(Scenario::NearCacheOff, 1_000, None);
@@ -154,15 +231,15 @@ fn near_caches_stand_beside_their_absence() {
     assert!(!near.target.as_ref().unwrap().met, "nobody knows yet how it is without");
     near.compare(&off);
     let target = near.target.clone().unwrap();
-    assert!(target.met && target.off_ratio == Some(1.2), "{target:?}");
-    let mut missed = of(Scenario::NearCache, 12_000, Some(Hits { hits: 1, reads: 2 }));
+    assert!(target.met && target.off_ratio == Some(12.0), "{target:?}");
+    let mut missed = of(Scenario::NearCache, 900, Some(Hits { hits: 1, reads: 2 }));
     missed.compare(&off);
-    assert!(!missed.target.as_ref().unwrap().met, "half of the reads are hits");
+    assert!(!missed.target.as_ref().unwrap().met, "it is slower than without");
     missed.steps.insert("put", StepReport::default());
     let report = report(vec![off, near, missed]);
     let hits = "hits 50.0 % of at most 54.3 %";
-    for text in [table::render(&report), markdown::render(&report, None)] {
-        for part in ["120 ns", "12.00 x without near caches", "hits > 85 %, 10 x", "missed", hits] {
+    for text in texts(&report) {
+        for part in ["120 ns", "12.00 x without near caches", "met: rate", "missed: rate", hits] {
             assert!(text.contains(part), "no \"{part}\" in\n{text}");
         }
     }
@@ -191,7 +268,7 @@ fn a_violation_is_shown_in_words() {
     let config = config(Scenario::CacheGet, 64, 1);
     let report = report(vec![ScenarioReport::of(&config, &load, &[], None)]);
     assert!(table::render(&report).contains("VIOLATED 1"));
-    let text = markdown::render(&report, None);
+    let text = html::render(&report).unwrap();
     assert!(text.contains("1 VIOLATIONS") && text.contains("value-torn"), "{text}");
 }
 
@@ -199,10 +276,7 @@ fn a_violation_is_shown_in_words() {
 fn the_picture_has_a_line_per_scenario() {
     let load = load(Step::Put, 90_000, 300_000);
     let of = |depth| ScenarioReport::of(&config(Scenario::CachePut, 64, depth), &load, &[], None);
-    let path = std::env::temp_dir().join(format!("tercet-picture-{}.svg", std::process::id()));
-    picture::draw(&path, &[of(1), of(16)]).unwrap();
-    let svg = std::fs::read_to_string(&path).unwrap();
-    std::fs::remove_file(&path).unwrap();
+    let svg = picture::percentiles(&[&of(1), &of(16)]).unwrap();
     assert!(svg.contains("cache-put 64 x 1") && svg.contains("cache-put 64 x 16"));
     assert_eq!(svg.matches("<svg").count(), 1);
 }
@@ -216,15 +290,9 @@ fn numbers_are_written_for_people() {
 
 #[test]
 fn the_data_file_of_targets_is_well_formed() {
-    let targets = targets::Targets::known();
-    assert!(targets.target.len() >= 12);
-    for target in &targets.target {
-        let (scenario, _) = target.scenario.split_once(" on ").unwrap_or((&target.scenario, ""));
-        assert!(scenario.parse::<Scenario>().is_ok(), "{}", target.scenario);
+    for goal in &targets::Targets::known().goals {
+        assert!(goal.scenario.parse::<Scenario>().is_ok(), "{}", goal.scenario);
         let is_span = |name: &String| Span::ALL.iter().any(|span| span.name() == name);
-        assert!(target.span.as_ref().is_none_or(is_span), "{:?}", target.span);
-    }
-    for other in &targets.published {
-        assert!(other.like.parse::<Scenario>().is_ok(), "{}", other.like);
+        assert!(goal.span.as_ref().is_none_or(is_span), "{:?}", goal.span);
     }
 }

@@ -1,0 +1,90 @@
+//! `tercet-bench run --servers` on real nodes that contain other data.
+
+use crate::common::{program, servers, three_nodes};
+use client::Client;
+use harness::cluster::{Cluster, ClusterConfig};
+use rustix::process::{Pid, Signal, kill_process};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// Names that resemble those of the benchmark.
+const OTHER_NAMES: [&str; 3] = ["bench/line-0000001", "bench-00000000/line-0000001", "orders"];
+const LOADED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Everything in the cluster: keys with their versions, and the names of queues and of held locks.
+#[derive(PartialEq, Debug)]
+struct Contents {
+    keys: Vec<(Vec<u8>, u64)>,
+    queues: Vec<Vec<u8>>,
+    locks: Vec<Vec<u8>>,
+}
+
+fn contents(client: &Client) -> Contents {
+    let entries = client.cache().list().each().map(|it| it.expect("keys are listed"));
+    let mut keys: Vec<_> = entries.map(|it| (it.key, it.version)).collect();
+    keys.sort();
+    let queues = client.topics().list("").wait().expect("queues are listed");
+    let locks = client.locks().list().each().map(|it| it.expect("locks are listed").name);
+    let mut locks: Vec<_> = locks.collect();
+    locks.sort();
+    Contents { keys, queues: queues.into_iter().map(|it| it.name).collect(), locks }
+}
+
+fn bench(cluster: &Cluster, flags: &str) -> Command {
+    let mut command = Command::new(program("tercet-bench"));
+    command.args(["run", "--servers", &servers(cluster).join(",")]);
+    command.args("--connections 4 --keys 200 --warmup 0".split(' ')).args(flags.split(' '));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+#[test]
+fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
+    let config = ClusterConfig { shards: Some(3), ..three_nodes("existing") };
+    let cluster = Cluster::start(config).expect("three nodes start");
+    let client = Client::connect(servers(&cluster)).expect("a client connects");
+    let guards = OTHER_NAMES.map(|name| {
+        client.cache().put(name, "mine").wait().expect("a key is written");
+        client.queue(name).push("mine").wait().expect("a message is pushed");
+        client.lock(name).acquire().wait().expect("a lock is acquired")
+    });
+    let before = contents(&client);
+    assert_eq!((before.keys.len(), before.queues.len(), before.locks.len()), (3, 3, 3));
+
+    for flags in [
+        "--scenario locks,multilock,queue,queue-push,queue-groups,cache-get",
+        "--scenario mixed,cache-get --via library --depth 2",
+        "--scenario mixed,cache-get --via http",
+    ] {
+        let ran = bench(&cluster, &format!("{flags} --seconds 0.2")).output().expect("it runs");
+        let said = String::from_utf8_lossy(&ran.stderr);
+        assert!(ran.status.success() && said.contains("deleted 200 keys"), "{flags}: {said}");
+        assert!(!said.contains("errors"), "{flags}: {said}");
+        assert_eq!(contents(&client), before, "{flags}");
+    }
+
+    for scenario in ["mixed", "locks", "queue-push", "queue-groups", "mixed --via library", "http"]
+    {
+        let flags = format!("--seconds 60 --scenario {scenario}");
+        let running = bench(&cluster, &flags).spawn().expect("it starts");
+        let since = Instant::now();
+        while contents(&client) == before {
+            assert!(since.elapsed() < LOADED_WITHIN, "{scenario} writes nothing");
+        }
+        kill_process(Pid::from_child(&running), Signal::INT).expect("it is running");
+        let ran = running.wait_with_output().expect("it ends");
+        assert_eq!(ran.status.code(), Some(130), "{}", String::from_utf8_lossy(&ran.stderr));
+        assert_eq!(contents(&client), before, "{scenario}, interrupted");
+    }
+
+    let refused = bench(&cluster, "--scenario locks,near-cache").output().expect("it runs");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("without --servers"));
+    assert_eq!((refused.status.code(), contents(&client)), (Some(1), before));
+
+    for (name, guard) in OTHER_NAMES.into_iter().zip(guards) {
+        let popped = client.queue(name).pop(LOADED_WITHIN, Duration::ZERO).wait();
+        let message = popped.expect("a pop is answered").expect("the message is still there");
+        assert_eq!((&message.payload[..], message.delivery), (&b"mine"[..], 1));
+        guard.release().wait().expect("the lock was held throughout");
+    }
+}
