@@ -140,8 +140,8 @@ micro: ## Time hits in a near cache, and the pieces of wire and of the pure core
 		-- --noplot $(if $(QUICK),--quick)
 
 .PHONY: flamegraph
-flamegraph: ## Draw where the nodes' CPU time goes while a benchmark runs (needs perf)
-	.ci/flamegraph "$(TARGET)" "$(REPORTS)/flamegraph.svg"
+flamegraph: ## Draw the CPU time of a leader, a follower and the client (SCENARIO=cache-put VIA=wire DEPTH=16; PROGRAMS=DIR; needs perf)
+	.ci/flamegraph "$(TARGET)" "$(REPORTS)" $(PROGRAMS)
 
 .PHONY: release
 release: ## Build tercetd, tercet and tercet-bench with optimizations

@@ -394,6 +394,19 @@ impl Bench {
         Ok(())
     }
 
+    /// Prints the process and the role of each node, which `.ci/flamegraph` reads. Leaders move in a cluster's first seconds,
+    /// so call it after the load.
+    pub fn print_roles(&self) {
+        let Some(cluster) = &self.cluster else { return };
+        let shards = self.report.shards;
+        let leaders: Vec<_> = (0..shards).filter_map(|shard| cluster.leader_of(shard)).collect();
+        for node in 1..=self.report.nodes {
+            let led = leaders.iter().filter(|leader| **leader == node).count();
+            let pid = cluster.pid(node).unwrap_or_default();
+            eprintln!("node {node}: process {pid}, leads {led} of {shards} shards");
+        }
+    }
+
     /// Weighs the nodes after the load.
     pub fn weigh(&mut self) {
         let Some(cluster) = &self.cluster else { return };
@@ -429,23 +442,18 @@ impl Bench {
     }
 }
 
-/// Records and prints how a cluster has started. `.ci/flamegraph` reads the lines about the processes.
+/// Records and prints how a cluster has started.
 fn describe(cluster: &Cluster, report: &mut ClusterReport) {
-    let topology = cluster.topology_of(1).ok();
     report.startup_ms = cluster.nodes().iter().map(|node| node.startup_ms).collect();
     report.leaders_ms = cluster.leaders_ms;
-    report.shards = topology.as_ref().map_or(0, |topology| topology.shards);
-    for process in cluster.nodes() {
-        let (node, shards) = (process.node, report.shards);
-        let leads =
-            |shard: &u32| topology.as_ref().and_then(|it| it.leader_of(*shard)) == Some(node);
-        eprintln!(
-            "node {node}: process {}, ready after {:.0} ms, leads {} of {shards} shards",
-            cluster.pid(node).unwrap_or_default(),
-            process.startup_ms,
-            (0..shards).filter(leads).count(),
-        );
-    }
+    report.shards = cluster.topology_of(1).map_or(0, |topology| topology.shards);
+    eprintln!(
+        "{} nodes ready after {:.0} ms, all {} shards led after {:.0} ms",
+        report.nodes,
+        report.startup_ms.iter().copied().fold(0.0, f64::max),
+        report.shards,
+        report.leaders_ms
+    );
 }
 
 /// One line when a load is done, for those who wait.

@@ -81,6 +81,7 @@ fn measure(
     for config in loads {
         bench.load_via(arguments.via, config)?;
     }
+    bench.print_roles();
     bench.weigh();
     let report = bench.finish()?;
     println!("{}", table::render(&report));
