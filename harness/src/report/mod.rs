@@ -338,7 +338,7 @@ impl ScenarioReport {
             told_by_step: config.scenario.is_told_by_step(),
             distribution: distribution(&all),
             floor,
-            ops_of_floor: floor.map(|floor| ops_per_s / floor.ops_per_s.max(1e-9)),
+            ops_of_floor: floor.filter(|it| it.ops_per_s > 0.0).map(|it| ops_per_s / it.ops_per_s),
             p50_of_floor: floor.map(|floor| latency_us.p50 / floor.p50_us.max(1e-9)),
             hit_rate: load.hits.map(Hits::rate),
             hit_rate_max: load.hits.map(|_| hit_rate_max(config.connections)),

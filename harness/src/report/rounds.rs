@@ -22,7 +22,7 @@ impl ScenarioReport {
     /// so that no error is hidden. The remaining details are those of the round with the median rate.
     pub fn of_rounds(rounds: &[ScenarioReport]) -> ScenarioReport {
         let optional = |part: fn(&ScenarioReport) -> Option<f64>| {
-            part(&rounds[0]).map(|_| Spread::of(rounds.iter().filter_map(part)).median)
+            rounds.iter().find_map(part).map(|_| Spread::of(rounds.iter().filter_map(part)).median)
         };
         let spread = |part: fn(&ScenarioReport) -> f64| Spread::of(rounds.iter().map(part));
         let sum = |part: fn(&ScenarioReport) -> u64| rounds.iter().map(part).sum();

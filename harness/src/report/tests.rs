@@ -85,6 +85,11 @@ fn a_goal_is_met_or_missed_by_the_ratio_to_the_floor() {
     let quick = load(Step::Put, 110_000, 300_000);
     assert!(of(64, &quick, Some(floor())).unwrap().met);
     assert!(of(1, &quick, Some(floor())).unwrap().met, "300 us is 1.2 times the floor");
+    let stalled = Floor { ops_per_s: 0.0, ..floor() };
+    assert!(
+        !of(64, &quick, Some(stalled)).unwrap().met,
+        "a floor that measured nothing proves nothing"
+    );
     assert_eq!(of(7, &quick, Some(floor())), None, "no goal has this shape");
     assert_eq!(of(64, &quick, None), None, "an existing cluster has no floor");
     assert_eq!(of(64, &LoadReport { via: Via::Http, ..quick }, Some(floor())), None);
