@@ -5,7 +5,7 @@ use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -106,5 +106,18 @@ fn a_crowd_connects_while_the_node_accepts_nobody() {
     for _ in 0..allowed.trim().parse::<u32>().unwrap().min(400) {
         // A connection that is closed still takes its place in the backlog.
         TcpStream::connect_timeout(&addresses[0], Duration::from_secs(10)).unwrap();
+    }
+}
+
+#[test]
+fn a_port_in_use_leaves_no_data_directory() {
+    let place = Place::new("port-in-use");
+    let holder = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (taken, [unused]) = (holder.local_addr().unwrap(), free());
+    for addresses in [[taken, unused], [unused, taken]] {
+        let ended = lone_node(&place, addresses).output().unwrap();
+        let err = String::from_utf8(ended.stderr).unwrap();
+        assert!(!ended.status.success() && err.contains(&taken.to_string()), "{err}");
+        assert_eq!(fs::read_dir(&place.0).unwrap().count(), 0);
     }
 }

@@ -49,15 +49,23 @@ pub(super) struct Node {
 /// Takes the data directory and the addresses, and waits until the node belongs to a cluster; `None`
 /// when it is told to stop before.
 pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
-    let dir = Arc::new(DataDir::take(&config.data_dir, CODEC)?);
-    let manifest = match dir.read(config.node)? {
+    let take = || -> Result<_, Failure> {
+        let dir = DataDir::take(&config.data_dir, CODEC)?;
+        let manifest = dir.read(config.node)?;
+        Ok((Arc::new(dir), manifest))
+    };
+    // An existing directory is locked first, so that a second start of a running node names that process, not its ports.
+    // A new directory is created last, so that a port in use leaves nothing behind.
+    let existing = DataDir::exists(&config.data_dir).then(take).transpose()?;
+    let listener = bind("the data plane", "listen", config.listen)?;
+    let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
+    let (dir, manifest) = existing.map_or_else(take, Ok)?;
+    let manifest = match manifest {
         Some(manifest) if manifest.is_born() => manifest,
         Some(manifest) => adjust(&dir, &config, manifest)?,
         None => make(&dir, &config)?,
     };
     tell_what_is_kept(&config, &manifest);
-    let listener = bind("the data plane", "listen", config.listen)?;
-    let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it is contacting its peers to find its cluster");
     let origins = config.cors_origins.clone().unwrap_or_default();

@@ -324,6 +324,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
+    /// Returns true if a node or a restore has used the directory before.
+    pub fn exists(path: &Path) -> bool {
+        path.join(LOCK).exists() || path.join(NAME).exists()
+    }
+
     /// Takes a directory for this process, making it (for its user alone) if it is not there.
     ///
     /// # Errors
