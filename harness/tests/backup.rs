@@ -217,6 +217,23 @@ fn write_on(writer: u32, servers: Vec<String>, over: &AtomicBool, noted: &Mutex<
     }
 }
 
+#[test]
+fn a_restore_caps_the_engines_at_the_shards_unless_engines_is_set() {
+    let config = ClusterConfig { nodes: 1, ..three_nodes("capped") };
+    let mut cluster = Cluster::start(config).expect("a node with one shard starts");
+    let (file, dir) = (cluster.data_dir().join("backup"), cluster.data_dir().join("restored"));
+    done(&cluster, &["backup", &text(&file)]);
+    let refused = restore(&file, &dir, &["--engines", "2"]);
+    assert!(said(&refused).contains("E142 --engines is 2"), "{refused:?}");
+    for flags in [&[][..], &["--cores", "2"]] {
+        let restored = restore(&file, &dir, flags);
+        assert!(restored.status.success(), "{restored:?}");
+        assert!(dir.join("engine-00").exists() && !dir.join("engine-01").exists());
+        std::fs::remove_dir_all(&dir).expect("the directory is removed");
+    }
+    cluster.stop().expect("the node stops");
+}
+
 /// Every line is there under its version, and the next version is above all.
 fn check_lines(client: &Client, lines: &BTreeMap<String, u64>, issued: u64) {
     for (key, version) in lines {

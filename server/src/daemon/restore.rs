@@ -8,7 +8,7 @@ use crate::manifest::CODEC;
 use crate::restore::Backup;
 use engine::cluster::Origin;
 use engine::ids::ClusterId;
-use node::storage::data_dir::{DataDir, DirError};
+use node::storage::data_dir::{DataDir, DirError, Manifest};
 use std::path::Path;
 use tracing::warn;
 
@@ -20,7 +20,9 @@ pub(super) fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
         let path = config.data_dir.clone();
         return Err(Failure::Dir(DirError::OtherCacheSize { path, kept, asked }));
     }
-    let (engines, shards) = (config.engines, backup.head().shards);
+    let shards = backup.head().shards;
+    // Without --engines the count follows --cores, and is capped by the shards as it is at a first start.
+    let engines = config.engines_asked.unwrap_or(config.engines.min(shards));
     if engines > shards {
         return Err(Failure::Config(ConfigError::Invalid(format!(
             "--engines is {engines}, but the backup has {shards} shards, and each engine needs at least one. Use --engines {shards} or fewer"
@@ -35,7 +37,7 @@ pub(super) fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
     let dir = DataDir::take(&config.data_dir, CODEC)?;
     dir.begin_restore()?;
     dir.write_origin(Origin::Restored { from: ClusterId(backup.head().cluster) })?;
-    backup.restore(&dir, blank(&dir, config)?, address.clone())?;
+    backup.restore(&dir, Manifest { engines, ..blank(&dir, config)? }, address.clone())?;
     let node = config.node;
     warn!(
         target: LOG_TARGET,
