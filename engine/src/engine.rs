@@ -295,6 +295,8 @@ impl<'a> Input<'a> {
 pub struct Disk<'a> {
     /// Every segment file: its slot and its bytes. A fresh directory has at least two, all zeros.
     pub segments: &'a [(u32, &'a [u8])],
+    /// The slots whose files are sparse, in ascending order. This affects only when segments are zero-filled.
+    pub sparse: &'a [u32],
     /// The copies of the journal's witness.
     pub witness: Copies<'a>,
     /// Reads a snapshot that the journal names.

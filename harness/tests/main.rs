@@ -9,6 +9,7 @@ mod console;
 mod damage;
 mod existing;
 mod full_disk;
+mod growth;
 mod http;
 mod lines;
 mod locks;

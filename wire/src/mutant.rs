@@ -75,6 +75,7 @@ mutants! {
     FreshTwice "Recovery takes a journal whose newest segment is gone for a shorter or a fresh one.",
     CheckpointForgetsVotes "A segment's checkpoint holds no votes.",
     FreeWithoutCarry "A segment is freed although entries live in it.",
+    SparseFilledInUse "A sparse segment is zero-filled as soon as the WAL leaves it, before it is freed.",
     SnapshotRecordedEarly "The journal names a snapshot before it is on the disk.",
     SnapshotNamedTooNew "The journal names a newer snapshot than the one on the disk.",
     InstallKeepsState "An installed snapshot does not replace the state.",

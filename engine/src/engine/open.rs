@@ -88,6 +88,7 @@ pub(crate) fn open(
     if let Some((group, error)) = wrong {
         return Err(OpenError::Contradiction { group, error });
     }
+    disk.sparse.iter().for_each(|slot| journal.on_segment_sparse(*slot));
     if journal.is_fresh()
         && let Some(incarnation) = config.founder()
     {

@@ -69,6 +69,7 @@ impl Node {
         let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
         let disk = Disk {
             segments: &segments,
+            sparse: &[],
             pages: &[],
             witness: [None; 2],
             snapshot: &mut |_, _, _| false,

@@ -83,7 +83,8 @@ pub(super) fn seal(journal: &mut Journal) -> Option<Write> {
     }
     let marked = journal.records == 0;
     free(journal);
-    if !journal.segments.fits(journal.pending.len()) && !open(journal) {
+    let stays = journal.segments.fits(journal.pending.len()) && !journal.segments.should_leave();
+    if !stays && !open(journal) {
         return None;
     }
     let current = *journal.segments.live.back().expect("a segment is open");

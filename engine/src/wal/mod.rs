@@ -13,7 +13,8 @@
 //! A segment's first unit opens with a *checkpoint* of every group's state before that unit. So only entries keep an old segment alive,
 //! and [`Journal::reclaim`] names them. Their group either makes a snapshot, which is durable before its record is appended, or has them
 //! *carried*: rewritten at the end of the WAL. Once nothing in the oldest segment is live, the next unit includes a record that frees
-//! it. When that unit is synced, the segment is reused.
+//! it. When that unit is synced, the segment is reused without being zeroed. A new WAL starts with sparse segments, and requests
+//! zero-filled ones only once it is in use (`segments.rs`).
 //!
 //! # Invariants
 //!
@@ -141,6 +142,7 @@ pub use inspect::{Found, inspect};
 use rkyv::util::AlignedVec;
 use room::Room;
 pub use room::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN, SEGMENTS_RESERVED};
+pub use segments::start_bytes;
 use segments::{Segments, count};
 use unit::{PAGE_BYTES, UNIT_HEADER_BYTES};
 use wire::random::Random;
@@ -533,8 +535,13 @@ impl Journal {
         self.segments.on_ready(slot);
     }
 
-    /// Hands out the slots to prepare: new ones, or files of another size. A slot that was in use
-    /// is used again without being prepared.
+    /// Reports that a slot which recovery read is a sparse file. Call it before the first [`Journal::seal`], in slot order.
+    pub fn on_segment_sparse(&mut self, slot: u32) {
+        self.segments.on_sparse(slot);
+    }
+
+    /// Hands out the slots to prepare: new ones, free sparse ones, or files of another size. Any other slot is reused without being
+    /// prepared.
     pub fn take_wanted_segments(&mut self, each: &mut dyn FnMut(u32)) {
         self.segments.take_wanted(each);
     }
@@ -586,7 +593,7 @@ impl Journal {
             synced: self.synced.0,
             appended: self.appended().0,
             segments_live: count(self.segments.live.len()),
-            segments_free: count(self.segments.ready.len()),
+            segments_free: count(self.segments.free()),
             segment_bytes: self.segments.bytes(),
         }
     }

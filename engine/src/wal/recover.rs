@@ -250,6 +250,7 @@ fn place_slots(
             slot: head.slot,
             bytes: whole_pages(head.bytes),
             seed: head.unit.header.seed,
+            is_sparse: false,
         });
     }
     slots.end = replayed.ends.last().map_or(0, |end| *end as u64);

@@ -1,12 +1,33 @@
 //! The assignment of segments to slots: each slot is in use, ready, or being prepared.
+//!
+//! A new WAL starts with two *sparse* segments. A sparse file has the full length, but the disk allocates its blocks only when they
+//! are written. It accepts any unit, so no write waits for the WAL to grow, but its syncs are slower than those of a zero-filled file.
+//!
+//! 1. The caller zero-fills only the start of the first segment ([`start_bytes`]). No other segment is requested.
+//! 2. Once half of that part is used, the WAL requests zero-filled segments as usual.
+//! 3. As soon as one is ready, the WAL continues there, and leaves the rest of the sparse segment unused.
+//! 4. If the sparse segment ends before that, the WAL continues in the other sparse one.
+//! 5. A free sparse segment is zero-filled when a segment is needed, unless it is the only free one.
+//!
+//! Sparseness affects only speed and disk usage. It is not stored, and recovery does not depend on it.
 
+use super::room::{SEGMENT_BYTES_MIN, SEGMENTS_RESERVED};
 use super::unit::{PAGE_BYTES, pages};
+use crate::mutant::{self, Mutant};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// How many segments are kept ready or in preparation, so that one is ready before the current one
 /// ends.
 const READY_AHEAD: usize = 2;
+/// The upper limit of [`start_bytes`].
+const START_BYTES_MAX: u64 = 8 << 20;
+
+/// Returns how many bytes to zero-fill at the start of a new WAL's first segment. The result is a whole number of pages.
+pub fn start_bytes(segment_bytes: u64) -> u64 {
+    assert!(segment_bytes >= SEGMENT_BYTES_MIN, "the start has at least one page");
+    START_BYTES_MAX.min(segment_bytes / 4) / PAGE_BYTES as u64 * PAGE_BYTES as u64
+}
 
 /// A segment in use.
 #[derive(Clone, Copy, Debug)]
@@ -19,9 +40,11 @@ pub(super) struct Live {
     pub bytes: u64,
     /// The seed of this use of it.
     pub seed: u64,
+    /// True if its file is sparse.
+    pub is_sparse: bool,
 }
 
-/// Every slot, each in exactly one of four places.
+/// Every slot, each in exactly one of five places.
 #[derive(Debug)]
 pub(super) struct Segments {
     /// The size of a segment that is made now, in bytes.
@@ -31,6 +54,8 @@ pub(super) struct Segments {
     pub live: VecDeque<Live>,
     /// May be written at once, in this order.
     pub ready: VecDeque<u32>,
+    /// Free and sparse. These may be written at once too, but only when none is ready.
+    pub sparse: VecDeque<u32>,
     /// Asked for, and not there yet.
     preparing: Vec<u32>,
     /// Of another size: to be made anew.
@@ -46,6 +71,7 @@ impl Segments {
             max,
             live: VecDeque::new(),
             ready: VecDeque::new(),
+            sparse: VecDeque::new(),
             preparing: Vec::new(),
             idle: Vec::new(),
             end: 0,
@@ -68,14 +94,30 @@ impl Segments {
         count(self.live.len()) + u32::from(!self.fits(unit_bytes))
     }
 
-    /// Begins the next segment, if one is ready.
+    /// Returns the number of free segments that may be written at once.
+    pub fn free(&self) -> usize {
+        self.ready.len() + self.sparse.len()
+    }
+
+    /// Returns true if the current segment is sparse and a zero-filled one can take over. The reserve is never used for that.
+    pub fn should_leave(&self) -> bool {
+        self.live.back().is_some_and(|last| last.is_sparse)
+            && !self.ready.is_empty()
+            && count(self.live.len()) < self.max - SEGMENTS_RESERVED
+    }
+
+    /// Begins the next segment, if one is free.
     pub fn open(&mut self, seed: u64) -> bool {
-        let Some(slot) = self.ready.pop_front() else {
+        if self.should_leave() && !stays_live_when_left() {
+            self.sparse.extend(self.live.back().map(|last| last.slot));
+        }
+        let is_sparse = self.ready.is_empty();
+        let Some(slot) = self.ready.pop_front().or_else(|| self.sparse.pop_front()) else {
             return false;
         };
         let number = self.live.back().map_or(1, |last| last.number + 1);
         assert!(self.live.iter().all(|live| live.slot != slot), "a slot has one use at a time");
-        self.live.push_back(Live { number, slot, bytes: self.bytes, seed });
+        self.live.push_back(Live { number, slot, bytes: self.bytes, seed, is_sparse });
         self.end = 0;
         true
     }
@@ -86,11 +128,23 @@ impl Segments {
         while let Some(segment) = self.live.front().copied().filter(|s| s.number < first_live) {
             assert!(self.live.len() > 1, "the last segment stays in use");
             self.live.pop_front();
-            if segment.bytes == self.bytes {
-                self.ready.push_back(segment.slot);
-            } else {
+            if segment.bytes != self.bytes {
                 self.idle.push(segment.slot);
+            } else if segment.is_sparse {
+                self.sparse.push_back(segment.slot);
+            } else {
+                self.ready.push_back(segment.slot);
             }
+        }
+    }
+
+    pub fn on_sparse(&mut self, slot: u32) {
+        assert!(self.preparing.is_empty(), "sparse slots are reported before any is requested");
+        assert!(self.sparse.back() < Some(&slot), "sparse slots are reported in ascending order");
+        if let Some(live) = self.live.iter_mut().find(|live| live.slot == slot) {
+            live.is_sparse = true;
+        } else if let Some(at) = self.ready.iter().position(|ready| *ready == slot) {
+            self.sparse.extend(self.ready.remove(at));
         }
     }
 
@@ -102,29 +156,50 @@ impl Segments {
     }
 
     pub fn take_wanted(&mut self, each: &mut dyn FnMut(u32)) {
-        while self.ready.len() + self.preparing.len() < READY_AHEAD {
-            let Some(slot) = self.idle.pop().or_else(|| self.new_slot()) else {
+        while self.ready.len() + self.preparing.len() < READY_AHEAD && !self.is_starting() {
+            let existing = self.idle.pop().or_else(|| self.take_sparse());
+            let Some(slot) = existing.or_else(|| self.new_slot()) else {
                 return;
             };
-            assert!(slot < self.max, "there are no more slots than there may be");
+            assert!(!self.preparing.contains(&slot), "a slot is requested once at a time");
+            assert!(self.live.iter().all(|live| live.slot != slot), "a live slot is never zeroed");
             self.preparing.push(slot);
             each(slot);
         }
     }
 
+    /// Returns true while the WAL is too short to grow. A free segment must exist, because the next unit may need a whole one.
+    fn is_starting(&self) -> bool {
+        let is_short = |last: &Live| {
+            last.number == 1 && last.is_sparse && self.end < start_bytes(self.bytes) / 2
+        };
+        !self.sparse.is_empty() && self.live.back().is_none_or(is_short)
+    }
+
+    /// Takes a sparse segment to be zero-filled. It cannot be written meanwhile, so another free segment must remain.
+    fn take_sparse(&mut self) -> Option<u32> {
+        if self.free() > 1 { self.sparse.pop_back() } else { None }
+    }
+
     /// The lowest slot that does not exist, unless there are as many as there may be.
     fn new_slot(&self) -> Option<u32> {
-        let total = self.live.len() + self.ready.len() + self.preparing.len() + self.idle.len();
+        let total = self.live.len() + self.free() + self.preparing.len() + self.idle.len();
         (count(total) < self.max).then(|| {
             let exists = |slot: &u32| {
                 self.live.iter().any(|s| s.slot == *slot)
                     || self.ready.contains(slot)
+                    || self.sparse.contains(slot)
                     || self.preparing.contains(slot)
                     || self.idle.contains(slot)
             };
-            (0..).find(|slot| !exists(slot)).expect("there are fewer slots than numbers")
+            (0..self.max).find(|slot| !exists(slot)).expect("fewer slots exist than may")
         })
     }
+}
+
+/// A sparse segment that the WAL has left still contains entries, so it stays live until a unit frees it.
+fn stays_live_when_left() -> bool {
+    !mutant::on(Mutant::SparseFilledInUse)
 }
 
 /// A number of segments.

@@ -317,7 +317,7 @@ fn begin_journal(
     groups: &[&Restored],
 ) -> io::Result<Witness> {
     let (segment_bytes, writer) = (manifest.segment_bytes, manifest.writer);
-    segments::ensure(engine_dir, segment_bytes, writer)?;
+    segments::ensure_sparse(engine_dir, segment_bytes, writer)?;
     let mut maps = Vec::new();
     for (slot, path) in segments::list(engine_dir)? {
         let map = segments::map(&path, segment_bytes, writer)?;

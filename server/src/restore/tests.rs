@@ -89,7 +89,8 @@ fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
     };
     let witnesses = high_water::load(data_dir, engine).unwrap();
     let witness = witnesses.copies();
-    let disk = Disk { segments: &slices, pages: &[], witness, snapshot: &mut snapshot };
+    let disk =
+        Disk { segments: &slices, sparse: &[], pages: &[], witness, snapshot: &mut snapshot };
     let config = EngineConfig {
         cluster: manifest.cluster,
         node: manifest.node,

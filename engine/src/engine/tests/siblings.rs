@@ -20,6 +20,7 @@ fn one_of_five() -> (Engine, Effects) {
     let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
     let disk = Disk {
         segments: &segments,
+        sparse: &[],
         pages: &[],
         witness: [None; 2],
         snapshot: &mut |_, _, _| false,

@@ -261,6 +261,7 @@ pub(super) fn open(config: EngineConfig, now: Time, effects: &mut Effects) -> En
     let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
     let disk = Disk {
         segments: &segments,
+        sparse: &[],
         pages: &[],
         witness: [None; 2],
         snapshot: &mut |_, _, _| false,

@@ -1,7 +1,7 @@
 //! Random operations with crashes among them. After a crash everything synced is there, and of what
 //! was not, the unit in flight is there as a whole or not at all.
 
-use super::world::{GROUPS, World, open};
+use super::world::{GROUPS, World, config, open};
 use crate::entry::ENTRY_HEADER_BYTES;
 use proptest::prelude::*;
 
@@ -19,6 +19,7 @@ enum Op {
     Mark,
     Seal,
     Sync,
+    Request,
     Prepare,
     Crash { kept: u64 },
 }
@@ -42,10 +43,29 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         1 => Just(Op::Mark),
         12 => Just(Op::Seal),
         12 => Just(Op::Sync),
+        3 => Just(Op::Request),
         3 => Just(Op::Prepare),
         2 => kept.prop_map(|kept| Op::Crash { kept }),
     ];
     prop::collection::vec(op, 1..250)
+}
+
+/// The kind of segments that a world starts with.
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    Filled,
+    Sparse,
+}
+
+fn starts() -> impl Strategy<Value = Start> {
+    prop_oneof![Just(Start::Filled), Just(Start::Sparse)]
+}
+
+fn begin(start: Start) -> World {
+    match start {
+        Start::Filled => World::new(),
+        Start::Sparse => World::sparse(config()),
+    }
 }
 
 fn run(world: &mut World, op: &Op) {
@@ -72,6 +92,7 @@ fn run(world: &mut World, op: &Op) {
         Op::Mark => world.journal.mark(),
         Op::Seal => world.seal(),
         Op::Sync => world.sync(),
+        Op::Request => world.request(),
         Op::Prepare => world.prepare(),
         Op::Crash { kept } => world.crash(kept),
     }
@@ -104,8 +125,12 @@ proptest! {
     })]
 
     #[test]
-    fn after_any_crash_what_was_synced_is_there(ops in ops(), kept in any::<u64>()) {
-        let mut world = World::new();
+    fn after_any_crash_what_was_synced_is_there(
+        start in starts(),
+        ops in ops(),
+        kept in any::<u64>(),
+    ) {
+        let mut world = begin(start);
         for op in &ops {
             run(&mut world, op);
         }
@@ -119,8 +144,8 @@ proptest! {
     }
 
     #[test]
-    fn an_engine_that_reclaims_always_gets_room_again(ops in ops()) {
-        let mut world = World::new();
+    fn an_engine_that_reclaims_always_gets_room_again(start in starts(), ops in ops()) {
+        let mut world = begin(start);
         for op in ops.iter().cycle().take(ops.len() * 4) {
             run_as_engine(&mut world, op);
         }
@@ -134,11 +159,12 @@ proptest! {
 
     #[test]
     fn one_flipped_bit_is_damage_or_harmless_or_the_last_unit(
+        start in starts(),
         ops in ops(),
         at in any::<prop::sample::Index>(),
         bit in 0..8u32,
     ) {
-        let mut world = World::new();
+        let mut world = begin(start);
         for op in &ops {
             run(&mut world, op);
         }

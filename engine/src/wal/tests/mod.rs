@@ -3,6 +3,7 @@
 mod basics;
 mod crash;
 mod damage;
+mod growth;
 mod lost;
 mod torn;
 mod world;

@@ -75,6 +75,10 @@ pub struct World {
     pub now: Oracle,
     pub sealed: Oracle,
     pub synced: Oracle,
+    /// The slots whose files are sparse.
+    pub sparse: BTreeSet<u32>,
+    /// Every slot that was zero-filled, in order.
+    pub filled: Vec<u32>,
     wanted: Vec<u32>,
     seed: u64,
     term: u64,
@@ -86,6 +90,18 @@ pub struct World {
 impl World {
     pub fn new() -> World {
         World::of(config())
+    }
+
+    /// A world that starts with sparse segments, as a new data directory does.
+    pub fn sparse(config: JournalConfig) -> World {
+        let mut world = World::of(config);
+        world.sparse.extend(world.disk.keys());
+        world.report_sparse();
+        world
+    }
+
+    fn report_sparse(&mut self) {
+        self.sparse.iter().for_each(|slot| self.journal.on_segment_sparse(*slot));
     }
 
     pub fn of(config: JournalConfig) -> World {
@@ -103,6 +119,8 @@ impl World {
             now: fresh(),
             sealed: fresh(),
             synced: fresh(),
+            sparse: BTreeSet::new(),
+            filled: Vec::new(),
             wanted: Vec::new(),
             seed: 1,
             term: 1,
@@ -260,10 +278,20 @@ impl World {
         }
     }
 
+    /// Starts to prepare every segment that is wanted. Until that is finished, the slot has no file.
+    pub fn request(&mut self) {
+        self.journal.take_wanted_segments(&mut |slot| {
+            self.disk.remove(&slot);
+            self.sparse.remove(&slot);
+            self.wanted.push(slot);
+        });
+    }
+
     /// Makes every segment that is wanted. What is in it does not matter.
     pub fn prepare(&mut self) {
-        self.journal.take_wanted_segments(&mut |slot| self.wanted.push(slot));
+        self.request();
         for slot in self.wanted.drain(..) {
+            self.filled.push(slot);
             self.disk.insert(slot, zeros());
             self.journal.on_segment_ready(slot);
         }
@@ -328,6 +356,7 @@ impl World {
             assert!(g.commit <= known.commit, "nothing is committed by a crash");
         }
         self.journal = journal;
+        self.report_sparse();
         self.wanted.clear();
         self.now = found.clone();
         self.sealed = found.clone();

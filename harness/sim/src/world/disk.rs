@@ -19,6 +19,8 @@ const PAGE: usize = 4096;
 const SNAPSHOT_PIECE: usize = 16 << 10;
 /// Segments that a fresh data directory has.
 const SEGMENTS_FIRST: u32 = 2;
+/// One disk in so many starts with zero-filled segments, as a directory of an older version does.
+const FILLED_ONE_IN: u64 = 4;
 /// An older copy of a segment is kept once in so many writes.
 const COPIED_ONE_IN: u32 = 40;
 /// The last unit, if it is one page, is what goes wrong in one case of so many: it stands elsewhere.
@@ -65,6 +67,8 @@ struct Attesting {
 pub struct Disk {
     pub(super) pages: Pages,
     segments: BTreeMap<u32, Vec<u8>>,
+    /// The slots whose files are sparse, in ascending order.
+    sparse: Vec<u32>,
     snapshots: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// The checksum in each snapshot's header.
     sums: BTreeMap<(GroupId, Index), u32>,
@@ -97,6 +101,7 @@ impl Disk {
         let fresh = |slot| (slot, vec![0; segment_bytes]);
         Disk {
             segments: (0..SEGMENTS_FIRST).map(fresh).collect(),
+            sparse: (0..SEGMENTS_FIRST).filter(|_| !seed.is_multiple_of(FILLED_ONE_IN)).collect(),
             snapshots: BTreeMap::new(),
             sums: BTreeMap::new(),
             pages: Pages::default(),
@@ -144,7 +149,8 @@ impl Disk {
         };
         let witness = self.witnesses.each_ref().map(Option::as_deref);
         let pages = &self.pages.found();
-        let disk = EngineDisk { segments: &segments, pages, witness, snapshot: &mut snapshot };
+        let (segments, sparse) = (&segments, &self.sparse);
+        let disk = EngineDisk { segments, sparse, pages, witness, snapshot: &mut snapshot };
         let engine = Engine::open(config, now, disk, effects)?;
         for Torn { slot, offset } in engine.torn() {
             let at = usize::try_from(*offset).expect("an offset fits memory");
@@ -190,9 +196,16 @@ impl Disk {
         Progress::Witness
     }
 
-    pub fn make_segment(&mut self, slot: u32) {
-        // A used one is not cleared: the journal must tell its old bytes from new ones.
-        self.segments.entry(slot).or_insert_with(|| vec![0; self.segment_bytes]);
+    /// Starts to zero-fill a segment. As on a real node, the slot has no file until that is finished.
+    pub fn begin_segment(&mut self, slot: u32) {
+        self.segments.remove(&slot);
+        self.sparse.retain(|sparse| *sparse != slot);
+        self.older.take_if(|(older, _)| *older == slot);
+    }
+
+    pub fn finish_segment(&mut self, slot: u32) {
+        let previous = self.segments.insert(slot, vec![0; self.segment_bytes]);
+        assert!(previous.is_none(), "a segment is finished once, after it was begun");
     }
 
     pub fn write_snapshot(&mut self, part: SnapshotPart) {

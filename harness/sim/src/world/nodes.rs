@@ -202,6 +202,7 @@ impl World {
         vouched.map_err(Failure::Safety)?;
         self.stages.on_answered(id).map_err(Failure::Safety)?;
         for slot in effects.segments.drain(..) {
+            self.seat_mut(at).disk.begin_segment(slot);
             let takes = Duration::from_millis(self.network.u64(1..30));
             self.plan(takes, Event::Segment { seat: at, life, slot });
         }

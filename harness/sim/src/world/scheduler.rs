@@ -83,7 +83,7 @@ impl World {
             Event::Written { seat, life, position } => self.on_written(seat, life, position),
             Event::Segment { seat, life, slot } => {
                 if self.nodes[seat.node as usize].life == life && self.has_space(seat.node) {
-                    self.seat_mut(seat).disk.make_segment(slot);
+                    self.seat_mut(seat).disk.finish_segment(slot);
                     self.deliver(seat, Incoming::Segment(slot));
                 }
             }

@@ -97,9 +97,9 @@ fn a_torn_unit_is_erased_when_its_engine_starts() {
     // The first page of a unit that was to open the second segment.
     let mut torn = std::fs::read(used).unwrap()[..PAGE].to_vec();
     torn[32] = 2;
-    let mut bytes = std::fs::read(&free).unwrap();
-    bytes[..PAGE].copy_from_slice(&torn);
-    std::fs::write(&free, bytes).unwrap();
+    // The file must stay sparse, or the WAL would move to it.
+    let file = std::fs::File::options().write(true).open(&free).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, &torn, 0).unwrap();
     place.start(0, 1).stop();
     assert!(std::fs::read(&free).unwrap().iter().all(|byte| *byte == 0));
 }

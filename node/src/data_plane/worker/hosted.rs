@@ -63,7 +63,8 @@ impl Hosted {
         if is_new && !(may_be_new && witnesses.allow_new()) {
             return Err(StartError::Missing { engine: index, dir });
         }
-        segments::ensure(&dir, bytes, writer).map_err(failed("creating WAL segments"))?;
+        segments::ensure_sparse(&dir, bytes, writer).map_err(failed("creating WAL segments"))?;
+        let sparse = &segments::list_sparse(&dir).map_err(failed("listing WAL segments"))?;
         let mut maps = Vec::new();
         for (slot, path) in segments::list(&dir).map_err(failed("listing WAL segments"))? {
             let map = segments::map(&path, bytes, writer).map_err(|error| match error {
@@ -90,8 +91,8 @@ impl Hosted {
             matches!(loaded, Ok(Found::Yes))
         };
         let witness = witnesses.copies();
-        let pages = pages::prepare(&dir).map_err(failed("listing pages"))?;
-        let disk = Disk { segments: &slices, witness, pages: &pages, snapshot: &mut snapshot };
+        let pages = &pages::prepare(&dir).map_err(failed("listing pages"))?;
+        let disk = Disk { segments: &slices, sparse, witness, pages, snapshot: &mut snapshot };
         let mut effects = Effects::default();
         let mut config = (plan.make_config)(index);
         if plan.repair.as_ref().is_some_and(|repair| repair.is_renewed(index)) {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  DIR/engine-00/wal/0000.seg   a segment; all zeros when it is new
-//!                    0001.tmp   a segment that is being created or recycled
+//!                    0001.tmp   a segment that is being created or zero-filled
 //!                    witness    the high-water mark (`high_water`)
 //! ```
 //!
@@ -16,6 +16,9 @@
 //! - **Mapped**: a copy into the mapped file, then `fdatasync` through the ring. It works everywhere. The segment's page cache
 //!   must consist of 4 KiB folios, because a store dirties a whole folio, and with large folios each sync writes a megabyte.
 //!   The segment is therefore prepared with small writes, and mapped with `MADV_RANDOM`.
+//!
+//! The exception is a new WAL's two sparse segments ([`segments::ensure_sparse`]), where a write may have to allocate blocks. Both
+//! kinds of sync cover that allocation. The mapped writer uses `pwrite` there, because on a full disk a store would raise SIGBUS.
 //!
 //! [`trial`](trial::trial) selects the faster writer for a directory.
 //!
@@ -91,8 +94,9 @@ impl fmt::Display for Writer {
 /// A segment that is open for writing.
 struct Segment {
     file: File,
-    /// With [`Writer::Mapped`].
+    /// With [`Writer::Mapped`], unless the file is sparse.
     map: Option<MmapRaw>,
+    is_sparse: bool,
 }
 
 /// A write that is under way.
@@ -101,6 +105,8 @@ struct UnderWay {
     position: Position,
     /// What the completion has to say.
     expected: i32,
+    /// The slot that is written.
+    slot: u32,
     /// What the completions carry.
     token: u64,
     witness: Option<Witness>,
@@ -154,6 +160,7 @@ impl Wal {
         let flags = if self.writer == Writer::Direct { libc::O_DIRECT } else { 0 };
         let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path)?;
         segments::check_size(&path, &file, self.segment_bytes)?;
+        let is_sparse = segments::is_sparse(&file.metadata()?);
         let map = match self.writer {
             Writer::Direct => {
                 // What recovery read is in the page cache, and a direct write that meets cached pages
@@ -161,6 +168,7 @@ impl Wal {
                 segments::forget(&file);
                 None
             }
+            Writer::Mapped if is_sparse => None,
             Writer::Mapped => {
                 let map = MmapOptions::new().map_raw(&file)?;
                 map.advise(Advice::Random)?;
@@ -171,7 +179,7 @@ impl Wal {
         if at >= self.segments.len() {
             self.segments.resize_with(at + 1, || None);
         }
-        self.segments[at] = Some(Segment { file, map });
+        self.segments[at] = Some(Segment { file, map, is_sparse });
         Ok(())
     }
 
@@ -210,8 +218,8 @@ impl Wal {
         let started = unsafe { self.submit(ring, write, bytes, token) };
         match started {
             Ok(expected) => {
-                let (position, witness) = (write.position, write.witness);
-                let under_way = UnderWay { position, expected, token, witness, copies: 0 };
+                let Write { slot, position, witness, .. } = *write;
+                let under_way = UnderWay { position, expected, slot, token, witness, copies: 0 };
                 self.under_way = Some(under_way);
                 Ok(())
             }
@@ -248,8 +256,12 @@ impl Wal {
                 Err(error) => Err(self.fail(&error)),
             };
         }
+        let segment = self.segments[under_way.slot as usize].as_ref();
         let error = if result < 0 {
             io::Error::from_raw_os_error(-result)
+        } else if result < under_way.expected && segment.is_some_and(|it| it.is_sparse) {
+            // A write that can allocate only some of its blocks is short instead of failing.
+            io::Error::from_raw_os_error(libc::ENOSPC)
         } else {
             io::Error::other(format!("{result} of {} bytes were written", under_way.expected))
         };
@@ -288,6 +300,11 @@ impl Wal {
                     bytes.len(),
                 );
             }
+            ring.fdatasync(fd, token)?;
+            return Ok(0);
+        }
+        if self.writer == Writer::Mapped {
+            segment.file.write_all_at(bytes, write.offset)?;
             ring.fdatasync(fd, token)?;
             return Ok(0);
         }

@@ -1,12 +1,12 @@
 //! WAL segment files: their paths, their creation, and how recovery reads them.
 
 use super::{PAGE_BYTES, SLOTS_MAX, Writer};
-use engine::wal::Torn;
+use engine::wal::{Torn, start_bytes};
 use memmap2::{Advice, Mmap, MmapMut};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ const ZERO_BYTES: usize = 1 << 20;
 const ZERO_BYTES_EARLY: usize = 64 << 10;
 /// How much the kernel is asked to read ahead at a time, in bytes: more it may ignore.
 const AHEAD_BYTES: u64 = 128 << 10;
+/// The unit in which `stat` counts a file's blocks, in bytes.
+const BLOCK_BYTES: u64 = 512;
 /// What a read fails with where the disk, or a checksum of the file system, says that the bytes are lost.
 const LOST: [i32; 5] = [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, libc::EUCLEAN];
 
@@ -81,11 +83,54 @@ pub fn list(engine_dir: &Path) -> io::Result<Vec<(u32, PathBuf)>> {
     Ok(found)
 }
 
-/// Makes an engine's directory and its first segments, unless they are there.
+/// Returns the slots of an engine's sparse segments, in ascending order.
+///
+/// # Errors
+/// When the directory or a segment's metadata cannot be read.
+pub fn list_sparse(engine_dir: &Path) -> io::Result<Vec<u32>> {
+    let mut sparse = Vec::new();
+    for (slot, path) in list(engine_dir)? {
+        if is_sparse(&fs::metadata(path)?) {
+            sparse.push(slot);
+        }
+    }
+    Ok(sparse)
+}
+
+/// Creates an engine's directory and its first segments, unless they exist. The segments are zero-filled.
 ///
 /// # Errors
 /// When the disk is full or broken.
 pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Result<()> {
+    missing(engine_dir)?
+        .into_iter()
+        .try_for_each(|slot| prepare(&path(engine_dir, slot), segment_bytes, writer, Pace::AtOnce))
+}
+
+/// Like [`ensure`], but the segments are sparse. Only the start of slot 0, where a new WAL begins, is zero-filled.
+///
+/// # Errors
+/// When the disk is full or broken.
+pub fn ensure_sparse(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Result<()> {
+    for slot in missing(engine_dir)? {
+        create(&path(engine_dir, slot), |temporary, file| {
+            // An interrupted `prepare` may have left old units in the file.
+            file.set_len(0)?;
+            file.set_len(segment_bytes)?;
+            let filled = match (is_sparse(&file.metadata()?), slot) {
+                // The file system does not report holes, so the writer would not expect any.
+                (false, _) => segment_bytes,
+                (true, 0) => start_bytes(segment_bytes),
+                (true, _) => return Ok(()),
+            };
+            zero(temporary, file, filled, writer, Pace::AtOnce)
+        })?;
+    }
+    Ok(())
+}
+
+/// Creates an engine's directory, and returns the slots to create so that it has [`SEGMENTS_MIN`] segments.
+fn missing(engine_dir: &Path) -> io::Result<Vec<u32>> {
     fs::create_dir_all(engine_dir.join("wal"))?;
     if let Some(above) = engine_dir.parent() {
         File::open(above)?.sync_all()?;
@@ -94,10 +139,7 @@ pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Resu
     let there: Vec<u32> = list(engine_dir)?.into_iter().map(|(slot, _)| slot).collect();
     let missing = (SEGMENTS_MIN as usize).saturating_sub(there.len());
     let free = (0..SLOTS_MAX).filter(|slot| !there.contains(slot));
-    for slot in free.take(missing) {
-        prepare(&path(engine_dir, slot), segment_bytes, writer, Pace::AtOnce)?;
-    }
-    Ok(())
+    Ok(free.take(missing).collect())
 }
 
 /// How fast a segment is made.
@@ -144,6 +186,14 @@ impl Pace<'_> {
 pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
     assert!(bytes > 0, "a segment has pages");
     assert_eq!(bytes % PAGE_BYTES as u64, 0, "a segment is whole pages");
+    create(path, |temporary, file| {
+        zero(temporary, file, bytes, writer, pace)?;
+        file.set_len(bytes)
+    })
+}
+
+/// Lets `write` produce a segment under its temporary name, then syncs and renames it.
+fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io::Result<()> {
     let made = path.with_extension("tmp");
     let dir = path.parent().expect("a segment's path has a directory");
     match fs::rename(path, &made) {
@@ -153,14 +203,7 @@ pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::R
         Err(error) => return Err(error),
     }
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(&made)?;
-    allocate(&file, bytes)?;
-    let direct = match writer {
-        Writer::Direct => zero_direct(&made, bytes, pace)?,
-        Writer::Mapped => Zeroed::No,
-    };
-    if direct == Zeroed::No {
-        zero_buffered(&file, bytes, pace)?;
-    }
+    write(&made, &file)?;
     file.sync_all()?;
     fs::rename(&made, path)?;
     File::open(dir)?.sync_all()
@@ -186,12 +229,34 @@ pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
         // What was not read ahead comes in small folios, too.
         advise(&file, 0, 0, libc::POSIX_FADV_RANDOM);
     }
-    read_through(&file, bytes)?;
+    let used = read_through(&file, bytes)?;
     // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing writes
     // to it while recovery reads.
     let map = unsafe { Mmap::map(&file)? };
     map.advise(if writer == Writer::Mapped { Advice::Random } else { Advice::Sequential })?;
+    if is_sparse(&file.metadata()?) {
+        detach_zeros(&map, used)?;
+    }
     Ok(map)
+}
+
+/// Replaces the part of a map after `used`, which was read as zeros, with anonymous memory. On tmpfs, reading a hole through a map
+/// allocates it, and raises SIGBUS if the file system is full.
+fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
+    let used = usize::try_from(used).expect("a segment fits into memory");
+    let Some(zeros) = map.get(used.next_multiple_of(rustix::param::page_size())..) else {
+        return Ok(());
+    };
+    if zeros.is_empty() {
+        return Ok(());
+    }
+    let (at, length) = (zeros.as_ptr().cast_mut().cast(), zeros.len());
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
+    // SAFETY: the range begins on a page and lies within `map`, which unmaps it when dropped. It reads as zeros before and after.
+    match unsafe { libc::mmap(at, length, libc::PROT_READ, flags, -1, 0) } {
+        libc::MAP_FAILED => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    }
 }
 
 /// Fills the first pages of torn units with zeros, on the disk too. Nothing was written since they were found.
@@ -207,17 +272,28 @@ pub fn erase(engine_dir: &Path, torn: &[Torn]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads all of a file into the page cache.
-pub(super) fn read_through(file: &File, bytes: u64) -> Result<(), ReadError> {
-    let mut piece = vec![0; AHEAD_BYTES as usize];
+/// Reads all of a file into the page cache, and returns the offset after its last byte that is not zero.
+pub(super) fn read_through(file: &File, bytes: u64) -> Result<u64, ReadError> {
+    let zeros = vec![0; AHEAD_BYTES as usize];
+    let (mut piece, mut used) = (zeros.clone(), 0);
     for offset in (0..bytes).step_by(AHEAD_BYTES as usize) {
         let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(piece.len());
         match file.read_exact_at(&mut piece[..length], offset) {
             Err(error) if is_lost(&error) => return Err(ReadError::Lost { offset }),
             read => read?,
         }
+        // Comparing slices is much faster than searching a piece of zeros byte by byte.
+        if piece[..length] != zeros[..length] {
+            let last = piece[..length].iter().rposition(|byte| *byte != 0);
+            used = offset + last.expect("the piece is not all zeros") as u64 + 1;
+        }
     }
-    Ok(())
+    Ok(used)
+}
+
+/// Returns true if the disk has allocated less than the file's length.
+pub(super) fn is_sparse(metadata: &fs::Metadata) -> bool {
+    metadata.blocks() * BLOCK_BYTES < metadata.len()
 }
 
 /// Refuses a segment of another size.
@@ -241,6 +317,15 @@ pub(super) fn forget(file: &File) {
 enum Zeroed {
     Yes,
     No,
+}
+
+/// Allocates and zero-fills the first `bytes` of the file, which is open at `path`.
+fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
+    allocate(file, bytes)?;
+    if writer == Writer::Direct && zero_direct(path, bytes, pace)? == Zeroed::Yes {
+        return Ok(());
+    }
+    zero_buffered(file, bytes, pace)
 }
 
 /// Fills with zeros around the page cache, where the file system can.
@@ -268,7 +353,7 @@ fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     })
 }
 
-/// Gives a file exactly `bytes` of room.
+/// Reserves disk space for the first `bytes` of a file.
 fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     let length = i64::try_from(bytes).expect("a segment is small");
     // SAFETY: takes no pointers; the descriptor is open.
@@ -279,7 +364,7 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
             return Err(error);
         }
     }
-    file.set_len(bytes)
+    Ok(())
 }
 
 /// Tells the kernel how a file will be used. It is free to ignore it, and so are we.

@@ -59,6 +59,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &[u8]) -> Result
     wal.on_completion(ring, completion.result).map(|durable| durable.expect("no witness follows"))
 }
 
+/// Writes to slot 0, which is created zero-filled unless it exists.
 fn what_is_reported_is_in_the_file(writer: Writer, dir: &Dir) {
     segments::ensure(&dir.0, SEGMENT, writer).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
@@ -93,6 +94,55 @@ fn what_the_direct_writer_reports_is_in_the_file() {
 #[test]
 fn what_the_mapped_writer_reports_is_in_the_file() {
     what_is_reported_is_in_the_file(Writer::Mapped, &Dir::new("mapped"));
+}
+
+#[test]
+fn what_either_writer_reports_is_in_a_sparse_file() {
+    for writer in [Writer::Direct, Writer::Mapped] {
+        let dir = Dir::new(&format!("sparse-{writer}"));
+        segments::ensure_sparse(&dir.0, SEGMENT, writer).unwrap();
+        what_is_reported_is_in_the_file(writer, &dir);
+        assert_eq!(segments::list_sparse(&dir.0).unwrap(), [0, 1]);
+        segments::prepare(&segments::path(&dir.0, 1), SEGMENT, writer, segments::Pace::AtOnce)
+            .unwrap();
+        assert_eq!(segments::list_sparse(&dir.0).unwrap(), [0]);
+    }
+}
+
+#[test]
+fn recovery_reads_a_sparse_segment_on_tmpfs_without_allocating_it() {
+    let dir = Dir::at(Path::new("/dev/shm"), "holes");
+    segments::ensure_sparse(&dir.0, SEGMENT, Writer::Mapped).unwrap();
+    let path = segments::path(&dir.0, 1);
+    let file = OpenOptions::new().write(true).open(&path).unwrap();
+    file.write_all_at(&[7; PAGE_BYTES + 1], 0).unwrap();
+    let map = segments::map(&path, SEGMENT, Writer::Mapped).unwrap();
+    assert_eq!(map[..], std::fs::read(&path).unwrap());
+    assert_eq!(segments::list_sparse(&dir.0).unwrap(), [0, 1]);
+}
+
+#[test]
+fn a_sparse_segment_keeps_nothing_of_an_interrupted_one() {
+    let dir = Dir::new("leftover");
+    let path = segments::path(&dir.0, 1);
+    std::fs::create_dir(dir.0.join("wal")).unwrap();
+    std::fs::write(path.with_extension("tmp"), vec![7; SEGMENT as usize]).unwrap();
+    segments::ensure_sparse(&dir.0, SEGMENT, Writer::Direct).unwrap();
+    assert_eq!(std::fs::read(&path).unwrap(), vec![0; SEGMENT as usize]);
+}
+
+#[test]
+fn a_short_write_to_a_sparse_segment_is_a_full_disk() {
+    let dir = Dir::new("short");
+    segments::ensure_sparse(&dir.0, SEGMENT, Writer::Direct).unwrap();
+    let mut ring = Ring::new(SMALL_SIZES).unwrap();
+    let mut wal = Wal::open(&dir.0, Writer::Direct, SEGMENT).unwrap();
+    let bytes = pages(2, 1);
+    // SAFETY: `bytes` lives until the completion, which `complete` takes.
+    unsafe { wal.start(&mut ring, &write_at(0, &bytes, 1), &bytes, 9) }.unwrap();
+    complete(&mut ring);
+    let fatal = wal.on_completion(&mut ring, 4096).unwrap_err();
+    assert!(matches!(fatal, Fatal::DiskFull(_)), "{fatal}");
 }
 
 #[test]

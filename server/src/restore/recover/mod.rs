@@ -499,7 +499,8 @@ fn open_engine(
         })
     };
     let witness = witnesses.copies();
-    let disk = Disk { segments: &slices, pages: &[], witness, snapshot: &mut snapshot };
+    let disk =
+        Disk { segments: &slices, sparse: &[], pages: &[], witness, snapshot: &mut snapshot };
     let opened = Engine::open(make_config(index), Time::ZERO, disk, &mut Effects::default());
     opened.map_err(|error| RecoverError::Open { engine: index, error })
 }

@@ -261,7 +261,8 @@ impl Member {
             self.on(now, Input::Synced { position: write.position });
         }
         for slot in segments {
-            self.disk.make_segment(slot);
+            self.disk.begin_segment(slot);
+            self.disk.finish_segment(slot);
             self.on(now, Input::SegmentReady { slot });
         }
         drops.into_iter().for_each(|(group, index)| self.disk.drop_snapshot(group, index));
