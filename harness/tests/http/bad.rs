@@ -14,7 +14,8 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
     let long = format!("GET /v1/cache/{}", "x".repeat(513));
     let json = "POST /v1/queues/q/push\nContent-Type: application/json";
     for (status, line, body, says) in [
-        (404, "GET /v1/cache/a/b", "", "%2F"),
+        (404, "GET /v1/locks/a/b", "", "%2F"),
+        (404, "GET /v1/cache/-/wacth", "", "no route"),
         (405, "PATCH /v1/cache/a", "", "GET, HEAD, PUT, DELETE, OPTIONS"),
         (422, "GET /v1/cache/", "", "1 to 512 bytes"),
         (422, &long, "", "not 513"),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 pub fn keeps_its_promises(any: &Balancer) {
     a_version_is_an_etag_and_a_stale_one_writes_nothing(any);
+    a_key_may_contain_a_plain_slash(any);
     a_repeated_write_is_done_once(any);
     a_stale_fence_writes_nothing(any);
     a_node_s_copy_is_never_older_than_a_write_at_another(any);
@@ -45,6 +46,16 @@ fn a_version_is_an_etag_and_a_stale_one_writes_nothing(any: &Balancer) {
     assert_eq!(any.is(200, "HEAD /v1/cache/price", "").header("content-length"), Some("2"));
     any.is(204, "DELETE /v1/cache/price", "");
     any.fails(404, "key-unknown", "DELETE /v1/cache/price", "");
+}
+
+fn a_key_may_contain_a_plain_slash(any: &Balancer) {
+    assert_eq!(any.is(200, "PUT /v1/cache/path/to//it/", "1").text("/key"), "path/to//it/");
+    assert_eq!(any.is(200, "POST /v1/cache/path/to//it//increment", "").text("/value"), "2");
+    assert_eq!(any.is(200, "GET /v1/cache/path%2Fto%2F%2Fit%2F", "").body, b"2");
+    any.is(204, "DELETE /v1/cache/path/to//it/", "");
+    assert_eq!(any.is(200, "PUT /v1/cache/path/increment", "x").text("/key"), "path/increment");
+    assert_eq!(any.is(200, "POST /v1/cache/-/increment", "").text("/value"), "1");
+    assert_eq!(any.is(200, "PUT /v1/cache/-%2Fwatch", "x").text("/key"), "-/watch");
 }
 
 fn a_repeated_write_is_done_once(any: &Balancer) {

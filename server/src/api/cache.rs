@@ -1,6 +1,7 @@
 //! The cache: a line's version is its `ETag`, and compare-and-set is `If-Match`.
 
 use super::PAGE_ROWS;
+use super::conditions::{Guard, Preconditions, Tags};
 use super::events::{self, Stream};
 use super::route::{self, Ask, Document, JSON, RAW, RawOr, Reply, Route};
 use super::sessions::{self, Key};
@@ -11,7 +12,6 @@ use crate::http::{Answer, nothing, respond};
 use client::Cache;
 use client::lines::Change;
 use hyper::StatusCode;
-use percent_encoding::percent_decode_str;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -19,6 +19,9 @@ use std::fmt;
 use std::str::FromStr;
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
+
+/// The maximum number of attempts of a request that starts over when its entry changes.
+const ATTEMPTS_MAX: usize = 16;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -32,7 +35,9 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "PUT /v1/cache/{key}",
             "put",
-            "Writes a cache entry. With If-Match or If-None-Match, the write is a compare-and-set.",
+            "Writes a cache entry. With If-Match or If-None-Match, the write is a compare-and-set. \
+             An Idempotency-Key can be combined only with one version in If-Match, or with \
+             If-None-Match: *.",
             put,
         )
         .leads_to(&["get", "delete", "increment"], Some(("key", "/key"))),
@@ -90,16 +95,6 @@ impl FromStr for Freshness {
 #[derive(Clone, Copy)]
 struct Tag(u64);
 
-impl Tag {
-    /// What `If-Match` says. HTTP allows lists and `*` there, and the cluster compares with one version.
-    fn matched(header: Option<String>) -> Result<Option<u64>, Problem> {
-        let version =
-            |text: &str| text.strip_prefix('"')?.strip_suffix('"')?.parse::<Decimal>().ok();
-        let unfit = || Problem::unfit("If-Match must be a single version in double quotes");
-        header.map(|text| version(&text).map(|it| it.0).ok_or_else(unfit)).transpose()
-    }
-}
-
 impl fmt::Display for Tag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.0)
@@ -113,7 +108,10 @@ struct Get {
     key: Name,
     /// The read consistency. `linearizable`, the default, reads from the leader. `near` is equally fresh and reads from this node's near cache, so later writes wait for its invalidation. `version:N` reflects at least that write, and `age:1s` is at most that stale; any replica can answer these two.
     freshness: Option<Freshness>,
-    /// A list of quoted versions. The response is 304 if the entry has one of them.
+    /// `*` or a list of quoted versions. The response is 412 unless the entry has one of them.
+    #[serde(rename = "If-Match")]
+    if_match: Option<String>,
+    /// `*` or a list of quoted versions. The response is 304 if the entry has one of them.
     #[serde(rename = "If-None-Match")]
     if_none_match: Option<String>,
 }
@@ -169,7 +167,9 @@ fn absent(key: &Name) -> Problem {
     Problem::of(Code::KeyUnknown, format!("the cache has no key \"{key}\""))
 }
 
-async fn get(ask: Ask, Get { key, freshness, if_none_match }: Get, (): ()) -> Result<Got, Problem> {
+async fn get(ask: Ask, it: Get, (): ()) -> Result<Got, Problem> {
+    let Get { key, freshness, if_match, if_none_match } = it;
+    let preconditions = Preconditions::parse(if_match.as_deref(), None)?;
     let cache = ask.gateway.client().await?.cache();
     let line = match freshness {
         None => cache.get(&key.0).await?,
@@ -183,6 +183,7 @@ async fn get(ask: Ask, Get { key, freshness, if_none_match }: Get, (): ()) -> Re
         }
     };
     let line = line.ok_or_else(|| absent(&key))?;
+    preconditions.check(Some(line.version))?;
     let tag = Tag(line.version).to_string();
     let is_known = |it: &str| it.trim() == "*" || it.trim().trim_start_matches("W/") == tag;
     Ok(match if_none_match {
@@ -196,25 +197,19 @@ async fn get(ask: Ask, Get { key, freshness, if_none_match }: Get, (): ()) -> Re
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[schemars(inline)]
-enum Any {
-    #[serde(rename = "*")]
-    Any,
-}
-
-#[derive(Deserialize, JsonSchema)]
 struct Put {
     /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// The entry's TTL, at most 30d.
+    /// The entry's TTL, at most 30d. By default the TTL of the key's namespace applies.
     ttl: Option<Span>,
-    /// A version in double quotes. The request fails unless the entry has this version.
+    /// `*` or a list of quoted versions. The response is 412 unless the entry exists and has one of them.
     #[serde(rename = "If-Match")]
     if_match: Option<String>,
-    /// With `*`, the write fails if the key exists.
+    /// With `*`, the response is 412 if the key exists. With a list of quoted versions, it is 412 if the entry has one of them.
     #[serde(rename = "If-None-Match")]
-    if_none_match: Option<Any>,
+    #[schemars(extend("anyOf" = [{ "enum": ["*"] }, { "type": "string" }]))]
+    if_none_match: Option<String>,
     /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
@@ -260,16 +255,66 @@ async fn for_write(ask: &Ask, key: &Name) -> Result<Cache, Problem> {
     }
 }
 
-/// The lock that guards a write, with its fence.
-fn guard(lock: Option<String>, fence: Option<Decimal>) -> Result<Option<(Vec<u8>, u64)>, Problem> {
-    match (lock, fence) {
-        (Some(lock), Some(fence)) => Ok(Some((percent_decode_str(&lock).collect(), fence.0))),
-        (None, None) => Ok(None),
-        _ => Err(Problem::unfit("send both Tercet-Lock and Tercet-Fence, or neither")),
+/// A condition on an entry that a shard checks atomically with a write.
+#[derive(Clone, Copy)]
+enum Expect {
+    Anything,
+    Absent,
+    Version(u64),
+}
+
+impl Expect {
+    /// The equivalent of the preconditions, if there is one.
+    fn of(preconditions: &Preconditions) -> Option<Expect> {
+        match (&preconditions.if_match, &preconditions.if_none_match) {
+            (None, None) => Some(Expect::Anything),
+            (None, Some(Tags::Any)) => Some(Expect::Absent),
+            (Some(Tags::Versions(all)), None) if all.len() == 1 => Some(Expect::Version(all[0])),
+            _ => None,
+        }
     }
 }
 
-async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
+/// Writes under preconditions that a shard cannot check. `write` is given the entry's current version, or `None` if the entry is
+/// missing. It checks the preconditions and then writes on condition of that version. It is repeated if the entry has changed.
+async fn compare_and_write<T>(
+    ask: &Ask,
+    key: &Name,
+    preconditions: &Preconditions,
+    write: impl AsyncFn(&Cache, Option<u64>) -> Result<Result<T, client::Error>, Problem>,
+) -> Result<T, Problem> {
+    // A retry would evaluate the preconditions against the result of the first attempt.
+    if ask.fingerprint.is_some() {
+        // No entry satisfies both of these, so a retry gets the same response.
+        if let (Some(_), Some(Tags::Any)) = (&preconditions.if_match, &preconditions.if_none_match)
+        {
+            let why = "If-Match and If-None-Match: * cannot both be true. Send only one";
+            return Err(Problem::of(Code::VersionMismatch, why));
+        }
+        return Err(Problem::unfit(
+            "Idempotency-Key cannot be combined with these preconditions. Send one version in \
+             If-Match, or remove the key",
+        ));
+    }
+    let cache = ask.gateway.client().await?.cache();
+    for _ in 0..ATTEMPTS_MAX {
+        let version = cache.get(&key.0).await?.map(|entry| entry.version);
+        match write(&cache, version).await? {
+            Err(error)
+                if matches!(error.code(), Some(Code::VersionMismatch | Code::KeyUnknown)) => {}
+            result => return Ok(result?),
+        }
+    }
+    Err(contended(key))
+}
+
+fn contended(key: &Name) -> Problem {
+    let why = format!("the key \"{key}\" changed during each of {ATTEMPTS_MAX} attempts. Retry");
+    Problem::of(Code::Busy, why)
+}
+
+/// The value in a request's body.
+fn value_of(body: RawOr<NewValue>) -> Result<Vec<u8>, Problem> {
     let value = match body {
         RawOr::Raw(value) => value,
         RawOr::Json(new) => Encoding::read(new.encoding, new.value)?,
@@ -280,22 +325,41 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
             format!("the value exceeds {VALUE_BYTES_MAX} bytes. Store a smaller one"),
         ));
     }
-    let (version, guard) = (Tag::matched(it.if_match)?, guard(it.lock, it.fence)?);
-    let put = for_write(&ask, &it.key).await?.put(&it.key.0, value);
-    let put = match (version, it.if_none_match) {
-        (None, None) => put,
-        (Some(version), None) => put.if_version(version),
-        (None, Some(Any::Any)) => put.if_absent(),
-        _ => {
-            return Err(Problem::of(
-                Code::VersionMismatch,
-                "If-Match and If-None-Match cannot both be true. Send only one",
-            ));
+    Ok(value)
+}
+
+async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
+    let value = value_of(body)?;
+    let preconditions = Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
+    let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
+    let prepare = |cache: &Cache, value: Vec<u8>, expect| {
+        let put = cache.put(&it.key.0, value);
+        let put = it.ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl.0));
+        let put = guard.iter().fold(put, |put, it| put.under_fence(&it.lock, it.fence));
+        match expect {
+            Expect::Anything => put,
+            Expect::Absent => put.if_absent(),
+            Expect::Version(version) => put.if_version(version),
         }
     };
-    let put = it.ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl.0));
-    let put = guard.into_iter().fold(put, |put, (lock, fence)| put.under_fence(lock, fence));
-    Ok(Written { version: Decimal(put.await?), key: it.key })
+    let version = match Expect::of(&preconditions) {
+        Some(expect) => {
+            let written = prepare(&for_write(&ask, &it.key).await?, value, expect).await;
+            if written.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
+                preconditions.check(None)?;
+            }
+            written?
+        }
+        None => {
+            let write = async |cache: &Cache, version: Option<u64>| {
+                preconditions.check(version)?;
+                let expect = version.map_or(Expect::Absent, Expect::Version);
+                Ok(prepare(cache, value.clone(), expect).await)
+            };
+            compare_and_write(&ask, &it.key, &preconditions, write).await?
+        }
+    };
+    Ok(Written { version: Decimal(version), key: it.key })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -303,9 +367,12 @@ struct Delete {
     /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// A version in double quotes. The request fails unless the entry has this version.
+    /// `*` or a list of quoted versions. The response is 412 if the entry has another version, and 404 if it is missing.
     #[serde(rename = "If-Match")]
     if_match: Option<String>,
+    /// `*` or a list of quoted versions. The response is 412 if the entry has one of them.
+    #[serde(rename = "If-None-Match")]
+    if_none_match: Option<String>,
     /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
@@ -318,11 +385,30 @@ struct Delete {
 }
 
 async fn delete(ask: Ask, it: Delete, (): ()) -> Result<(), Problem> {
-    let (version, guard) = (Tag::matched(it.if_match)?, guard(it.lock, it.fence)?);
-    let delete = for_write(&ask, &it.key).await?.delete(&it.key.0);
-    let delete = version.into_iter().fold(delete, client::Delete::if_version);
-    let delete = guard.into_iter().fold(delete, |it, (lock, fence)| it.under_fence(lock, fence));
-    delete.await?.map(drop).ok_or_else(|| absent(&it.key))
+    let mut preconditions =
+        Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
+    // A deletion needs an existing entry anyway.
+    preconditions.if_match.take_if(|tags| *tags == Tags::Any);
+    let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
+    let prepare = |cache: &Cache| {
+        let delete = cache.delete(&it.key.0);
+        guard.iter().fold(delete, |delete, it| delete.under_fence(&it.lock, it.fence))
+    };
+    let deleted = match Expect::of(&preconditions) {
+        Some(Expect::Anything) => prepare(&for_write(&ask, &it.key).await?).await?,
+        Some(Expect::Version(version)) => {
+            prepare(&for_write(&ask, &it.key).await?).if_version(version).await?
+        }
+        Some(Expect::Absent) | None => {
+            let write = async |cache: &Cache, version: Option<u64>| {
+                let version = version.ok_or_else(|| absent(&it.key))?;
+                preconditions.check(Some(version))?;
+                Ok(prepare(cache).if_version(version).await)
+            };
+            compare_and_write(&ask, &it.key, &preconditions, write).await?
+        }
+    };
+    deleted.map(drop).ok_or_else(|| absent(&it.key))
 }
 
 /// A whole number with its sign.

@@ -2,6 +2,7 @@
 
 mod looks;
 
+use super::conditions::Guard;
 use super::route::{Ask, Document, Route};
 use super::sessions::{self, Key, SessionId};
 use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis, textual};
@@ -258,10 +259,24 @@ struct Held {
     name: Name,
     /// The token that the acquire request returned.
     token: Token,
+    /// If present, the percent-encoded name of this lock.
+    #[serde(rename = "Tercet-Lock")]
+    lock: Option<String>,
+    /// If present, the fencing token of this grant.
+    #[serde(rename = "Tercet-Fence")]
+    fence: Option<Decimal>,
 }
 
 impl Held {
     async fn guest(&self, ask: &Ask) -> Result<Guest, Problem> {
+        // The token already makes the request conditional on its own grant.
+        let guard = Guard::parse(self.lock.as_deref(), self.fence)?;
+        if guard.is_some_and(|it| it.lock != self.name.0 || it.fence != self.token.fence) {
+            return Err(Problem::unfit(
+                "Tercet-Lock and Tercet-Fence name another grant than the token does, which this \
+                 operation cannot check. Remove them",
+            ));
+        }
         let guest = self.token.session.guest(ask).await?;
         Ok(if self.token.holder == Holder::Lock { guest.only_for(&self.name.0) } else { guest })
     }

@@ -13,6 +13,7 @@
 
 mod values;
 mod params;
+mod conditions;
 mod route;
 mod openapi;
 
@@ -87,7 +88,9 @@ pub async fn answer(api: &Rc<Api>, head: Parts, body: Incoming) -> Result<Answer
     if here().next().is_some() {
         return Ok(other_method(&head, here().map(|route| &route.method)));
     }
-    let why = format!("no route matches {path}. See /docs, and write a / in a name as %2F");
+    let why = format!(
+        "no route matches {path}. See /docs, and write a / in the name of a lock or a queue as %2F"
+    );
     Err(Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, why))
 }
 

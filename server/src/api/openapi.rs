@@ -14,7 +14,10 @@ use wire::Code;
 const ABOUT: &str = "Distributed locks, durable queues and a coherent cache. Any node accepts \
     any request. Names are byte strings, percent-encoded in URLs. In JSON, only %, control \
     characters and invalid UTF-8 are percent-encoded. Fencing tokens, versions and ids are \
-    decimal strings. Durations are written as 250ms, 10s, 5m or 2h.";
+    decimal strings. Durations are written as 250ms, 10s, 5m or 2h. A cache key in a path may \
+    contain a plain /, unless it starts with -/. No operation ignores If-Match, If-None-Match, \
+    Tercet-Lock or Tercet-Fence: every GET evaluates them, and any other operation returns 422 \
+    for one that is not among its parameters.";
 /// What any operation may fail with.
 const FAILURES: [(&str, &str); 11] = [
     ("400", "The request does not match its schema."),

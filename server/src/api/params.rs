@@ -32,10 +32,26 @@ pub fn placeholder(part: &str) -> Option<&str> {
     part.strip_prefix('{')?.strip_suffix('}')
 }
 
+/// The parts of a route's path before and after `{key}`, the only placeholder that can span several segments.
+#[derive(Clone, Copy)]
+pub struct AroundKey(&'static str, &'static str);
+
+impl AroundKey {
+    pub fn of(path: &'static str) -> Option<AroundKey> {
+        path.split_once("{key}").map(|(before, after)| AroundKey(before, after))
+    }
+
+    /// The key in a request's path, still percent-encoded. Paths under `-/` are reserved for other operations.
+    pub fn key(self, path: &str) -> Option<&str> {
+        path.strip_prefix(self.0)?.strip_suffix(self.1).filter(|key| !key.starts_with("-/"))
+    }
+}
+
 /// A request, and the path of its route.
 pub struct Params<'a> {
     pub head: &'a Parts,
     pub path: &'static str,
+    pub around_key: Option<AroundKey>,
 }
 
 /// A parameter's name and its bytes.
@@ -47,9 +63,10 @@ struct Found(Vec<Param>);
 impl Params<'_> {
     fn gather(&self, fields: &'static [&'static str]) -> Result<Vec<Param>, Error> {
         let (uri, mut found) = (&self.head.uri, Vec::new());
+        let key = self.around_key.and_then(|around| around.key(uri.path()));
         for (part, given) in self.path.split('/').zip(uri.path().split('/')) {
             if let Some(field) = placeholder(part) {
-                found.push(Param(field, decoded(given)?));
+                found.push(Param(field, decoded(key.unwrap_or(given))?));
             }
         }
         let at = |place| fields.iter().filter(move |field| Place::of(field, self.path) == place);

@@ -1,6 +1,7 @@
 //! A route: what its function takes is read from the request, what it gives becomes the answer, and both say what they are.
 
-use super::params::{Params, placeholder};
+use super::conditions::{self, Undeclared};
+use super::params::{AroundKey, Params, placeholder};
 use super::{Api, values};
 use crate::gateway::{Gateway, Problem};
 use crate::http::{Answer, Later, nothing, respond, sleep};
@@ -45,6 +46,9 @@ pub struct Route {
     pub params: fn(&mut SchemaGenerator) -> Schema,
     pub content: fn(&mut SchemaGenerator) -> Option<Value>,
     pub replies: fn(&mut SchemaGenerator) -> Value,
+    around_key: Option<AroundKey>,
+    /// The condition headers that are not among its parameters.
+    undeclared: Vec<&'static str>,
     run: Box<dyn Fn(Ask, Vec<u8>) -> Answering>,
 }
 
@@ -115,9 +119,12 @@ impl Route {
         R: Reply + 'static,
     {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
+        let around_key = AroundKey::of(path);
+        let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
+        let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
         let run = move |ask: Ask, body| -> Answering {
             Box::pin(async move {
-                let params = P::deserialize(Params { head: &ask.head, path });
+                let params = P::deserialize(Params { head: &ask.head, path, around_key });
                 let params = params.map_err(|why| values::unread(why.to_string()))?;
                 let content = C::read(&ask.head, body)?;
                 function(ask, params, content).await.map(R::answer)
@@ -132,6 +139,8 @@ impl Route {
             params: P::json_schema,
             content: C::describe,
             replies: R::describe,
+            around_key,
+            undeclared: conditions::HEADERS.into_iter().filter(is_undeclared).collect(),
             run: Box::new(run),
         }
     }
@@ -144,6 +153,9 @@ impl Route {
 
     /// Whether a request's path is its own.
     pub fn matches(&self, path: &str) -> bool {
+        if let Some(around) = self.around_key {
+            return around.key(path).is_some();
+        }
         let mut given = path.split('/');
         let fits = |part| given.next().is_some_and(|it| it == part || placeholder(part).is_some());
         self.path.split('/').all(fits) && given.next().is_none()
@@ -158,10 +170,16 @@ impl Route {
     ) -> Result<Answer, Problem> {
         let mut share = Share { all: Rc::clone(&api.bodies_bytes), bytes: 0 };
         let body = share.read(body).await?;
+        let undeclared = Undeclared::of(&head, &self.undeclared)?;
         let (trace, fingerprint) = (trace_id(&head), fingerprint(&head, &body));
         let ask = Ask { gateway: Rc::clone(&api.gateway), api: Rc::clone(api), head, fingerprint };
         let mut run = (self.run)(ask, body);
-        poll_fn(|context| client::traced(trace, || run.as_mut().poll(context))).await
+        let answer =
+            poll_fn(|context| client::traced(trace, || run.as_mut().poll(context))).await?;
+        match undeclared {
+            None => Ok(answer),
+            Some(conditions) => conditions.apply(&api.gateway, answer).await,
+        }
     }
 }
 

@@ -1,0 +1,199 @@
+//! Conditional requests: the entity tags of RFC 9110, and the lock and fencing token that guard a write.
+//!
+//! A route that evaluates a condition declares its header as a parameter. [`Undeclared`] handles the other conditions.
+//!
+//! # Invariants
+//! - No condition is ignored. A write that cannot check a condition atomically is refused before it has any effect.
+
+use super::values::Decimal;
+use crate::gateway::{Gateway, Problem};
+use crate::http::{Answer, nothing};
+use client::LockMode;
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use percent_encoding::percent_decode_str;
+use wire::Code;
+
+const IF_MATCH: &str = "If-Match";
+const IF_NONE_MATCH: &str = "If-None-Match";
+const LOCK: &str = "Tercet-Lock";
+const FENCE: &str = "Tercet-Fence";
+
+/// The headers that make a request conditional. RFC 9110 has a server ignore date conditions if it keeps no modification dates.
+pub const HEADERS: [&str; 4] = [IF_MATCH, IF_NONE_MATCH, LOCK, FENCE];
+
+/// The value of `If-Match` or `If-None-Match`.
+#[derive(PartialEq, Eq, Debug)]
+pub enum Tags {
+    /// `*`, which matches any existing entry.
+    Any,
+    /// The listed versions. A tag that no entry can match is left out.
+    Versions(Vec<u64>),
+}
+
+impl Tags {
+    /// Parses `*` or a list of entity tags. A weak tag can match only in `If-None-Match`.
+    fn parse(header: &str, text: &str) -> Result<Tags, Problem> {
+        if text.trim() == "*" {
+            return Ok(Tags::Any);
+        }
+        let invalid = || {
+            Problem::unfit(format!(
+                "{header} must be * or a list of versions in double quotes; got {text}"
+            ))
+        };
+        let is_separator = |it| matches!(it, ',' | ' ' | '\t');
+        let (mut rest, mut versions) = (text.trim_start_matches(is_separator), Vec::new());
+        loop {
+            let weak = rest.strip_prefix("W/");
+            let quoted = weak.unwrap_or(rest).strip_prefix('"');
+            let (tag, after) = quoted.and_then(|it| it.split_once('"')).ok_or_else(invalid)?;
+            if weak.is_none() || header == IF_NONE_MATCH {
+                versions.extend(tag.parse::<Decimal>().ok().map(|it| it.0));
+            }
+            rest = after.trim_start_matches(is_separator);
+            if rest.is_empty() {
+                return Ok(Tags::Versions(versions));
+            }
+        }
+    }
+
+    /// `version` is `None` for a missing entry.
+    fn matches(&self, version: Option<u64>) -> bool {
+        match self {
+            Tags::Any => version.is_some(),
+            Tags::Versions(all) => version.is_some_and(|it| all.contains(&it)),
+        }
+    }
+}
+
+/// The preconditions of a request on a cache entry's version.
+pub struct Preconditions {
+    pub if_match: Option<Tags>,
+    pub if_none_match: Option<Tags>,
+}
+
+impl Preconditions {
+    /// Parses the values of `If-Match` and `If-None-Match`.
+    pub fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Self, Problem> {
+        let parse = |header, text: Option<&str>| text.map(|it| Tags::parse(header, it)).transpose();
+        Ok(Preconditions {
+            if_match: parse(IF_MATCH, if_match)?,
+            if_none_match: parse(IF_NONE_MATCH, if_none_match)?,
+        })
+    }
+
+    /// Fails with 412 unless both hold for this version, which is `None` for a missing entry.
+    pub fn check(&self, version: Option<u64>) -> Result<(), Problem> {
+        let header = match (&self.if_match, &self.if_none_match) {
+            (Some(tags), _) if !tags.matches(version) => IF_MATCH,
+            (_, Some(tags)) if tags.matches(version) => IF_NONE_MATCH,
+            _ => return Ok(()),
+        };
+        let Some(version) = version else {
+            let why = format!("{header} does not hold, because the key does not exist");
+            return Err(Problem::new(StatusCode::PRECONDITION_FAILED, Code::KeyUnknown, why));
+        };
+        let why = format!("{header} does not hold, because the entry has version {version}");
+        Err(Problem::of(Code::VersionMismatch, why).and("version", version.to_string().into()))
+    }
+}
+
+/// The lock that guards a request, and the fencing token with which it must be held exclusively.
+pub struct Guard {
+    pub lock: Vec<u8>,
+    pub fence: u64,
+}
+
+impl Guard {
+    /// Combines the values of `Tercet-Lock` and `Tercet-Fence`.
+    pub fn parse(lock: Option<&str>, fence: Option<Decimal>) -> Result<Option<Guard>, Problem> {
+        match (lock, fence) {
+            (Some(lock), Some(Decimal(fence))) => {
+                Ok(Some(Guard { lock: percent_decode_str(lock).collect(), fence }))
+            }
+            (None, None) => Ok(None),
+            _ => Err(Problem::unfit("send both Tercet-Lock and Tercet-Fence, or neither")),
+        }
+    }
+
+    async fn check(&self, gateway: &Gateway) -> Result<(), Problem> {
+        let lock = gateway.client().await?.locks().show(&self.lock).await?;
+        if lock.held.iter().any(|it| it.number == self.fence && it.mode == LockMode::Exclusive) {
+            return Ok(());
+        }
+        let why = format!(
+            "the lock in {LOCK} is not held exclusively with the fencing token {}. Acquire it again",
+            self.fence
+        );
+        Err(Problem::of(Code::GuardStale, why))
+    }
+}
+
+/// The conditions of a read that its route does not declare. Such a route has no entity tags.
+pub struct Undeclared {
+    tags: Preconditions,
+    guard: Option<Guard>,
+}
+
+impl Undeclared {
+    /// Reads the conditions among `headers` from a request, and refuses a write that has one.
+    pub fn of(head: &Parts, headers: &[&str]) -> Result<Option<Undeclared>, Problem> {
+        let Some(first) = headers.iter().find(|it| head.headers.contains_key(**it)) else {
+            return Ok(None);
+        };
+        if !matches!(head.method, Method::GET | Method::HEAD) {
+            return Err(Problem::unfit(format!(
+                "this operation cannot check {first}, so it was not applied. Remove the header, \
+                 or use an operation that lists it in /docs"
+            )));
+        }
+        let text = |name: &str| {
+            let values = head.headers.get_all(name).iter().filter(|_| headers.contains(&name));
+            let values: Vec<_> = values.map(|it| String::from_utf8_lossy(it.as_bytes())).collect();
+            (!values.is_empty()).then(|| values.join(","))
+        };
+        let fence = text(FENCE).map(|it| it.parse::<Decimal>()).transpose();
+        let fence = fence.map_err(|why| Problem::malformed(format!("{FENCE}: {why}")))?;
+        Ok(Some(Undeclared {
+            tags: Preconditions::parse(text(IF_MATCH).as_deref(), text(IF_NONE_MATCH).as_deref())?,
+            guard: Guard::parse(text(LOCK).as_deref(), fence)?,
+        }))
+    }
+
+    /// Applies the conditions to a successful read. A grant that is still held after the read was also held during it.
+    pub async fn apply(self, gateway: &Gateway, answer: Answer) -> Result<Answer, Problem> {
+        if let Some(guard) = self.guard {
+            guard.check(gateway).await?;
+        }
+        match self.tags {
+            Preconditions { if_match: Some(Tags::Versions(_)), .. } => Err(Problem::of(
+                Code::VersionMismatch,
+                "If-Match does not hold, because only cache entries have an ETag. Remove the header",
+            )),
+            Preconditions { if_none_match: Some(Tags::Any), .. } => {
+                Ok(nothing(StatusCode::NOT_MODIFIED))
+            }
+            _ => Ok(answer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_weak_tag_matches_only_in_if_none_match_and_a_foreign_tag_never() {
+        let list = r#", "1",W/"2" , "a,b", "3""#;
+        assert_eq!(Tags::parse(IF_MATCH, list).unwrap(), Tags::Versions(vec![1, 3]));
+        assert_eq!(Tags::parse(IF_NONE_MATCH, list).unwrap(), Tags::Versions(vec![1, 2, 3]));
+    }
+
+    #[test]
+    fn a_malformed_list_of_tags_is_refused() {
+        for text in ["", ",", "7", "\"7", "\"7\", *", "w/\"7\"", "\"7\"x"] {
+            assert!(Tags::parse(IF_MATCH, text).is_err(), "{text}");
+        }
+    }
+}
