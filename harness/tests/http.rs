@@ -4,6 +4,7 @@ mod bad;
 mod cache;
 mod conditions;
 mod locks;
+mod messages;
 mod queues;
 mod schema;
 
@@ -103,10 +104,12 @@ fn any_node_answers_for_any_name() {
     std::thread::scope(|scope| {
         scope.spawn(|| locks::keep_their_promises(&any));
         scope.spawn(|| queues::keep_their_promises(&any));
+        scope.spawn(|| messages::are_managed(&any));
         scope.spawn(|| cache::keeps_its_promises(&any));
         scope.spawn(|| conditions::follow_rfc_9110(&any));
         scope.spawn(|| bad::requests_harm_nobody(&any));
     });
+    queues::a_new_topic_takes_the_policy_of_its_namespace(&cluster, &any);
     a_backup_is_streamed_whole(&cluster, &any);
     each_example_of_the_reference_fits_its_operation(&any);
     conditions::no_operation_ignores_a_false_condition(&any);

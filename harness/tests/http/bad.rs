@@ -29,6 +29,12 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
         (400, "POST /v1/queues/q/push", "", "no body"),
         (400, json, "{\"messages\": [", "EOF"),
         (400, json, "{\"order\": 7}", "unknown field `order`"),
+        (400, json, "[7]", "Content-Type: application/octet-stream"),
+        (400, "POST /v1/queues/q/ack-batch", "{\"receipts\": []}", "1 to 256"),
+        (422, "POST /v1/queues/q/cancel", "", "id, group, tag or state"),
+        (422, "POST /v1/queues/q/reschedule?tag=a", "", "delay or priority"),
+        (400, "GET /v1/queues?cursor=abc", "", "cursor: invalid"),
+        (400, "GET /v1/queues/q/messages?cursor=1__2", "", "cursor: invalid"),
         (422, "POST /v1/locks/a?ttl=1h", "", "10 min"),
         (422, "POST /v1/queues/q/pop\nIdempotency-Key: 1", "", "visibility"),
     ] {

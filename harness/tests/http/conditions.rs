@@ -109,10 +109,11 @@ fn parameters(operation: &Value) -> impl Iterator<Item = &Value> {
     operation["parameters"].as_array().into_iter().flatten()
 }
 
-/// An operation's path and query, with a valid value for each required parameter.
+/// An operation's path and query, with a valid value for each parameter that it needs.
 fn target(path: &str, operation: &Value) -> String {
     let (mut path, mut query) = (path.to_string(), Vec::new());
-    for parameter in parameters(operation).filter(|it| it["required"] == true) {
+    let is_needed = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
+    for parameter in parameters(operation).filter(is_needed) {
         let name = parameter["name"].as_str().expect("it has a name");
         let value = match &parameter["schema"]["examples"][0] {
             _ if ["name", "topic", "key"].contains(&name) => NAME.into(),

@@ -1,6 +1,8 @@
 //! Queues and topics.
 
 use super::Balancer;
+use client::topic::{Policy, Quota};
+use harness::cluster::Cluster;
 
 const JSON: &str = "\nContent-Type: application/json";
 
@@ -13,6 +15,68 @@ pub fn keep_their_promises(any: &Balancer) {
     a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any);
     a_full_queue_says_when_to_come_again(any);
     a_schedule_pushes_until_it_is_deleted(any);
+    a_json_job_is_queued_as_its_refusal_advises(any);
+    a_plain_queue_that_gains_a_policy_stays_in_order(any);
+    a_list_of_queues_continues_at_its_cursor(any);
+}
+
+pub fn a_new_topic_takes_the_policy_of_its_namespace(cluster: &Cluster, any: &Balancer) {
+    let client = client::Client::connect(cluster.addresses().iter().map(ToString::to_string))
+        .expect("it connects");
+    let policy = Policy { partitions: 2, deliveries_max: 3, ..Policy::DEFAULT };
+    client
+        .topics()
+        .set_quota("billing", Quota { policy, ..Quota::NONE })
+        .wait()
+        .expect("it is set");
+    for (name, body, expected) in [
+        ("billing%2Fa", "{}", [2, 3]),
+        ("billing%2Fb", r#"{"partitions": 1}"#, [1, 3]),
+        ("other%2Fc", "{}", [16, 16]),
+    ] {
+        let answered = any.is(200, &format!("PUT /v1/queues/{name}"), body).json();
+        assert_eq!(["partitions", "deliveries_max"].map(|it| answered[it].clone()), expected);
+        assert_eq!(any.is(200, &format!("GET /v1/queues/{name}"), "").json()["policy"], answered);
+    }
+}
+
+fn a_plain_queue_that_gains_a_policy_stays_in_order(any: &Balancer) {
+    for (name, body) in [("fifo", r#"{"deliveries_max": 5}"#), ("unchanged", "{}")] {
+        let push = |payload| any.is(200, &format!("POST /v1/queues/{name}/push"), payload);
+        push("1");
+        any.is(200, &format!("PUT /v1/queues/{name}"), body);
+        let stats = any.is(200, &format!("GET /v1/queues/{name}"), "").json();
+        assert_eq!(stats["policy"]["partitions"], 1);
+        ["2", "3", "4"].into_iter().for_each(|payload| drop(push(payload)));
+        for payload in ["1", "2", "3", "4"] {
+            let popped = any.is(200, &format!("POST /v1/queues/{name}/pop"), "");
+            assert_eq!(popped.text("/messages/0/payload"), payload);
+        }
+    }
+}
+
+fn a_json_job_is_queued_as_its_refusal_advises(any: &Balancer) {
+    let (job, advice) = (r#"{"task": "mail"}"#, "Content-Type: application/octet-stream");
+    let refused = any.is(400, &format!("POST /v1/queues/json/push{JSON}"), job);
+    assert!(refused.text("/detail").ends_with(advice));
+    any.is(200, &format!("POST /v1/queues/json/push\n{advice}"), job);
+    assert_eq!(any.is(200, "POST /v1/queues/json/pop", "").text("/messages/0/payload"), job);
+}
+
+/// The pushes are pipelined on 20 connections.
+fn a_list_of_queues_continues_at_its_cursor(any: &Balancer) {
+    let mut many: Vec<_> = (0..20).map(|_| any.connect()).collect();
+    for queue in 0..1_003 {
+        let line = format!("POST /v1/queues/listed%25{queue:04}/push");
+        many[queue % 20].send(&line, b"x").expect("the node reads");
+    }
+    (0..1_003).for_each(|at| assert_eq!(many[at % 20].answer().expect("it answers").status, 200));
+    let first = any.is(200, "GET /v1/queues?prefix=listed", "");
+    assert_eq!(first.text("/queues/999/name"), "listed%250999");
+    let line = format!("GET /v1/queues?prefix=listed&cursor={}", first.text("/next"));
+    let last = any.is(200, &line, "").json();
+    assert_eq!(last["queues"][0]["name"], "listed%251000");
+    assert_eq!((last["queues"].as_array().map(Vec::len), last["next"].is_null()), (Some(3), true));
 }
 
 fn a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any: &Balancer) {

@@ -255,7 +255,9 @@ impl Operation {
         ];
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
         let (mut url, mut joint) = (route.path.to_string(), '?');
-        for param in params().filter(|it| it["required"] == true) {
+        // An operation that needs one of several optional parameters marks the one for its example.
+        let is_shown = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
+        for param in params().filter(is_shown) {
             let (name, example) = (text(&param["name"]), text(&param["schema"]["examples"][0]));
             match param["in"] == "path" {
                 true => url = url.replace(&format!("{{{name}}}"), &example),

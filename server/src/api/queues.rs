@@ -3,6 +3,8 @@
 //! A pop without a session receives by the gateway's own, which outlives its node by ten minutes. The receipt names the session. So
 //! any node settles it.
 
+mod batch_ack;
+mod messages;
 mod metrics;
 mod schedule;
 mod steer;
@@ -46,7 +48,10 @@ pub fn routes() -> Vec<Route> {
              response is one raw payload.",
             pop,
         )
-        .leads_to(&["ack", "nack", "extend", "reject"], Some(("receipt", "/messages/0/receipt"))),
+        .leads_to(
+            &["ack", "nack", "give_back", "extend", "reject"],
+            Some(("receipt", "/messages/0/receipt")),
+        ),
         Route::new(
             "POST /v1/queues/{topic}/ack",
             "ack",
@@ -59,6 +64,13 @@ pub fn routes() -> Vec<Route> {
             "Reports a failed delivery. The message is redelivered after the given delay, or \
              after the topic's backoff.",
             nack,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/give-back",
+            "give_back",
+            "Returns an unprocessed message to its queue. The message is ready at once, and no \
+             failure is counted.",
+            give_back,
         ),
         Route::new(
             "POST /v1/queues/{topic}/extend",
@@ -75,7 +87,9 @@ pub fn routes() -> Vec<Route> {
             reject,
         ),
     ];
+    routes.push(batch_ack::route());
     routes.extend(steer::routes());
+    routes.extend(messages::routes());
     routes.push(metrics::route());
     routes
 }
@@ -278,8 +292,11 @@ struct Pop {
 /// A message.
 #[derive(Serialize, JsonSchema)]
 struct Message {
+    /// The message's current id. It changes when the message is dead-lettered, redriven or retained.
     id: MessageId,
-    /// The receipt for an ack, nack, extend or reject request. Only a pop returns one.
+    /// The id that the push returned.
+    first_id: MessageId,
+    /// The receipt for an ack, nack, give-back, extend or reject request. Only a pop returns one.
     receipt: Option<Receipt>,
     payload: String,
     /// The encoding of the payload.
@@ -307,6 +324,7 @@ impl Message {
             it.headers.iter().map(|(name, value)| (Label::of(name).to_string(), Bytes::of(value)));
         Message {
             id: MessageId(it.id),
+            first_id: MessageId(it.first),
             receipt,
             payload,
             encoding,
@@ -456,6 +474,10 @@ async fn nack(ask: Ask, it: Nack, (): ()) -> Result<(), Problem> {
     it.receipt
         .settle(&ask, &it.topic, it.delay.map_or(Verdict::Backoff, |it| Verdict::Nack(it.0)))
         .await
+}
+
+async fn give_back(ask: Ask, it: Settle, (): ()) -> Result<(), Problem> {
+    it.receipt.settle(&ask, &it.topic, Verdict::GiveBack).await
 }
 
 async fn extend(ask: Ask, it: Extend, (): ()) -> Result<(), Problem> {

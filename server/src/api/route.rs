@@ -304,13 +304,16 @@ impl<T: DeserializeOwned + JsonSchema> Content for Json<T> {
     }
 
     fn read(_: &Parts, body: Vec<u8>) -> Result<Json<T>, Problem> {
-        // serde would take an array for a struct.
-        if !body.trim_ascii_start().starts_with(b"{") {
-            return Err(Problem::malformed("the request body must be a JSON object"));
-        }
-        let unfit = |why| values::unread(format!("invalid JSON request body: {why}"));
-        serde_json::from_slice(&body).map(Json).map_err(unfit)
+        parse_object(&body).map(Json).map_err(values::unread)
     }
+}
+
+fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+    // serde would take an array for a struct.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err("the request body must be a JSON object".into());
+    }
+    serde_json::from_slice(body).map_err(|why| format!("invalid JSON request body: {why}"))
 }
 
 impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {
@@ -326,7 +329,14 @@ impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {
     fn read(head: &Parts, body: Vec<u8>) -> Result<RawOr<T>, Problem> {
         let said = head.headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
         match said {
-            Some(said) if is_of(said, JSON) => Json::read(head, body).map(|it| RawOr::Json(it.0)),
+            Some(said) if is_of(said, JSON) => {
+                parse_object(&body).map(RawOr::Json).map_err(|why| {
+                    values::unread(format!(
+                        "{why}. Content-Type: {JSON} selects the envelope that /docs describes. To \
+                     store your own JSON unchanged, send it with Content-Type: {RAW}"
+                    ))
+                })
+            }
             None if body.is_empty() => Err(Problem::malformed(
                 "the request has no body. To send an empty one, set a Content-Type",
             )),

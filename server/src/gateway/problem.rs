@@ -86,6 +86,12 @@ impl Problem {
                 "detail": text("The affected object, the cause and the remedy."),
                 "version": text("For version-mismatch: the entry's current version."),
                 "fence": text("For lock-held and lock-timeout: the fencing token of the oldest grant."),
+                "failed": {
+                    "type": "array",
+                    "items": { "type": "object" },
+                    "description": "For a batch of acks: the receipt of each failed ack, and the \
+                        title of its error.",
+                },
                 "messages": {
                     "type": "array",
                     "items": { "type": ["object", "null"] },

@@ -1,22 +1,24 @@
-//! Looking at queues, and steering them: policies, dead letters, schedules.
+//! Listing queues, and managing their policies and schedules.
 
-use super::{Message, MessageId, Messages, Stage};
 use crate::api::PAGE_ROWS;
 use crate::api::route::{Ask, Document, Json, Route};
 use crate::api::values::{
     Bytes, Count, Decimal, Encoding, Label, Name, Prefix, Priority, Span, Within, choice, millis,
+    textual,
 };
 use crate::gateway::Problem;
-use client::topic::{self, Halt, Selection, Side, Standing};
+use client::topic::{self, Halt, Standing};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::fmt;
+use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 use wire::Code;
-use wire::limits::{LABEL_BYTES_MAX, PARTITIONS_MAX, RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
+use wire::limits::{LABEL_BYTES_MAX, NAME_BYTES_MAX, PARTITIONS_MAX};
 
 pub fn routes() -> impl Iterator<Item = Route> {
-    of_topics().into_iter().chain(of_messages())
+    of_topics().into_iter().chain(of_schedules())
 }
 
 fn of_topics() -> [Route; 6] {
@@ -24,8 +26,7 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "GET /v1/queues",
             "list_queues",
-            "Lists queues and topics by name. The list stops after 1,000; use a prefix to narrow \
-             it.",
+            "Lists queues and topics by name, in pages of 1,000.",
             list,
         ),
         Route::new(
@@ -38,8 +39,10 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "PUT /v1/queues/{topic}",
             "configure",
-            "Creates a topic or changes its policy. Omitted fields keep their current values, or \
-             take their defaults in a new topic.",
+            "Creates a topic or changes its policy. Omitted fields keep their current values. A \
+             new topic starts from the default policy of its namespace. A plain queue that has \
+             messages or consumers starts from its own behavior: one partition, so that it stays \
+             in order, and no delivery limit.",
             configure,
         ),
         Route::new(
@@ -63,32 +66,8 @@ fn of_topics() -> [Route; 6] {
     ]
 }
 
-fn of_messages() -> [Route; 7] {
+fn of_schedules() -> [Route; 3] {
     [
-        Route::new(
-            "GET /v1/queues/{topic}/messages",
-            "peek",
-            "Reads messages without consuming them.",
-            async |ask, it, ()| peek(ask, it, Side::Live).await,
-        ),
-        Route::new(
-            "GET /v1/queues/{topic}/dead-letters",
-            "dead_letters",
-            "Reads dead letters without removing them.",
-            async |ask, it, ()| peek(ask, it, Side::Dead).await,
-        ),
-        Route::new(
-            "POST /v1/queues/{topic}/redrive",
-            "redrive",
-            "Moves dead letters back to the end of their queue.",
-            redrive,
-        ),
-        Route::new(
-            "POST /v1/queues/{topic}/purge",
-            "purge",
-            "Deletes messages, including those in flight.",
-            purge,
-        ),
         Route::new(
             "GET /v1/queues/{topic}/schedules",
             "list_schedules",
@@ -269,28 +248,55 @@ impl From<&topic::Stats> for Queue {
     }
 }
 
+/// The cursor of a list of queues: the last name of the previous page, in hexadecimal.
+struct After(Vec<u8>);
+textual!(After, { "pattern": format!("^([0-9a-f]{{2}}){{1,{NAME_BYTES_MAX}}}$") });
+
+impl FromStr for After {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<After, &'static str> {
+        let is_plain = text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+        let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+        let name: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+        let name = name.filter(|name| is_plain && wire::name::is_valid(name));
+        name.map(After).ok_or("invalid cursor. Pass the previous page's next value")
+    }
+}
+
+impl fmt::Display for After {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
 #[derive(Deserialize, JsonSchema)]
 struct List {
     /// Selects queues and topics whose names have this prefix.
     prefix: Option<Prefix>,
+    /// The `next` value of the previous page.
+    cursor: Option<After>,
 }
 
 /// A list of queues and topics.
 #[derive(Serialize, JsonSchema)]
 struct Queues {
     queues: Vec<Queue>,
-    /// True if the list is truncated.
+    /// True if another page follows.
     is_cut: bool,
+    /// The cursor of the next page; null on the last page.
+    next: Option<After>,
 }
 
 impl Document for Queues {}
 
 async fn list(ask: Ask, list: List, (): ()) -> Result<Queues, Problem> {
     let all = ask.gateway.client().await?.topics().list(list.prefix.unwrap_or_default().0).await?;
-    Ok(Queues {
-        queues: all.iter().take(PAGE_ROWS).map(Queue::from).collect(),
-        is_cut: all.len() > PAGE_ROWS,
-    })
+    let after = list.cursor.map(|cursor| cursor.0).unwrap_or_default();
+    let rest = &all[all.partition_point(|it| it.name <= after)..];
+    let next = (rest.len() > PAGE_ROWS).then(|| After(rest[PAGE_ROWS - 1].name.clone()));
+    let queues = rest.iter().take(PAGE_ROWS).map(Queue::from).collect();
+    Ok(Queues { queues, is_cut: next.is_some(), next })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -302,6 +308,11 @@ struct Which {
 
 async fn stats(ask: Ask, it: Which, (): ()) -> Result<Queue, Problem> {
     find(&ask, &it.topic).await
+}
+
+/// Fails with 404 unless the name is a topic, or a plain queue that is in use.
+pub(super) async fn check_exists(ask: &Ask, name: &Name) -> Result<(), Problem> {
+    find(ask, name).await.map(drop)
 }
 
 /// A name that has nothing is more likely a mistake than an empty queue.
@@ -318,17 +329,25 @@ async fn find(ask: &Ask, name: &Name) -> Result<Queue, Problem> {
 }
 
 async fn configure(ask: Ask, it: Which, Json(change): Json<Policy>) -> Result<Policy, Problem> {
-    let topic = ask.gateway.client().await?.topic(&it.topic.0);
-    if topic.policy().await?.is_none() {
-        // A topic that its first use makes may have more partitions than are asked for.
-        let mut policy = topic::Policy::DEFAULT;
-        change.apply(&mut policy);
-        match topic.create(policy).await {
-            Err(error) if error.code() == Some(Code::TopicChanged) => {}
-            made => made?,
+    let client = ask.gateway.client().await?;
+    let topic = client.topic(&it.topic.0).without_creating();
+    let configure = || topic.configure(move |policy| change.apply(policy));
+    let create = async |policy| match topic.create(policy).await {
+        // Another caller has just created the topic.
+        Err(error) if error.code() == Some(Code::TopicChanged) => configure().await,
+        created => created.map(|()| policy),
+    };
+    let policy = match configure().await {
+        Err(error) if error.code() == Some(Code::TopicUnknown) => {
+            let mut policy =
+                client.topics().quota(wire::name::namespace(&it.topic.0)).await?.policy;
+            change.apply(&mut policy);
+            create(policy).await?
         }
-    }
-    let policy = topic.configure(move |policy| change.apply(policy)).await?;
+        // A change without an effect leaves a plain queue plain, but the caller asked for a topic.
+        Ok(policy) if policy == topic::Policy::PLAIN => create(policy).await?,
+        configured => configured?,
+    };
     ask.gateway.forget_topic(&it.topic.0);
     Ok(Policy::of(&policy))
 }
@@ -340,99 +359,6 @@ async fn delete(ask: Ask, it: Which, (): ()) -> Result<(), Problem> {
 async fn pause(ask: Ask, it: Which, paused: bool) -> Result<Policy, Problem> {
     let topic = ask.gateway.topic(&it.topic.0).await?;
     Ok(Policy::of(&topic.configure(move |policy| policy.paused = paused).await?))
-}
-
-#[derive(Deserialize, JsonSchema)]
-struct Peek {
-    /// The name of a queue or a topic.
-    #[schemars(example = &"mail")]
-    topic: Name,
-    /// The maximum number of messages, 20 by default. Reading also stops after 1 MiB of payloads.
-    max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
-    /// Selects the message with this id.
-    id: Option<MessageId>,
-    /// Selects the messages of this group.
-    group: Option<Label>,
-    /// Selects the messages with this tag.
-    tag: Option<Label>,
-    /// Selects the messages in this state.
-    state: Option<Stage>,
-}
-
-fn selection(
-    side: Side,
-    id: Option<MessageId>,
-    group: Option<Label>,
-    tag: Option<Label>,
-) -> Selection {
-    let all = id.into_iter().fold(Selection::of(side), |all, id| all.id(id.0));
-    let all = group.into_iter().fold(all, |all, group| all.group(group.0));
-    tag.into_iter().fold(all, |all, tag| all.tag(tag.0))
-}
-
-async fn peek(ask: Ask, it: Peek, side: Side) -> Result<Messages, Problem> {
-    let which = selection(side, it.id, it.group, it.tag);
-    let which = it.state.into_iter().fold(which, |all, state| all.stage(state.into()));
-    let mut reader = ask.gateway.topic(&it.topic.0).await?.peek(which);
-    let (mut left, mut bytes, mut messages) = (it.max.map_or(20, number), 0, Vec::new());
-    while left > 0 && bytes < VALUE_BYTES_MAX {
-        let letters = reader.next(left).await?;
-        left = if letters.is_empty() { 0 } else { left.saturating_sub(letters.len() as u32) };
-        bytes += letters.iter().map(|letter| letter.payload.len()).sum::<usize>();
-        messages.extend(letters.iter().map(|letter| Message::of(letter, None)));
-    }
-    if messages.is_empty() {
-        find(&ask, &it.topic).await?;
-    }
-    Ok(Messages { messages })
-}
-
-#[derive(Deserialize, JsonSchema)]
-struct Redrive {
-    /// The name of a topic.
-    #[schemars(example = &"mail")]
-    topic: Name,
-    /// Selects the message with this id.
-    id: Option<MessageId>,
-    /// Selects the messages of this group.
-    group: Option<Label>,
-    /// Selects the messages with this tag.
-    tag: Option<Label>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-struct Purge {
-    /// The name of a queue or a topic.
-    #[schemars(example = &"mail")]
-    topic: Name,
-    /// If true, purges dead letters instead of live messages.
-    dead: Option<bool>,
-    /// Selects the message with this id.
-    id: Option<MessageId>,
-    /// Selects the messages of this group.
-    group: Option<Label>,
-    /// Selects the messages with this tag.
-    tag: Option<Label>,
-}
-
-/// The result of a redrive or a purge.
-#[derive(Serialize, JsonSchema)]
-struct Changed {
-    /// The number of messages affected.
-    count: u64,
-}
-
-impl Document for Changed {}
-
-async fn redrive(ask: Ask, it: Redrive, (): ()) -> Result<Changed, Problem> {
-    let which = selection(Side::Dead, it.id, it.group, it.tag);
-    Ok(Changed { count: ask.gateway.topic(&it.topic.0).await?.redrive(which, None).await? })
-}
-
-async fn purge(ask: Ask, it: Purge, (): ()) -> Result<Changed, Problem> {
-    let side = if it.dead == Some(true) { Side::Dead } else { Side::Live };
-    let which = selection(side, it.id, it.group, it.tag);
-    Ok(Changed { count: ask.gateway.topic(&it.topic.0).await?.purge(which).await? })
 }
 
 #[derive(Deserialize, JsonSchema)]

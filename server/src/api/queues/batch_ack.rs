@@ -1,0 +1,67 @@
+//! Acknowledging many deliveries in one request.
+
+use super::{MessageId, Receipt};
+use crate::api::route::{Ask, Json, Route};
+use crate::api::values::Name;
+use crate::gateway::Problem;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use wire::limits::RECEIVE_MESSAGES_MAX;
+use wire::queues::partition;
+
+pub fn route() -> Route {
+    Route::new(
+        "POST /v1/queues/{topic}/ack-batch",
+        "ack_batch",
+        "Acknowledges up to 256 deliveries. Each succeeds or fails independently. If any fails, \
+         the problem's failed member lists those receipts, and all others were acknowledged.",
+        ack_batch,
+    )
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Which {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+}
+
+/// The deliveries to acknowledge.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = json!({ "receipts": ["5f0c1e7a9b3d4c2e8a6f7b1d0e9c3a45.3:78.1"] }))]
+struct Receipts {
+    /// The receipts that pop requests returned.
+    #[schemars(length(min = 1, max = RECEIVE_MESSAGES_MAX))]
+    receipts: Vec<Receipt>,
+}
+
+async fn ack_batch(ask: Ask, it: Which, Json(body): Json<Receipts>) -> Result<(), Problem> {
+    let count = body.receipts.len();
+    if !(1..=RECEIVE_MESSAGES_MAX as usize).contains(&count) {
+        return Err(Problem::malformed(format!(
+            "receipts must have 1 to {RECEIVE_MESSAGES_MAX} items; got {count}"
+        )));
+    }
+    let client = ask.gateway.client().await?;
+    let send = |&Receipt { id: MessageId(id), delivery, .. }: &Receipt| {
+        client.queue(partition::name(&it.topic.0, id.partition)).ack(id.id, delivery)
+    };
+    // All calls are sent before the first is awaited, so that they share log writes.
+    let calls: Vec<_> = body.receipts.iter().map(send).collect();
+    let mut failures = Vec::new();
+    for (receipt, call) in body.receipts.iter().zip(calls) {
+        failures.extend(call.await.err().map(|error| (receipt, error)));
+    }
+    let Some((_, worst)) = failures.iter().max_by_key(|(_, error)| error.is_outcome_unknown())
+    else {
+        return Ok(());
+    };
+    let problem = Problem::from(worst.clone());
+    let problem = if failures.len() < count { problem.in_part() } else { problem };
+    let failed = failures.into_iter().map(
+        |(receipt, error)| json!({ "receipt": receipt, "title": Problem::from(error).code.slug() }),
+    );
+    Err(problem.and("failed", failed.collect::<Value>()))
+}

@@ -1,0 +1,350 @@
+//! Reading and changing the stored messages of a queue without consuming them.
+
+use super::steer::check_exists;
+use super::{Message, MessageId, Stage};
+use crate::api::route::{Ask, Document, Route};
+use crate::api::values::{Label, Name, Priority, Span, Within, textual};
+use crate::gateway::Problem;
+use client::topic::{self, Reader, Selection, SubQueue, Topic};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+use wire::limits::{DELAY_MS_MAX, PARTITIONS_MAX, RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
+
+/// The default number of messages in a page.
+const PAGE_MESSAGES: u32 = 20;
+
+pub fn routes() -> [Route; 7] {
+    [
+        Route::new(
+            "GET /v1/queues/{topic}/messages",
+            "peek",
+            "Reads messages without consuming them, one page at a time.",
+            async |ask, it, ()| peek(ask, it, SubQueue::Live).await,
+        ),
+        Route::new(
+            "GET /v1/queues/{topic}/dead-letters",
+            "dead_letters",
+            "Reads dead letters without removing them, one page at a time.",
+            async |ask, it, ()| peek(ask, it, SubQueue::Dead).await,
+        ),
+        Route::new(
+            "GET /v1/queues/{topic}/replay",
+            "replay",
+            "Reads acknowledged messages, one page at a time. A topic keeps them for the retain \
+             time of its policy. Each partition is read in the order of acknowledgement.",
+            replay,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/redrive",
+            "redrive",
+            "Moves dead letters back to the end of their queue.",
+            redrive,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/purge",
+            "purge",
+            "Deletes messages, including those in flight.",
+            purge,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/cancel",
+            "cancel",
+            "Deletes ready or delayed messages, but none in flight. At least one of id, group, \
+             tag and state is required.",
+            cancel,
+        ),
+        Route::new(
+            "POST /v1/queues/{topic}/reschedule",
+            "reschedule",
+            "Changes the delay or the priority of ready or delayed messages. At least one of id, \
+             group, tag and state is required.",
+            reschedule,
+        ),
+    ]
+}
+
+/// The cursor of a list of messages: the next id in each partition that was read, joined by `_`.
+#[derive(Default)]
+struct Cursor(BTreeMap<u32, u64>);
+textual!(Cursor, { "pattern": "^([0-9]{1,9}:)?[0-9]{1,20}(_([0-9]{1,9}:)?[0-9]{1,20})*$" });
+
+impl Cursor {
+    fn ids(&self) -> impl Iterator<Item = topic::MessageId> {
+        self.0.iter().map(|(&partition, &id)| topic::MessageId { partition, id })
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Cursor, &'static str> {
+        let ids = text.split('_').map(|id| id.parse().map(|MessageId(it)| (it.partition, it.id)));
+        let ids = ids.collect::<Result<_, String>>();
+        ids.map(Cursor).map_err(|_| "invalid cursor. Pass the previous page's next value")
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.ids().map(|id| id.to_string()).collect::<Vec<_>>().join("_"))
+    }
+}
+
+/// The query parameters that select messages.
+struct Filter {
+    id: Option<MessageId>,
+    group: Option<Label>,
+    tag: Option<Label>,
+    state: Option<Stage>,
+}
+
+impl Filter {
+    async fn select(self, topic: &Topic, side: SubQueue) -> Result<Selection, Problem> {
+        let all = self.group.into_iter().fold(Selection::of(side), |all, it| all.group(it.0));
+        let all = self.tag.into_iter().fold(all, |all, it| all.tag(it.0));
+        let all = self.state.into_iter().fold(all, |all, it| all.stage(it.into()));
+        Ok(match self.id {
+            None => all,
+            Some(MessageId(id)) if side == SubQueue::Dead => {
+                let id = dead_letter_id(topic, all.clone(), id).await?;
+                all.id(id)
+            }
+            Some(MessageId(id)) => all.id(id),
+        })
+    }
+
+    /// Selects live messages, but refuses to select all of them because a parameter was forgotten.
+    async fn select_some(self, topic: &Topic) -> Result<Selection, Problem> {
+        let which = self.select(topic, SubQueue::Live).await?;
+        match which == Selection::of(SubQueue::Live) {
+            true => Err(Problem::unfit("select messages with id, group, tag or state")),
+            false => Ok(which),
+        }
+    }
+}
+
+/// The current id of the dead letter whose current or first id is `id`, or `id` itself if there is none.
+///
+/// A shard has no index of first ids. A dead letter stays in its partition and gets a higher id, so the search starts at `id`.
+async fn dead_letter_id(
+    topic: &Topic,
+    among: Selection,
+    id: topic::MessageId,
+) -> Result<topic::MessageId, Problem> {
+    let ends = (0..PARTITIONS_MAX).map(|partition| topic::MessageId { partition, id: u64::MAX });
+    let mut reader = ends.fold(topic.peek(among), Reader::from).from(id);
+    // The first read is enough if `id` is a current id.
+    let mut most = 1;
+    loop {
+        let letters = reader.next(most).await?;
+        match letters.iter().find(|it| it.id == id || it.first == id) {
+            Some(letter) => return Ok(letter.id),
+            None if letters.is_empty() => return Ok(id),
+            None => most = RECEIVE_MESSAGES_MAX,
+        }
+    }
+}
+
+/// A page of messages.
+#[derive(Serialize, JsonSchema)]
+struct MessagePage {
+    messages: Vec<Message>,
+    /// The cursor of the next page, which may be empty; null if no messages follow.
+    next: Option<Cursor>,
+}
+
+impl Document for MessagePage {}
+
+async fn page(
+    reader: Reader,
+    cursor: Option<Cursor>,
+    max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
+) -> Result<MessagePage, Problem> {
+    let mut cursor = cursor.unwrap_or_default();
+    let mut reader = cursor.ids().fold(reader, Reader::from);
+    let (mut left, mut bytes, mut messages) = (max.map_or(PAGE_MESSAGES, |it| it.0), 0, Vec::new());
+    while left > 0 && bytes < VALUE_BYTES_MAX {
+        let letters = reader.next(left).await?;
+        let Some(last) = letters.last() else { return Ok(MessagePage { messages, next: None }) };
+        cursor.0.insert(last.id.partition, last.id.id + 1);
+        left = left.saturating_sub(letters.len() as u32);
+        bytes += letters.iter().map(|letter| letter.payload.len()).sum::<usize>();
+        messages.extend(letters.iter().map(|letter| Message::of(letter, None)));
+    }
+    Ok(MessagePage { messages, next: Some(cursor) })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Peek {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// The maximum number of messages, 20 by default. Reading also stops after 1 MiB of payloads.
+    max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
+    /// The `next` value of the previous page.
+    cursor: Option<Cursor>,
+    /// Selects the message with this id. A dead letter is also found by its `first_id`, which takes a scan of its partition's dead letters.
+    id: Option<MessageId>,
+    /// Selects the messages of this group.
+    group: Option<Label>,
+    /// Selects the messages with this tag.
+    tag: Option<Label>,
+    /// Selects the messages in this state.
+    state: Option<Stage>,
+}
+
+async fn peek(ask: Ask, it: Peek, side: SubQueue) -> Result<MessagePage, Problem> {
+    let Peek { topic: name, max, cursor, id, group, tag, state } = it;
+    let topic = ask.gateway.topic(&name.0).await?;
+    let which = Filter { id, group, tag, state }.select(&topic, side).await?;
+    let page = page(topic.peek(which), cursor, max).await?;
+    if page.messages.is_empty() {
+        check_exists(&ask, &name).await?;
+    }
+    Ok(page)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Replay {
+    /// The name of a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// The maximum number of messages, 20 by default. Reading also stops after 1 MiB of payloads.
+    max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
+    /// The `next` value of the previous page.
+    cursor: Option<Cursor>,
+    /// Selects the messages that were acknowledged at most this long ago.
+    since: Option<Span>,
+}
+
+async fn replay(ask: Ask, it: Replay, (): ()) -> Result<MessagePage, Problem> {
+    let since = it.since.and_then(|ago| SystemTime::now().checked_sub(ago.0));
+    let reader = ask.gateway.topic(&it.topic.0).await?.replay();
+    let page = page(since.into_iter().fold(reader, Reader::since), it.cursor, it.max).await?;
+    if page.messages.is_empty() {
+        check_exists(&ask, &it.topic).await?;
+    }
+    Ok(page)
+}
+
+/// The result of a change to stored messages.
+#[derive(Serialize, JsonSchema)]
+struct Changed {
+    /// The number of messages affected.
+    count: u64,
+}
+
+impl Document for Changed {}
+
+#[derive(Deserialize, JsonSchema)]
+struct Redrive {
+    /// The name of a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// Selects the dead letter with this `id` or `first_id`.
+    id: Option<MessageId>,
+    /// Selects the messages of this group.
+    group: Option<Label>,
+    /// Selects the messages with this tag.
+    tag: Option<Label>,
+}
+
+async fn redrive(ask: Ask, it: Redrive, (): ()) -> Result<Changed, Problem> {
+    let Redrive { topic, id, group, tag } = it;
+    let topic = ask.gateway.topic(&topic.0).await?;
+    let which = Filter { id, group, tag, state: None }.select(&topic, SubQueue::Dead).await?;
+    Ok(Changed { count: topic.redrive(which, None).await? })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Purge {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// If true, purges dead letters instead of live messages.
+    dead: Option<bool>,
+    /// Selects the message with this id. A dead letter is also found by its `first_id`.
+    id: Option<MessageId>,
+    /// Selects the messages of this group.
+    group: Option<Label>,
+    /// Selects the messages with this tag.
+    tag: Option<Label>,
+}
+
+async fn purge(ask: Ask, it: Purge, (): ()) -> Result<Changed, Problem> {
+    let Purge { topic, dead, id, group, tag } = it;
+    let topic = ask.gateway.topic(&topic.0).await?;
+    let side = if dead == Some(true) { SubQueue::Dead } else { SubQueue::Live };
+    let which = Filter { id, group, tag, state: None }.select(&topic, side).await?;
+    Ok(Changed { count: topic.purge(which).await? })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Cancel {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// Selects the message with this id.
+    id: Option<MessageId>,
+    /// Selects the messages of this group.
+    group: Option<Label>,
+    /// Selects the messages with this tag.
+    #[schemars(example = &"reminder-7", extend("x-in-example" = true))]
+    tag: Option<Label>,
+    /// Selects the messages in this state.
+    state: Option<Stage>,
+}
+
+async fn cancel(ask: Ask, it: Cancel, (): ()) -> Result<Changed, Problem> {
+    let Cancel { topic, id, group, tag, state } = it;
+    let topic = ask.gateway.topic(&topic.0).await?;
+    let which = Filter { id, group, tag, state }.select_some(&topic).await?;
+    Ok(Changed { count: topic.cancel(which).await? })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Reschedule {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// The new delay, counted from now: 0 to 30d. Either this or `priority` is required.
+    #[schemars(extend("x-in-example" = true))]
+    delay: Option<Span>,
+    /// The new priority: 0 is delivered first and 255 last.
+    priority: Option<Priority>,
+    /// Selects the message with this id.
+    id: Option<MessageId>,
+    /// Selects the messages of this group.
+    group: Option<Label>,
+    /// Selects the messages with this tag.
+    #[schemars(example = &"reminder-7", extend("x-in-example" = true))]
+    tag: Option<Label>,
+    /// Selects the messages in this state.
+    state: Option<Stage>,
+}
+
+async fn reschedule(ask: Ask, it: Reschedule, (): ()) -> Result<Changed, Problem> {
+    let Reschedule { topic, delay, priority, id, group, tag, state } = it;
+    if delay.is_none() && priority.is_none() {
+        return Err(Problem::unfit("there is nothing to change. Add delay or priority"));
+    }
+    // Checked here, because the priority is changed first.
+    if let Some(delay) = delay.filter(|it| it.0 > Duration::from_millis(DELAY_MS_MAX.into())) {
+        return Err(Problem::unfit(format!("delay must be at most 30d; got {delay}")));
+    }
+    let topic = ask.gateway.topic(&topic.0).await?;
+    let which = Filter { id, group, tag, state }.select_some(&topic).await?;
+    let mut count = 0;
+    if let Some(priority) = priority {
+        count = topic.reprioritize(which.clone(), priority.0 as u8).await?;
+    }
+    if let Some(delay) = delay {
+        let delayed = topic.reschedule(which, delay.0).await.map_err(Problem::from);
+        count = count.max(delayed.map_err(|why| if count > 0 { why.in_part() } else { why })?);
+    }
+    Ok(Changed { count })
+}
