@@ -10,6 +10,8 @@ pub fn keeps_its_promises(any: &Balancer) {
     a_stale_fence_writes_nothing(any);
     a_node_s_copy_is_never_older_than_a_write_at_another(any);
     a_watch_tells_each_change_in_order(any);
+    a_watch_resumes_at_another_node_without_a_gap(any);
+    a_watch_that_cannot_be_resumed_is_refused(any);
     a_scan_gives_every_line_over_its_pages(any);
     a_full_namespace_that_never_evicts_refuses_writes(any);
 }
@@ -106,6 +108,39 @@ fn a_watch_tells_each_change_in_order(any: &Balancer) {
     );
     any.is(204, "DELETE /v1/cache/seen%2Fit", "");
     assert!(event(&mut watch).contains(r#""became":"deleted""#));
+}
+
+fn id_of(event: &str) -> &str {
+    event.lines().find_map(|line| line.strip_prefix("id: ")).expect("the event has an id")
+}
+
+fn a_watch_resumes_at_another_node_without_a_gap(any: &Balancer) {
+    let (mut header, mut seen) = (String::new(), BTreeSet::new());
+    // Each stream is dropped after one change, while the other changes are pending in several shards.
+    for round in 0..=6 {
+        let mut watch = any.begin(&format!("GET /v1/cache/-/watch?prefix=resumed/{header}"));
+        assert_eq!(watch.head().expect("it is answered").status, 200);
+        let mut last = event(&mut watch);
+        assert!(last.contains(&format!("\"resumed\":{}", round > 0)), "{last}");
+        if round == 0 {
+            (0..6).for_each(|key| drop(any.is(200, &format!("PUT /v1/cache/resumed/{key}"), "x")));
+        } else {
+            last = event(&mut watch);
+            assert!(last.starts_with("event: change\ndata: "), "{last}");
+            assert!(seen.insert(last.lines().nth(1).map(String::from)), "repeated: {last}");
+        }
+        header = format!("\nLast-Event-ID: {}", id_of(&last));
+    }
+}
+
+fn a_watch_that_cannot_be_resumed_is_refused(any: &Balancer) {
+    let line = "GET /v1/cache/-/watch?prefix=resumed/\nLast-Event-ID:";
+    any.fails(422, "bad-message", &format!("{line} 17"), "");
+    let of_another_cluster = format!("{line} 0000000000000001:0:1_1_1_");
+    any.fails(409, "changes-forgotten", &of_another_cluster, "");
+    let ended = any.is(200, &format!("{of_another_cluster}\nAccept: text/event-stream"), "").body;
+    let ended = String::from_utf8(ended).expect("events are text");
+    assert!(ended.starts_with("event: problem\n") && id_of(&ended).is_empty(), "{ended}");
 }
 
 /// The writes are pipelined on one connection.

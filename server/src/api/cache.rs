@@ -1,16 +1,15 @@
 //! The cache: a line's version is its `ETag`, and compare-and-set is `If-Match`.
 
+mod watch;
+
 use super::PAGE_ROWS;
 use super::conditions::{Guard, Preconditions, Tags};
-use super::events::{self, Stream};
 use super::route::{self, Ask, Document, JSON, RAW, RawOr, Reply, Route};
 use super::sessions::{self, Key};
 use super::values::{Cursor, Decimal, Encoding, Name, Prefix, Span, millis, textual};
 use crate::gateway::Problem;
-use crate::gateway::events::event;
 use crate::http::{Answer, nothing, respond};
 use client::Cache;
-use client::lines::Change;
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
@@ -54,14 +53,7 @@ pub fn routes() -> Vec<Route> {
             "Lists cache entries, one page at a time. An entry may appear on two pages.",
             scan,
         ),
-        Route::new(
-            "GET /v1/cache/-/watch",
-            "watch",
-            "Streams changes to cache entries as server-sent events. Wait for the initial ready \
-             event before you read the current values. Each change then arrives as a change \
-             event, in order. A problem event ends the stream.",
-            watch,
-        ),
+        watch::route(),
     ]
 }
 
@@ -499,32 +491,4 @@ async fn scan(ask: Ask, scan: Scan, (): ()) -> Result<Lines, Problem> {
     }
     lines.sort_by(|a, b| a.key.cmp(&b.key));
     Ok(Lines { lines, next: rest.map(|list| Cursor(list.cursor())) })
-}
-
-#[derive(Deserialize, JsonSchema)]
-struct Watch {
-    /// Selects keys with this prefix.
-    prefix: Option<Prefix>,
-    /// The time after which the stream ends. By default it stays open.
-    within: Option<Span>,
-}
-
-async fn watch(ask: Ask, it: Watch, (): ()) -> Result<Stream, Problem> {
-    use futures_lite::{StreamExt, stream};
-    let watch = ask.gateway.client().await?.cache().watch(it.prefix.unwrap_or_default().0).await?;
-    let changes = stream::unfold(Some(watch), async |watch| {
-        let mut watch = watch?;
-        Some(match watch.changed().await {
-            Ok(change) => (told(&change), Some(watch)),
-            Err(error) => (events::problem(&error.into()), None),
-        })
-    });
-    Stream::new(&ask.gateway, stream::once(event("ready", "{}")).chain(changes), it.within)
-}
-
-fn told(Change { key, became, number, value }: &Change) -> hyper::body::Bytes {
-    let (value, encoding) = Encoding::write(value);
-    let (key, became, version) = (Name::of(key), client::words::word(became), Decimal(*number));
-    let change = json!({ "key": key, "became": became, "version": version, "value": value, "encoding": encoding });
-    event("change", &change.to_string())
 }

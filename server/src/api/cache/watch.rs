@@ -1,0 +1,107 @@
+//! The stream of changes to cache entries.
+//!
+//! An event's id is the watch's position after that event, so any node can resume the stream from `Last-Event-ID`.
+
+use crate::api::events::{self, Stream};
+use crate::api::route::{Ask, Route};
+use crate::api::values::{Decimal, Encoding, Name, Prefix, Span};
+use crate::gateway::Problem;
+use crate::gateway::events::{MEDIA_TYPE, event};
+use crate::http::sleep;
+use client::cache::{self, Change, Position};
+use futures_lite::{StreamExt, future, stream};
+use hyper::body::Bytes;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use std::time::Duration;
+use wire::Code;
+
+/// The interval at which a stream without changes sends its position, which would otherwise age out of the shards' history.
+const POSITION_EVERY: Duration = Duration::from_secs(10);
+
+pub fn route() -> Route {
+    Route::new(
+        "GET /v1/cache/-/watch",
+        "watch",
+        "Streams changes to cache entries as server-sent events. Wait for the initial ready \
+         event, and read the current values unless its resumed member is true. Each change then \
+         arrives as a change event, in order. Events have ids, and a quiet stream also sends ids \
+         without an event. A problem event ends the stream.",
+        watch,
+    )
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Watch {
+    /// Selects keys with this prefix.
+    prefix: Option<Prefix>,
+    /// The time after which the stream ends. By default it stays open.
+    within: Option<Span>,
+    /// The last id of an earlier stream with the same prefix, from any node. The stream resumes there, without a gap or a repetition. If those changes are no longer retained, the response is 409. With `Accept: text/event-stream` it is instead a problem event that clears the id, so that an EventSource reconnects and starts over.
+    #[serde(rename = "Last-Event-ID")]
+    last_event_id: Option<String>,
+}
+
+async fn watch(ask: Ask, it: Watch, (): ()) -> Result<Stream, Problem> {
+    let invalid = |_| {
+        Problem::unfit("Last-Event-ID is not an id of this stream. Pass the whole id of an event")
+    };
+    let from = it.last_event_id.filter(|id| !id.is_empty());
+    let from = from.map(|id| id.parse::<Position>()).transpose().map_err(invalid)?;
+    let (cache, prefix) = (ask.gateway.client().await?.cache(), it.prefix.unwrap_or_default().0);
+    let begun = match &from {
+        None => cache.watch(prefix).await,
+        Some(position) => cache.watch_from(prefix, position).await,
+    };
+    let watch = match begun.map_err(Problem::from) {
+        // An EventSource never reconnects after an error status.
+        Err(why) if why.code == Code::ChangesForgotten && ask.accepts(MEDIA_TYPE) => {
+            return Stream::new(&ask.gateway, stream::once(last_event(&why)), it.within);
+        }
+        watch => watch?,
+    };
+    let ready = event("ready", &json!({ "resumed": from.is_some() }).to_string());
+    let ready = with_id(&ready, &watch.position().to_string());
+    let changes = stream::unfold(Some(watch), async |watch| {
+        let mut watch = watch?;
+        Some(match next_event(&mut watch).await {
+            Ok(event) => (event, Some(watch)),
+            Err(why) => (last_event(&why), None),
+        })
+    });
+    Stream::new(&ask.gateway, stream::once(ready).chain(changes), it.within)
+}
+
+/// The next change, or only the position if no change comes in time.
+async fn next_event(watch: &mut cache::Watch) -> Result<Bytes, Problem> {
+    let quiet = async {
+        sleep(POSITION_EVERY).await;
+        None
+    };
+    let event = match future::or(async { Some(watch.changed().await) }, quiet).await {
+        Some(change) => change_event(&change?),
+        None => Bytes::from_static(b"\n"),
+    };
+    // A method call would resolve to `Iterator::position`.
+    Ok(with_id(&event, &cache::Watch::position(watch).to_string()))
+}
+
+fn change_event(Change { key, became, number, value }: &Change) -> Bytes {
+    let (value, encoding) = Encoding::write(value);
+    let (key, became, version) = (Name::of(key), client::words::word(became), Decimal(*number));
+    let change = json!({ "key": key, "became": became, "version": version, "value": value, "encoding": encoding });
+    event("change", &change.to_string())
+}
+
+/// The event that ends a failed stream. It clears an id from which the stream cannot be resumed.
+fn last_event(why: &Problem) -> Bytes {
+    let event = events::problem(why);
+    if why.code == Code::ChangesForgotten { with_id(&event, "") } else { event }
+}
+
+/// Adds an id as an event's last field, so that the other fields keep their lines.
+fn with_id(event: &[u8], id: &str) -> Bytes {
+    let fields = event.strip_suffix(b"\n").expect("an event ends with an empty line");
+    [fields, b"id: ", id.as_bytes(), b"\n\n"].concat().into()
+}
