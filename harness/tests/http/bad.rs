@@ -35,6 +35,11 @@ fn each_bad_request_has_its_problem(any: &Balancer) {
         (422, "POST /v1/queues/q/reschedule?tag=a", "", "delay or priority"),
         (400, "GET /v1/queues?cursor=abc", "", "cursor: invalid"),
         (400, "GET /v1/queues/q/messages?cursor=1__2", "", "cursor: invalid"),
+        (400, "DELETE /v1/cache", "", "prefix"),
+        (422, "DELETE /v1/cache?prefix=", "", "prefix: the length must be 1 to 512"),
+        (400, "POST /v1/cache/-/get", "{\"keys\": []}", "1 to 64"),
+        (400, "POST /v1/cache/-/batch", "{\"writes\": []}", "1 to 64"),
+        (422, "POST /v1/cache/a/touch?ttl=31d", "", "TTL must be"),
         (422, "POST /v1/locks/a?ttl=1h", "", "10 min"),
         (422, "POST /v1/queues/q/pop\nIdempotency-Key: 1", "", "visibility"),
     ] {

@@ -1,6 +1,7 @@
 //! The cache.
 
 use super::{Balancer, event};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 pub fn keeps_its_promises(any: &Balancer) {
@@ -13,7 +14,139 @@ pub fn keeps_its_promises(any: &Balancer) {
     a_watch_resumes_at_another_node_without_a_gap(any);
     a_watch_that_cannot_be_resumed_is_refused(any);
     a_scan_gives_every_line_over_its_pages(any);
+    a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys(any);
     a_full_namespace_that_never_evicts_refuses_writes(any);
+    a_put_takes_the_ttl_of_its_namespace_until_the_policy_is_removed(any);
+    a_touch_replaces_the_ttl_and_an_append_keeps_it(any);
+    several_keys_are_read_in_the_order_of_the_request(any);
+    a_batch_applies_all_its_writes_or_none(any);
+    a_batch_under_a_stale_fence_writes_nothing(any);
+    a_batch_with_a_bad_write_names_it(any);
+}
+
+const BATCH: &str = "POST /v1/cache/-/batch";
+
+fn left_ms(any: &Balancer, key: &str) -> Option<u64> {
+    let line = format!("GET /v1/cache/{key}?with_ttl=true\nAccept: application/json");
+    let read = any.is(200, &line, "");
+    let left_ms = read.header("tercet-left-ms").map(|it| it.parse().expect("it is a number"));
+    assert_eq!(read.json()["left_ms"].as_u64(), left_ms);
+    left_ms
+}
+
+/// The value of each key, or null.
+fn values(any: &Balancer, keys: &[&str]) -> Value {
+    let read = any.is(200, "POST /v1/cache/-/get", &json!({ "keys": keys }).to_string()).json();
+    read["lines"].as_array().into_iter().flatten().map(|line| line["value"].clone()).collect()
+}
+
+/// Deletes the keys that the scan has written.
+fn a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys(any: &Balancer) {
+    any.is(200, "PUT /v1/cache/man", "kept");
+    let (mut count, mut requests, mut from) = (0, 0, Some(String::new()));
+    while let Some(cursor) = from {
+        let done = any.is(200, &format!("DELETE /v1/cache?prefix=many{cursor}"), "").json();
+        count += done["count"].as_u64().expect("it has a count");
+        (requests, from) = (requests + 1, done["next"].as_str().map(|it| format!("&cursor={it}")));
+    }
+    assert_eq!((count, requests), (1_800, 2));
+    let left = any.is(200, "GET /v1/cache?prefix=man", "").json();
+    assert_eq!(left["lines"].as_array().map(Vec::len), Some(1));
+}
+
+fn a_put_takes_the_ttl_of_its_namespace_until_the_policy_is_removed(any: &Balancer) {
+    let namespace = |method: &str| format!("{method} /v1/cache/-/namespaces/brief");
+    any.is(200, &namespace("PUT"), r#"{"ttl": "1h"}"#);
+    assert_eq!(any.is(200, &namespace("GET"), "").text("/ttl"), "1h");
+    any.is(200, "PUT /v1/cache/brief/a", "x");
+    any.is(204, &namespace("DELETE"), "");
+    assert_eq!(any.is(200, &namespace("GET"), "").text("/ttl"), "0ms");
+    any.is(200, "PUT /v1/cache/brief/b", "x");
+    assert!(left_ms(any, "brief/a") > Some(3_000_000));
+    assert_eq!(left_ms(any, "brief/b"), None);
+    any.fails(422, "budget-unfit", "DELETE /v1/cache/-/namespaces/kept", "");
+}
+
+fn a_touch_replaces_the_ttl_and_an_append_keeps_it(any: &Balancer) {
+    any.fails(404, "key-unknown", "POST /v1/cache/diary/1/touch?ttl=1h", "");
+    any.fails(404, "key-unknown", "GET /v1/cache/diary/1?with_ttl=true", "");
+    any.is(200, "POST /v1/cache/diary/1/append", "a");
+    any.is(200, "POST /v1/cache/diary/1/touch?ttl=1h", "");
+    let append = "POST /v1/cache/diary/1/append\nIdempotency-Key: 1";
+    let [first, again] = [0, 1].map(|_| any.is(200, append, "b").text("/version"));
+    assert_eq!(first, again);
+    assert!(left_ms(any, "diary/1").is_some_and(|left| (3_000_000..=3_600_001).contains(&left)));
+    any.is(200, "POST /v1/cache/diary/1/touch", "");
+    assert_eq!((left_ms(any, "diary/1"), values(any, &["diary/1"])), (None, json!(["ab"])));
+}
+
+fn several_keys_are_read_in_the_order_of_the_request(any: &Balancer) {
+    for (key, value) in [("%7Bm%7D1", "1"), ("%7Bm%7D2", "2"), ("m3", "3"), ("m4", "4")] {
+        any.is(200, &format!("PUT /v1/cache/{key}"), value);
+    }
+    let read = values(any, &["m4", "{m}2", "none", "m3", "{m}0", "{m}1", "m4"]);
+    assert_eq!(read, json!(["4", "2", null, "3", null, "1", "4"]));
+    for key in ["m5", "m6"] {
+        any.is(200, &format!("PUT /v1/cache/{key}"), &"x".repeat(600_000));
+    }
+    any.fails(413, "too-large", "POST /v1/cache/-/get", r#"{"keys": ["m5", "m6"]}"#);
+}
+
+fn a_batch_applies_all_its_writes_or_none(any: &Balancer) {
+    let version = any.is(200, "PUT /v1/cache/%7Bb%7Dold", "x").text("/version");
+    any.is(200, "PUT /v1/cache/%7Bb%7Dtouched", "x");
+    let body = |version: &str| {
+        json!({ "writes": [
+            { "op": "put", "key": "{b}new", "value": "eQ==", "encoding": "base64", "if_absent": true },
+            { "op": "increment", "key": "{b}sum", "by": "25" },
+            { "op": "touch", "key": "{b}touched", "ttl": "1h" },
+            { "op": "check", "key": "{b}none", "if_absent": true },
+            { "op": "delete", "key": "{b}old", "if_version": version },
+        ] })
+        .to_string()
+    };
+    let keys = ["{b}new", "{b}sum", "{b}old"];
+    let refused = any.fails(412, "version-mismatch", BATCH, &body("1"));
+    assert_eq!(
+        (refused.json()["write"].as_u64(), refused.text("/version")),
+        (Some(4), version.clone())
+    );
+    assert_eq!(values(any, &keys), json!([null, null, "x"]));
+    any.is(204, BATCH, &body(&version));
+    assert_eq!(values(any, &keys), json!(["y", "25", null]));
+    assert!(left_ms(any, "%7Bb%7Dtouched").is_some());
+}
+
+fn a_batch_under_a_stale_fence_writes_nothing(any: &Balancer) {
+    let grant = any.is(200, "POST /v1/locks/%7Bg%7D", "");
+    let line = format!("{BATCH}\nTercet-Lock: {{g}}\nTercet-Fence: {}", grant.text("/fence"));
+    let (add, put) = (
+        json!({ "op": "increment", "key": "{g}sum" }),
+        json!({ "op": "put", "key": "{g}by", "value": "me" }),
+    );
+    any.fails(422, "bad-message", &line, &json!({ "writes": [add] }).to_string());
+    let body = json!({ "writes": [add, put] }).to_string();
+    any.is(204, &line, &body);
+    any.is(204, &format!("POST /v1/locks/%7Bg%7D/release?token={}", grant.text("/token")), "");
+    any.fails(412, "guard-stale", &line, &body);
+    assert_eq!(values(any, &["{g}sum"]), json!(["1"]));
+}
+
+fn a_batch_with_a_bad_write_names_it(any: &Balancer) {
+    for (status, write, says) in [
+        (422, json!({ "op": "increment", "key": "{w}b", "if_version": "1" }), "if_version"),
+        (422, json!({ "op": "put", "key": "{w}b" }), "needs a value"),
+        (422, json!({ "op": "check", "key": "{w}b" }), "needs if_version"),
+        (422, json!({ "op": "delete", "key": "{w}a" }), "twice"),
+        (422, json!({ "op": "increment", "key": "{x}b" }), "batch-apart"),
+        (412, json!({ "op": "check", "key": "{w}b", "if_version": "1" }), "key-unknown"),
+    ] {
+        let body = json!({ "writes": [{ "op": "increment", "key": "{w}a" }, write] }).to_string();
+        let refused = any.is(status, BATCH, &body);
+        assert!(refused.text("/detail").contains(says), "{}", refused.text("/detail"));
+        assert_eq!(refused.json()["write"], 1);
+    }
+    assert_eq!(values(any, &["{w}a"]), json!([null]));
 }
 
 fn a_full_namespace_that_never_evicts_refuses_writes(any: &Balancer) {

@@ -1,5 +1,7 @@
 //! The cache: a line's version is its `ETag`, and compare-and-set is `If-Match`.
 
+mod batch;
+mod bulk;
 mod watch;
 
 use super::PAGE_ROWS;
@@ -23,7 +25,7 @@ use wire::limits::VALUE_BYTES_MAX;
 const ATTEMPTS_MAX: usize = 16;
 
 pub fn routes() -> Vec<Route> {
-    vec![
+    let mut routes = vec![
         Route::new(
             "GET /v1/cache/{key}",
             "get",
@@ -48,13 +50,28 @@ pub fn routes() -> Vec<Route> {
             increment,
         ),
         Route::new(
+            "POST /v1/cache/{key}/append",
+            "append",
+            "Appends to an entry's value. A missing entry is created, and an existing one keeps \
+             its TTL.",
+            append,
+        ),
+        Route::new(
+            "POST /v1/cache/{key}/touch",
+            "touch",
+            "Replaces an entry's TTL without changing its value. The entry gets a new version.",
+            touch,
+        ),
+        Route::new(
             "GET /v1/cache",
             "scan",
             "Lists cache entries, one page at a time. An entry may appear on two pages.",
             scan,
         ),
-        watch::route(),
-    ]
+    ];
+    routes.extend(bulk::routes());
+    routes.extend([batch::route(), watch::route()]);
+    routes
 }
 
 /// How old what is read may be.
@@ -100,6 +117,8 @@ struct Get {
     key: Name,
     /// The read consistency. `linearizable`, the default, reads from the leader. `near` is equally fresh and reads from this node's near cache, so later writes wait for its invalidation. `version:N` reflects at least that write, and `age:1s` is at most that stale; any replica can answer these two.
     freshness: Option<Freshness>,
+    /// If true, the response includes the remaining TTL. Such a read is always linearizable, and costs the shard's leader 2 reads.
+    with_ttl: Option<bool>,
     /// `*` or a list of quoted versions. The response is 412 unless the entry has one of them.
     #[serde(rename = "If-Match")]
     if_match: Option<String>,
@@ -117,7 +136,19 @@ struct Line {
     value: String,
     /// The encoding of the value.
     encoding: Encoding,
+    /// The remaining TTL in milliseconds. It is present only with `with_ttl`, and only if the entry has a TTL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left_ms: Option<u64>,
 }
+
+impl Line {
+    fn of(key: Name, entry: &client::Entry, left_ms: Option<u64>) -> Line {
+        let (value, encoding) = Encoding::write(&entry.value);
+        Line { key, version: Decimal(entry.version), value, encoding, left_ms }
+    }
+}
+
+const LEFT_MS: &str = "Tercet-Left-Ms";
 
 const ETAG: Option<(&str, &str)> = Some(("ETag", "The entry's version, in double quotes."));
 
@@ -129,7 +160,10 @@ impl Document for Line {
     }
 }
 
-enum Got {
+/// The response to a read, and the remaining TTL in milliseconds if that was requested.
+struct Got(Form, Option<u64>);
+
+enum Form {
     Unchanged(Tag),
     Raw(client::Line),
     Json(Line),
@@ -140,17 +174,25 @@ impl Reply for Got {
         let mut replies = Line::describe(schemas);
         replies["200"]["content"][RAW] =
             json!({ "schema": { "type": "string", "format": "binary" } });
+        replies["200"]["headers"][LEFT_MS] = json!({
+            "description": "With with_ttl: the remaining TTL in milliseconds, if the entry has one.",
+            "schema": { "type": "string" },
+        });
         replies["304"] = json!({ "description": "The entry's version matches If-None-Match." });
         replies
     }
 
     fn answer(self) -> Answer {
-        let (mut answer, tag) = match self {
-            Got::Json(line) => return line.answer(),
-            Got::Unchanged(tag) => (nothing(StatusCode::NOT_MODIFIED), tag),
-            Got::Raw(line) => (respond(StatusCode::OK, RAW, line.value), Tag(line.version)),
+        let Got(form, left_ms) = self;
+        let (tag, mut answer) = match form {
+            Form::Json(line) => (Tag(line.version.0), line.answer()),
+            Form::Unchanged(tag) => (tag, nothing(StatusCode::NOT_MODIFIED)),
+            Form::Raw(line) => (Tag(line.version), respond(StatusCode::OK, RAW, line.value)),
         };
         route::set(&mut answer, "ETag", tag.to_string());
+        if let Some(left_ms) = left_ms {
+            route::set(&mut answer, LEFT_MS, left_ms.to_string());
+        }
         answer
     }
 }
@@ -160,10 +202,30 @@ fn absent(key: &Name) -> Problem {
 }
 
 async fn get(ask: Ask, it: Get, (): ()) -> Result<Got, Problem> {
-    let Get { key, freshness, if_match, if_none_match } = it;
+    let Get { key, freshness, with_ttl, if_match, if_none_match } = it;
     let preconditions = Preconditions::parse(if_match.as_deref(), None)?;
+    let (line, left_ms) = match with_ttl {
+        Some(true) => read_with_ttl(&ask, &key).await?,
+        _ => (read(&ask, &key, freshness).await?.ok_or_else(|| absent(&key))?, None),
+    };
+    preconditions.check(Some(line.version))?;
+    let tag = Tag(line.version).to_string();
+    let is_known = |it: &str| it.trim() == "*" || it.trim().trim_start_matches("W/") == tag;
+    let form = match if_none_match {
+        Some(known) if known.split(',').any(is_known) => Form::Unchanged(Tag(line.version)),
+        _ if !ask.accepts(JSON) => Form::Raw(line),
+        _ => Form::Json(Line::of(key, &line, left_ms)),
+    };
+    Ok(Got(form, left_ms))
+}
+
+async fn read(
+    ask: &Ask,
+    key: &Name,
+    freshness: Option<Freshness>,
+) -> Result<Option<client::Entry>, Problem> {
     let cache = ask.gateway.client().await?.cache();
-    let line = match freshness {
+    Ok(match freshness {
         None => cache.get(&key.0).await?,
         Some(Freshness::Asked(freshness)) => cache.read([&key.0], freshness).await?.pop().flatten(),
         Some(Freshness::Near) => {
@@ -173,19 +235,21 @@ async fn get(ask: Ask, it: Get, (): ()) -> Result<Got, Problem> {
                 copy => copy,
             }
         }
-    };
-    let line = line.ok_or_else(|| absent(&key))?;
-    preconditions.check(Some(line.version))?;
-    let tag = Tag(line.version).to_string();
-    let is_known = |it: &str| it.trim() == "*" || it.trim().trim_start_matches("W/") == tag;
-    Ok(match if_none_match {
-        Some(known) if known.split(',').any(is_known) => Got::Unchanged(Tag(line.version)),
-        _ if !ask.accepts(JSON) => Got::Raw(line),
-        _ => {
-            let (value, encoding) = Encoding::write(&line.value);
-            Got::Json(Line { key, version: Decimal(line.version), value, encoding })
-        }
     })
+}
+
+/// Reads an entry and its remaining TTL in milliseconds. No message returns both, so 2 reads are sent together and must agree on
+/// the version.
+async fn read_with_ttl(ask: &Ask, key: &Name) -> Result<(client::Entry, Option<u64>), Problem> {
+    let cache = ask.gateway.client().await?.cache();
+    for _ in 0..ATTEMPTS_MAX {
+        let (entry, state) = (cache.get(&key.0), cache.show(&key.0));
+        let (entry, state) = (entry.await?.ok_or_else(|| absent(key))?, state.await?);
+        if state.version == entry.version {
+            return Ok((entry, (state.left_ms > 0).then_some(state.left_ms)));
+        }
+    }
+    Err(contended(key))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -444,6 +508,40 @@ async fn increment(ask: Ask, it: Increment, (): ()) -> Result<Sum, Problem> {
     let (by, ttl) = (it.by.map_or(1, |by| by.0), it.ttl.map(|ttl| ttl.0));
     let sum = for_write(&ask, &it.key).await?.increment(&it.key.0, by, ttl).await?;
     Ok(Sum { value: sum.to_string() })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Append {
+    /// The cache key.
+    #[schemars(example = &"log")]
+    key: Name,
+    /// For 2 minutes, a retry with the same key appends nothing and returns the same response.
+    #[serde(rename = "Idempotency-Key")]
+    _key: Key,
+}
+
+async fn append(ask: Ask, it: Append, body: RawOr<NewValue>) -> Result<Written, Problem> {
+    let value = value_of(body)?;
+    let version = for_write(&ask, &it.key).await?.append(&it.key.0, value).await?;
+    Ok(Written { key: it.key, version: Decimal(version) })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Touch {
+    /// The cache key.
+    #[schemars(example = &"price")]
+    key: Name,
+    /// The new TTL, counted from now: 1ms to 30d. Without it, the entry no longer expires.
+    ttl: Option<Span>,
+    /// For 2 minutes, a retry with the same key changes nothing and returns the same response.
+    #[serde(rename = "Idempotency-Key")]
+    _key: Key,
+}
+
+async fn touch(ask: Ask, it: Touch, (): ()) -> Result<Written, Problem> {
+    let touched = for_write(&ask, &it.key).await?.touch(&it.key.0, it.ttl.map(|ttl| ttl.0)).await?;
+    let version = Decimal(touched.ok_or_else(|| absent(&it.key))?);
+    Ok(Written { key: it.key, version })
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -19,6 +19,20 @@ pub fn routes() -> Vec<Route> {
             list,
         ),
         Route::new(
+            "GET /v1/cache/-/namespaces/{namespace}",
+            "show_namespace",
+            "Returns the policy of a cache namespace, or the default policy if it has none.",
+            show,
+        ),
+        Route::new(
+            "DELETE /v1/cache/-/namespaces/{namespace}",
+            "reset_namespace",
+            "Removes the policy of a cache namespace, and keeps its entries. A policy with a \
+             budget cannot be removed. After a failure some shards may still have the policy: \
+             send the request again.",
+            reset,
+        ),
+        Route::new(
             "PUT /v1/cache/-/namespaces/{namespace}",
             "configure_namespace",
             "Changes the policy of a cache namespace. Omitted members keep their values. After a \
@@ -132,16 +146,30 @@ struct Which {
     namespace: Name,
 }
 
+async fn policy_of(ask: &Ask, namespace: &Name) -> Result<(namespaces::Policy, OnFull), Problem> {
+    let all = ask.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
+    let found = all.into_iter().find(|(it, _)| it.name == namespace.0);
+    Ok(found
+        .map_or((namespaces::Policy::DEFAULT, OnFull::Evict), |(it, on_full)| (it.policy, on_full)))
+}
+
+async fn show(ask: Ask, Which { namespace }: Which, (): ()) -> Result<NamespacePolicy, Problem> {
+    let (policy, on_full) = policy_of(&ask, &namespace).await?;
+    Ok(NamespacePolicy::of(policy, on_full))
+}
+
+async fn reset(ask: Ask, Which { namespace }: Which, (): ()) -> Result<(), Problem> {
+    let namespaces = ask.gateway.client().await?.cache().namespaces();
+    Ok(namespaces.set(&namespace.0, namespaces::Policy::DEFAULT).await?)
+}
+
 async fn configure(
     ask: Ask,
     Which { namespace }: Which,
     Json(change): Json<NamespacePolicy>,
 ) -> Result<NamespacePolicy, Problem> {
     let namespaces = ask.gateway.client().await?.cache().namespaces();
-    let all = namespaces.list_with_on_full().await?;
-    let before = all.into_iter().find(|(it, _)| it.name == namespace.0);
-    let (before, was) =
-        before.map_or((namespaces::Policy::DEFAULT, OnFull::Evict), |(it, was)| (it.policy, was));
+    let (before, was) = policy_of(&ask, &namespace).await?;
     let (policy, on_full) = change.apply(before, was);
     match (was, on_full) {
         // This works below feature level 14 too.

@@ -86,6 +86,10 @@ impl Problem {
                 "detail": text("The affected object, the cause and the remedy."),
                 "version": text("For version-mismatch: the entry's current version."),
                 "fence": text("For lock-held and lock-timeout: the fencing token of the oldest grant."),
+                "write": {
+                    "type": "integer",
+                    "description": "For a batch of cache writes: the index of the refused write, from 0.",
+                },
                 "failed": {
                     "type": "array",
                     "items": { "type": "object" },

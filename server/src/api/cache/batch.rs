@@ -1,0 +1,188 @@
+//! Several cache writes that are applied atomically.
+
+use super::Signed;
+use crate::api::conditions::Guard;
+use crate::api::route::{Ask, Json, Route};
+use crate::api::values::{Decimal, Encoding, Name, Span};
+use crate::gateway::Problem;
+use client::{Batch, Cache, Detail};
+use engine::limits::BATCH_WRITES_MAX;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeSet;
+use wire::Code;
+use wire::limits::VALUE_BYTES_MAX;
+
+pub fn route() -> Route {
+    Route::new(
+        "POST /v1/cache/-/batch",
+        "batch",
+        "Applies up to 64 writes atomically. All keys must have the same {tag}, each key may \
+         appear once, and the values may total 1 MiB. If one write is refused, none is applied, \
+         and the problem's write member is its index.",
+        batch,
+    )
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Conditions {
+    /// The percent-encoded name of a lock with the same {tag} as the keys. The batch fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`. It must then contain a put or a delete.
+    #[serde(rename = "Tercet-Lock")]
+    lock: Option<String>,
+    /// The fencing token of the lock in `Tercet-Lock`.
+    #[serde(rename = "Tercet-Fence")]
+    fence: Option<Decimal>,
+}
+
+/// The writes of a batch.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = json!({ "writes": [
+    { "op": "put", "key": "state/{7}", "value": "paid" },
+    { "op": "increment", "key": "total/{7}", "by": "25" },
+] }))]
+struct Writes {
+    #[schemars(length(min = 1, max = BATCH_WRITES_MAX))]
+    writes: Vec<Write>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum Op {
+    Put,
+    Delete,
+    Increment,
+    Touch,
+    Check,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Write {
+    /// The operation. A delete or a touch fails if its key is missing. A check only tests its condition.
+    op: Op,
+    key: Name,
+    /// For a put: the value.
+    value: Option<String>,
+    /// For a put: the encoding of the value, `utf-8` by default.
+    encoding: Option<Encoding>,
+    /// For a put, an increment or a touch: the TTL, as in the single operation.
+    ttl: Option<Span>,
+    /// For an increment: the amount to add, 1 by default.
+    by: Option<Signed>,
+    /// For a put, a delete or a check: the version that the entry must have.
+    if_version: Option<Decimal>,
+    /// For a put or a check: true if the key must not exist.
+    if_absent: Option<bool>,
+}
+
+impl Write {
+    /// Refuses a member that the operation would ignore, and a missing one that it needs.
+    fn validate(&self) -> Result<(), String> {
+        use Op::{Check, Delete, Increment, Put, Touch};
+        let if_absent = self.if_absent == Some(true);
+        let members: [(&str, bool, &[Op]); 6] = [
+            ("value", self.value.is_some(), &[Put]),
+            ("encoding", self.encoding.is_some(), &[Put]),
+            ("ttl", self.ttl.is_some(), &[Put, Increment, Touch]),
+            ("by", self.by.is_some(), &[Increment]),
+            ("if_version", self.if_version.is_some(), &[Put, Delete, Check]),
+            ("if_absent", if_absent, &[Put, Check]),
+        ];
+        if let Some((name, ..)) = members.iter().find(|(_, is, ops)| *is && !ops.contains(&self.op))
+        {
+            return Err(format!("{name} does not apply to this op. Remove it"));
+        }
+        match (self.op, self.if_version, if_absent) {
+            (Put, ..) if self.value.is_none() => Err("a put needs a value".into()),
+            (_, Some(_), true) => Err("if_version and if_absent cannot both be true".into()),
+            (Check, None, false) => Err("a check needs if_version or if_absent".into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the write to a batch. The first put or delete takes the guard, which then covers the whole batch.
+    fn add(&self, batch: Batch, cache: &Cache, value: Vec<u8>, guard: &mut Option<Guard>) -> Batch {
+        let (key, ttl) = (&self.key.0, self.ttl.map(|ttl| ttl.0));
+        let version = self.if_version.map(|version| version.0);
+        match self.op {
+            Op::Put => {
+                let put = ttl.into_iter().fold(cache.put(key, value), client::Put::ttl);
+                let put = version.into_iter().fold(put, client::Put::if_version);
+                let put = if self.if_absent == Some(true) { put.if_absent() } else { put };
+                batch.put(
+                    guard.take().into_iter().fold(put, |it, by| it.under_fence(by.lock, by.fence)),
+                )
+            }
+            Op::Delete => {
+                let delete =
+                    version.into_iter().fold(cache.delete(key), client::Delete::if_version);
+                let guards = guard.take().into_iter();
+                batch.delete(guards.fold(delete, |it, by| it.under_fence(by.lock, by.fence)))
+            }
+            Op::Increment => batch.increment(key, self.by.as_ref().map_or(1, |by| by.0), ttl),
+            Op::Touch => batch.touch(key, ttl),
+            Op::Check => batch.check(key, version),
+        }
+    }
+}
+
+/// Validates the writes, and takes the value out of each.
+fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
+    if !(1..=BATCH_WRITES_MAX).contains(&writes.len()) {
+        let why = format!("writes must have 1 to {BATCH_WRITES_MAX} items; got {}", writes.len());
+        return Err(Problem::malformed(why));
+    }
+    let (mut keys, mut values) = (BTreeSet::new(), Vec::new());
+    for (at, write) in writes.iter_mut().enumerate() {
+        let invalid =
+            |why: String| Problem::unfit(format!("writes[{at}]: {why}")).and("write", at.into());
+        write.validate().map_err(invalid)?;
+        if !keys.insert(write.key.clone()) {
+            return Err(invalid(format!("the key \"{}\" appears twice. Write it once", write.key)));
+        }
+        let value = Encoding::read(write.encoding, write.value.take().unwrap_or_default());
+        values.push(value.map_err(|why| invalid(why.to_string()))?);
+    }
+    if values.iter().map(Vec::len).sum::<usize>() > VALUE_BYTES_MAX {
+        let why = format!("the values exceed {VALUE_BYTES_MAX} bytes in total. Write smaller ones");
+        return Err(Problem::of(Code::TooLarge, why));
+    }
+    Ok(values)
+}
+
+async fn batch(ask: Ask, it: Conditions, Json(body): Json<Writes>) -> Result<(), Problem> {
+    let (mut writes, mut guard) = (body.writes, Guard::parse(it.lock.as_deref(), it.fence)?);
+    let values = take_values(&mut writes)?;
+    if ask.fingerprint.is_some() {
+        return Err(Problem::unfit("a batch does not support Idempotency-Key. Use if_version"));
+    }
+    if guard.is_some() && !writes.iter().any(|write| matches!(write.op, Op::Put | Op::Delete)) {
+        return Err(Problem::unfit(
+            "Tercet-Lock can guard only a batch with a put or a delete. Add one",
+        ));
+    }
+    let client = ask.gateway.client().await?;
+    let mut batch = client.batch();
+    for (write, value) in writes.iter().zip(values) {
+        batch = write.add(batch, &client.cache(), value, &mut guard);
+    }
+    batch.await.map_err(|error| refusal(error, &writes))
+}
+
+fn refusal(error: client::Error, writes: &[Write]) -> Problem {
+    let Some(&Detail::InBatch { place, version }) = error.detail() else { return error.into() };
+    let is_conditional = |write: &Write| write.op != Op::Delete && write.if_version.is_some();
+    let is_precondition = writes.get(usize::from(place)).is_some_and(is_conditional);
+    let problem = match error.code() {
+        // As for a single put, a missing entry fails the precondition.
+        Some(code @ Code::KeyUnknown) if is_precondition => {
+            Problem::new(hyper::StatusCode::PRECONDITION_FAILED, code, error.to_string())
+        }
+        _ => error.into(),
+    };
+    let problem = problem.and("write", place.into());
+    if version > 0 { problem.and("version", version.to_string().into()) } else { problem }
+}

@@ -1,0 +1,154 @@
+//! Reading or deleting many cache entries in one request. Neither is atomic across `{tag}`s.
+
+use super::{Freshness, Line};
+use crate::api::PAGE_ROWS;
+use crate::api::route::{Ask, Document, Json, Route};
+use crate::api::values::{Cursor, Name};
+use crate::gateway::Problem;
+use client::Cache;
+use client::cache::{List, Listed};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use wire::Code;
+use wire::limits::{READ_KEYS_MAX, VALUE_BYTES_MAX};
+
+/// The number of deletions that one request has in flight. All requests of a node share one window of calls per shard.
+const DELETES_AT_ONCE: usize = 64;
+
+pub fn routes() -> [Route; 2] {
+    [
+        Route::new(
+            "POST /v1/cache/-/get",
+            "get_many",
+            "Reads up to 64 cache entries. Their values may total 1 MiB. Keys with the same {tag} \
+             are read as one snapshot.",
+            get_many,
+        ),
+        Route::new(
+            "DELETE /v1/cache",
+            "delete_prefix",
+            "Deletes the cache entries with a prefix, about 1,000 per request. Repeat it with the \
+             returned cursor until that is null. It is not atomic: an entry that is written \
+             meanwhile may be deleted or may remain.",
+            delete_prefix,
+        ),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct GetMany {
+    /// The read consistency, as for a single key. `near` reads from the leader here, which is equally fresh.
+    freshness: Option<Freshness>,
+}
+
+/// The keys to read.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = serde_json::json!({ "keys": ["price", "visits"] }))]
+struct Keys {
+    #[schemars(length(min = 1, max = READ_KEYS_MAX))]
+    keys: Vec<Name>,
+}
+
+/// The result of reading several keys.
+#[derive(Serialize, JsonSchema)]
+struct Entries {
+    /// One entry for each key, in order; null for a missing key.
+    lines: Vec<Option<Line>>,
+}
+
+impl Document for Entries {}
+
+async fn get_many(
+    ask: Ask,
+    it: GetMany,
+    Json(Keys { keys }): Json<Keys>,
+) -> Result<Entries, Problem> {
+    if !(1..=READ_KEYS_MAX).contains(&keys.len()) {
+        let why = format!("keys must have 1 to {READ_KEYS_MAX} items; got {}", keys.len());
+        return Err(Problem::malformed(why));
+    }
+    ask.gateway.has_room_for_answers()?;
+    let freshness = match it.freshness {
+        Some(Freshness::Asked(freshness)) => freshness,
+        Some(Freshness::Near) | None => client::Freshness::Linearizable,
+    };
+    let mut by_tag = BTreeMap::<&[u8], Vec<usize>>::new();
+    for (at, key) in keys.iter().enumerate() {
+        by_tag.entry(wire::name::tag(&key.0)).or_default().push(at);
+    }
+    let cache = ask.gateway.client().await?.cache();
+    let read = |places: &Vec<usize>| cache.read(places.iter().map(|at| &keys[*at].0), freshness);
+    let reads: Vec<_> = by_tag.values().map(read).collect();
+    let (mut lines, mut bytes) = (keys.iter().map(|_| None).collect::<Vec<_>>(), 0);
+    for (places, read) in by_tag.values().zip(reads) {
+        for (at, entry) in places.iter().zip(read.await?) {
+            bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
+            lines[*at] = entry.map(|entry| Line::of(keys[*at].clone(), &entry, None));
+        }
+        if bytes > VALUE_BYTES_MAX {
+            let why =
+                format!("the values exceed {VALUE_BYTES_MAX} bytes in total. Read fewer keys");
+            return Err(Problem::of(Code::TooLarge, why));
+        }
+    }
+    Ok(Entries { lines })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct DeletePrefix {
+    /// Selects keys with this prefix, which cannot be empty.
+    #[schemars(example = &"drafts/")]
+    prefix: Name,
+    /// The `next` value of the previous response.
+    cursor: Option<Cursor>,
+}
+
+/// The result of a deletion by prefix.
+#[derive(Serialize, JsonSchema)]
+struct Deleted {
+    /// The number of entries that this request deleted.
+    count: u64,
+    /// The cursor at which to continue; null if the deletion is complete.
+    next: Option<Cursor>,
+}
+
+impl Document for Deleted {}
+
+async fn delete_prefix(ask: Ask, it: DeletePrefix, (): ()) -> Result<Deleted, Problem> {
+    let cache = ask.gateway.client().await?.cache();
+    let list =
+        it.cursor.into_iter().fold(cache.list().prefix(it.prefix.0), |all, at| all.from(at.0));
+    let mut count = 0;
+    match delete_pages(&cache, list, &mut count).await.map_err(Problem::from) {
+        Ok(next) => Ok(Deleted { count, next }),
+        Err(problem) if count > 0 => Err(problem.in_part()),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Deletes pages until [`PAGE_ROWS`] keys were listed, and returns the cursor after them. `count` is also valid after an error.
+async fn delete_pages(
+    cache: &Cache,
+    list: List,
+    count: &mut u64,
+) -> Result<Option<Cursor>, client::Error> {
+    let (mut rest, mut listed) = (Some(list), 0);
+    while let Some(list) = rest.take_if(|_| listed < PAGE_ROWS) {
+        let page = list.page().await?;
+        (rest, listed) = (page.rest, listed + page.lines.len());
+        for chunk in page.lines.chunks(DELETES_AT_ONCE) {
+            let send = |entry: &Listed| cache.delete(&entry.key).send();
+            let mut errors = Vec::new();
+            for call in chunk.iter().map(send).collect::<Vec<_>>() {
+                match call.await {
+                    Ok(deleted) => *count += u64::from(deleted.is_some()),
+                    Err(error) => errors.push(error),
+                }
+            }
+            errors.into_iter().max_by_key(client::Error::is_outcome_unknown).map_or(Ok(()), Err)?;
+        }
+    }
+    Ok(rest.map(|list| Cursor(list.cursor())))
+}
