@@ -1,6 +1,6 @@
 //! Locks and sessions.
 
-use super::Balancer;
+use super::{Balancer, event};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,51 @@ pub fn keep_their_promises(any: &Balancer) {
     a_closed_session_frees_its_locks_and_is_not_renewed(any);
     the_younger_transaction_of_a_circle_is_refused(any);
     one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any);
+    a_refusal_names_the_holder(any);
+    a_minimum_hold_time_keeps_a_released_lock_closed(any);
+    a_watch_reports_each_new_leader(any);
+    a_capped_wait_is_accepted_and_reported(any);
+}
+
+fn a_refusal_names_the_holder(any: &Balancer) {
+    let fence = any.is(200, "POST /v1/locks/owned?note=host-7", "").text("/fence");
+    for (code, query) in [("lock-held", ""), ("lock-timeout", "?wait=10ms")] {
+        // A slow node leaves the holder out.
+        let line = format!("POST /v1/locks/owned{query}");
+        let refused = any.until(&line, |answer| answer.text("/holder/fence") == fence);
+        assert_eq!((refused.status, &*refused.text("/title")), (409, code));
+        assert!(refused.text("/holder/note").ends_with("host-7"));
+    }
+}
+
+fn a_minimum_hold_time_keeps_a_released_lock_closed(any: &Balancer) {
+    for bad in ["hold_at_least=31d", "hold_at_least=1h&shared=true"] {
+        let refused = any.is(422, &format!("POST /v1/locks/hourly?{bad}"), "");
+        assert!(refused.text("/detail").starts_with("hold_at_least"));
+    }
+    let token = any.is(200, "POST /v1/locks/hourly?hold_at_least=1h", "").text("/token");
+    any.is(204, &format!("POST /v1/locks/hourly/release?token={token}"), "");
+    any.fails(409, "lock-held", "POST /v1/locks/hourly", "");
+    any.until("POST /v1/locks/hourly", |it| it.json()["closed_ms"].as_u64() > Some(3_000_000));
+}
+
+fn a_watch_reports_each_new_leader(any: &Balancer) {
+    let mut watch = any.begin("GET /v1/locks/leader/watch");
+    assert_eq!(watch.head().expect("it is answered").status, 200);
+    assert!(event(&mut watch).contains(r#""holders":0"#));
+    let token = any.is(200, "POST /v1/locks/leader?note=first", "").text("/token");
+    assert!(event(&mut watch).contains("http first"));
+    let mut second = any.begin("POST /v1/locks/leader?note=second&wait=50s");
+    waiters(any, "leader", 1);
+    any.is(204, &format!("POST /v1/locks/leader/release?token={token}"), "");
+    let fence = second.answer().expect("it is answered").text("/fence");
+    let next = event(&mut watch);
+    assert!(next.starts_with("event: lock\n") && next.contains(&format!(r#""fence":"{fence}""#)));
+}
+
+fn a_capped_wait_is_accepted_and_reported(any: &Balancer) {
+    let granted = any.is(200, "POST /v1/locks/patient?wait=1h", "");
+    assert_eq!(granted.header("preference-applied"), Some("wait=55"));
 }
 
 fn waiters(any: &Balancer, name: &str, count: u32) {

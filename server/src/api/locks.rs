@@ -17,6 +17,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 use wire::Code;
+use wire::limits::HOLD_MS_MAX;
 
 /// How often the session of a lock that is waited for is renewed within its time to live.
 const RENEWALS_PER_TTL: u32 = 4;
@@ -108,7 +109,7 @@ struct Acquire {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
-    /// The maximum time to wait for the lock, capped at 55s. By default the request does not wait.
+    /// The maximum time to wait for the lock, capped at 55s, which `Preference-Applied` then reports. By default the request does not wait.
     wait: Option<Span>,
     /// The time for which the lock stays held after each renewal: 1s to 10m, 30s by default. Not allowed with `session`.
     ttl: Option<Span>,
@@ -124,12 +125,14 @@ struct Acquire {
     weight: Option<Within<1, { u32::MAX }>>,
     /// The maximum time to hold the lock, regardless of renewals. At most 12h.
     lease: Option<Span>,
+    /// The minimum hold time of an exclusive lock, at most 30d. Nobody else is granted the lock for this long after the grant, even if it is released or expires.
+    hold_at_least: Option<Span>,
     /// A note that is shown to anyone who inspects the lock.
     note: Option<Bytes<0, 96>>,
     /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A retry with the same key returns the same grant, as long as that grant is held.
+    /// A retry with the same key returns the same grant, as long as that grant is held. The key must be unique to its caller, such as a UUID: callers that share a key all hold the lock at once.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -173,6 +176,14 @@ impl Acquire {
             _ if self.permits.is_some() && self.shared == Some(true) => {
                 "a semaphore has no shared mode. Remove shared or permits"
             }
+            _ if self.hold_at_least.is_some()
+                && (self.permits.is_some() || self.shared == Some(true)) =>
+            {
+                "hold_at_least needs an exclusive lock. Remove shared and permits"
+            }
+            _ if self.hold_at_least.is_some_and(|it| millis(it.0) > HOLD_MS_MAX.into()) => {
+                "hold_at_least must be at most 30d"
+            }
             _ => return Ok(()),
         };
         Err(Problem::unfit(why))
@@ -188,7 +199,7 @@ impl Acquire {
         }
     }
 
-    async fn of(&self, mut lock: Lock) -> Result<LockGuard, Problem> {
+    async fn of(&self, ask: &Ask, mut lock: Lock) -> Result<LockGuard, Problem> {
         if self.shared == Some(true) {
             lock = lock.shared();
         }
@@ -198,8 +209,14 @@ impl Acquire {
         if let Some(lease) = self.lease {
             lock = lock.lease(lease.0);
         }
+        if let Some(time) = self.hold_at_least {
+            lock = lock.hold_at_least(time.0);
+        }
         let note = format!("http {}", self.note.clone().unwrap_or_default());
-        Ok(lock.note(note).wait(values::wait(self.wait, self.prefer)).acquire().await?)
+        match lock.note(note).wait(values::wait(self.wait, self.prefer)).acquire().await {
+            Ok(guard) => Ok(guard),
+            Err(error) => Err(looks::refusal(ask, &self.name, error).await),
+        }
     }
 
     /// The guard is left: from here on the caller has the lock.
@@ -221,7 +238,7 @@ async fn acquire(ask: Ask, asked: Acquire, (): ()) -> Result<Grant, Problem> {
     let Some(session) = asked.session else { return acquire_alone(&ask, asked).await };
     let lock = asked.lock(&ask, &session.guest(&ask).await?);
     let holder = if ask.fingerprint.is_some() { Holder::Keyed } else { Holder::Session };
-    let guard = ask.gateway.unless_stopping(asked.of(lock)).await?;
+    let guard = ask.gateway.unless_stopping(asked.of(&ask, lock)).await?;
     Ok(asked.grant(guard, holder, None))
 }
 
@@ -241,7 +258,7 @@ async fn acquire_alone(ask: &Ask, asked: Acquire) -> Result<Grant, Problem> {
             }
         }
     };
-    let waits = futures_lite::future::or(asked.of(asked.lock(ask, &guest)), renews);
+    let waits = futures_lite::future::or(asked.of(ask, asked.lock(ask, &guest)), renews);
     let guard = ask.gateway.unless_stopping(waits).await.inspect_err(|_| {
         // A repetition would have a use for the session. If this fails, it ends by its time.
         if ask.fingerprint.is_none() {

@@ -276,7 +276,7 @@ struct Pop {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
-    /// The maximum time to wait for a message, capped at 55s. By default the request does not wait.
+    /// The maximum time to wait for a message, capped at 55s, which `Preference-Applied` then reports. By default the request does not wait.
     wait: Option<Span>,
     /// The visibility timeout: 1ms to 12h, 30s by default.
     visibility: Option<Span>,

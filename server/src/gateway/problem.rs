@@ -86,6 +86,16 @@ impl Problem {
                 "detail": text("The affected object, the cause and the remedy."),
                 "version": text("For version-mismatch: the entry's current version."),
                 "fence": text("For lock-held and lock-timeout: the fencing token of the oldest grant."),
+                "holder": {
+                    "$ref": "#/components/schemas/Party",
+                    "description": "For lock-held and lock-timeout: the holder of the oldest \
+                        grant, if it still held the lock just after the refusal.",
+                },
+                "closed_ms": {
+                    "type": "integer",
+                    "description": "For lock-held and lock-timeout: the remaining minimum hold \
+                        time of a released lock, in milliseconds.",
+                },
                 "write": {
                     "type": "integer",
                     "description": "For a batch of cache writes: the index of the refused write, from 0.",

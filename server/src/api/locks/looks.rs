@@ -1,23 +1,45 @@
 //! Looking at locks: who holds one, who waits, and for whom.
 
 use crate::api::PAGE_ROWS;
+use crate::api::events::{self, Stream};
 use crate::api::route::{Ask, Document, Plain, Route};
-use crate::api::values::{Cursor, Decimal, Label, Name, Prefix, choice, millis};
+use crate::api::values::{Cursor, Decimal, Encoding, Label, Name, Prefix, Span, choice, millis};
 use crate::gateway::Problem;
+use crate::gateway::events::event;
+use crate::http::sleep;
 use client::locks::{self, Hop, Seen};
+use futures_lite::{StreamExt, future, stream};
+use hyper::body::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::time::Duration;
+use wire::Code;
 
 /// Waits that a graph has at most.
 const WAITS_MAX: usize = 2_000;
+/// The interval at which a watched lock is read. A shard notifies only a lock's holders of changes.
+const WATCH_EVERY: Duration = Duration::from_millis(250);
+/// The maximum time for which the lookup of a lock's holder delays a refusal.
+const HOLDER_WITHIN: Duration = Duration::from_millis(250);
 
-pub fn routes() -> [Route; 4] {
+pub fn routes() -> [Route; 5] {
     [
         Route::new(
             "GET /v1/locks/{name}",
             "show_lock",
             "Shows a lock's holders and waiters. A free lock has neither.",
             show,
+        ),
+        Route::new(
+            "GET /v1/locks/{name}/watch",
+            "watch_lock",
+            "Streams a lock's state as server-sent events, for example to follow an elected \
+             leader. Each lock event contains the whole state, as show_lock returns it. One is \
+             sent at once, and another when the holders or the value have changed or a minimum \
+             hold time has ended. The lock is read every 250 ms, so a shorter grant may be \
+             missed. A problem event ends the stream.",
+            watch,
         ),
         Route::new(
             "GET /v1/locks/{name}/why",
@@ -94,6 +116,10 @@ struct Lock {
     held: Vec<Party>,
     /// The first waiters in the wait queue.
     line: Vec<Party>,
+    /// The value that an exclusive holder last stored with the lock; empty if there is none.
+    value: String,
+    /// The encoding of the value.
+    encoding: Encoding,
 }
 
 impl Document for Lock {}
@@ -103,6 +129,7 @@ impl Lock {
         let [held, line] =
             [&seen.held, &seen.line].map(|all| all.iter().map(Party::from).collect());
         let Seen { holders, waiters, permits, closed, .. } = *seen;
+        let (value, encoding) = Encoding::write(&seen.value);
         Lock {
             name: Name::of(name),
             holders,
@@ -111,6 +138,8 @@ impl Lock {
             closed_ms: millis(closed),
             held,
             line,
+            value,
+            encoding,
         }
     }
 }
@@ -124,6 +153,70 @@ struct Which {
 
 async fn show(ask: Ask, Which { name }: Which, (): ()) -> Result<Lock, Problem> {
     Ok(Lock::of(&name.0, &ask.gateway.client().await?.locks().show(&name.0).await?))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Watch {
+    /// The lock's name.
+    #[schemars(example = &"nightly")]
+    name: Name,
+    /// The time after which the stream ends. By default it stays open.
+    within: Option<Span>,
+}
+
+async fn watch(ask: Ask, Watch { name, within }: Watch, (): ()) -> Result<Stream, Problem> {
+    let locks = ask.gateway.client().await?.locks();
+    let seen = locks.show(&name.0).await?;
+    let first = lock_event(&name, &seen);
+    let later = stream::unfold(Some((locks, name, seen)), async |state| {
+        let (locks, name, sent) = state?;
+        loop {
+            sleep(WATCH_EVERY).await;
+            match locks.show(&name.0).await {
+                Ok(seen) if !has_changed(&sent, &seen) => {}
+                Ok(seen) => return Some((lock_event(&name, &seen), Some((locks, name, seen)))),
+                Err(error) => return Some((events::problem(&error.into()), None)),
+            }
+        }
+    });
+    Stream::new(&ask.gateway, stream::once(first).chain(later), within)
+}
+
+fn lock_event(name: &Name, seen: &Seen) -> Bytes {
+    event("lock", &json!(Lock::of(&name.0, seen)).to_string())
+}
+
+/// Compares 2 states of a lock, apart from their waiters and running times.
+fn has_changed(before: &Seen, after: &Seen) -> bool {
+    let grant = |it: &locks::Party| (it.number, it.mode);
+    !before.held.iter().map(grant).eq(after.held.iter().map(grant))
+        || before.holders != after.holders
+        || before.value != after.value
+        || before.closed.is_zero() != after.closed.is_zero()
+}
+
+/// Converts the error of an acquire. If the lock was not free, the problem names its holder, provided that a read finds the grant
+/// in time.
+pub async fn refusal(ask: &Ask, name: &Name, error: client::Error) -> Problem {
+    let fence = match error.detail() {
+        Some(client::Detail::Holder { fence, .. }) => Some(*fence),
+        _ => None,
+    };
+    let problem = Problem::from(error);
+    if !matches!(problem.code, Code::LockHeld | Code::LockTimeout) {
+        return problem;
+    }
+    let read = async { ask.gateway.client().await.ok()?.locks().show(&name.0).await.ok() };
+    let late = async {
+        sleep(HOLDER_WITHIN).await;
+        None
+    };
+    let Some(seen) = future::or(read, late).await else { return problem };
+    match seen.held.iter().find(|it| fence.is_none_or(|fence| it.number == fence)) {
+        Some(holder) => problem.and("holder", json!(Party::from(holder))),
+        None if seen.closed.is_zero() => problem,
+        None => problem.and("closed_ms", millis(seen.closed).into()),
+    }
 }
 
 /// A holder of one lock that waits for another lock.
