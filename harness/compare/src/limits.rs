@@ -1,0 +1,41 @@
+//! The sizes and timeouts that are the same for every system.
+
+use std::time::Duration;
+
+/// The size of a value or a message.
+pub const VALUE_BYTES: usize = 128;
+/// The number of keys that are written and read.
+pub const KEYS: usize = 10_000;
+/// The number of concurrent clients at which the goals are judged.
+pub const CLIENTS_MAX: usize = 64;
+/// The numbers of concurrent clients that are measured.
+pub const CLIENTS: [usize; 2] = [CLIENTS_MAX, 1];
+/// The unmeasured load at the start of each timed sample.
+pub const RAMP_UP: Duration = Duration::from_millis(200);
+/// The longest warm-up of an operation before the first round.
+pub const WARM_UP_MAX: Duration = Duration::from_secs(1);
+/// The factor by which ZooKeeper's warm-up is longer, so that its JVMs can compile the request path.
+pub const JVM_WARM_UP_FACTOR: u32 = 8;
+/// The interval over which the idle systems' CPU time is read before a sample.
+pub const QUIET_INTERVAL: Duration = Duration::from_millis(80);
+/// The CPU time in that interval below which they count as quiet. The kernel reports it in steps of 10 ms.
+pub const QUIET_CPU_MAX: Duration = Duration::from_millis(25);
+/// The longest wait for the idle systems to become quiet.
+pub const QUIET_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The longest sample that `--seconds` accepts.
+pub const SAMPLE_SECONDS_MAX: u64 = 60;
+/// The lease of a lock and the visibility timeout of a message. Neither expires during a sample.
+pub const LEASE: Duration = Duration::from_secs(600);
+/// The time that a consumer waits for a message before it checks whether the queue has been drained.
+pub const RECEIVE_WAIT: Duration = Duration::from_millis(100);
+/// The time without any delivery after which the remaining messages count as lost.
+pub const STALL_MAX: Duration = Duration::from_secs(5);
+/// The pause after a failed operation or a failed readiness check.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The time that one readiness check may take.
+pub const ATTEMPT_MAX: Duration = Duration::from_secs(10);
+/// The time that a cluster may take to become ready, and a sample to finish beyond its expected length.
+pub const WAIT_MAX: Duration = Duration::from_secs(120);
+
+const _: () = assert!(KEYS >= CLIENTS_MAX);
+const _: () = assert!(LEASE.as_secs() > SAMPLE_SECONDS_MAX + WAIT_MAX.as_secs());

@@ -1,0 +1,139 @@
+//! The systems and operations that are compared, and the order of a round.
+
+use crate::limits::CLIENTS;
+use clap::ValueEnum;
+use serde::Serialize;
+
+/// A product in one configuration. Reports list the systems in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum System {
+    #[value(skip)]
+    Tercet,
+    Etcd,
+    Zookeeper,
+    Nats,
+    Rabbitmq,
+    #[value(skip)]
+    TercetSingle,
+    #[value(alias = "redis")]
+    Valkey,
+}
+
+/// The unit of work that a client repeats.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Operation {
+    Put,
+    Get,
+    /// One acquire and one release of an uncontended lock.
+    LockPair,
+    Publish,
+    /// One delivery and its acknowledgement.
+    Consume,
+}
+
+/// One operation on one system with a number of clients. Each round takes one sample of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub struct Case {
+    pub system: System,
+    pub operation: Operation,
+    pub clients: usize,
+}
+
+impl System {
+    pub fn name(self) -> &'static str {
+        match self {
+            System::Tercet | System::TercetSingle => "Tercet",
+            System::Etcd => "etcd",
+            System::Zookeeper => "ZooKeeper",
+            System::Nats => "NATS",
+            System::Rabbitmq => "RabbitMQ",
+            System::Valkey => "Valkey",
+        }
+    }
+
+    pub fn nodes(self) -> usize {
+        if self.baseline() == System::TercetSingle { 1 } else { 3 }
+    }
+
+    /// Returns the Tercet configuration that has the same number of nodes.
+    pub fn baseline(self) -> System {
+        match self {
+            System::TercetSingle | System::Valkey => System::TercetSingle,
+            _ => System::Tercet,
+        }
+    }
+
+    pub fn is_peer(self) -> bool {
+        self != self.baseline()
+    }
+
+    pub fn operations(self) -> &'static [Operation] {
+        match self {
+            System::Tercet => &Operation::ALL,
+            System::Nats | System::Rabbitmq => &[Operation::Publish, Operation::Consume],
+            _ => &[Operation::Put, Operation::Get, Operation::LockPair],
+        }
+    }
+}
+
+impl Operation {
+    /// All operations. Gets check the preceding puts, and consumers drain the preceding publishes.
+    pub const ALL: [Operation; 5] = [
+        Operation::Put,
+        Operation::Get,
+        Operation::LockPair,
+        Operation::Publish,
+        Operation::Consume,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Operation::Put => "put",
+            Operation::Get => "get",
+            Operation::LockPair => "lock + unlock",
+            Operation::Publish => "publish",
+            Operation::Consume => "deliver + ack",
+        }
+    }
+}
+
+/// Returns the cases of a round in order. The systems take turns within each operation, so that the samples of a ratio
+/// are close in time. Each round starts with a different system.
+pub fn round(systems: &[System], round: u32) -> Vec<Case> {
+    let mut cases = Vec::new();
+    for clients in CLIENTS {
+        for operation in Operation::ALL {
+            let able = systems.iter().filter(|system| system.operations().contains(&operation));
+            let mut turn: Vec<_> =
+                able.map(|&system| Case { system, operation, clients }).collect();
+            let first = round as usize % turn.len().max(1);
+            turn.rotate_left(first);
+            cases.extend(turn);
+        }
+    }
+    cases
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SYSTEMS: [System; 3] = [System::Tercet, System::Etcd, System::Nats];
+
+    #[test]
+    fn rounds_have_the_same_cases_and_start_with_different_systems() {
+        let (first, second) = (round(&SYSTEMS, 0), round(&SYSTEMS, 1));
+        assert_eq!((first.len(), second.len()), (20, 20));
+        assert!(first.iter().all(|case| second.contains(case)));
+        assert_ne!(first[0].system, second[0].system);
+    }
+
+    #[test]
+    fn each_publish_is_drained_before_the_next() {
+        let cases = round(&SYSTEMS, 1).into_iter().filter(|case| case.system == System::Nats);
+        let operations: Vec<_> = cases.map(|case| case.operation).collect();
+        assert_eq!(operations, [Operation::Publish, Operation::Consume].repeat(2));
+    }
+}

@@ -1,0 +1,60 @@
+//! The goals, as ratios of Tercet's throughput to a peer's at 64 clients.
+
+use super::summary::{Row, Spread};
+use crate::limits::CLIENTS_MAX;
+use crate::plan::{Operation, System};
+use serde::Serialize;
+
+const QUEUES: &[System] = &[System::Nats, System::Rabbitmq];
+
+/// Each goal's operation, peers and least ratio. The fastest of the peers counts.
+const GOALS: [(Operation, &[System], f64); 7] = [
+    (Operation::Put, &[System::Etcd], 8.0),
+    (Operation::Get, &[System::Etcd], 12.0),
+    (Operation::LockPair, &[System::Etcd], 10.0),
+    (Operation::Publish, QUEUES, 5.0),
+    (Operation::Consume, QUEUES, 5.0),
+    (Operation::Put, &[System::Valkey], 1.0),
+    (Operation::Get, &[System::Valkey], 1.0),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verdict {
+    Met,
+    Missed,
+    /// A peer has no ratio, and the others do not already miss the goal.
+    NotJudged,
+}
+
+/// A goal and its result.
+#[derive(Serialize)]
+pub struct Judgement {
+    pub operation: Operation,
+    /// The fastest of the goal's peers that have a ratio, or else the first of them.
+    pub peer: System,
+    pub ratio_min: f64,
+    pub ratio: Option<Spread>,
+    pub verdict: Verdict,
+}
+
+/// Judges each goal by the median of the rounds' ratios.
+pub fn judge(rows: &[Row]) -> Vec<Judgement> {
+    let judge = |(operation, peers, ratio_min): (Operation, &[System], f64)| {
+        let ratios: Vec<(System, Spread)> = rows
+            .iter()
+            .filter(|row| row.case.operation == operation && row.case.clients == CLIENTS_MAX)
+            .filter(|row| peers.contains(&row.case.system))
+            .filter_map(|row| Some((row.case.system, row.ratio?)))
+            .collect();
+        let fastest = ratios.iter().copied().min_by(|a, b| a.1.median.total_cmp(&b.1.median));
+        let (peer, ratio) = fastest.unzip();
+        let verdict = match ratio {
+            Some(ratio) if ratio.median < ratio_min => Verdict::Missed,
+            Some(_) if ratios.len() == peers.len() => Verdict::Met,
+            _ => Verdict::NotJudged,
+        };
+        Judgement { operation, peer: peer.unwrap_or(peers[0]), ratio_min, ratio, verdict }
+    };
+    GOALS.map(judge).into()
+}

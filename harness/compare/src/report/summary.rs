@@ -1,0 +1,101 @@
+//! Samples, and their medians over the rounds.
+
+use crate::plan::Case;
+use serde::Serialize;
+use std::cmp::Reverse;
+
+/// The figures of one sample.
+#[derive(Clone, Default, Serialize)]
+pub struct Measurement {
+    pub operations: u64,
+    pub per_second: f64,
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+    /// The CPU time of all the system's servers for 1,000 operations.
+    pub server_cpu_ms_per_1000: f64,
+    /// The CPU time of this program, including the client library, for 1,000 operations.
+    pub client_cpu_ms_per_1000: f64,
+    /// The average number of CPUs that the other systems used during the sample.
+    pub idle_systems_cpus: f64,
+    /// The resident memory of all the system's servers after the sample.
+    pub resident_bytes: u64,
+    pub errors: u64,
+    pub first_error: Option<String>,
+}
+
+/// The measurement of a case in one round.
+#[derive(Serialize)]
+pub struct Sample {
+    #[serde(flatten)]
+    pub case: Case,
+    pub round: u32,
+    #[serde(flatten)]
+    pub measurement: Measurement,
+}
+
+/// The median and the range of a figure.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
+pub struct Spread {
+    pub median: f64,
+    pub min: f64,
+    pub max: f64,
+}
+
+/// A case over all rounds. Latencies, CPU times and memory are medians, and errors are a sum.
+#[derive(Serialize)]
+pub struct Row {
+    #[serde(flatten)]
+    pub case: Case,
+    pub per_second: Spread,
+    /// For a peer, Tercet's throughput divided by the peer's in the same round. Samples with errors give no ratio.
+    pub ratio: Option<Spread>,
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+    pub server_cpu_ms_per_1000: f64,
+    pub client_cpu_ms_per_1000: f64,
+    pub resident_bytes: f64,
+    pub errors: u64,
+}
+
+impl Spread {
+    /// Returns `None` if there are no values.
+    pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
+        let mut values: Vec<f64> = values.into_iter().collect();
+        values.sort_by(f64::total_cmp);
+        let (min, max, count) = (*values.first()?, *values.last()?, values.len());
+        Some(Spread { median: (values[(count - 1) / 2] + values[count / 2]) / 2.0, min, max })
+    }
+}
+
+/// Returns one row for each case, in the report's order.
+pub fn rows(samples: &[Sample]) -> Vec<Row> {
+    let mut cases: Vec<Case> = samples.iter().map(|sample| sample.case).collect();
+    cases.sort_by_key(|it| (Reverse(it.clients), it.system.baseline(), it.operation, it.system));
+    cases.dedup();
+    cases.into_iter().map(|case| row(samples, case)).collect()
+}
+
+fn row(samples: &[Sample], case: Case) -> Row {
+    let own = || samples.iter().filter(|sample| sample.case == case);
+    let spread = |figure: fn(&Measurement) -> f64| {
+        Spread::of(own().map(|sample| figure(&sample.measurement))).expect("the case has a sample")
+    };
+    Row {
+        case,
+        per_second: spread(|it| it.per_second),
+        ratio: Spread::of(own().filter_map(|sample| ratio(samples, sample))),
+        p50_ms: spread(|it| it.p50_ms).median,
+        p99_ms: spread(|it| it.p99_ms).median,
+        server_cpu_ms_per_1000: spread(|it| it.server_cpu_ms_per_1000).median,
+        client_cpu_ms_per_1000: spread(|it| it.client_cpu_ms_per_1000).median,
+        resident_bytes: spread(|it| it.resident_bytes as f64).median,
+        errors: own().map(|sample| sample.measurement.errors).sum(),
+    }
+}
+
+fn ratio(samples: &[Sample], peer: &Sample) -> Option<f64> {
+    let case = Case { system: peer.case.system.baseline(), ..peer.case };
+    let tercet = &samples.iter().find(|it| it.case == case && it.round == peer.round)?.measurement;
+    let valid = peer.case.system.is_peer() && tercet.errors == 0 && peer.measurement.errors == 0;
+    valid.then(|| tercet.per_second / peer.measurement.per_second)
+}

@@ -1,0 +1,75 @@
+//! The systems under test. Each file starts one product's servers and drives them with its usual client library.
+//!
+//! Settings are the product's defaults, apart from addresses, durability and what several nodes on one machine need.
+//! Clients connect to the leader, which saves every peer a forwarding hop.
+
+mod etcd;
+mod nats;
+mod rabbitmq;
+mod tercet;
+mod valkey;
+mod zookeeper;
+
+use crate::load::Session;
+use crate::plan::{Operation, System};
+use crate::process::Group;
+use anyhow::Result;
+use async_trait::async_trait;
+use serde::Serialize;
+use std::path::Path;
+
+/// The name of the one queue that all clients of a system share.
+const QUEUE: &str = "jobs";
+
+/// What the report says about a running system.
+#[derive(Clone, Debug, Serialize)]
+pub struct Product {
+    pub name: &'static str,
+    pub version: String,
+    /// The client library's crate.
+    pub library: &'static str,
+    /// The guarantees behind each measured operation.
+    pub acknowledges: &'static str,
+}
+
+/// A system whose servers are ready.
+#[async_trait(?Send)]
+pub trait Cluster {
+    fn product(&self) -> Product;
+
+    /// Creates an instance of the client library.
+    async fn connect(&self) -> Result<Box<dyn Connection>>;
+}
+
+/// An instance of a client library, which several clients can share.
+#[async_trait(?Send)]
+pub trait Connection {
+    /// Prepares the client with the number `client` for an operation.
+    async fn session(&self, client: usize, operation: Operation) -> Result<Box<dyn Session>>;
+
+    /// Disconnects, if dropping the instance is not enough.
+    async fn close(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// Starts a system's servers in `group`, and waits until they are ready.
+///
+/// The error is [`NotInstalled`](crate::process::NotInstalled) if a peer's server is missing.
+pub async fn start(system: System, group: &mut Group, tercetd: &Path) -> Result<Box<dyn Cluster>> {
+    Ok(match system {
+        System::Tercet | System::TercetSingle => {
+            Box::new(tercet::start(group, tercetd, system.nodes()).await?)
+        }
+        System::Etcd => Box::new(etcd::start(group).await?),
+        System::Zookeeper => Box::new(zookeeper::start(group).await?),
+        System::Nats => Box::new(nats::start(group).await?),
+        System::Rabbitmq => Box::new(rabbitmq::start(group).await?),
+        System::Valkey => Box::new(valkey::start(group).await?),
+    })
+}
+
+/// Returns the name of a client's lock, which is also a valid ZooKeeper path.
+fn lock_name(client: usize) -> String {
+    format!("/lock-{client:02}")
+}

@@ -1,0 +1,118 @@
+//! Tercet, driven through the public API of its client library.
+
+use super::{Cluster, Connection, Product, QUEUE, lock_name};
+use crate::limits::{LEASE, RECEIVE_WAIT};
+use crate::load::{Session, Value};
+use crate::plan::Operation;
+use crate::process::{Group, address, free_ports, version_of};
+use anyhow::{Context, Result, ensure};
+use async_trait::async_trait;
+use client::{Cache, Client, Config, Queue};
+use std::path::Path;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+pub struct Tercet {
+    version: String,
+    addresses: Vec<String>,
+}
+
+pub async fn start(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<Tercet> {
+    let missing =
+        || format!("cannot find {}. Run `make release`, or pass --tercetd", tercetd.display());
+    let program = tercetd.canonicalize().with_context(missing)?;
+    let version = version_of(&program)?;
+    let (ports, http) = (free_ports::<3>()?, free_ports::<3>()?);
+    let addresses: Vec<_> = ports[..nodes].iter().copied().map(address).collect();
+    let peers: Vec<_> = (1..).zip(&addresses).map(|(id, at)| format!("{id}={at}")).collect();
+    for (node, listen) in addresses.iter().enumerate() {
+        let name = format!("tercet-{}", node + 1);
+        let mut command = group.command(&program);
+        command.args(["--node", &(node + 1).to_string(), "--peers", &peers.join(",")]);
+        command.args(["--listen", listen, "--http", &address(http[node]), "--data-dir", &name]);
+        // By default each node would take every CPU. `make bench` also gives a node one thread.
+        command.args(["--cores", "1", "--pin", "none"]);
+        group.spawn(&name, &mut command)?;
+    }
+    for port in &http[..nodes] {
+        group.retry(async || check_ready(*port).await).await?;
+    }
+    Ok(Tercet { version, addresses })
+}
+
+async fn check_ready(port: u16) -> Result<()> {
+    let mut stream = TcpStream::connect(address(port)).await?;
+    stream
+        .write_all(b"GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")
+        .await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    ensure!(response.starts_with("HTTP/1.1 200"), "/readyz answered {response:?}");
+    Ok(())
+}
+
+#[async_trait(?Send)]
+impl Cluster for Tercet {
+    fn product(&self) -> Product {
+        let acknowledges = if self.addresses.len() == 1 {
+            "Writes and locks after a sync. Nothing is replicated."
+        } else {
+            "Writes, locks, publishes, deliveries and acks after a sync on a majority. \
+             Reads are linearizable, under a leader lease."
+        };
+        Product { name: "Tercet", version: self.version.clone(), library: "tercet", acknowledges }
+    }
+
+    async fn connect(&self) -> Result<Box<dyn Connection>> {
+        Ok(Box::new(Config::new(&self.addresses).start().await?))
+    }
+}
+
+#[async_trait(?Send)]
+impl Connection for Client {
+    async fn session(&self, client: usize, _: Operation) -> Result<Box<dyn Session>> {
+        let (cache, queue, lock) = (self.cache(), self.queue(QUEUE), lock_name(client));
+        Ok(Box::new(TercetSession { client: self.clone(), cache, queue, lock }))
+    }
+
+    async fn close(&self) -> Result<()> {
+        Client::close(self.clone());
+        Ok(())
+    }
+}
+
+struct TercetSession {
+    client: Client,
+    cache: Cache,
+    queue: Queue,
+    lock: String,
+}
+
+#[async_trait]
+impl Session for TercetSession {
+    async fn put(&mut self, key: &str, value: &Value) -> Result<()> {
+        self.cache.put(key, value.bytes()).await?;
+        Ok(())
+    }
+
+    async fn get(&mut self, key: &str) -> Result<Value> {
+        Value::parse(&self.cache.get(key).await?.context("a key is missing")?.value)
+    }
+
+    async fn lock_pair(&mut self) -> Result<()> {
+        let guard = self.client.lock(&self.lock).acquire().await?;
+        Ok(guard.release().await?)
+    }
+
+    async fn publish(&mut self, message: &Value) -> Result<()> {
+        self.queue.push(message.bytes()).await?;
+        Ok(())
+    }
+
+    async fn consume(&mut self) -> Result<Option<Value>> {
+        let Some(message) = self.queue.pop(LEASE, RECEIVE_WAIT).await? else { return Ok(None) };
+        let value = Value::parse(&message.payload);
+        message.ack().await?;
+        value.map(Some)
+    }
+}
