@@ -20,6 +20,7 @@ package.nft := nftables
 package.ip := iproute2
 package.nsenter := util-linux
 package.promtool := prometheus
+package.protoc := protobuf-compiler libprotobuf-dev
 package.strip := binutils
 package.systemd-analyze := systemd
 package.unshare := util-linux
@@ -30,6 +31,9 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 TOOLS  := $(abspath $(TARGET))/tools
 PROGRAM_PACKAGES := -p tercet-server -p tercet-cli -p harness
 BENCH  := $(TARGET)/release/tercet-bench
+# harness/compare is a separate workspace with its own profile, so it has its own target directory.
+COMPARE_TARGET ?= $(TARGET)/compare
+COMPARE_CRATE = $(call need,protoc)--manifest-path harness/compare/Cargo.toml --target-dir "$(COMPARE_TARGET)"
 # The cluster of docker/, by whichever compose this machine has. The old one reads the seccomp
 # profile relative to where it is called, the new one relative to its file: in docker/ both find it.
 COMPOSE = $(call need,docker)cd docker && $$(docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) \
@@ -92,6 +96,16 @@ pair-io: bench-programs ## Compare the epoll backend (after) with io_uring (befo
 .PHONY: pair-library
 pair-library: bench-programs ## Compare the Rust library with the load generator, in turns: ratios (ARGS="--rounds 3 --rows get-one")
 	$(BENCH) library $(ARGS)
+
+.PHONY: compare
+compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 6 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; KEEP=1; needs protoc)
+	$(CARGO) run --release $(COMPARE_CRATE) -- --tercetd "$(PACKED)/tercetd" --data-dir "$(TARGET)" --out "$(REPORTS)" \
+		$(addprefix --peers=,$(PEERS)) $(addprefix --rounds=,$(ROUNDS)) $(addprefix --seconds=,$(SAMPLE)) \
+		$(addprefix --connections=,$(CONNECTIONS)) $(addprefix --threads=,$(THREADS))
+
+.PHONY: compare-test
+compare-test: ## Run the unit tests of harness/compare, which start no server (needs protoc)
+	$(CARGO) test --release $(COMPARE_CRATE)
 
 .PHONY: crowds
 crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessions fall silent, ten million locks be held (12 GB of memory)
@@ -314,9 +328,11 @@ fuzz: ## Feed the readers of frames, messages and journals with bad bytes, T sec
 verify: ## Check formatting, lints, tidy, purity, documentation and dependencies; writes nothing
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml --check
+	$(CARGO) fmt --manifest-path harness/compare/Cargo.toml --check
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
 	$(CARGO) clippy -p wire -p engine -- -D warnings
 	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir "$(TARGET)" --all-targets -- -D warnings
+	$(CARGO) clippy --release $(COMPARE_CRATE) --all-targets -- -D warnings
 	$(MAKE) lint-python
 	$(MAKE) tidy
 	$(MAKE) pure-proof
@@ -339,6 +355,7 @@ fix: ## Write what can be written: formatting, clippy's own fixes, and what foll
 	$(CARGO) clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml
+	$(CARGO) fmt --manifest-path harness/compare/Cargo.toml
 	$(MAKE) docs
 
 .PHONY: docs
