@@ -138,12 +138,17 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
+        let (pids, deadline) = (self.pids(), Instant::now() + ATTEMPT_MAX);
         // The watchdog has not been reaped, so its id cannot have been reused for another group.
         let _ = kill_process_group(Pid::from_child(&self.watchdog), Signal::KILL);
         for child in self.servers.iter_mut().map(|(_, child)| child).chain([&mut self.watchdog]) {
             // This covers a server that has left the group.
             let _ = child.kill();
             let _ = child.wait();
+        }
+        // A start script's children cannot be awaited. A process that has exited has no resident memory.
+        while usage::resident_bytes(&pids) > 0 && Instant::now() < deadline {
+            std::thread::sleep(RETRY_PAUSE);
         }
         if let Err(error) = fs::remove_dir_all(&self.dir) {
             eprintln!("cannot remove {}: {error}", self.dir.display());
