@@ -103,8 +103,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::message::{
-    CacheFill, CacheGet, CacheList, CacheNamespaces, CacheRead, CacheState, CacheWatch,
-    LockJournal, LockList, LockShow, LockValue, LockWatch, QueueList, QueueShow, Sharing,
+    CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces, CacheRead, CacheState,
+    CacheWatch, LockJournal, LockList, LockShow, LockValue, LockWatch, QueueList, QueueShow,
+    Sharing,
 };
 use wire::{Code, Detail, Kind};
 
@@ -192,6 +193,7 @@ impl<'a> ReadAsk<'a> {
         match self.kind {
             CacheGet::KIND => CacheGet::decode(self.body).map_or(&[], |get| get.key),
             CacheFill::KIND => CacheFill::decode(self.body).map_or(&[], |fill| fill.key),
+            CacheLookup::KIND => CacheLookup::decode(self.body).map_or(&[], |it| it.key),
             _ => &[],
         }
     }
@@ -323,7 +325,9 @@ impl Machine {
     #[inline]
     pub(crate) fn read(&self, probe: Option<Probe>, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
         match ask.kind {
-            CacheGet::KIND | CacheFill::KIND => self.line(probe, ask.line(), at.clock),
+            CacheGet::KIND | CacheFill::KIND | CacheLookup::KIND => {
+                self.line(probe, ask.line(), at.clock)
+            }
             _ => self.look(ask, at),
         }
     }

@@ -17,6 +17,9 @@ use crate::bytes::{Put, Reader};
 use crate::error::WireError;
 use alloc::vec::Vec;
 
+/// The epoch with which a near cache closes. See [`CacheFollow`](crate::message::CacheFollow).
+pub const EPOCH_CLOSED: u64 = u64::MAX;
+
 /// The kind of a change to a cache entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]

@@ -448,7 +448,8 @@ super::queues::requests_around! {[
             /// The near cache's id, which it chooses at random.
             agent: session = id(0x60),
             /// The epoch of the near cache's entries from this shard. The near cache adds 1 whenever it drops all of them. A
-            /// request with an earlier epoch has no effect.
+            /// request with an earlier epoch has no effect. The highest epoch closes the near cache: it has dropped all entries
+            /// and will cache no more, so no leader needs to wait for it.
             epoch: u64 in (1..=u64::MAX) = 3,
             /// The number of the last invalidation that the near cache has applied in this epoch; 0 = none.
             dropped: u64 = 17,
@@ -616,6 +617,17 @@ super::queues::requests_around! {[
             key: name = b"visits/1",
             /// The value.
             value: value = b"2",
+        }
+
+        /// Reads an entry like [`CacheFill`], but also lets the near cache keep the fact that the key is missing. Answered with
+        /// [`CacheCopy`], whose version is 0 for a missing key. A node that answers `unknown-kind` still accepts [`CacheFill`].
+        0x77 CacheLookup<'a> "look up for near cache": level 8, reads -> CacheCopy {
+            /// The near cache's id, as in [`CacheFollow`].
+            agent: session = id(0x60),
+            /// The near cache's epoch for this shard, as in [`CacheFollow`].
+            epoch: u64 in (1..=u64::MAX) = 3,
+            /// The entry's key.
+            key: name = b"user/1",
         }
     }
 

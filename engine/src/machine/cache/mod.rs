@@ -306,6 +306,7 @@ impl Cache {
             | CacheRequest::CacheList(_)
             | CacheRequest::CacheWatch(_)
             | CacheRequest::CacheFill(_)
+            | CacheRequest::CacheLookup(_)
             | CacheRequest::CacheFollow(_)
             | CacheRequest::CacheAnnounce(_)
             | CacheRequest::CacheRead(_)

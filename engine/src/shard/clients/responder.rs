@@ -132,7 +132,7 @@ impl<'a> Responder<'a> {
 
     /// A line, of which a copy may be used for so long; 0 = none is to be kept.
     pub fn copy(&mut self, to: Caller, version: u64, keep_ms: u64, value: &[u8]) {
-        assert!(version > 0, "a line has a version");
+        assert!(version > 0 || value.is_empty(), "only a missing key has no version");
         self.reply(to, CacheCopy::KIND, |b| CacheCopy { version, keep_ms, value }.encode(b));
     }
 

@@ -20,8 +20,8 @@ use crate::shard::replica::status::Counters;
 use crate::shard::step::Step;
 use crate::time::Time;
 use wire::message::{
-    CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheNamespaces, CacheNeverEvicting,
-    CacheRequest, CacheShow, CacheWatch, QueueList, QueuePeek, QueueShow,
+    CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheLookup, CacheNamespaces,
+    CacheNeverEvicting, CacheRequest, CacheShow, CacheWatch, QueueList, QueuePeek, QueueShow,
 };
 use wire::peer::PageMissing;
 use wire::{Code, Request};
@@ -205,7 +205,7 @@ impl Services {
                 self.answer_with(cx, step, caller, wanted);
                 Served::Yes
             }
-            CacheFill::KIND => {
+            CacheFill::KIND | CacheLookup::KIND => {
                 self.near_caches.serve_fill(replica, step, (probe, ask), caller, deadline)
             }
             _ => read(
@@ -245,7 +245,7 @@ impl Services {
     #[inline]
     pub fn after_apply(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.deadlocks.detect(cx, step);
-        self.near_caches.notify(cx.replica, step);
+        self.near_caches.notify(cx, step);
         self.queues.duties.propose_due(cx, step);
     }
 

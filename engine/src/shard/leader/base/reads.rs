@@ -16,7 +16,7 @@ use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use wire::message::CacheFill;
+use wire::message::{CacheFill, CacheLookup};
 use wire::{Code, Kind};
 
 /// A client's validated read.
@@ -135,8 +135,13 @@ pub fn read(
     match state.read(probe, ask, at) {
         View::Line { value, .. } if !responder.takes(caller, value.len()) => return Served::Later,
         // A fill that had to wait gets the value, but may not cache it.
-        View::Line { version, value } if ask.kind == CacheFill::KIND => {
+        View::Line { version, value }
+            if matches!(ask.kind, CacheFill::KIND | CacheLookup::KIND) =>
+        {
             responder.copy(caller, version, 0, value);
+        }
+        View::Refused(Code::KeyUnknown) if ask.kind == CacheLookup::KIND => {
+            responder.copy(caller, 0, 0, &[]);
         }
         View::Line { version, value } => responder.value(caller, version, value),
         View::Lines { mark, lines } => {

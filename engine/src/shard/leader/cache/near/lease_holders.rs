@@ -6,7 +6,9 @@
 //! announcement, so only a near cache that has failed delays them for a whole lease.
 //!
 //! An empty list means that any client may hold a lease: there are too many to list, or the feature level is too low.
-//! The new leader then waits until all leases have expired.
+//! The new leader then waits until all leases have expired. The list that names only [`NOBODY`] means that no client
+//! holds a lease, so the new leader does not wait. A leader of an older release takes that id for a near cache that has
+//! failed, which is safe.
 //!
 //! # Invariants
 //!
@@ -22,9 +24,13 @@ use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use wire::cache::EPOCH_CLOSED;
 
 /// An agent, as an entry names it.
 type AgentId = [u8; 16];
+
+/// The only member of the list when there is no lease holder. A near cache with this id gets no lease.
+pub(super) const NOBODY: AgentId = *b"no lease holders";
 
 /// The leader's view of the logged list of lease holders, and its wait for those of earlier leaders.
 #[derive(Default)]
@@ -55,6 +61,12 @@ impl LeaseHolders {
         &self.newest
     }
 
+    /// True if the logged list may name a near cache that has left.
+    #[inline]
+    pub fn is_outdated(&self) -> bool {
+        self.is_changed && !self.newest.is_empty()
+    }
+
     /// Notes that a near cache came or went.
     pub fn note_change(&mut self) {
         self.is_changed = true;
@@ -70,7 +82,8 @@ impl LeaseHolders {
     /// True if every later leader would wait for this near cache. `applied` is the applied list.
     pub fn backs(&self, applied: &[AgentId], agent: SessionId) -> bool {
         let names = |roll: &[AgentId]| roll.is_empty() || roll.binary_search(&agent.0).is_ok();
-        (names(applied) && names(&self.newest)) || mutant::on(Mutant::AgentOffTheRoll)
+        (agent.0 != NOBODY && names(applied) && names(&self.newest))
+            || mutant::on(Mutant::AgentOffTheRoll)
     }
 
     /// True, once, if the leader waits for this near cache, which must then be told of the new leader.
@@ -94,6 +107,9 @@ impl Directory {
     /// A leader begins whose log ends at `inherited`, and names these last.
     pub(super) fn begin_roll(&mut self, began: Time, inherited: Index, agents: &[AgentId]) {
         assert!(self.agents.is_empty(), "nobody follows it yet");
+        if agents == [NOBODY] {
+            self.closed_until = None;
+        }
         let untold: BTreeSet<AgentId> = agents.iter().copied().collect();
         let missed = (!agents.is_empty()).then(|| untold.clone());
         let call = self.closed_until.map(|_| RollCall { began, inherited, missed, untold });
@@ -110,6 +126,16 @@ impl Directory {
         }
     }
 
+    /// The near caches that may hold a lease of this leader.
+    pub(super) fn holders(&self) -> impl Iterator<Item = AgentId> {
+        self.agents.iter().filter(|(_, agent)| agent.epoch != EPOCH_CLOSED).map(|(id, _)| id.0)
+    }
+
+    /// True if there is a list to log or to update.
+    pub(super) fn has_roll(&self) -> bool {
+        !self.roll.newest.is_empty() || self.holders().next().is_some()
+    }
+
     /// Who is to be named, unless the log does so.
     pub(super) fn next_roll(&mut self) -> Option<Vec<AgentId>> {
         if !self.roll.is_changed {
@@ -117,14 +143,19 @@ impl Directory {
         }
         let mut agents: BTreeSet<AgentId> = BTreeSet::new();
         // One more than there is room for tells that they are too many.
-        agents.extend(self.agents.keys().take(ROLL_AGENTS_MAX + 1).map(|agent| agent.0));
-        match &self.roll.call {
-            Some(RollCall { missed: Some(missed), .. }) => agents.extend(missed),
-            Some(RollCall { missed: None, .. }) => agents.clear(),
-            None => {}
-        }
-        if agents.len() > ROLL_AGENTS_MAX {
+        agents.extend(self.holders().take(ROLL_AGENTS_MAX + 1));
+        let are_known = match &self.roll.call {
+            Some(_) if agents.is_empty() && mutant::on(Mutant::NobodyListedEarly) => true,
+            Some(RollCall { missed, .. }) => {
+                agents.extend(missed.iter().flatten());
+                missed.is_some()
+            }
+            None => true,
+        };
+        if !are_known || agents.len() > ROLL_AGENTS_MAX {
             agents.clear();
+        } else if agents.is_empty() {
+            agents.insert(NOBODY);
         }
         self.roll.is_changed = !agents.iter().eq(&self.roll.newest);
         self.roll.is_changed.then(|| agents.into_iter().collect())

@@ -9,11 +9,15 @@
 //!   invalidations or a short timeout passes. The reply is one lease on all of its cached entries. The next poll
 //!   acknowledges the invalidations that it has carried out.
 //! - A near cache gets an entry by [`CacheFill`]. The leader's [`Directory`] records which near caches have which key.
+//! - With [`CacheLookup`](wire::message::CacheLookup) it may also cache that a key is missing. The directory records that
+//!   like any other entry, so the write that creates the key invalidates it.
 //! - A write of such a key waits in the [stage](crate::shard::leader::base::stage), and every holder is sent an
 //!   invalidation. The write is proposed once each holder has acknowledged, or its lease has expired. Until the write
 //!   is applied, the key can be read but not cached.
 //! - The directory exists only in the leader's memory. A new leader therefore writes no key until all entries cached
 //!   under earlier leaders are void. A near cache is recorded in the log before it gets a lease ([`lease_holders`]).
+//! - A near cache that closes drops its entries and polls once more, with [`EPOCH_CLOSED`]. No write waits for it after
+//!   that, and it is removed from the log's list.
 //! - Ownership of a key by a near cache is replicated state. The directory only tells the owner that another client
 //!   wants the key.
 //! - The directory does not learn of entries that a near cache expires or evicts. So when it is near a limit, it
@@ -59,6 +63,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 use lease_holders::LeaseHolders;
+use wire::cache::EPOCH_CLOSED;
 use wire::lines::{agent_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
@@ -144,10 +149,21 @@ struct Asks {
 #[cfg_attr(test, derive(Clone))]
 struct Copied {
     holders: BTreeSet<SessionId>,
+    held: Held,
     /// What writes of it wait for; 0 = none waits.
     awaited: u64,
     /// Since when.
     since: Option<Time>,
+}
+
+/// The content of a key's cached entries. All holders of a key have the same.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Held {
+    /// The key's value.
+    #[default]
+    Value,
+    /// The fact that the key is missing.
+    Absence,
 }
 
 impl Directory {
@@ -191,6 +207,11 @@ impl Directory {
     /// Whether somebody has a copy of a line.
     pub fn has_copy(&self, key: &[u8]) -> bool {
         !self.lines.is_empty() && self.lines.contains_key(key)
+    }
+
+    /// True if a near cache may serve a value for the key.
+    fn has_value(&self, key: &[u8]) -> bool {
+        self.lines.get(key).is_some_and(|line| line.held == Held::Value)
     }
 
     /// When something is due.
@@ -386,6 +407,11 @@ impl Directory {
                     None => self.roll.note_change(),
                 }
                 self.forget(id);
+                let is_closed = *epoch == EPOCH_CLOSED;
+                if is_closed {
+                    self.roll.note_change();
+                    self.on_announced(now, id);
+                }
                 if self.agents.len() >= COPIES_AGENTS_MAX {
                     return false;
                 }
@@ -401,7 +427,8 @@ impl Directory {
                     news,
                     last: 0,
                     recalls: BTreeSet::new(),
-                    is_cut_off: false,
+                    // A closed near cache stays here for one lease, so that its delayed polls have no effect.
+                    is_cut_off: is_closed,
                     asks: None,
                     look_at: until,
                 };
@@ -414,13 +441,14 @@ impl Directory {
     }
 
     /// Gives an agent a copy of a line as it is applied, if nothing speaks against it.
-    fn grant(&mut self, now: Time, fill: &CacheFill<'_>, applied: Index) -> bool {
+    fn grant(&mut self, now: Time, fill: &CacheFill<'_>, held: Held, applied: Index) -> bool {
         let (id, place) = (SessionId(fill.agent), self.place(fill.key));
         self.make_room(now, id);
         let Some(agent) = self.agents.get_mut(&id) else { return false };
         let is_current = agent.epoch == fill.epoch && now < agent.until;
         let is_written = applied < self.unseen || applied < self.written[place];
-        let awaited = self.lines.get(fill.key).is_some_and(|line| line.awaited > 0);
+        let line = self.lines.get(fill.key);
+        let awaited = line.is_some_and(|line| line.awaited > 0 || line.held != held);
         let closed = self.closed_until.is_some() || now < self.rests_until;
         if !is_current || awaited || closed || (is_written && !copies_written_lines()) {
             return false;
@@ -429,11 +457,12 @@ impl Directory {
             return false;
         }
         self.counts.granted += 1;
-        if is_remembered() {
+        if is_remembered(held) {
             let key = self.lines.get_key_value(fill.key).map(|(key, _)| Arc::clone(key));
             let key = key.unwrap_or_else(|| Arc::from(fill.key));
             agent.lines.insert(Arc::clone(&key));
-            let line = self.lines.entry(key).or_default();
+            let line =
+                self.lines.entry(key).or_insert_with(|| Copied { held, ..Copied::default() });
             self.count += usize::from(line.holders.insert(id));
             assert!(line.awaited == 0, "no copy is given out of what is to be written");
             assert!(self.count <= COPIES_MAX, "copies are bounded");
@@ -487,8 +516,11 @@ fn lease() -> Duration {
 }
 
 /// Who has a copy is remembered.
-fn is_remembered() -> bool {
-    !mutant::on(Mutant::CopyForgotten)
+fn is_remembered(held: Held) -> bool {
+    !mutant::on(match held {
+        Held::Value => Mutant::CopyForgotten,
+        Held::Absence => Mutant::AbsenceUnrecorded,
+    })
 }
 
 /// No copy is given out of a line for which a write is under way.

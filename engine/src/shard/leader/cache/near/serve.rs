@@ -3,7 +3,7 @@
 
 use super::write_hot::WriteHot;
 use super::{
-    Asks, Directory, LEASE, forgets_copies_of_before, is_said_first, shows_evicted_lines,
+    Asks, Directory, Held, LEASE, forgets_copies_of_before, is_said_first, shows_evicted_lines,
     waits_for_copies,
 };
 use crate::entry::kind;
@@ -25,7 +25,9 @@ use crate::time::{Duration, Elapsed, Time, millis};
 use alloc::vec::Vec;
 use wire::bytes::u64_bytes;
 use wire::lines::agent_number;
-use wire::message::{CacheFill, CacheFollow, CacheNews, CacheRequest, CacheState, Sharing};
+use wire::message::{
+    CacheFill, CacheFollow, CacheLookup, CacheNews, CacheRequest, CacheState, Sharing,
+};
 use wire::{Code, Request};
 
 /// The leader's side of near caches.
@@ -201,16 +203,18 @@ impl NearCaches {
     fn say_until(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let (said, clock) = (millis(COPIES_SAID_MS), cx.replica.raft.clock(step.now));
         let is_known = cx.replica.state.lines().copies_until() >= clock + said / 2;
-        let is_asked = self.copies.said > cx.replica.applied || self.copies.agents.is_empty();
-        if is_asked || !is_said_first() {
+        if self.copies.said > cx.replica.applied || !self.copies.has_roll() || !is_said_first() {
             return;
         }
         let changed = if cx.replica.is_at(Level::OWNED) { self.copies.next_roll() } else { None };
-        if is_known && changed.is_none() {
+        let has_holders = self.copies.holders().next().is_some();
+        if (is_known || !has_holders) && changed.is_none() {
             return;
         }
         let agents = changed.unwrap_or_else(|| self.copies.roll.newest().to_vec());
-        let payload: Vec<u8> = [&u64_bytes((clock + said).0), agents.as_flattened()].concat();
+        // The state machine keeps the latest of these times, so the present extends nothing.
+        let until = if has_holders { clock + said } else { clock };
+        let payload: Vec<u8> = [&u64_bytes(until.0), agents.as_flattened()].concat();
         if let Some(index) = cx.propose_own(step, kind::COPIES, &payload) {
             self.copies.said = index;
             self.copies.roll.on_proposed(agents);
@@ -295,9 +299,13 @@ impl NearCaches {
 
     /// Sends invalidations, answers the polls that have timed out, and drops the near caches whose leases have expired.
     #[inline]
-    pub fn notify(&mut self, replica: &Replica, step: &mut Step<'_>) {
+    pub fn notify(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         if self.copies.wake_at() <= step.now {
-            self.look_after_copies(replica, step);
+            self.look_after_copies(cx.replica, step);
+        }
+        // After the last near cache has left, no poll arrives that would update the list.
+        if self.copies.roll.is_outdated() {
+            self.say_until(cx, step);
         }
     }
 
@@ -334,30 +342,45 @@ impl NearCaches {
         deadline: Time,
     ) -> Served {
         let at = replica.read_at(step.now);
-        let fill = CacheFill::decode(ask.body).expect("it was vetted when it came");
-        let Some(ends) = replica.state.lines().line_ends(fill.key) else {
+        let (fill, lines) = (fill_of(ask), replica.state.lines());
+        let ends = lines.line_ends(fill.key);
+        if step.now >= deadline || (ends.is_none() && ask.kind == CacheFill::KIND) {
             return read(&replica.state, at, step, caller, (probe, ask), deadline);
-        };
-        if let View::Line { version, value } = replica.state.read(probe, ask, at)
-            && step.now < deadline
-            && step.responder().takes(caller, value.len())
-        {
-            let keep_ms = match ends {
-                Elapsed::MAX => u64::MAX,
-                ends => ends.0.saturating_sub(at.clock.0) / 1_000_000,
-            };
-            let is_restless = self.write_hot.on_asked(fill.key);
-            self.copies.counts.withheld += u64::from(is_restless);
-            let may_be =
-                !is_restless && replica.state.lines().sharing(fill.key).0 != Sharing::Uncopied;
-            let is_kept =
-                may_be && keep_ms > 0 && self.copies.grant(step.now, &fill, replica.applied);
-            let keep_ms = if is_kept { keep_ms } else { 0 };
-            step.responder().copy(caller, version, keep_ms, value);
-            return Served::Yes;
         }
-        read(&replica.state, at, step, caller, (probe, ask), deadline)
+        let (held, version, value, ends) = match (replica.state.read(probe, ask, at), ends) {
+            (View::Line { version, value }, Some(ends))
+                if step.responder().takes(caller, value.len()) =>
+            {
+                (Held::Value, version, value, ends)
+            }
+            (View::Refused(Code::KeyUnknown), _) if ask.kind == CacheLookup::KIND => {
+                (Held::Absence, 0, &[][..], Elapsed::MAX)
+            }
+            _ => return read(&replica.state, at, step, caller, (probe, ask), deadline),
+        };
+        let keep_ms = match ends {
+            Elapsed::MAX => u64::MAX,
+            ends => ends.0.saturating_sub(at.clock.0) / 1_000_000,
+        };
+        let is_write_hot = self.write_hot.on_asked(fill.key);
+        self.copies.counts.withheld += u64::from(is_write_hot);
+        let is_kept = !is_write_hot
+            && lines.sharing(fill.key).0 != Sharing::Uncopied
+            && keep_ms > 0
+            && self.copies.grant(step.now, &fill, held, replica.applied);
+        step.responder().copy(caller, version, if is_kept { keep_ms } else { 0 }, value);
+        Served::Yes
     }
+}
+
+/// The fields of a [`CacheFill`] or a [`CacheLookup`].
+fn fill_of(ask: ReadAsk<'_>) -> CacheFill<'_> {
+    let fill = match ask.kind {
+        CacheLookup::KIND => CacheLookup::decode(ask.body)
+            .map(|CacheLookup { agent, epoch, key }| CacheFill { agent, epoch, key }),
+        _ => CacheFill::decode(ask.body),
+    };
+    fill.expect("it was validated when it arrived")
 }
 
 fn answer_follow(
@@ -388,7 +411,7 @@ fn hides(now: Time, copies: &mut Directory, state: &State, key: &[u8]) -> bool {
         copies.recall(owner, key);
         return false;
     }
-    let may_be = copies.closed_until.is_some() || copies.lines.contains_key(key);
+    let may_be = copies.closed_until.is_some() || copies.has_value(key);
     if !may_be || shows_evicted_lines() {
         return false;
     }

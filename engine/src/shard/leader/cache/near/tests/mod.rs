@@ -20,8 +20,11 @@ fn copied(agents: u8) -> Directory {
     let mut copies = Directory::new(Secret::new([7; 16]));
     for agent in 1..=agents {
         assert!(copies.on_said(Time(0), &said(agent, 3, 0), LAST));
-        assert!(!copies.grant(Time(1), &fill(agent, 3), Index(6)), "a write may be under way");
-        assert!(copies.grant(Time(1), &fill(agent, 3), LAST));
+        assert!(
+            !copies.grant(Time(1), &fill(agent, 3), Held::Value, Index(6)),
+            "a write may be under way"
+        );
+        assert!(copies.grant(Time(1), &fill(agent, 3), Held::Value, LAST));
     }
     copies
 }
@@ -34,7 +37,7 @@ fn a_write_waits_until_each_agent_has_dropped_its_copy() {
     assert_eq!(copies.hold(Time(2), b"other"), None);
     copies.on_said(Time(3), &said(1, 3, 1), LAST);
     assert_eq!(copies.next_free(Time(3)), None);
-    assert!(!copies.grant(Time(3), &fill(1, 3), LAST), "it is about to be written");
+    assert!(!copies.grant(Time(3), &fill(1, 3), Held::Value, LAST), "it is about to be written");
     copies.on_said(Time(3), &said(2, 3, 1), LAST);
     assert_eq!(copies.next_free(Time(3)), Some(awaited));
     assert_eq!((copies.count, copies.lines.len()), (0, 0));
@@ -82,7 +85,9 @@ fn of_agents_that_are_gone_one_is_forgotten_a_turn() {
 fn an_agent_has_copies_up_to_a_limit() {
     let mut copies = copied(1);
     let keys = (1..=COPIES_AGENT_MAX).map(|number| number.to_le_bytes());
-    let fills = keys.map(|key| copies.grant(Time(1), &CacheFill { key: &key, ..fill(1, 3) }, LAST));
+    let fills = keys.map(|key| {
+        copies.grant(Time(1), &CacheFill { key: &key, ..fill(1, 3) }, Held::Value, LAST)
+    });
     assert_eq!(fills.filter(|is_kept| *is_kept).count(), COPIES_AGENT_MAX - 1);
     assert_eq!(copies.count, COPIES_AGENT_MAX);
 }
@@ -123,7 +128,12 @@ fn an_agent_gets_new_copies_however_many_it_had_before() {
     let id = SessionId([1; 16]);
     for number in 0..COPIES_AGENT_MAX + 1_000 {
         let key = number.to_string();
-        assert!(copies.grant(Time(1), &CacheFill { key: key.as_bytes(), ..fill(1, 3) }, LAST));
+        assert!(copies.grant(
+            Time(1),
+            &CacheFill { key: key.as_bytes(), ..fill(1, 3) },
+            Held::Value,
+            LAST
+        ));
         if number % 1_000 == 0 {
             copies.on_said(Time(1), &said(1, 3, copies.agents[&id].last), LAST);
             while copies.next_free(Time(1)).is_some() {}
@@ -136,8 +146,51 @@ fn an_agent_gets_new_copies_however_many_it_had_before() {
 fn a_copy_that_makes_room_is_not_given_out_again_before_its_drop_is_acknowledged() {
     let mut copies = copied(2);
     copies.count += COPIES_MAX - 3;
-    assert!(copies.grant(Time(1), &CacheFill { key: b"other", ..fill(1, 3) }, LAST));
+    assert!(copies.grant(Time(1), &CacheFill { key: b"other", ..fill(1, 3) }, Held::Value, LAST));
     assert!(copies.agents.values().all(|agent| agent.news.len() == 1), "both have a copy of k");
     copies.count -= COPIES_MAX - 3;
-    assert!(!copies.grant(Time(1), &fill(2, 3), LAST));
+    assert!(!copies.grant(Time(1), &fill(2, 3), Held::Value, LAST));
+}
+
+#[test]
+fn a_cached_absence_delays_the_write_that_creates_the_key_and_no_read() {
+    let mut copies = copied(0);
+    copies.on_said(Time(0), &said(1, 3, 0), LAST);
+    assert!(copies.grant(Time(1), &fill(1, 3), Held::Absence, LAST));
+    assert!(!copies.has_value(b"k"), "other clients may read that it is missing");
+    assert!(copies.hold(Time(2), b"k").is_some());
+}
+
+#[test]
+fn an_absence_is_not_cached_while_another_near_cache_has_the_evicted_value() {
+    let mut copies = copied(1);
+    copies.on_said(Time(1), &said(2, 3, 0), LAST);
+    assert!(!copies.grant(Time(1), &fill(2, 3), Held::Absence, LAST));
+}
+
+#[test]
+fn a_near_cache_that_closes_frees_its_keys_and_leaves_the_list() {
+    let mut copies = copied(1);
+    let roll = copies.next_roll().expect("it holds a lease");
+    copies.roll.on_proposed(roll);
+    let awaited = copies.hold(Time(2), b"k");
+    copies.on_said(Time(3), &said(1, EPOCH_CLOSED, 0), LAST);
+    assert_eq!(copies.next_free(Time(3)), awaited);
+    assert!(!copies.on_said(Time(4), &said(1, 3, 0), LAST), "a delayed poll has no effect");
+    assert_eq!(copies.next_roll(), Some(alloc::vec![lease_holders::NOBODY]));
+}
+
+#[test]
+fn a_new_leader_waits_neither_for_nobody_nor_for_a_near_cache_that_closes() {
+    let leader = |roll: [u8; 16]| {
+        let mut copies = copied(0);
+        copies.begin(Some(Time(0) + LEASE));
+        copies.begin_roll(Time(0), LAST, &[roll]);
+        copies
+    };
+    assert_eq!(leader(lease_holders::NOBODY).hold(Time(1), b"k"), None);
+    let mut copies = leader([1; 16]);
+    assert_eq!(copies.next_roll(), None, "the lease holder stays on the list");
+    copies.on_said(Time(1), &said(1, EPOCH_CLOSED, 0), LAST);
+    assert_eq!(copies.next_free(Time(1)), Some(Awaited::Copies(0)));
 }

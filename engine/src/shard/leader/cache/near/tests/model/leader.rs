@@ -8,9 +8,10 @@ use crate::ids::{ConnId, Index, SessionId};
 use crate::secret::Secret;
 use crate::shard::Caller;
 use crate::shard::leader::base::stage::Awaited;
+use crate::shard::leader::cache::near::lease_holders::NOBODY;
 use crate::shard::leader::cache::near::{
-    Asks, Directory, LEASE, WRITTEN, forgets_copies_of_before, is_said_first, shows_evicted_lines,
-    waits_for_copies,
+    Asks, Directory, Held, LEASE, WRITTEN, forgets_copies_of_before, is_said_first,
+    shows_evicted_lines, waits_for_copies,
 };
 use crate::time::{Duration, Elapsed, Time, millis};
 use std::collections::BTreeMap;
@@ -189,6 +190,9 @@ impl Leader {
             }
         }
         self.tell(now, &mut effects.sent);
+        if self.copies.roll.is_outdated() {
+            self.say();
+        }
         self.pack();
     }
 
@@ -248,7 +252,7 @@ impl Leader {
     /// As `hides_cached_key`: a client that reads that a key is missing may rely on it.
     fn read(&mut self, now: Time, line: u8) {
         let key = KEYS[usize::from(line)];
-        let may_be = self.copies.closed_until.is_some() || self.copies.lines.contains_key(key);
+        let may_be = self.copies.closed_until.is_some() || self.copies.has_value(key);
         let hides = !self.copies.is_idle() && may_be && !shows_evicted_lines();
         if !(hides && self.copies.hold(now, key).is_some()) {
             self.lines[usize::from(line)] = Line::Missed;
@@ -311,13 +315,14 @@ impl Leader {
 
     /// As `NearCaches::say_until`.
     fn say(&mut self) {
-        if self.copies.said > self.applied || self.copies.agents.is_empty() || !is_said_first() {
+        if self.copies.said > self.applied || !self.copies.has_roll() || !is_said_first() {
             return;
         }
         let changed = self.copies.next_roll();
-        if self.said.is_none() || changed.is_some() {
+        if (self.said.is_none() && self.copies.holders().next().is_some()) || changed.is_some() {
             let agents = changed.unwrap_or_else(|| self.copies.roll.newest().to_vec());
-            self.tail.push(Entry::Said(agents.iter().map(|id| 1 << (id[0] - 1)).sum()));
+            let bit = |id: &[u8; 16]| if *id == NOBODY { ROLL_NOBODY } else { 1 << (id[0] - 1) };
+            self.tail.push(Entry::Said(agents.iter().map(bit).sum()));
             self.copies.said = self.last();
             self.copies.roll.on_proposed(agents);
         }
@@ -339,7 +344,7 @@ impl Leader {
                 }
                 let is_there = self.lines[usize::from(line)] == Line::There
                     && stored.is_none_or(|line| line.shown.is_some_and(|value| value != GONE));
-                if is_there && self.copies.grant(now, &ask, self.applied) {
+                if is_there && self.copies.grant(now, &ask, Held::Value, self.applied) {
                     let version = self.versions[usize::from(line)];
                     sent.push(Letter::Copy { to: from, fill, version });
                 }
@@ -500,8 +505,14 @@ impl Leader {
     }
 }
 
+/// The roll that names [`NOBODY`]. In any other roll, each agent has one of the lower bits.
+const ROLL_NOBODY: u8 = 1 << 7;
+
 /// The agents on a roll.
 fn named(roll: u8) -> Vec<[u8; 16]> {
+    if roll == ROLL_NOBODY {
+        return vec![NOBODY];
+    }
     (0..AGENTS_MAX as Seat).filter(|seat| roll >> seat & 1 == 1).map(agent_id).collect()
 }
 

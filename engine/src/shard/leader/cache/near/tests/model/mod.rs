@@ -330,6 +330,7 @@ fn bugs_planted_in_near_caches_are_found() {
         (Mutant::CopiesOutliveTenure, "3100: 1 2 1 0 3 250"),
         (Mutant::AgentOffTheRoll, "1100 1000: 1 2 1 0 0 250"),
         (Mutant::RollCallCutShort, "1100 1000: 1 2 1 0 0 250"),
+        (Mutant::NobodyListedEarly, "1100: 1 3 1 0 0 250"),
         (Mutant::WrittenBesideCopies, "1100 0010: 1 1 0 0 0 1000"),
         (Mutant::OwnedLineRead, "0020: 1 1 0 0 0 1000"),
         (Mutant::OwnedLineWritten, "0020: 1 1 1 0 0 1000"),
