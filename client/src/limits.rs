@@ -59,6 +59,9 @@ pub const GIVE_BACKS_MAX: usize = CALLS_MAX;
 pub const FETCH_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The maximum interval between topology requests.
 pub const FETCH_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The time for which a near cache's poll is retried without growing delays. A new leader delays all
+/// writes until every near cache has found it.
+pub const POLL_URGENT_FOR: Duration = Duration::from_millis(1_500);
 /// The frames of a connection's credit that are reserved for heartbeats and for opening sessions.
 pub const CREDIT_RESERVED: usize = 16;
 /// The bytes of a connection's credit that are reserved for heartbeats and for opening sessions.

@@ -14,7 +14,8 @@ use crate::core::types::outcome::{
 use crate::core::types::request::ShardRequest;
 use crate::core::{CallId, Caller, Core, LinkId, Phase, SessionId, SessionKey, Submission};
 use crate::limits::{
-    BACKOFF_MAX, BACKOFF_MIN, CALL_BYTES_MAX, CALLS_MAX, GIVE_BACKS_MAX, WAIT_AMONG_OTHERS_MS_MAX,
+    BACKOFF_MAX, BACKOFF_MIN, CALL_BYTES_MAX, CALLS_MAX, GIVE_BACKS_MAX, POLL_URGENT_FOR,
+    WAIT_AMONG_OTHERS_MS_MAX,
 };
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -146,6 +147,12 @@ impl<A: ShardRequest> Call<A> {
             None if self.attempts == 0 => Obstacle::Unsent,
             None => Obstacle::Nothing,
         }
+    }
+
+    /// Returns whether it is a near cache's request that a new leader may be waiting for.
+    pub fn is_urgent(&self, now: Moment) -> bool {
+        matches!(self.ask.kind(), CacheFollow::KIND | CacheAnnounce::KIND)
+            && now < self.begun + POLL_URGENT_FOR
     }
 
     pub fn is_pop(&self) -> bool {
@@ -340,7 +347,7 @@ impl<A: ShardRequest> Core<A> {
         if pause.is_zero() {
             self.dispatch(now, id);
         } else {
-            call.pauses += 1;
+            call.pauses += u32::from(!call.is_urgent(now));
             self.place(id, Place::Backoff(now + pause));
         }
     }

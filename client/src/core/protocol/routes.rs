@@ -1,5 +1,6 @@
 //! Routing: fetching the topology, tracking each shard's leader and choosing its connection.
 
+use super::calls::{Call, Place};
 use super::links::{Link, LinkKey};
 use crate::core::base::time::Moment;
 use crate::core::types::map::ClusterMap;
@@ -178,8 +179,11 @@ impl<A: ShardRequest> Core<A> {
     fn rest_fetch(&mut self, now: Moment, told: Told) {
         // What was in vain long ago says nothing of now.
         let calm = self.fetch.not_before.is_none_or(|at| now > at + FETCH_PAUSE_MAX);
+        let is_urgent =
+            |call: &Call<A>| matches!(call.place, Place::Backoff(_)) && call.is_urgent(now);
         self.fetch.vain = match told {
             Told::News => 0,
+            Told::Nothing if self.calls.iter().any(|(_, call)| is_urgent(call)) => 0,
             Told::Nothing if calm => 1,
             Told::Nothing => self.fetch.vain + 1,
         };

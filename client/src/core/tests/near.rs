@@ -16,3 +16,16 @@ fn a_write_back_passes_lock_waits_that_take_all_credit_of_their_connection() {
     world.ask(ONE, 0, Op::new(follow));
     assert_eq!(world.kinds(), [CacheFollow::KIND]);
 }
+
+#[test]
+fn a_poll_finds_a_new_leader_without_a_long_backoff() {
+    let mut world = World::new(1);
+    let follow = CacheFollow { agent: [1; 16], epoch: 1, dropped: 0, wait_ms: 0 };
+    world.ask(ONE, 0, Op::new(follow));
+    for attempt in 0..20 {
+        let poll = world.sent().into_iter().find(|it| it.header.kind == CacheFollow::KIND);
+        let poll = poll.unwrap_or_else(|| panic!("attempt {attempt} was not sent"));
+        world.refuse(&poll, Code::Unavailable, 0);
+        world.pass(ms(10));
+    }
+}
