@@ -57,7 +57,7 @@ mod types;
 pub use aliases::*;
 pub use base::slab::Key;
 pub use base::time::Moment;
-pub use cache::entries::{CachedEntries, CachedEntry, FillId};
+pub use cache::entries::{CachedEntries, CachedEntry, FillId, Miss};
 pub use cache::mesi;
 pub use cache::owned::{
     Access, LostWrites, OwnedEntries, WriteBack, WriteBackOutcome, WriteOutcome,

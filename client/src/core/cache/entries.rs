@@ -8,6 +8,12 @@
 //! from when the request was sent. The next request acknowledges the invalidations that were
 //! applied.
 //!
+//! An entry with version 0 records that its key is missing. It follows the same rules as any other.
+//!
+//! Concurrent misses of a key share a fill ([`CachedEntries::fill_in_flight`]). The shard may have
+//! answered that fill before a later read began, so such a read uses only the cached entry, which
+//! is under the lease ([`Miss::may_use`]).
+//!
 //! There is one writer at a time. Any number of threads read concurrently without a lock, because
 //! each entry records its own validity ([`CachedEntry::read`]). The driver maintains the index in
 //! which readers find entries, from [`CachedEntries::drain_changes`].
@@ -22,7 +28,9 @@
 //! - All entries of a shard are dropped when its lease lapses or its leader changes. Later entries
 //!   have a higher epoch.
 //! - An entry that is invalidated during its fill is not cached.
+//! - After [`CachedEntries::close`], no entry is used and no lease is accepted.
 
+use super::admission::Admission;
 use crate::core::SessionId;
 use crate::core::base::time::{Moment, surely};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -31,6 +39,7 @@ use alloc::vec::{Drain, Vec};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use core::time::Duration;
 use wire::WireError;
+use wire::cache::EPOCH_CLOSED;
 use wire::limits::COPIES_WAIT_MS_MAX;
 use wire::lines::read_keys;
 use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
@@ -67,11 +76,17 @@ pub struct CachedEntries<V> {
     number: u64,
     bytes: usize,
     bytes_max: usize,
+    admission: Admission,
+    is_closed: bool,
 }
 
 /// Numbers a fill.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FillId(u64);
+
+/// A read that found no entry. It records which fills had begun before it.
+#[derive(Clone, Copy, Debug)]
+pub struct Miss(u64);
 
 /// How things stand with a shard.
 struct Followed {
@@ -124,8 +139,22 @@ struct Fill {
 #[derive(Clone, Default)]
 struct Coming {
     fills: usize,
+    /// The number of the fill that began last.
+    newest: u64,
     /// It was to be dropped since all fills up to this one were asked for.
     void_to: u64,
+}
+
+impl Miss {
+    /// Returns whether the read may return this fill's result even if it was not cached. That
+    /// needs a fill that began after the read. Otherwise:
+    ///
+    /// 1. The shard answers thread A's fill with version 1, and does not allow caching it.
+    /// 2. Version 2 is written and acknowledged.
+    /// 3. Thread B begins a read and joins the fill, whose answer is still in transit.
+    pub fn may_use(self, fill: FillId) -> bool {
+        fill.0 > self.0 || mutant::on(Mutant::JoinedFetchTrusted)
+    }
 }
 
 impl Lease {
@@ -205,7 +234,8 @@ impl<V: Clone> Clone for CachedEntries<V> {
         };
         let lines = self.lines.iter().map(line).collect();
         let (order, fills, coming) = (self.order.clone(), self.fills.clone(), self.coming.clone());
-        let CachedEntries { agent, hand, number, bytes, bytes_max, .. } = *self;
+        let CachedEntries { agent, hand, number, bytes, bytes_max, admission, is_closed, .. } =
+            *self;
         let changes = Vec::new();
         CachedEntries {
             agent,
@@ -219,6 +249,8 @@ impl<V: Clone> Clone for CachedEntries<V> {
             number,
             bytes,
             bytes_max,
+            admission,
+            is_closed,
         }
     }
 }
@@ -241,6 +273,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             number,
             bytes,
             bytes_max,
+            admission: Admission::NEW,
+            is_closed: false,
         }
     }
 
@@ -256,10 +290,46 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     /// The shards that are to be followed: of each there are copies, or may be some soon.
     pub fn followed(&self, now: Moment) -> impl Iterator<Item = u32> {
-        let is_used = move |shard: &Followed| {
-            !shard.copies.is_empty() || now.since(shard.used_at) < FOLLOWED_IDLE
-        };
-        self.shards.iter().filter(move |(_, shard)| is_used(shard)).map(|(shard, _)| *shard)
+        self.shards.keys().copied().filter(move |shard| self.is_followed(now, *shard))
+    }
+
+    /// Returns whether a shard is among [`CachedEntries::followed`].
+    pub fn is_followed(&self, now: Moment, shard: u32) -> bool {
+        let is_used =
+            |it: &Followed| !it.copies.is_empty() || now.since(it.used_at) < FOLLOWED_IDLE;
+        !self.is_closed && self.shards.get(&shard).is_some_and(is_used)
+    }
+
+    /// Drops all entries for good. Returns the last request for each shard that may have granted a
+    /// lease. Once it has arrived, the shard's writes do not wait for this near cache.
+    pub fn close(&mut self, now: Moment) -> Vec<(u32, CacheFollow)> {
+        let followed: Vec<u32> = self.followed(now).collect();
+        self.is_closed = true;
+        if !mutant::on(Mutant::ClosedCacheKeepsEntries) {
+            let all: Vec<u32> = self.shards.keys().copied().collect();
+            all.into_iter().for_each(|shard| self.drop_all(shard));
+        }
+        // Every thread sees the entries as dropped before a request reports it.
+        fence(Ordering::SeqCst);
+        let last = CacheFollow { agent: self.agent, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
+        followed.into_iter().map(|shard| (shard, last)).collect()
+    }
+
+    /// Begins a read that found no entry. Call it before the read joins or begins a fill.
+    pub fn begin_miss(&self) -> Miss {
+        Miss(self.number)
+    }
+
+    /// Returns the fill that a miss should wait for instead of sending another one, if any.
+    pub fn fill_in_flight(&self, key: &[u8]) -> Option<FillId> {
+        let Coming { newest, void_to, .. } = self.coming.get(key)?;
+        Some(FillId(*newest)).filter(|id| newest > void_to && self.fills.contains_key(id))
+    }
+
+    /// Decides whether a miss is sent as a fill. If not, caching currently costs more than it saves,
+    /// and an ordinary read is better. `hits` returns the number of all hits so far.
+    pub fn admits(&mut self, hits: impl FnOnce() -> u64) -> bool {
+        !self.is_closed && self.admission.admits(hits)
     }
 
     /// The agent.
@@ -301,7 +371,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         // Without a lease nobody knows whether the leader that gives the copy out is the one that gives the lease.
         let is_void = followed.lease.until().is_none_or(|until| until <= now);
         let (epoch, line) = (followed.epoch, Arc::<[u8]>::from(key));
-        self.coming.entry(Arc::clone(&line)).or_default().fills += 1;
+        let coming = self.coming.entry(Arc::clone(&line)).or_default();
+        (coming.fills, coming.newest) = (coming.fills + 1, id.0);
         self.fills.insert(id, Fill { shard, epoch, key: line, asked: now, is_void });
         (id, CacheFill { agent: self.agent, epoch, key })
     }
@@ -387,8 +458,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         news: &CacheNews<'_>,
     ) -> Result<(), WireError> {
         let keys = read_keys(news.keys)?;
+        let is_closed = self.is_closed;
         let followed = self.shard(shard);
-        if followed.epoch != epoch || news.lease_ms == 0 {
+        if is_closed || followed.epoch != epoch || news.lease_ms == 0 {
             return Ok(());
         }
         let is_other = followed.tenure != news.tenure && followed.tenure > 0;
@@ -397,6 +469,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.shard(shard).tenure = news.tenure;
             return Ok(());
         }
+        self.admission.on_invalidated(keys.len());
         for key in keys {
             self.drop_copy(key);
             if let Some(line) = self.coming.get_mut(key).filter(|_| !keeps_late_fills()) {
@@ -540,6 +613,30 @@ mod tests {
         assert_eq!(copies.get(at(4), b"b"), None);
         assert_eq!(copies.follow(at(4), 0).dropped, 4);
         assert!(copies.get(at(4), b"a").is_some());
+    }
+
+    #[test]
+    fn a_miss_may_use_only_the_result_of_a_fill_that_began_after_it() {
+        let mut copies = two();
+        let (early, _) = copies.begin_fill(at(2), 0, b"c");
+        let miss = copies.begin_miss();
+        assert_eq!(copies.fill_in_flight(b"c"), Some(early));
+        copies.on_invalidations(at(3), (0, 1, at(2)), &news(7, 1, b"\x01\0c")).unwrap();
+        assert_eq!(copies.fill_in_flight(b"c"), None, "its result will not be cached");
+        let (late, _) = copies.begin_fill(at(3), 0, b"c");
+        assert!(!miss.may_use(early) && miss.may_use(late));
+    }
+
+    #[test]
+    fn a_closed_near_cache_serves_nothing_and_accepts_no_lease() {
+        let mut copies = two();
+        let (late, _) = copies.begin_fill(at(2), 0, b"c");
+        let last = copies.close(at(2));
+        assert!(matches!(last[..], [(0, CacheFollow { epoch: EPOCH_CLOSED, .. })]));
+        copies.on_filled(late, 9, u64::MAX, b"3");
+        copies.on_invalidations(at(3), (0, 2, at(2)), &news(7, 0, b"")).unwrap();
+        assert!(copies.lines.is_empty() && !copies.has_lease(at(3), 0));
+        assert!(copies.close(at(3)).is_empty() && copies.followed(at(3)).next().is_none());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! These state machines are independent of [`Core`](super::Core). They produce requests and consume
 //! replies, and their driver submits the requests as ordinary calls.
 
+mod admission;
 pub(super) mod entries;
 pub mod mesi;
 pub(super) mod owned;

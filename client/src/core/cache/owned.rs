@@ -196,6 +196,21 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         wrote
     }
 
+    /// Handles a write with a TTL. Claims and write-backs carry no TTL, so it is never buffered.
+    pub fn write_with_ttl(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
+        if mutant::on(Mutant::TtlWriteBuffered) && self.get(now, key).is_some() {
+            return self.write(now, key, value);
+        }
+        self.want(key);
+        WriteOutcome::Through
+    }
+
+    /// Returns whether a key is owned or is being released. A write that cannot be buffered waits
+    /// until it is not. [`OwnedEntries::want`] starts the release.
+    pub fn is_held(&self, key: &[u8]) -> bool {
+        !matches!(self.state(key), State::Unowned | State::Claimed)
+    }
+
     /// The agent's user writes a line.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let before = self.lines.get(key).map_or(0, |line| line.value.as_ref().len());
@@ -279,6 +294,12 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// When [`OwnedEntries::take_sends`] has something to do.
     pub fn wake_at(&self) -> Moment {
         let due = self.lines.values().map(OwnedLine::due_at).min().unwrap_or(Moment::MAX);
+        if self.sends.is_empty() { due } else { Moment(0) }
+    }
+
+    /// Like [`OwnedEntries::wake_at`], but ignores the timers of all other keys.
+    pub fn wake_at_for(&self, key: &[u8]) -> Moment {
+        let due = self.lines.get(key).map_or(Moment::MAX, OwnedLine::due_at);
         if self.sends.is_empty() { due } else { Moment(0) }
     }
 

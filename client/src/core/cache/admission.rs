@@ -1,0 +1,82 @@
+//! The policy that stops a near cache from caching while that costs more than it saves.
+//!
+//! A hit saves one request. An invalidation costs about one: the leader's message and the
+//! acknowledgement. The policy keeps the balance of both. While the balance is negative, most misses
+//! are sent as ordinary reads, which the leader does not track. A sample is still cached, so that
+//! the hits on keys that rarely change restore the balance.
+//!
+//! The policy affects only speed. An ordinary read is always linearizable.
+
+/// The value of one request in the balance. Each ordinary read adds 1, so that a debt expires.
+const REQUEST: i64 = 128;
+/// The highest balance. It is the number of invalidations that an unprofitable phase may cost.
+const CREDIT_MAX: i64 = 256 * REQUEST;
+/// The lowest balance.
+const DEBT_MAX: i64 = 256 * REQUEST;
+/// While the balance is negative, 1 of this many misses is cached.
+const SAMPLE_EVERY: u32 = 256;
+
+/// The balance of a near cache's hits and invalidations.
+#[derive(Clone, Copy)]
+pub(super) struct Admission {
+    balance: i64,
+    /// The number of hits that the balance includes.
+    hits: u64,
+    /// The number of misses that were not cached since the last sample.
+    skipped: u32,
+}
+
+impl Admission {
+    pub const NEW: Admission = Admission { balance: CREDIT_MAX, hits: 0, skipped: 0 };
+
+    /// Charges for invalidated keys.
+    pub fn on_invalidated(&mut self, keys: usize) {
+        let cost = i64::try_from(keys).unwrap_or(i64::MAX).saturating_mul(REQUEST);
+        self.balance = self.balance.saturating_sub(cost).max(-DEBT_MAX);
+    }
+
+    /// Decides whether a miss is cached. `hits` returns the number of all hits so far, and is
+    /// called only when the balance is used up.
+    pub fn admits(&mut self, hits: impl FnOnce() -> u64) -> bool {
+        if self.balance > 0 {
+            return true;
+        }
+        let hits = hits();
+        let new = hits.saturating_sub(core::mem::replace(&mut self.hits, hits));
+        let saved = i64::try_from(new).unwrap_or(i64::MAX).saturating_mul(REQUEST);
+        self.balance = (self.balance + 1).saturating_add(saved).min(CREDIT_MAX);
+        self.skipped = (self.skipped + 1) % SAMPLE_EVERY;
+        self.balance > 0 || self.skipped == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of `misses` are cached, if each entry has `reuse` hits and is then
+    /// invalidated.
+    fn cached(admission: &mut Admission, misses: u32, reuse: u64) -> u32 {
+        let (mut hits, mut cached) = (admission.hits, 0);
+        for _ in 0..misses {
+            if admission.admits(|| hits) {
+                (hits, cached) = (hits + reuse, cached + 1);
+                admission.on_invalidated(1);
+            }
+        }
+        cached
+    }
+
+    #[test]
+    fn entries_that_are_read_again_are_all_cached() {
+        assert_eq!(cached(&mut { Admission::NEW }, 100_000, 2), 100_000);
+    }
+
+    #[test]
+    fn few_entries_are_cached_while_none_is_read_again_and_all_once_they_are() {
+        let mut admission = Admission::NEW;
+        assert!(cached(&mut admission, 100_000, 0) < 1_500);
+        admission.on_invalidated(usize::MAX);
+        assert!(cached(&mut admission, 100_000, 10) > 90_000);
+    }
+}
