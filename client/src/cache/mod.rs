@@ -39,6 +39,7 @@ pub use near::EntryTable;
 
 use crate::core::Freshness;
 use crate::locks::LockGuard;
+use crate::runtime::background::NonBlockingDrop;
 use crate::runtime::call::{Answer, Expect, Given, Guard, Op};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
@@ -282,7 +283,7 @@ impl Cache {
     /// for it, await it or call `send`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Put {
         Put {
-            handle: Arc::clone(&self.handle),
+            handle: NonBlockingDrop::new(Arc::clone(&self.handle)),
             key: key.as_ref().to_vec(),
             value: value.into(),
             ttl: None,
@@ -296,7 +297,7 @@ impl Cache {
     /// not exist. It is not sent until you wait for it, await it or call `send`.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
         let key = key.as_ref().to_vec();
-        let handle = Arc::clone(&self.handle);
+        let handle = NonBlockingDrop::new(Arc::clone(&self.handle));
         Delete { handle, key, expect: Expect::Anything, guard: None, sent: None }
     }
 }
@@ -326,7 +327,7 @@ pub(crate) fn found(outcome: Result<Answer, Error>) -> Result<Option<Answer>, Er
 /// A prepared cache write. Send it with [`Put::send`] or [`Put::wait`], or by awaiting it.
 #[must_use = "it is sent when it is waited for, awaited or sent"]
 pub struct Put {
-    handle: Arc<Handle>,
+    handle: NonBlockingDrop<Arc<Handle>>,
     key: Vec<u8>,
     value: Vec<u8>,
     ttl: Option<Duration>,
@@ -420,7 +421,7 @@ impl Future for Put {
 /// A prepared cache deletion. Send it with [`Delete::send`] or [`Delete::wait`], or by awaiting it.
 #[must_use = "it is sent when it is waited for, awaited or sent"]
 pub struct Delete {
-    handle: Arc<Handle>,
+    handle: NonBlockingDrop<Arc<Handle>>,
     key: Vec<u8>,
     expect: Expect,
     guard: Option<Guard>,

@@ -16,7 +16,9 @@ use crate::locks::multi;
 use crate::locks::{Lock, LockGuard};
 use crate::queues::Queue;
 use crate::queues::topic::{Topic, Topics};
+use crate::runtime::background::Promise;
 use crate::runtime::call::Op;
+use crate::runtime::closing;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
 use crate::runtime::handle::{Handle, launch};
@@ -32,7 +34,9 @@ use wire::topology::{Node, Placement};
 ///
 /// The client stops when it is closed, or when its last clone and everything obtained from it
 /// (guards, messages, pending calls) have been dropped. Its session is then closed, which releases
-/// everything that the session holds.
+/// everything that the session holds. That last drop blocks for about 200 ms if the cluster does
+/// not answer, unless it happens in one of the library's futures. Async code can await
+/// [`Client::close_async`] first.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
@@ -165,7 +169,7 @@ impl Client {
     /// as fresh as the cluster. Share one among all threads. Needs feature level 8.
     ///
     /// # Errors
-    /// [`Error::Machine`] if the operating system cannot provide a thread or randomness.
+    /// [`Error::Machine`] if the operating system cannot provide randomness.
     pub fn near_cache(&self, bytes_max: usize) -> Result<NearCache, Error> {
         NearCache::new(Arc::clone(&self.handle), bytes_max)
     }
@@ -189,6 +193,20 @@ impl Client {
     /// Blocks for at most the deadline. Open calls fail, as do later calls on other clones.
     pub fn close(self) {
         self.handle.close();
+    }
+
+    /// Like [`Client::close`], but returns a future instead of blocking. The client closes even if
+    /// the future is dropped.
+    pub fn close_async(self) -> impl Future<Output = ()> + Send + 'static {
+        let shared = self.handle.shared();
+        let closed = closing::close(shared, self.handle.buffers(), shared.config.deadline);
+        // Dropping the last handle any earlier would cut the shutdown short.
+        let handle = self.handle;
+        let closed = Promise::of(async move {
+            closed.get().await;
+            drop(handle);
+        });
+        async move { closed.get().await }
     }
 
     /// Like [`Client::close`], but blocks for at most `limit`. If the session cannot be closed in

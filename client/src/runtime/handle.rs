@@ -38,7 +38,9 @@ pub(crate) struct Handle {
 /// A holder of writes that have not reached the cluster yet.
 pub(crate) trait WriteBuffer: Send + Sync {
     /// Starts flushing all writes, and buffers no new ones.
-    fn begin_close(&self);
+    fn begin_close(self: Arc<Self>);
+    /// Returns whether the flush is complete.
+    fn is_flushed(&self) -> bool;
     /// Blocks until the flush is complete, for at most `limit`.
     fn await_flush(&self, limit: Duration);
 }
@@ -46,7 +48,8 @@ pub(crate) trait WriteBuffer: Send + Sync {
 impl Drop for Handle {
     fn drop(&mut self) {
         match self.host {
-            None => self.shared.end(DROP_LINGER),
+            None if super::background::may_block() => self.close_within(DROP_LINGER),
+            None => drop(super::closing::close(&self.shared, self.buffers(), DROP_LINGER)),
             Some(_) => self.shared.with(|inner, now| inner.core.detach_session(now, self.session)),
         }
     }
@@ -182,6 +185,12 @@ impl Handle {
         buffers.push(buffer);
     }
 
+    /// Returns the registered buffers that still exist.
+    pub fn buffers(&self) -> Vec<Arc<dyn WriteBuffer>> {
+        let buffers = self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
+        buffers.iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// Runs `f` on this handle's value of type `S` under a mutex. The first use creates the value.
     pub fn with_extension<S: Any + Send + Default, R>(&self, f: impl FnOnce(&mut S) -> R) -> R {
         let mut all = self.extensions.lock().unwrap_or_else(PoisonError::into_inner);
@@ -222,10 +231,8 @@ impl Handle {
     pub fn close_within(&self, limit: Duration) {
         // Half of the time is kept for the session: one shard that does not answer is to keep no lock of another one held.
         let (flushed_by, until) = (Moment::now() + limit / 2, Moment::now() + limit);
-        let buffers = self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
-        let all: Vec<_> = buffers.iter().filter_map(Weak::upgrade).collect();
-        drop(buffers);
-        all.iter().for_each(|buffer| buffer.begin_close());
+        let all = self.buffers();
+        all.iter().for_each(|buffer| Arc::clone(buffer).begin_close());
         if !does_io() {
             all.iter().for_each(|buffer| buffer.await_flush(flushed_by.since(Moment::now())));
         }

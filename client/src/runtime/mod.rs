@@ -7,10 +7,13 @@
 //! the socket (`net`), passes it to the core, and completes the `Pending`.
 //!
 //! The runtime imports no service. A service that needs more than calls registers a background
-//! `Task` (`task`), a `WriteBuffer` to be flushed on close, or state of its own on the handle.
+//! `Task` (`task`), a future (`background`), a `WriteBuffer` to be flushed on close, or state of its
+//! own on the handle.
 
+pub(crate) mod background;
 pub(crate) mod call;
 pub(crate) mod clock;
+pub(crate) mod closing;
 pub(crate) mod config;
 pub(crate) mod error;
 pub(crate) mod handle;

@@ -1,5 +1,6 @@
 //! The future for one call, and the slot in which the runtime leaves its outcome.
 
+use super::background::NonBlocking;
 use super::call::Answer;
 use super::error::Error;
 use super::handle::Handle;
@@ -169,17 +170,10 @@ impl<T> Pending<T> {
     /// # Errors
     /// The call's error.
     pub fn wait(mut self) -> Result<T, Error> {
-        block_on(|context| Pin::new(&mut self).poll(context))
+        block_on(|context| self.advance(context))
     }
-}
 
-// Nothing in it is pinned: the closure and the slot are behind pointers.
-impl<T> Unpin for Pending<T> {}
-
-impl<T> Future for Pending<T> {
-    type Output = Result<T, Error>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+    fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<T, Error>> {
         let outcome = match self.stage.as_mut().expect("a future is not polled after it was ready")
         {
             Under::Failed(_) => None,
@@ -193,7 +187,7 @@ impl<T> Future for Pending<T> {
                 Next::Done(result) => Poll::Ready(Ok(result)),
                 Next::Steps(steps) => {
                     self.stage = Some(Under::Steps(steps));
-                    self.poll(context)
+                    self.advance(context)
                 }
             },
             (Under::News { finish, .. }, Some(outcome)) => Poll::Ready(finish(outcome)),
@@ -204,8 +198,21 @@ impl<T> Future for Pending<T> {
     }
 }
 
+// Nothing in it is pinned: the closure and the slot are behind pointers.
+impl<T> Unpin for Pending<T> {}
+
+impl<T> Future for Pending<T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let _scope = NonBlocking::enter();
+        self.advance(context)
+    }
+}
+
 impl<T> Drop for Pending<T> {
     fn drop(&mut self) {
+        let _scope = NonBlocking::enter();
         match self.stage.take() {
             Some(Under::Way { handle, slot, call, .. }) => {
                 let unseen = slot.abandon();

@@ -37,7 +37,7 @@ thread_local! {
 }
 
 /// Returns whether this thread is doing some client's I/O, and so must not wait for any.
-pub(super) fn does_io() -> bool {
+pub(crate) fn does_io() -> bool {
     DOES_IO.get()
 }
 

@@ -228,13 +228,7 @@ async fn read(
     Ok(match freshness {
         None => cache.get(&key.0).await?,
         Some(Freshness::Asked(freshness)) => cache.read([&key.0], freshness).await?.pop().flatten(),
-        Some(Freshness::Near) => {
-            let near = ask.gateway.near_cache().await?;
-            match near.copy(&key.0) {
-                None => near.fetch(&key.0).await?,
-                copy => copy,
-            }
-        }
+        Some(Freshness::Near) => ask.gateway.near_cache().await?.get_async(&key.0).await?,
     })
 }
 

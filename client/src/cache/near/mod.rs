@@ -1,8 +1,13 @@
 //! The near cache: cached entries in this process, read without contacting the cluster.
 //!
-//! The coherence protocol is in the core. This module drives it from one thread per near cache,
-//! which renews leases, applies invalidations and writes back owned entries.
+//! The coherence protocol is in the core, and this module drives it. Hits come from the `table`,
+//! and misses go through `reads`. `leases` polls the shards for invalidations. `writes` sends or
+//! buffers writes, and `ownership` writes buffered ones back. All work that no caller waits for
+//! runs in [background futures](crate::runtime::background).
 
+mod leases;
+mod ownership;
+mod reads;
 mod stats;
 mod table;
 mod writes;
@@ -10,32 +15,27 @@ mod writes;
 pub use stats::NearStats;
 pub use table::EntryTable;
 
-use self::writes::{Backing, Writes};
-use super::{Entry, found};
-use crate::core::FillId;
-use crate::runtime::call::{Answer, Given, Op};
-use crate::runtime::clock::Moment;
+use self::ownership::Ownership;
+use self::reads::Fetches;
+use super::Entry;
+use crate::core::SessionId;
+use crate::runtime::call::Given;
 use crate::runtime::error::Error;
-use crate::runtime::handle::Handle;
-use crate::runtime::operation::waker_of_this_thread;
-use crate::runtime::pending::Pending;
-use crate::runtime::shared::Shared;
-use bytes::Bytes;
-use stats::Counted;
-use std::collections::BTreeMap;
+use crate::runtime::handle::{Handle, WriteBuffer};
+use crate::runtime::park;
+use crate::runtime::pending::{Outcome, Pending};
+use crate::runtime::shared::{Shared, does_io};
 use std::future::Future;
-use std::pin::Pin;
-use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
-use std::thread::Thread;
+use std::pin::pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use wire::message::CacheNews;
+use wire::limits::OWNED_LEASE_MS;
 
-/// How long a shard is left alone that gave no lease, or did not answer: twice as long each time, up to a second.
-const PAUSE: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How often it is looked whether there is still somebody who uses the copies.
-const LOOK: Duration = Duration::from_millis(100);
+/// The time by which a write's deadline is extended. Giving up a claim or a write-back early would
+/// lose a key.
+const PATIENCE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 
 /// An in-process cache in front of the cluster's cache. Created by
 /// [`Client::near_cache`](crate::Client::near_cache). Clones share the same entries, so threads can
@@ -44,7 +44,10 @@ const LOOK: Duration = Duration::from_millis(100);
 /// A local read is as fresh as a read from the cluster: no client can have seen a newer version
 /// before it. A write waits until all near caches have invalidated the key. A crashed or
 /// disconnected near cache delays writes once, by about 0.5 s, and serves nothing from memory after
-/// that.
+/// that. One that is dropped, or whose client is closed, delays no write.
+///
+/// Each blocking method has an async counterpart, such as [`NearCache::get_async`]. A near cache has
+/// no thread of its own.
 ///
 /// Reading a cached entry takes no lock, and threads do not contend. A child process created by
 /// `fork` has no cached entries and needs its own client, because this client's threads stay in the
@@ -63,77 +66,95 @@ pub struct NearCache {
     _last: Arc<LastUser>,
     handle: Arc<Handle>,
     near: Arc<Near>,
+    /// The TTL of this clone's writes.
+    ttl: Option<Duration>,
 }
 
-/// Writes all back when the last clone is dropped.
+/// Closes the near cache when its last clone is dropped.
 struct LastUser {
     near: Arc<Near>,
-    /// The client lives that long.
+    /// The client must run until the owned keys are written back.
     _handle: Arc<Handle>,
 }
 
-impl Drop for LastUser {
-    fn drop(&mut self) {
-        // Who wants to know what was lost has flushed. The cluster tells whoever watches.
-        let _lost = self.near.flush();
-    }
+/// The state that a near cache's clones share with its background futures. It does not keep the
+/// client alive.
+struct Near {
+    shared: Arc<Shared>,
+    id: SessionId,
+    table: EntryTable,
+    fetches: Fetches,
+    ownership: Mutex<Ownership>,
+    /// The cluster's number of shards.
+    shards: u32,
+    /// For each shard: true while a background future polls it.
+    polled: Box<[AtomicBool]>,
+    /// True if the last update found the cluster below the feature level that keeps TTLs. The next
+    /// one then does not wait for that level.
+    is_cluster_older: AtomicBool,
 }
 
-/// What the clones of a near cache share with its thread.
-struct Near {
-    /// It keeps no client alive.
-    shared: Arc<Shared>,
-    shelf: EntryTable,
-    writes: Writes,
-    /// How many the cluster has.
-    shards: u32,
-    /// Follows the copies, and writes back.
-    keeper: Thread,
+/// The kind of method that the application has called.
+#[derive(Clone, Copy)]
+enum Caller {
+    Blocking,
+    Async,
 }
 
 impl NearCache {
     pub(crate) fn new(handle: Arc<Handle>, bytes_max: usize) -> Result<NearCache, Error> {
-        let mut agent = [0; 16];
-        getrandom::fill(&mut agent).map_err(|error| Error::Machine { what: error.to_string() })?;
-        let shelf = EntryTable::new(agent, bytes_max);
-        let (tell, told) = std::sync::mpsc::sync_channel::<Weak<Near>>(1);
-        let keeper = std::thread::Builder::new().name(String::from("tercet-near"));
-        let keeper = keeper.spawn(move || {
-            if let Ok(near) = told.recv() {
-                keep(&near);
-            }
+        let mut id = [0; 16];
+        getrandom::fill(&mut id).map_err(|error| Error::Machine { what: error.to_string() })?;
+        let shards = handle.shards();
+        let near = Arc::new(Near {
+            shared: Arc::clone(handle.shared()),
+            id,
+            table: EntryTable::new(id, bytes_max),
+            fetches: Fetches::default(),
+            ownership: Mutex::new(Ownership::new(bytes_max)),
+            shards,
+            polled: (0..shards).map(|_| AtomicBool::new(false)).collect(),
+            is_cluster_older: AtomicBool::new(false),
         });
-        let keeper = keeper.map_err(|error| Error::Machine { what: error.to_string() })?;
-        let (shared, keeper) = (Arc::clone(handle.shared()), keeper.thread().clone());
-        let (writes, shards) = (Writes::new(bytes_max), handle.shards());
-        let near = Arc::new(Near { shared, shelf, writes, shards, keeper });
-        tell.send(Arc::downgrade(&near)).expect("the thread waits for that");
         handle.flush_on_close(Arc::<Near>::downgrade(&near));
         let _last = Arc::new(LastUser { near: Arc::clone(&near), _handle: Arc::clone(&handle) });
-        Ok(NearCache { _last, handle, near })
+        Ok(NearCache { _last, handle, near, ttl: None })
     }
 
     /// Returns the number that identifies this near cache in `tercet cache why`.
     pub fn id(&self) -> u64 {
-        wire::lines::agent_number(self.near.shelf.with(|copies| copies.id()))
+        wire::lines::agent_number(self.near.id)
     }
 
     /// Returns the local counts of hits by entry state, misses and writes. `tercet cache stats`
     /// shows the cluster's counts.
     pub fn stats(&self) -> NearStats {
-        self.near.shelf.tally.stats()
+        self.near.table.tally.stats()
     }
 
     /// Reads a key from memory if it is cached or owned here, and otherwise from the cluster.
-    /// Returns `None` if the key does not exist. Needs feature level 8.
+    /// Returns `None` if the key does not exist, which is cached too. Concurrent misses of a key
+    /// share a request. Needs feature level 8.
     ///
     /// # Errors
     /// Those of [`Cache::get`](crate::Cache::get), the code `NotOwner` as described for
     /// [`NearCache::put`], and [`Error::Machine`] in a child process created by `fork`.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>, Error> {
-        match self.get_cached(&key) {
-            Some(line) => Ok(Some(line)),
-            None => self.get_uncopied(key.as_ref()),
+        match self.near.table.lookup(key.as_ref()) {
+            Some(entry) => Ok(entry),
+            None => self.read_blocking(key.as_ref()),
+        }
+    }
+
+    /// Like [`NearCache::get`], but does not block. A hit allocates nothing.
+    ///
+    /// # Errors
+    /// Those of [`NearCache::get`].
+    pub async fn get_async(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>, Error> {
+        match self.near.table.lookup(key.as_ref()) {
+            Some(entry) => Ok(entry),
+            // Boxing keeps this future small, which makes hits cheaper.
+            None => Box::pin(self.read(key.as_ref(), Caller::Async)).await,
         }
     }
 
@@ -141,140 +162,50 @@ impl NearCache {
     /// the cluster.
     #[inline]
     pub fn get_cached(&self, key: impl AsRef<[u8]>) -> Option<Entry> {
-        self.near.shelf.get(key.as_ref())
+        self.near.table.get(key.as_ref())
     }
 
-    /// Reads a key from the cluster, and caches it if the cluster permits that.
-    pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
-        let (near, key) = (&self.near, key.as_ref());
-        near.shelf.tally.count(Counted::Miss);
-        let shard = wire::name::shard(key, near.shards);
-        let (fill, op, has_lease) = near.shelf.with(|copies| {
-            let now = Moment::now();
-            let (fill, ask) = copies.begin_fill(now, shard, key);
-            (fill, Op::new(ask), copies.has_lease(now, shard))
-        });
-        if !has_lease {
-            near.keeper.unpark();
-        }
-        let filling = Filling { near: Arc::downgrade(near), fill };
-        self.handle.call(op, Duration::ZERO, None, move |_, outcome| match found(outcome)? {
-            Some(Answer { given: Given::Copy { version, keep_ms, value }, .. }) => {
-                filling.keep(version, keep_ms, value.clone());
-                Ok(Some(Entry { version, value }))
-            }
-            Some(_) => unreachable!("a fill is answered with a line"),
-            None => Ok(None),
-        })
+    #[inline(never)]
+    fn read_blocking(&self, key: &[u8]) -> Result<Option<Entry>, Error> {
+        block_on(self.read(key, Caller::Blocking))
     }
 }
 
-impl Drop for Near {
+impl Drop for LastUser {
     fn drop(&mut self) {
-        self.keeper.unpark();
-    }
-}
-
-/// A line that is on its way.
-struct Filling {
-    near: Weak<Near>,
-    fill: FillId,
-}
-
-impl Filling {
-    fn keep(&self, version: u64, keep_ms: u64, value: Bytes) {
-        if let Some(near) = self.near.upgrade() {
-            near.shelf.with(|copies| copies.on_filled(self.fill, version, keep_ms, value));
+        Arc::clone(&self.near).begin_close();
+        // This blocks only while keys are owned, which would be lost if the process exited now. A
+        // caller that wants to know of losses has flushed.
+        if !does_io() {
+            let _lost = block_on(self.near.flush());
         }
     }
 }
 
-impl Drop for Filling {
-    fn drop(&mut self) {
-        if let Some(near) = self.near.upgrade() {
-            near.shelf.with(|copies| copies.end_fill(self.fill));
+impl Caller {
+    /// Returns a call's result. A blocking caller waits in the runtime, where that is cheapest.
+    async fn finish<T>(self, call: Pending<T>) -> Result<T, Error> {
+        match self {
+            Caller::Blocking => call.wait(),
+            Caller::Async => call.await,
         }
     }
 }
 
-// ---- The thread that follows the copies ----
-
-/// Follows each shard of which there are copies, as long as somebody uses them.
-fn keep(near: &Weak<Near>) {
-    let mut asked: BTreeMap<u32, Pending<Told>> = BTreeMap::new();
-    // Until when, and how long that was.
-    let mut rests: BTreeMap<u32, (Moment, Duration)> = BTreeMap::new();
-    // Nothing follows from their answers. To drop one is to give it up.
-    let mut announced: BTreeMap<u32, Pending<()>> = BTreeMap::new();
-    let mut backing = Backing::default();
-    let waker = waker_of_this_thread();
-    let mut context = Context::from_waker(&waker);
-    while let Some(near) = near.upgrade() {
-        let (due, now) = (backing.go_on(&near, &mut context), Moment::now());
-        let mut pause = LOOK.min(due.since(now));
-        let followed: Vec<u32> = near.shelf.with(|copies| copies.followed(now).collect());
-        for shard in followed {
-            if let Some((until, _)) = rests.get(&shard).filter(|(until, _)| now < *until) {
-                pause = pause.min(until.since(now));
-                continue;
-            }
-            let pending = asked.entry(shard).or_insert_with(|| near.follow(shard));
-            let Poll::Ready(told) = Pin::new(pending).poll(&mut context) else { continue };
-            asked.remove(&shard);
-            pause = Duration::ZERO;
-            match told {
-                Ok(Told::Lease) => {
-                    rests.remove(&shard);
-                    announced.extend(near.announce(shard).map(|pending| (shard, pending)));
-                }
-                // Also when the client is closed: whoever flushes then is still to be told what is lost.
-                Ok(Told::Nothing) | Err(_) => {
-                    let rest =
-                        rests.get(&shard).map_or(PAUSE, |(_, rest)| PAUSE_MAX.min(*rest * 2));
-                    rests.insert(shard, (now + rest, rest));
-                }
-            }
-        }
-        drop(near);
-        if !pause.is_zero() {
-            std::thread::park_timeout(pause);
-        }
+/// Runs a future on this thread.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    // Most finish in their first poll, and need no waker.
+    if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        return output;
     }
+    park::block_on(|context| future.as_mut().poll(context))
 }
 
-/// What came of a request to follow copies.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
-    Lease,
-    Nothing,
-}
-
-impl Near {
-    /// Tells a shard's leader that the copies of those before it are dropped, if it is a new one.
-    fn announce(&self, shard: u32) -> Option<Pending<()>> {
-        let op = Op::new(self.shelf.with(|copies| copies.take_announcement(shard))?);
-        Some(self.shared.ask_shard(op, shard, Duration::ZERO, |_| Ok(())))
-    }
-
-    fn follow(self: &Arc<Near>, shard: u32) -> Pending<Told> {
-        let sent = Moment::now();
-        let ask = self.shelf.with(|copies| copies.follow(sent, shard));
-        let (near, epoch) = (Arc::downgrade(self), ask.epoch);
-        let wait = Duration::from_millis(u64::from(ask.wait_ms));
-        self.shared.ask_shard(Op::new(ask), shard, wait, move |outcome| {
-            let Given::News { tenure, lease_ms, last, keys } = outcome?.given else {
-                unreachable!("who follows copies is answered with news")
-            };
-            let news = CacheNews { tenure, lease_ms, last, keys: &keys };
-            let said = near.upgrade().map(|near| {
-                near.writes.on_news(&news);
-                near.shelf.with(|copies| {
-                    copies.on_invalidations(Moment::now(), (shard, epoch, sent), &news)
-                })
-            });
-            // News that can't be read drop nothing: no lease follows from them either.
-            let is_told = lease_ms > 0 && said.is_some_and(|said| said.is_ok());
-            Ok(if is_told { Told::Lease } else { Told::Nothing })
-        })
+/// Returns the token of a write's reply.
+fn token(outcome: Outcome) -> Result<u64, Error> {
+    match outcome?.given {
+        Given::Token(token) => Ok(token),
+        _ => unreachable!("a write is answered with a token"),
     }
 }

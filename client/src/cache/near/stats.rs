@@ -10,13 +10,13 @@ const STRIPES: usize = 32;
 /// [`NearCache::stats`](crate::NearCache::stats).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NearStats {
-    /// Reads served from a read-only cached entry.
+    /// Reads served from a read-only cached entry, or from the cached absence of a key.
     pub hits_shared: u64,
     /// Reads served from an owned entry that matched the cluster's.
     pub hits_exclusive: u64,
     /// Reads served from an owned entry with changes not yet written back.
     pub hits_modified: u64,
-    /// Reads sent to the cluster.
+    /// Reads sent to the cluster. Concurrent misses that share a request count once.
     pub misses: u64,
     /// Writes buffered in memory.
     pub writes_in_memory: u64,
@@ -57,8 +57,12 @@ impl Tally {
         self.0[THREAD.with(|thread| thread % STRIPES)].0[what as usize].fetch_add(1, Relaxed);
     }
 
+    pub fn sum(&self, what: Counted) -> u64 {
+        self.0.iter().map(|it| it.0[what as usize].load(Relaxed)).sum()
+    }
+
     pub fn stats(&self) -> NearStats {
-        let sum = |what: Counted| self.0.iter().map(|it| it.0[what as usize].load(Relaxed)).sum();
+        let sum = |what| self.sum(what);
         NearStats {
             hits_shared: sum(Counted::Shared),
             hits_exclusive: sum(Counted::Exclusive),

@@ -73,6 +73,17 @@ impl EntryTable {
 
     /// Returns a key's cached entry, if it is currently valid. It never blocks.
     pub fn get(&self, key: &[u8]) -> Option<Entry> {
+        self.find(key, 1)
+    }
+
+    /// Like [`EntryTable::get`], but returns `Some(None)` for a key that is cached as missing.
+    #[inline]
+    pub(crate) fn lookup(&self, key: &[u8]) -> Option<Option<Entry>> {
+        self.find(key, 0).map(|entry| (entry.version > 0).then_some(entry))
+    }
+
+    /// Returns a key's valid entry if it has at least this version. A missing key has version 0.
+    fn find(&self, key: &[u8], version_min: u64) -> Option<Entry> {
         if self.is_forked() {
             return None;
         }
@@ -80,7 +91,7 @@ impl EntryTable {
         let mut next = list.as_deref();
         while let Some(listed) = next {
             if *listed.key == *key {
-                return read(&listed.copy, &self.tally);
+                return read(&listed.copy, version_min, &self.tally);
             }
             next = listed.next.as_deref();
         }
@@ -137,8 +148,8 @@ impl Listed {
 /// The line, if its copy may be used now.
 // Where this is inlined, the line is moved right after it was written. The processor waits for that, for a tenth of a hit.
 #[inline(never)]
-fn read(copy: &CachedEntry<Bytes>, tally: &Tally) -> Option<Entry> {
-    let (version, value) = copy.read(Moment::now)?;
+fn read(copy: &CachedEntry<Bytes>, version_min: u64, tally: &Tally) -> Option<Entry> {
+    let (version, value) = copy.read(Moment::now).filter(|(version, _)| *version >= version_min)?;
     tally.count(Counted::Shared);
     Some(Entry { version, value: value.clone() })
 }

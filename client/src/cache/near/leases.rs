@@ -1,0 +1,103 @@
+//! The long polls that renew a near cache's leases and carry its invalidations. Each shard in use
+//! has one background future.
+
+use super::Near;
+use crate::runtime::background::{before, sleep, spawn};
+use crate::runtime::call::{Given, Op};
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::shared::Shared;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use wire::message::{CacheFollow, CacheNews};
+
+/// The delay after a poll that brought no lease. It doubles up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The time for which a closing near cache tries to reach a leader. Its leases expire soon after.
+const RELEASE_MAX: Duration = Duration::from_millis(250);
+
+impl Near {
+    /// Polls a shard, unless that is under way. Call it after the core has noted the shard's use.
+    pub(super) fn follow(self: &Arc<Near>, shard: u32) {
+        let is_polled = &self.polled[shard as usize];
+        if !is_polled.load(Ordering::Relaxed) && !is_polled.swap(true, Ordering::Relaxed) {
+            spawn(poll(Arc::downgrade(self), Arc::clone(&self.shared), shard));
+        }
+    }
+
+    /// Drops all entries, and tells the leaders that writes need not wait for this near cache.
+    pub(super) fn release_leases(self: &Arc<Near>) {
+        let requests = self.table.with(|entries| {
+            let requests = entries.close(Moment::now());
+            self.change_releases(|releases| releases + requests.len());
+            requests
+        });
+        let until = Moment::now() + RELEASE_MAX;
+        for (shard, request) in requests {
+            let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
+            // This reference lets a client that closes meanwhile find the near cache, and wait.
+            let near = Arc::clone(self);
+            spawn(async move {
+                before(sleep(&near.shared, until), sent).await;
+                near.change_releases(|releases| releases - 1);
+                near.wake_waiters();
+            });
+        }
+    }
+
+    /// Returns the next poll and the time from which its lease counts, or `None` if the shard is no
+    /// longer used.
+    fn next_poll(&self, shard: u32) -> Option<(CacheFollow, Moment)> {
+        self.table.with(|entries| {
+            let now = Moment::now();
+            if !entries.is_followed(now, shard) {
+                // Under the table's mutex, so that the next use of the shard starts a new future.
+                self.polled[shard as usize].store(false, Ordering::Relaxed);
+                return None;
+            }
+            Some((entries.follow(now, shard), now))
+        })
+    }
+
+    /// Applies a poll's reply. Returns whether it granted a lease.
+    fn on_news(self: &Arc<Near>, poll: (u32, u64, Moment), given: &Given) -> bool {
+        let Given::News { tenure, lease_ms, last, ref keys } = *given else {
+            unreachable!("a poll is answered with invalidations")
+        };
+        let (news, shard) = (CacheNews { tenure, lease_ms, last, keys }, poll.0);
+        self.on_recalled(keys);
+        let (is_leased, announcement) = self.table.with(|entries| {
+            // A malformed reply invalidates nothing, so it grants no lease either.
+            let is_applied = entries.on_invalidations(Moment::now(), poll, &news).is_ok();
+            (is_applied && lease_ms > 0, entries.take_announcement(shard))
+        });
+        if let Some(request) = announcement {
+            let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
+            // If it fails, the leader waits for the lease instead.
+            spawn(async move { drop(sent.await) });
+        }
+        is_leased
+    }
+}
+
+/// Polls a shard for as long as the near cache uses it.
+async fn poll(near: Weak<Near>, shared: Arc<Shared>, shard: u32) {
+    let mut pause = PAUSE_MIN;
+    while let Some((request, sent)) = near.upgrade().and_then(|near| near.next_poll(shard)) {
+        let wait = Duration::from_millis(u64::from(request.wait_ms));
+        let reply = shared.ask_shard(Op::new(request), shard, wait, |it| Ok(it?.given)).await;
+        let is_leased = match (reply, near.upgrade()) {
+            (Err(Error::Closed { .. }), _) | (_, None) => return,
+            (Ok(given), Some(near)) => near.on_news((shard, request.epoch, sent), &given),
+            (Err(_), _) => false,
+        };
+        if is_leased {
+            pause = PAUSE_MIN;
+        } else {
+            drop(sleep(&shared, Moment::now() + pause).await);
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+}

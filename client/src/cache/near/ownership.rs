@@ -1,0 +1,423 @@
+//! The state that a near cache's writers share: the keys that it owns, and a queue of writers for
+//! each key. This module also sends write-backs, and lets calls wait for their replies.
+//!
+//! One timer serves all write-backs and the deadlines of all waiting calls.
+
+use super::stats::Counted;
+use super::{Near, PATIENCE, token};
+use crate::cache::Entry;
+use crate::core::mesi::State;
+use crate::core::{Access, LostWrites, OwnedEntries, WriteBackOutcome, WriteOutcome};
+use crate::runtime::background::{sleep, spawn};
+use crate::runtime::call::Op;
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::handle::WriteBuffer;
+use crate::runtime::park::block_until;
+use crate::runtime::text::kebab_case;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+use wire::limits::VALUE_BYTES_MAX;
+use wire::lines::read_keys;
+use wire::text::Readable;
+use wire::{Code, name};
+
+/// The minimum delay of the timer, so that a write-back that fails at once is not retried at once.
+const TIMER_MIN: Duration = Duration::from_millis(1);
+
+const LOST: &str = "this near cache owned the key and did not write it back in time, so the cluster may have removed it. \
+    This call did nothing. Read the key, and write it again if it is gone";
+
+/// The state under a near cache's write mutex, which is locked after the table.
+pub(super) struct Ownership {
+    owned: OwnedEntries<Bytes>,
+    /// The writers of each key by ticket, with their wakers. Only the first may write: a second
+    /// request would make the cluster recall the key from this very near cache.
+    writers: BTreeMap<Arc<[u8]>, BTreeMap<u64, Option<Waker>>>,
+    ticket: u64,
+    /// The calls that wait for the reply to a claim, a write-back or a lease's release.
+    waiters: Vec<Waker>,
+    /// The earliest deadline of a call that has waited since the last such deadline.
+    deadline: Moment,
+    /// The time of the earliest timer that is set.
+    timer: Moment,
+    /// The number of lease releases in flight.
+    releases: usize,
+    /// True once no more writes are buffered.
+    is_closing: bool,
+    /// True once the client has stopped, so that there are no timers.
+    is_stopped: bool,
+}
+
+/// A place in a key's queue of writers. Dropping it lets the next writer proceed.
+pub(super) struct Turn {
+    near: Arc<Near>,
+    pub key: Arc<[u8]>,
+    ticket: u64,
+}
+
+/// A call for one key, as far as ownership is concerned.
+#[derive(Clone, Copy)]
+pub(super) struct Intent {
+    pub access: Access,
+    /// True if the write cannot be buffered, so that an owned key must be released first.
+    pub is_through: bool,
+}
+
+impl Near {
+    /// Waits until all earlier writers of a key are done.
+    pub(super) async fn take_turn(self: &Arc<Near>, key: &[u8]) -> Result<Turn, Error> {
+        self.check_process()?;
+        let key = Arc::<[u8]>::from(key);
+        let (ticket, is_first) = self.ownership().enqueue(&key);
+        let turn = Turn { near: Arc::clone(self), key, ticket };
+        if is_first {
+            return Ok(turn);
+        }
+        let (key, until) = (&turn.key, Moment::now() + self.shared.config.deadline);
+        let is_first = self.wait(until, |state, waker| {
+            if state.writer(key) == Some(ticket) {
+                return Some(());
+            }
+            state.writers.get_mut(key).expect("it is queued").insert(ticket, Some(waker.clone()));
+            None
+        });
+        match is_first.await {
+            Some(()) => Ok(turn),
+            None => Err(self.gave_up(Access::Put, key, "other threads are writing the key")),
+        }
+    }
+
+    /// Reads a key if this near cache owns it.
+    pub(super) async fn read_owned(self: &Arc<Near>, key: &[u8]) -> Result<Option<Entry>, Error> {
+        self.check_process()?;
+        // The read waits for the claim that is in flight, and for no later writer's.
+        let mut claimant = None;
+        let is_answered = |state: &Ownership| {
+            state.owned.state(key) != State::Claimed
+                || *claimant.get_or_insert(state.writer(key)) != state.writer(key)
+        };
+        self.wait_for_replies(is_answered).await;
+        self.admit(key, Intent { access: Access::Get, is_through: false }).await
+    }
+
+    /// Waits until it is known whether an owned key is lost, and fails if it is. Returns the owned
+    /// entry unless the call is a put.
+    pub(super) async fn admit(
+        self: &Arc<Near>,
+        key: &[u8],
+        intent: Intent,
+    ) -> Result<Option<Entry>, Error> {
+        let Intent { access, is_through } = intent;
+        let try_admit = |state: &mut Ownership| {
+            let now = Moment::now();
+            if state.owned.must_wait(now, key, access) || (is_through && state.owned.is_held(key)) {
+                state.owned.want(key);
+                return None;
+            }
+            if state.owned.take_loss(key, access) {
+                let (subject, code) = (subject(access, key), Code::NotOwner);
+                let (node, text) = ("the near cache".into(), LOST.into());
+                return Some(Err(Error::Refused { code, subject, node, text, detail: None }));
+            }
+            let owned = state.owned.get(now, key).filter(|_| access != Access::Put);
+            Some(Ok(owned.map(|(version, value)| {
+                let is_clean = state.owned.state(key) == State::Exclusive;
+                self.table.tally.count(if is_clean {
+                    Counted::Exclusive
+                } else {
+                    Counted::Modified
+                });
+                Entry { version, value: value.clone() }
+            })))
+        };
+        if let Some(admitted) = try_admit(&mut self.ownership()) {
+            return admitted;
+        }
+        self.send_due();
+        let admitted = self.wait(Moment::now() + self.shared.config.deadline, |state, waker| {
+            try_admit(state).or_else(|| state.add_waiter(waker))
+        });
+        let last = "the key's write-back is not answered";
+        admitted.await.unwrap_or_else(|| Err(self.gave_up(access, key, last)))
+    }
+
+    /// Writes a key in memory if that is possible. Otherwise the result says how to send the write.
+    pub(super) fn buffer(self: &Arc<Near>, key: &[u8], value: &Bytes, it: Intent) -> WriteOutcome {
+        let (mut state, now) = (self.ownership(), Moment::now());
+        let outcome = match it.access {
+            _ if state.is_closing || value.len() > VALUE_BYTES_MAX => WriteOutcome::Through,
+            _ if it.is_through => state.owned.write_with_ttl(now, key, value),
+            Access::Update => state.owned.update(now, key, value),
+            Access::Put | Access::Get => state.owned.write(now, key, value),
+        };
+        let is_due = outcome == WriteOutcome::Through && state.owned.wake_at_for(key) <= now;
+        drop(state);
+        if is_due {
+            self.send_due();
+        }
+        outcome
+    }
+
+    /// Writes back and releases all owned keys. Returns the losses since the last flush.
+    pub(super) async fn flush(self: &Arc<Near>) -> Result<(), LostWrites> {
+        // In a forked child, the keys belong to the parent.
+        if self.table.is_forked() {
+            return Ok(());
+        }
+        self.ownership().owned.want_all();
+        self.send_due();
+        self.wait_for_replies(|state| state.owned.is_flushed()).await;
+        self.ownership().owned.take_lost().map_or(Ok(()), Err)
+    }
+
+    /// Handles the end of a claim or a write-back.
+    pub(super) fn on_answer(self: &Arc<Near>, key: &[u8], answer: WriteBackOutcome) {
+        let (mut state, now) = (self.ownership(), Moment::now());
+        state.owned.on_answer(now, key, answer);
+        let (due, is_stopped) = (state.owned.wake_at_for(key), state.is_stopped);
+        drop(state);
+        self.wake_waiters();
+        if let WriteBackOutcome::Done(1..) = answer {
+            // Recalls arrive with the shard's invalidations.
+            let shard = name::shard(key, self.shards);
+            self.table.with(|entries| entries.listen(now, shard));
+            self.follow(shard);
+        }
+        match due <= now && (answer != WriteBackOutcome::Unanswered || is_stopped) {
+            true => self.send_due(),
+            false => self.set_timer(due),
+        }
+    }
+
+    /// Releases those of the keys in a list of invalidations that this near cache owns.
+    pub(super) fn on_recalled(self: &Arc<Near>, keys: &[u8]) {
+        let (mut state, now, mut is_due) = (self.ownership(), Moment::now(), false);
+        for key in read_keys(keys).unwrap_or_default() {
+            state.owned.on_recalled(now, key);
+            is_due |= state.owned.wake_at_for(key) <= now;
+        }
+        drop(state);
+        if is_due {
+            self.send_due();
+        }
+    }
+
+    /// Changes the number of lease releases in flight.
+    pub(super) fn change_releases(&self, change: impl FnOnce(usize) -> usize) {
+        let mut state = self.ownership();
+        state.releases = change(state.releases);
+    }
+
+    /// Wakes the calls that wait for a reply.
+    pub(super) fn wake_waiters(&self) {
+        let waiters = std::mem::take(&mut self.ownership().waiters);
+        waiters.into_iter().for_each(Waker::wake);
+    }
+
+    /// Sends the write-backs that are due, and sets the timer for the next ones.
+    fn send_due(self: &Arc<Near>) {
+        let mut state = self.ownership();
+        let sends = state.owned.take_sends(Moment::now());
+        let next = state.owned.wake_at().min(state.deadline);
+        drop(state);
+        for send in sends {
+            self.table.tally.count(Counted::WriteBack);
+            let sent = self.shared.call_for_buffer(Op::new(send.request()), PATIENCE, token);
+            let (near, key) = (Arc::clone(self), send.key);
+            spawn(async move {
+                let answer = match sent.await {
+                    Ok(token) => WriteBackOutcome::Done(token),
+                    Err(Error::Refused { .. } | Error::Closed { .. }) => WriteBackOutcome::Refused,
+                    Err(_) => WriteBackOutcome::Unanswered,
+                };
+                near.on_answer(&key, answer);
+            });
+        }
+        self.set_timer(next);
+    }
+
+    /// Ensures that [`Near::on_timer`] runs by `at`.
+    fn set_timer(self: &Arc<Near>, at: Moment) {
+        if at == Moment::MAX {
+            return;
+        }
+        let (mut state, at) = (self.ownership(), at.max(Moment::now() + TIMER_MIN));
+        if state.is_stopped || state.timer <= at {
+            return;
+        }
+        state.timer = at;
+        drop(state);
+        let (timer, near) = (sleep(&self.shared, at), Arc::downgrade(self));
+        spawn(async move {
+            drop(timer.await);
+            if let Some(near) = near.upgrade() {
+                near.on_timer(at);
+            }
+        });
+    }
+
+    fn on_timer(self: &Arc<Near>, at: Moment) {
+        let (mut state, now, mut wakers) = (self.ownership(), Moment::now(), Vec::new());
+        if state.timer == at {
+            state.timer = Moment::MAX;
+        }
+        // A timer completes early only when the client stops.
+        if now < at {
+            (state.is_stopped, state.is_closing) = (true, true);
+            state.owned.want_all();
+        }
+        if state.is_stopped || state.deadline <= now {
+            state.deadline = Moment::MAX;
+            wakers = std::mem::take(&mut state.waiters);
+            let queued = state.writers.values_mut().flat_map(BTreeMap::values_mut);
+            wakers.extend(queued.filter_map(Option::take));
+        }
+        drop(state);
+        self.send_due();
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Waits until `attempt` returns a result. Otherwise `attempt` must store the waker. Returns
+    /// `None` at `until`, or once the client has stopped.
+    async fn wait<T>(
+        self: &Arc<Near>,
+        until: Moment,
+        mut attempt: impl FnMut(&mut Ownership, &Waker) -> Option<T>,
+    ) -> Option<T> {
+        poll_fn(|context| {
+            let mut state = self.ownership();
+            let result = attempt(&mut state, context.waker());
+            if result.is_some() || state.is_stopped || Moment::now() >= until {
+                return Poll::Ready(result);
+            }
+            state.deadline = state.deadline.min(until);
+            drop(state);
+            self.set_timer(until);
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Waits until `is_done`. It needs no deadline, because each request has one.
+    async fn wait_for_replies(&self, mut is_done: impl FnMut(&Ownership) -> bool) {
+        poll_fn(|context| {
+            let mut state = self.ownership();
+            let done = is_done(&state).then_some(()).or_else(|| state.add_waiter(context.waker()));
+            done.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await;
+    }
+
+    /// The error of a call for which [`Near::wait`] has returned `None`.
+    fn gave_up(&self, access: Access, key: &[u8], last: &str) -> Error {
+        let (subject, waited) = (subject(access, key), self.shared.config.deadline);
+        match self.ownership().is_stopped {
+            true => Error::Closed { subject },
+            false => Error::Deadline { subject, waited, last: last.into() },
+        }
+    }
+
+    fn check_process(&self) -> Result<(), Error> {
+        let what = "a near cache cannot be used after fork. Create a new client in the child";
+        if self.table.is_forked() { Err(Error::Machine { what: what.into() }) } else { Ok(()) }
+    }
+
+    fn ownership(&self) -> MutexGuard<'_, Ownership> {
+        self.ownership.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WriteBuffer for Near {
+    fn begin_close(self: Arc<Near>) {
+        if self.table.is_forked() {
+            return;
+        }
+        let mut state = self.ownership();
+        state.is_closing = true;
+        state.owned.want_all();
+        drop(state);
+        self.send_due();
+        self.release_leases();
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.table.is_forked() || self.ownership().is_closed()
+    }
+
+    fn await_flush(&self, limit: Duration) {
+        if self.table.is_forked() {
+            return;
+        }
+        block_until(Moment::now() + limit, |context| {
+            let mut state = self.ownership();
+            if state.is_closed() { Poll::Ready(()) } else { state.add_waiter(context.waker()) }
+        });
+    }
+}
+
+impl Ownership {
+    pub fn new(bytes_max: usize) -> Ownership {
+        Ownership {
+            owned: OwnedEntries::new(bytes_max),
+            writers: BTreeMap::new(),
+            ticket: 0,
+            waiters: Vec::new(),
+            deadline: Moment::MAX,
+            timer: Moment::MAX,
+            releases: 0,
+            is_closing: false,
+            is_stopped: false,
+        }
+    }
+
+    /// Adds a writer to a key's queue. Returns its ticket, and whether it is the first.
+    fn enqueue(&mut self, key: &Arc<[u8]>) -> (u64, bool) {
+        self.ticket += 1;
+        let queue = self.writers.entry(Arc::clone(key)).or_default();
+        queue.insert(self.ticket, None);
+        (self.ticket, queue.len() == 1)
+    }
+
+    /// Returns the ticket of a key's first writer.
+    fn writer(&self, key: &[u8]) -> Option<u64> {
+        self.writers.get(key)?.keys().next().copied()
+    }
+
+    /// Stores a waker until the next reply. Returns `None`, the result of an attempt that waits.
+    fn add_waiter<T>(&mut self, waker: &Waker) -> Option<T> {
+        if !self.waiters.last().is_some_and(|last| last.will_wake(waker)) {
+            self.waiters.push(waker.clone());
+        }
+        None
+    }
+
+    /// Returns whether all requests that closing sends have ended.
+    fn is_closed(&self) -> bool {
+        self.releases == 0 && self.owned.is_flushed()
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut state = self.near.ownership();
+        let queue = state.writers.get_mut(&self.key).expect("it is queued");
+        queue.remove(&self.ticket);
+        let next = queue.values_mut().next().map(Option::take);
+        if next.is_none() {
+            state.writers.remove(&self.key);
+        }
+        drop(state);
+        if let Some(waker) = next.flatten() {
+            waker.wake();
+        }
+    }
+}
+
+fn subject(access: Access, key: &[u8]) -> String {
+    format!("{} \"{}\"", kebab_case(access), key.readable())
+}

@@ -1,0 +1,211 @@
+//! Reads that miss. Concurrent misses of a key share one fetch.
+//!
+//! A read that joins a fetch may use its result only as the core permits ([`Miss::may_use`]).
+//! Otherwise it looks for the cached entry, and if there is none it fetches again. That second fetch
+//! began after the read, so a read waits for at most 2 fetches.
+//!
+//! A fetch does not depend on the future that began it, which may be dropped or never polled again.
+
+use super::stats::Counted;
+use super::{Caller, Near, NearCache};
+use crate::cache::{Cache, Entry, found};
+use crate::core::{FillId, Miss};
+use crate::runtime::background::{Promise, before, sleep, spawn};
+use crate::runtime::call::{Given, Op};
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::pending::{Outcome, Pending};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use wire::message::{CacheFill, CacheLookup};
+use wire::text::Readable;
+use wire::{Code, name};
+
+/// The time for which [`CacheFill`] is used after a node did not know [`CacheLookup`].
+const FALLBACK_FOR: Duration = Duration::from_secs(10);
+/// The time by which a read may exceed its deadline. A fetch that begins within this time of the
+/// read needs no timer, because its own deadline is close enough.
+const DEADLINE_SLACK: Duration = Duration::from_millis(20);
+
+/// The result of a fetch, or `None` if it has to be repeated.
+type Fetched = Option<Result<Option<Entry>, Error>>;
+
+/// The fetches that reads can join.
+#[derive(Default)]
+pub(super) struct Fetches {
+    /// It is locked after the table.
+    open: Mutex<BTreeMap<FillId, Arc<Promise<Fetched>>>>,
+    /// The [`Moment`] until which [`CacheLookup`] is not sent.
+    fallback_until: AtomicU64,
+}
+
+/// The way in which a miss gets its result.
+enum Plan {
+    /// An entry has arrived since the miss.
+    Cached(Option<Entry>),
+    /// An ordinary read, because caching does not pay at present.
+    Uncached,
+    /// A fetch, with its request unless it has been sent already.
+    Fetch(FillId, Arc<Promise<Fetched>>, Option<Op>),
+}
+
+/// A fill in flight. Dropping it ends the fill, and wakes the reads that have joined it.
+struct Fill {
+    near: Arc<Near>,
+    id: FillId,
+    result: Fetched,
+}
+
+impl NearCache {
+    /// Reads a key from the cluster, and caches it if the cluster permits that. Unlike
+    /// [`NearCache::get_async`], it always sends a request, and does not cache a missing key.
+    pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
+        let (near, key) = (&self.near, key.as_ref());
+        near.table.tally.count(Counted::Miss);
+        let shard = name::shard(key, near.shards);
+        let (id, request) = near.table.with(|it| it.begin_fill(Moment::now(), shard, key));
+        near.follow(shard);
+        let fill = Fill { near: Arc::clone(near), id, result: None };
+        self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.keep(it))
+    }
+
+    /// Reads a key that has no read-only cached entry.
+    pub(super) async fn read(&self, key: &[u8], caller: Caller) -> Result<Option<Entry>, Error> {
+        let near = &self.near;
+        if let Some(entry) = near.read_owned(key).await? {
+            return Ok(Some(entry));
+        }
+        let (begun, mut miss) = (Moment::now(), None);
+        loop {
+            let now = Moment::now();
+            let is_late = now > begun + DEADLINE_SLACK;
+            let caller = if is_late { Caller::Async } else { caller };
+            let attempt = self.try_read(near.plan(now, key, &mut miss), miss, key, caller);
+            let fetched = if is_late {
+                let timer = sleep(&near.shared, begun + near.shared.config.deadline);
+                before(timer, attempt).await.ok_or_else(|| timed_out(near, key, begun))?
+            } else {
+                attempt.await
+            };
+            if let Some(result) = fetched {
+                return result;
+            }
+        }
+    }
+
+    async fn try_read(
+        &self,
+        plan: Plan,
+        miss: Option<Miss>,
+        key: &[u8],
+        caller: Caller,
+    ) -> Fetched {
+        let near = &self.near;
+        let (id, promise, request) = match plan {
+            Plan::Cached(entry) => return Some(Ok(entry)),
+            Plan::Uncached => return Some(self.read_uncached(key, caller).await),
+            Plan::Fetch(id, promise, request) => (id, promise, request),
+        };
+        if let Some(op) = request {
+            near.table.tally.count(Counted::Miss);
+            let is_lookup = op.facts().kind() == CacheLookup::KIND;
+            let fill = Fill { near: Arc::clone(near), id, result: None };
+            near.follow(name::shard(key, near.shards));
+            let sent = near.shared.call_for_buffer(op, Duration::ZERO, |outcome| outcome);
+            match caller {
+                Caller::Blocking => fill.finish(sent.wait(), is_lookup),
+                Caller::Async => spawn(async move { fill.finish(sent.await, is_lookup) }),
+            }
+        }
+        promise.get().await.filter(|_| miss.is_some_and(|miss| miss.may_use(id)))
+    }
+
+    /// Reads a key from the cluster without caching it.
+    pub(super) async fn read_uncached(
+        &self,
+        key: &[u8],
+        caller: Caller,
+    ) -> Result<Option<Entry>, Error> {
+        self.near.table.tally.count(Counted::Miss);
+        caller.finish(Cache::new(Arc::clone(&self.handle)).get(key)).await
+    }
+}
+
+impl Near {
+    /// Decides how a read continues. The first call for a read sets `miss`.
+    fn plan(&self, now: Moment, key: &[u8], miss: &mut Option<Miss>) -> Plan {
+        self.table.with(|entries| {
+            miss.get_or_insert_with(|| entries.begin_miss());
+            if let Some(entry) = self.table.lookup(key) {
+                return Plan::Cached(entry);
+            }
+            let mut open = self.fetches.open();
+            let joined = entries.fill_in_flight(key).and_then(|id| open.get_key_value(&id));
+            if let Some((id, promise)) = joined {
+                return Plan::Fetch(*id, Arc::clone(promise), None);
+            }
+            if !entries.admits(|| self.table.tally.sum(Counted::Shared)) {
+                return Plan::Uncached;
+            }
+            let (id, fill) = entries.begin_fill(now, name::shard(key, self.shards), key);
+            let CacheFill { agent, epoch, key } = fill;
+            let op = match now.0 < self.fetches.fallback_until.load(Ordering::Relaxed) {
+                true => Op::new(fill),
+                false => Op::new(CacheLookup { agent, epoch, key }),
+            };
+            let promise = Promise::new();
+            open.insert(id, Arc::clone(&promise));
+            Plan::Fetch(id, promise, Some(op))
+        })
+    }
+}
+
+impl Fetches {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<FillId, Arc<Promise<Fetched>>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Fill {
+    /// Caches the reply if that is allowed, and returns its entry.
+    fn keep(&self, outcome: Outcome) -> Result<Option<Entry>, Error> {
+        let Some(answer) = found(outcome)? else { return Ok(None) };
+        let Given::Copy { version, keep_ms, value } = answer.given else {
+            unreachable!("a fill is answered with an entry")
+        };
+        self.near.table.with(|it| it.on_filled(self.id, version, keep_ms, value.clone()));
+        Ok((version > 0).then_some(Entry { version, value }))
+    }
+
+    /// Ends the fill, and passes its result to the reads that wait for it.
+    fn finish(mut self, outcome: Outcome, is_lookup: bool) {
+        if is_lookup && matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
+            let until = Moment::now() + FALLBACK_FOR;
+            return self.near.fetches.fallback_until.store(until.0, Ordering::Relaxed);
+        }
+        self.result = Some(self.keep(outcome));
+    }
+}
+
+impl Drop for Fill {
+    fn drop(&mut self) {
+        let promise = self.near.table.with(|entries| {
+            entries.end_fill(self.id);
+            self.near.fetches.open().remove(&self.id)
+        });
+        if let Some(promise) = promise {
+            promise.set(self.result.take());
+        }
+    }
+}
+
+/// The error of a read whose timer has completed. That happens early if the client stops.
+fn timed_out(near: &Near, key: &[u8], begun: Moment) -> Error {
+    let (subject, waited) = (format!("get \"{}\"", key.readable()), Moment::now().since(begun));
+    if waited < near.shared.config.deadline {
+        return Error::Closed { subject };
+    }
+    Error::Deadline { subject, waited, last: "the key's fetch is not answered".into() }
+}
