@@ -71,6 +71,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 const USE_EVERY: Duration = Duration::from_millis(60);
 /// Such a one is heard by nobody for a while, one time in so many that it looks.
 const ISLANDS_ONE_IN: u32 = 120;
+/// A client closes its near cache and creates another, 1 of this many times.
+const CLOSES_ONE_IN: u32 = 400;
 /// A client that looks what it wants to do falls asleep, one time in so many: it sends nothing for a while.
 const SLEEPS_ONE_IN: u32 = 300;
 /// A client's connections all break, with what is open on them, one time in so many that it looks what it wants to do.
@@ -235,6 +237,9 @@ impl Clients {
         if self.phase == Phase::Work && one_in(client, BREAKS_ONE_IN) {
             client.disconnect(now);
         }
+        if is_keeper && one_in(client, CLOSES_ONE_IN) {
+            client.close_near_cache(now);
+        }
         client.use_copies(now, &mut self.history);
         client.use_owned(now, &mut self.values, &mut self.history);
         client.tick(now);
@@ -336,7 +341,12 @@ impl Clients {
             let stood;
             (saw, stood) = read_answer(header.kind, body)?;
             self.explain(now, id, &asked, (saw, stood, body), models)?;
-            self.clients[id as usize].on_copies(now, &asked, (header.kind, body))?;
+            self.clients[id as usize].on_copies(
+                now,
+                &asked,
+                (header.kind, body),
+                &mut self.history,
+            )?;
         }
         let client = &mut self.clients[id as usize];
         let finished = client.core.on_frame(moment(now), link, header, body);

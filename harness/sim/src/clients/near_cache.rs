@@ -1,18 +1,19 @@
 //! Clients with a near cache (`client::core::Copies`), which they read without a request, even while they are partitioned.
 //!
 //! A local read is recorded as if a node had answered it at that instant. The checker of all reads therefore catches a cached
-//! entry that is used after a newer version could have been observed.
+//! entry that is used after a newer version could have been observed. A read that joins another's fill is recorded from the
+//! moment at which it joined.
 
 use super::connections::Asked;
 use super::driver::{Client, moment};
 use crate::checkers::history::History;
 use crate::workload::calls::{Did, RULED, Record, Saw, key_name};
-use client::core::{CallId, Copies, FillId, LineCopy, Marks, Owned};
+use client::core::{CallId, Copies, FillId, LineCopy, Marks, Miss, Owned};
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use wire::Kind;
 use wire::message::{CacheAnnounce, CacheCopy, CacheFollow, CacheNews};
+use wire::{Code, Kind};
 
 /// One client of so many keeps copies.
 const KEEPS_ONE_IN: u32 = 3;
@@ -42,6 +43,10 @@ pub(crate) struct Keeper {
     fills: BTreeMap<CallId, FillId>,
     /// Lines that came, and that it has not looked at: fill, version, how long it may be kept, value.
     late: Vec<(FillId, u64, u64, Vec<u8>)>,
+    /// The reads that wait for a fill, at most 1 for each: the key, and when the read began.
+    joined: BTreeMap<FillId, (u8, Miss, Time)>,
+    /// Reads that found a fill in flight which has ended since, and that will join the next one.
+    waiting: BTreeMap<u8, (Miss, Time)>,
     /// When a shard is asked again that gave no lease.
     rests: BTreeMap<u32, Time>,
 }
@@ -50,9 +55,13 @@ impl Keeper {
     /// That of a client, if it keeps copies.
     pub fn of(client: u32, all: bool) -> Option<Keeper> {
         let agent = [0xa0 | u8::try_from(client % 16).expect("it is small"); 16];
+        (all || client % KEEPS_ONE_IN == 1).then(|| Keeper::new(agent))
+    }
+
+    fn new(agent: [u8; 16]) -> Keeper {
         let (copies, found, next) = (Copies::new(agent, BYTES_MAX), BTreeMap::new(), None);
         let (fills, late, rests) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-        (all || client % KEEPS_ONE_IN == 1).then_some(Keeper {
+        Keeper {
             copies,
             owned: Owned::new(BYTES_MAX),
             marks: Marks::default(),
@@ -61,35 +70,83 @@ impl Keeper {
             next,
             fills,
             late,
+            joined: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             rests,
-        })
+        }
     }
+
+    /// Handles a fill's reply. Returns the key, start and result of a joined read that may use it.
+    fn on_filled(
+        &mut self,
+        (fill, version, keep_ms, value): (FillId, u64, u64, Vec<u8>),
+    ) -> Option<(u8, Time, Saw)> {
+        let saw = saw(version, &value);
+        self.copies.on_filled(fill, version, keep_ms, value);
+        let (key, miss, begun) = self.joined.remove(&fill)?;
+        if !miss.may_use(fill) {
+            self.waiting.insert(key, (miss, begun));
+            return None;
+        }
+        Some((key, begun, saw))
+    }
+}
+
+/// The result of a read from a near cache.
+fn saw(version: u64, value: &[u8]) -> Saw {
+    let value = value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+    if version == 0 { Saw::Refused(Code::KeyUnknown) } else { Saw::Line { version, value } }
 }
 
 impl Client {
     /// Reads some of the lines of which it has copies.
     pub(crate) fn use_copies(&mut self, now: Time, history: &mut History) {
         let Some(keeper) = &mut self.copies else { return };
-        for (fill, version, keep_ms, value) in keeper.late.drain(..) {
-            keeper.copies.on_filled(fill, version, keep_ms, value);
-        }
+        let late = std::mem::take(&mut keeper.late).into_iter();
+        let shared = late.filter_map(|reply| keeper.on_filled(reply));
+        let mut reads: Vec<_> = shared.map(|read| (read, "fetch shared")).collect();
         let changes = keeper.copies.drain_changes();
         keeper.found.extend(changes.map(|copy| (copy.key().to_vec(), copy)));
         for key in 0..RULED.end {
             let copy = keeper.found.get(&key_name(key)[..]);
             let Some((version, value)) = copy.and_then(|copy| copy.read(|| moment(now))) else {
+                if let Some(fill) = keeper.copies.fill_in_flight(&key_name(key)) {
+                    let (miss, begun) =
+                        keeper.waiting.remove(&key).unwrap_or((keeper.copies.begin_miss(), now));
+                    keeper.joined.insert(fill, (key, miss, begun));
+                }
                 continue;
             };
             if self.chance.u32(..USES_ONE_IN) > 0 {
                 continue;
             }
-            let value = value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-            let (client, did, saw) = (self.id, Did::Get { key }, Saw::Line { version, value });
-            let shard = did.shard(self.layout.shards);
-            let record = Record { client, did, invoked: now, replied: now, saw };
-            history.used.push((shard, record.clone()));
-            history.records.push(record);
-            history.cells.used_copy();
+            let how = if version == 0 { "absence used" } else { "used" };
+            reads.push(((key, now, saw(version, value)), how));
+        }
+        reads.into_iter().for_each(|(read, how)| self.record_read(now, read, how, history));
+    }
+
+    /// Records a read that sent no request of its own.
+    fn record_read(&self, now: Time, read: (u8, Time, Saw), how: &str, history: &mut History) {
+        let (key, invoked, saw) = read;
+        let record = Record { client: self.id, did: Did::Get { key }, invoked, replied: now, saw };
+        history.used.push((record.did.shard(self.layout.shards), record.clone()));
+        history.records.push(record);
+        history.cells.used_copy(how);
+    }
+
+    /// Closes its near cache, and continues with a new one. Threads may still find the old entries.
+    pub(crate) fn close_near_cache(&mut self, now: Time) {
+        // Owned keys would have to be written back first.
+        let Some(keeper) = self.copies.as_mut().filter(|_| self.ready && !self.load.owns) else {
+            return;
+        };
+        let (requests, mut id) = (keeper.copies.close(moment(now)), keeper.copies.id());
+        id[1] = id[1].wrapping_add(1);
+        let found = std::mem::take(&mut keeper.found);
+        *keeper = Keeper { found, ..Keeper::new(id) };
+        for (shard, CacheFollow { agent, epoch, dropped, wait_ms }) in requests {
+            self.submit(now, self.want(Did::Follow { shard, agent, epoch, dropped, wait_ms }));
         }
     }
 
@@ -117,7 +174,12 @@ impl Client {
         let shard = wire::name::shard(&name, shards);
         let (id, fill) = keeper.copies.begin_fill(moment(now), shard, &name);
         keeper.next = Some(id);
-        Did::Fill { key, agent: fill.agent, epoch: fill.epoch }
+        Did::Fill {
+            key,
+            agent: fill.agent,
+            epoch: fill.epoch,
+            keeps_absence: self.chance.u32(..4) > 0,
+        }
     }
 
     /// A call was made.
@@ -135,6 +197,7 @@ impl Client {
             && let Some(fill) = keeper.fills.remove(&call)
         {
             keeper.copies.end_fill(fill);
+            keeper.joined.remove(&fill);
         }
     }
 
@@ -147,6 +210,7 @@ impl Client {
         now: Time,
         asked: &Asked,
         (kind, body): (Kind, &[u8]),
+        history: &mut History,
     ) -> Result<(), String> {
         let Some(keeper) = &mut self.copies else { return Ok(()) };
         match asked.did {
@@ -155,12 +219,16 @@ impl Client {
                 let Some(fill) = keeper.fills.remove(&asked.call) else { return Ok(()) };
                 let CacheCopy { version, keep_ms, value } =
                     CacheCopy::decode(body).map_err(|e| e.to_string())?;
-                match self.chance.bool() {
-                    true => keeper.late.push((fill, version, keep_ms, value.to_vec())),
-                    false => keeper.copies.on_filled(fill, version, keep_ms, value.to_vec()),
+                let reply = (fill, version, keep_ms, value.to_vec());
+                if self.chance.bool() {
+                    keeper.late.push(reply);
+                } else if let Some(read) = keeper.on_filled(reply) {
+                    self.record_read(now, read, "fetch shared", history);
                 }
             }
-            Did::Follow { shard, epoch, .. } if kind == CacheNews::KIND => {
+            Did::Follow { shard, agent, epoch, .. }
+                if kind == CacheNews::KIND && agent == keeper.copies.id() =>
+            {
                 let news = CacheNews::decode(body).map_err(|e| e.to_string())?;
                 let sent = moment(asked.invoked);
                 let said = keeper.copies.on_news(moment(now), (shard, epoch, sent), &news);

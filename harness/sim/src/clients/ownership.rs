@@ -6,13 +6,15 @@ use super::driver::{Client, Open, moment};
 use crate::checkers::history::History;
 use crate::model::OwnedUse;
 use crate::workload::calls::{Did, Expect, KEYS, RULED, key_name};
-use client::core::{Backed, Freshness, Outcome, Reply, WriteBack, Wrote};
+use client::core::{Backed, Freshness, Outcome, Owned, Reply, WriteBack, Wrote};
 use engine::time::{Duration, Time};
 use wire::cache::namespaces::Policy;
 use wire::message::{Eviction, NearCacheMode, OnFull};
 
 /// For so long at a time clients get in each other's way, and then for twice as long each leaves the others' lines alone, in nanoseconds.
 const SEASON_NANOS: u64 = 1_500_000_000;
+/// An owner gives a TTL to 1 of this many writes.
+const TTL_ONE_IN: u32 = 64;
 
 impl Client {
     /// What it wants of the namespace, if something.
@@ -107,18 +109,31 @@ impl Client {
     /// Reads the lines that it owns, and writes some of them.
     pub(crate) fn use_owned(&mut self, at: Time, values: &mut u64, history: &mut History) {
         let Some(keeper) = self.copies.as_mut().filter(|_| self.load.owns) else { return };
-        for key in RULED.map(key_name) {
+        let mut through = Vec::new();
+        for (number, key) in RULED.map(|number| (number, key_name(number))) {
             let Some((_, read)) = keeper.owned.get(moment(at), &key) else { continue };
             let read = u64::from_le_bytes(*read);
             *values += 1;
             let wrote = (self.chance.u32(..3) == 0).then_some(*values);
+            let has_ttl = wrote.is_some() && self.chance.u32(..TTL_ONE_IN) == 0;
             if let Some(value) = wrote {
-                assert_eq!(keeper.owned.write(moment(at), &key, &value.to_le_bytes()), Wrote::Here);
+                let write = if has_ttl { Owned::write_with_ttl } else { Owned::write };
+                let outcome = write(&mut keeper.owned, moment(at), &key, &value.to_le_bytes());
+                if has_ttl && outcome == Wrote::Through {
+                    history.cells.used_owned("written with a TTL");
+                    let (ttl_ms, expect) = (self.chance.u32(100..1_200), Expect::Any);
+                    through.push(Did::Put { key: number, value, ttl_ms, expect });
+                    continue;
+                }
+                assert_eq!(outcome, Wrote::Here);
             }
             history.cells.used_owned(if wrote.is_some() { "written" } else { "read" });
             let (shard, agent) =
                 (wire::name::shard(&key, self.layout.shards), keeper.copies.agent());
-            history.owned.push((shard, OwnedUse { agent, key, at, read, wrote }));
+            history.owned.push((shard, OwnedUse { agent, key, at, read, wrote, has_ttl }));
+        }
+        for did in through {
+            self.submit(at, self.want(did));
         }
     }
 

@@ -215,8 +215,11 @@ impl Model {
     /// It was not.
     pub fn shows(&self, used: &Record) -> Result<(), String> {
         let past = self.past.get(&used.did.name()).map_or(&[][..], |past| past);
-        let Saw::Line { value, .. } = used.saw else { return Ok(()) };
         let mut was = during(past, None, (used.invoked, used.replied)).into_iter();
+        let Saw::Line { value, .. } = used.saw else {
+            let error = || format!("a key that exists was read as missing: {used:?}, and {past:?}");
+            return was.any(|was| was.is_none()).then_some(()).ok_or_else(error);
+        };
         // What was evicted is as good as it was, until somebody writes the line or was told that it is gone.
         let told = self.gone.get(&used.did.name()).is_some_and(|told| *told < used.invoked);
         let evicted = self.evicted.get(&used.did.name()).is_some_and(|(at, was)| {

@@ -51,6 +51,8 @@ pub struct OwnedUse {
     pub at: Time,
     pub read: u64,
     pub wrote: Option<u64>,
+    /// True if that write had a TTL.
+    pub has_ttl: bool,
 }
 
 impl Model {
@@ -64,6 +66,7 @@ impl Model {
                 && (it.from..=it.until).contains(&used.at)
         };
         match self.ownerships.iter_mut().find(is) {
+            Some(_) if used.has_ttl => Err(format!("no write-back carries this TTL: {used:?}")),
             Some(owned) if owned.value == used.read => {
                 owned.value = used.wrote.unwrap_or(used.read);
                 Ok(())

@@ -125,8 +125,8 @@ pub enum Did {
     Put { key: u8, value: u64, ttl_ms: u32, expect: Expect },
     /// Read a line.
     Get { key: u8 },
-    /// Read a line to keep a copy of it.
-    Fill { key: u8, agent: [u8; 16], epoch: u64 },
+    /// Read a line to keep a copy of it, or with `keeps_absence` also that it is missing.
+    Fill { key: u8, agent: [u8; 16], epoch: u64, keeps_absence: bool },
     /// Followed the copies that it keeps of a shard.
     Follow { shard: u32, agent: [u8; 16], epoch: u64, dropped: u64, wait_ms: u32 },
     /// Told a new leader that it has no copies of before.
@@ -464,6 +464,9 @@ impl Did {
             }
             Did::Get { .. } | Did::Half { .. } => CacheGet { key: name }.into(),
             Did::Together { .. } => CacheBatch { call, name, writes: payload }.into(),
+            Did::Fill { agent, epoch, keeps_absence: true, .. } => {
+                wire::message::CacheLookup { agent, epoch, key: name }.into()
+            }
             Did::Fill { agent, epoch, .. } => CacheFill { agent, epoch, key: name }.into(),
             Did::Follow { agent, epoch, dropped, wait_ms, .. } => {
                 CacheFollow { agent, epoch, dropped, wait_ms }.into()
@@ -606,7 +609,10 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Saw, Option<Detail<'_>>),
         }
         CacheCopy::KIND => {
             let CacheCopy { version, value, .. } = CacheCopy::decode(body).map_err(malformed)?;
-            Saw::Line { version, value: number(value)? }
+            match version {
+                0 => Saw::Refused(Code::KeyUnknown),
+                _ => Saw::Line { version, value: number(value)? },
+            }
         }
         CacheNews::KIND => {
             let CacheNews { keys, .. } = CacheNews::decode(body).map_err(malformed)?;

@@ -21,7 +21,9 @@ const ALL: &[(&str, &[&str])] = &[
     ("put over a version, for a time", &["done", "version-mismatch", "key-unknown"]),
     ("get", &["line", "key-unknown"]),
     ("fill a copy", &["line", "key-unknown"]),
+    ("look up for near cache", &["line", "key-unknown"]),
     ("poll for invalidations", &["some", "none"]),
+    ("close a near cache", &["none"]),
     ("touch", &["done", "key-unknown"]),
     ("touch for a time", &["done", "key-unknown"]),
     ("count", &["done", "not-a-number"]),
@@ -31,7 +33,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("read a line of two", &["line", "key-unknown"]),
     ("watch keys", &["some", "none", "changes-forgotten"]),
     ("list keys", &["some", "the last"]),
-    ("copy", &["used"]),
+    ("copy", &["used", "absence used", "fetch shared"]),
     ("announce", &["done"]),
     ("own what is expected", &["done", "version-mismatch", "key-unknown"]),
     ("look at a line", &["free", "owned"]),
@@ -39,7 +41,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("put with ownership", &["done"]),
     ("update and own", &["done", "state-full"]),
     ("put, and not own", &["done"]),
-    ("owned line", &["read", "written"]),
+    ("owned line", &["read", "written", "written with a TTL"]),
     ("write back and keep", &["done", "not-owner"]),
     ("write back", &["done", "not-owner"]),
     ("give a line up", &["done", "not-owner"]),
@@ -173,8 +175,8 @@ impl Coverage {
     }
 
     /// A client read a copy that it has.
-    pub fn used_copy(&mut self) {
-        self.add("copy", "used");
+    pub fn used_copy(&mut self, how: &str) {
+        self.add("copy", how);
     }
 
     /// A client read or wrote a line that it owns.
@@ -311,7 +313,9 @@ fn asked_of_lines(did: &Did) -> &'static str {
             (Expect::Version(_), true) => "put over a version, for a time",
         },
         Did::Get { .. } => "get",
+        Did::Fill { keeps_absence: true, .. } => "look up for near cache",
         Did::Fill { .. } => "fill a copy",
+        Did::Follow { epoch: wire::cache::EPOCH_CLOSED, .. } => "close a near cache",
         Did::Follow { .. } => "poll for invalidations",
         Did::Delete { expect, .. } => with(expect == Expect::Any, "delete", "delete a version"),
         Did::Touch { ttl_ms, .. } => with(ttl_ms > 0, "touch for a time", "touch"),
