@@ -107,6 +107,10 @@ compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Va
 compare-test: ## Run the unit tests of harness/compare, which start no server (needs protoc)
 	$(CARGO) test --release $(COMPARE_CRATE)
 
+.PHONY: pair-near
+pair-near: bench-programs ## Compare throughput and failover with and without near caches, measured in turns: ratios
+	$(BENCH) near
+
 .PHONY: crowds
 crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessions fall silent, ten million locks be held (12 GB of memory)
 	$(BENCH) crowds

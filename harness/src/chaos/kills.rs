@@ -1,7 +1,8 @@
 //! How long writes stop when the leader is killed: one shard, so that nobody else's writes hide it.
 //!
 //! The second half of the trials has near caches beside the load. They are a figure of their own, since the next leader waits
-//! for their leases.
+//! for their leases. Those near caches are paused and killed now and then, which costs a whole lease. [`beside_near_caches`]
+//! measures the same with healthy ones.
 
 use super::ChaosError;
 use super::near::NearCaches;
@@ -10,6 +11,7 @@ use super::run::Scratch;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
 use crate::load::{self, Go, LoadConfig, LoadError, LoadReport, Owners, Patience};
 use crate::scenario::{CONTENDED_NAMES, Scenario};
+use client::Client;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -22,6 +24,8 @@ const TRIAL: Duration = Duration::from_millis(4_500);
 const WARMUP: Duration = Duration::from_millis(500);
 /// The leader is killed so long after the load's beginning, and a part of a second by chance.
 const KILL_AFTER: Duration = Duration::from_millis(1_500);
+/// The duration of a trial of [`beside_near_caches`], after its warm-up.
+const TRIAL_SHORT: Duration = Duration::from_millis(2_000);
 /// Between two looks at Ctrl-C.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
@@ -60,7 +64,7 @@ pub fn kills(
         }
         progress(f64::from(number) / f64::from(trials));
         let kill_after = KILL_AFTER + Duration::from_millis(chance.u64(0..1_000));
-        let load = match trial(&mut cluster, kill_after, seed, interrupted) {
+        let load = match trial(&mut cluster, kill_after, &load_config(seed), interrupted) {
             Err(ChaosError::Interrupted) => {
                 scratch.keep = Keep::Nothing;
                 return Err(ChaosError::Interrupted);
@@ -86,17 +90,47 @@ pub fn kills(
     Ok(report)
 }
 
+/// Kills the leader of a cluster with one shard once, while `count` clients read through near caches, and starts it again.
+///
+/// # Errors
+/// [`ChaosError`].
+pub fn beside_near_caches(cluster: &mut Cluster, count: usize) -> Result<LoadReport, ChaosError> {
+    const KEY: &str = "kills/cached";
+    let addresses = cluster.addresses();
+    let connect = |number| {
+        let client = Client::connect(addresses.iter().map(ToString::to_string))?;
+        if number == 0 {
+            client.cache().put(KEY, "x").wait()?;
+        }
+        client.near_cache(1 << 20)
+    };
+    let caches = (0..count).map(connect).collect::<Result<Vec<_>, _>>().map_err(LoadError::from)?;
+    let (config, is_over) =
+        (LoadConfig { measure: TRIAL_SHORT, ..load_config(1) }, AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                // A read may fail while there is no leader.
+                caches.iter().for_each(|near| drop(near.get(KEY)));
+                sleep(LOOK_EVERY);
+            }
+        });
+        let load = trial(cluster, KILL_AFTER, &config, &AtomicBool::new(false));
+        is_over.store(true, Ordering::Relaxed);
+        load
+    })
+}
+
 fn trial(
     cluster: &mut Cluster,
     kill_after: Duration,
-    seed: u64,
+    config: &LoadConfig,
     interrupted: &AtomicBool,
 ) -> Result<LoadReport, ChaosError> {
-    let config = load_config(seed);
     let addresses = cluster.addresses();
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let (stop, config) = (&stop, &config);
+        let stop = &stop;
         let load = scope.spawn(move || {
             load::run(config, &addresses, &mut |_| {
                 let stop = stop.load(Ordering::Relaxed) || interrupted.load(Ordering::Relaxed);
@@ -124,7 +158,6 @@ fn kill(
     after: Duration,
     interrupted: &AtomicBool,
 ) -> Result<u32, ChaosError> {
-    let leader = cluster.wait_leaders()?.leader_of(0).expect("it waited for a leader");
     let until = Instant::now() + after;
     while Instant::now() < until {
         if interrupted.load(Ordering::Relaxed) {
@@ -132,6 +165,8 @@ fn kill(
         }
         sleep(LOOK_EVERY);
     }
+    // Only now, because the leadership may have moved to the node that the last trial restarted.
+    let leader = cluster.wait_leaders()?.leader_of(0).expect("it waited for a leader");
     cluster.kill(leader)?;
     Ok(leader)
 }

@@ -5,6 +5,7 @@ mod bench;
 mod chaos;
 mod existing;
 mod library;
+mod near;
 mod nodes;
 mod crowds;
 mod pair;
@@ -135,6 +136,8 @@ enum Command {
     Pair(PairArguments),
     /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
     Library(library::LibraryArguments),
+    /// Compare throughput and failover with and without near caches, measured in turns.
+    Near(near::NearArguments),
     /// Have very many wait for a lock, hold locks, or fall silent at one moment.
     Crowds(crowds::CrowdsArguments),
     /// Fill queues with far more than the nodes have memory for, restart a node, and drain them.
@@ -441,6 +444,7 @@ pub fn main() -> ExitCode {
         Command::Suite(suite) => suite::suite(suite, words),
         Command::Pair(pair) => pair::pair(pair),
         Command::Library(arguments) => library::library(arguments),
+        Command::Near(arguments) => near::near(arguments),
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
         Command::Restarts(arguments) => restarts::restarts(arguments),

@@ -355,7 +355,11 @@ impl WriteBuffer for Near {
         }
         block_until(Moment::now() + limit, |context| {
             let mut state = self.ownership();
-            if state.is_closed() { Poll::Ready(()) } else { state.add_waiter(context.waker()) }
+            if state.is_closed() {
+                return Poll::Ready(());
+            }
+            state.add_waiter::<()>(context.waker());
+            Poll::Pending
         });
     }
 }

@@ -44,7 +44,9 @@ pub(super) fn run(
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
     match config.scenario {
-        Scenario::NearCache | Scenario::NearCacheOff => near::run(config, addresses, progress),
+        Scenario::NearCache | Scenario::NearCacheOff => {
+            near::run(config, near::Mix::DEFAULT, addresses, progress)
+        }
         Scenario::Invalidation => invalidation::run(config, addresses, progress),
         Scenario::Watch => watch::run(config, addresses, progress),
         _ => unreachable!("it has slots"),

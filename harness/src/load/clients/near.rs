@@ -19,7 +19,7 @@ use crate::zipf::Zipf;
 use client::{Client, Error, NearCache};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use wire::random::Random;
 
 /// What the copies of a near cache may take in all, in bytes.
@@ -28,8 +28,28 @@ pub const NEAR_BYTES_MAX: usize = 16 << 20;
 pub const WRITES_IN_HUNDRED: u64 = 5;
 /// How much more some lines are wanted than others.
 pub const SKEW: f64 = 0.99;
-/// Lines that each agent has read before the load begins, those first that are wanted most: one that has run for long has them.
+/// The number of most popular keys that are preloaded. Each near cache gets the share of them that it would have after a long run.
 const READ_BEFORE: usize = 10_000;
+/// The maximum number of attempts to obtain leases before preloading, 1 ms apart.
+const LEASE_TRIES_MAX: usize = 1_000;
+
+/// The share of writes in a load.
+#[derive(Clone, Copy, Debug)]
+pub struct Mix {
+    /// The number of writes in 1,000 operations.
+    pub writes_in_thousand: u32,
+}
+
+impl Mix {
+    /// The mix of the scenarios `near-cache` and `near-cache-off`.
+    pub const DEFAULT: Mix = Mix { writes_in_thousand: 10 * WRITES_IN_HUNDRED as u32 };
+
+    /// Returns the highest possible hit rate of this many near caches.
+    pub fn hit_rate_max(self, agents: usize) -> f64 {
+        let writes = f64::from(self.writes_in_thousand);
+        (1_000.0 - writes) / (1_000.0 - writes + agents as f64 * writes)
+    }
+}
 
 /// What near caches were good for.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -54,13 +74,13 @@ impl Hits {
 
 /// Hits in all reads, at most, of so many agents.
 pub fn hit_rate_max(agents: usize) -> f64 {
-    let (writes, reads) = (WRITES_IN_HUNDRED as f64, (100 - WRITES_IN_HUNDRED) as f64);
-    reads / (reads + agents as f64 * writes)
+    Mix::DEFAULT.hit_rate_max(agents)
 }
 
 /// What all threads share.
 struct Field<'a> {
     config: &'a LoadConfig,
+    mix: Mix,
     course: Course,
     begun: Instant,
     keys: Names,
@@ -77,8 +97,12 @@ struct Work {
 }
 
 /// Runs it, with near caches or without.
-pub(super) fn run(
+///
+/// # Errors
+/// [`LoadError`].
+pub fn run(
     config: &LoadConfig,
+    mix: Mix,
     addresses: &[SocketAddr],
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
@@ -89,6 +113,7 @@ pub(super) fn run(
     }
     let field = Field {
         config,
+        mix,
         course: Course::default(),
         begun: Instant::now(),
         keys,
@@ -152,10 +177,28 @@ impl Field<'_> {
         })?;
         all(&|at| {
             let Some(near) = &agents[at].1 else { return Ok(()) };
-            let wanted = 0..READ_BEFORE.min(self.config.keys);
-            together(wanted, |key| near.fetch(self.keys.get(key)), |_, line| drop(line))
+            self.preload(near, at, self.mix.hit_rate_max(agents.len()))
         })?;
         Ok(())
+    }
+
+    /// Caches a random `share` of the most popular keys.
+    fn preload(&self, near: &NearCache, agent: usize, share: f64) -> Result<(), Error> {
+        let fetch = |key| near.fetch(self.keys.get(key));
+        // Nothing is cached from a shard before its first lease has arrived.
+        for _ in 0..LEASE_TRIES_MAX {
+            let is_missing = |key: &usize| near.get_cached(self.keys.get(*key as u32)).is_none();
+            let missing: Vec<_> = (0..TOGETHER.min(self.config.keys)).filter(is_missing).collect();
+            if missing.is_empty() {
+                break;
+            }
+            together(missing.into_iter(), fetch, |_, _| ())?;
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let mut chance = Random::new(agent as u64);
+        let popular = 0..READ_BEFORE.min(self.config.keys);
+        let chosen = popular.filter(|_| (chance.below(1_000_000) as f64) < share * 1e6);
+        together(chosen, fetch, |_, _| ())
     }
 
     fn value(&self) -> Vec<u8> {
@@ -167,19 +210,19 @@ impl Field<'_> {
         let (cache, mut work) = (client.cache(), Work::default());
         let mut was_measuring = false;
         while !self.course.is_over() {
-            let (key, writes) =
-                (self.wanted.draw(&mut chance), chance.below(100) < WRITES_IN_HUNDRED);
+            let key = self.wanted.draw(&mut chance);
+            let writes = chance.below(1_000) < u64::from(self.mix.writes_in_thousand);
             let (name, floor) = (self.keys.get(key), self.seen.floor(key));
             let is_measuring = self.course.is_measuring();
             let (begun, mut hit) = (since(self.begun), 0);
             let outcome = if writes {
                 cache.put(name, self.value()).wait().map(Some)
-            } else if let Some(line) = near.and_then(|near| near.copy(name)) {
+            } else if let Some(line) = near.and_then(|near| near.get_cached(name)) {
                 hit = 1;
                 Ok(Some(line.version))
             } else {
-                let read = near.map_or_else(|| cache.get(name), |near| near.fetch(name));
-                read.wait().map(|line| line.map(|line| line.version))
+                let read = near.map_or_else(|| cache.get(name).wait(), |near| near.get(name));
+                read.map(|line| line.map(|line| line.version))
             };
             let ended = since(self.begun);
             work.violations.take(self.judge(key, floor, &outcome, writes));
