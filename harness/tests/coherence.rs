@@ -219,7 +219,11 @@ fn a_new_leader_waits_only_for_dead_agents(cluster: &Cluster, cache: &Cache) {
         closed_ms < 250
     });
     until("an uncopied line is written while others wait", || {
-        let dies = || keep(&agents[0].0.near_cache(1 << 20).expect("it has a thread"), "copied");
+        let dies = || {
+            let (client, near) = agent(cluster);
+            keep(&near, "copied");
+            client.detach();
+        };
         let before = closed();
         dies();
         let others_wait = std::thread::scope(|scope| {
@@ -243,7 +247,7 @@ fn a_new_leader_waits_only_for_dead_agents(cluster: &Cluster, cache: &Cache) {
 
 fn agent(cluster: &Cluster) -> (Client, NearCache) {
     let client = Client::connect(servers(cluster)).expect("the cluster answers");
-    let near = client.near_cache(1 << 20).expect("there is a thread for it");
+    let near = client.near_cache(1 << 20).expect("there is randomness");
     (client, near)
 }
 

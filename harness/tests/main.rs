@@ -15,6 +15,7 @@ mod lines;
 mod locks;
 mod monitoring;
 mod near;
+mod near_async;
 mod networks;
 mod nodes;
 mod outages;

@@ -22,7 +22,7 @@ fn near_caches_read_from_memory_what_the_cluster_would_answer() {
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let connect = || Client::connect(servers(&cluster)).expect("the cluster answers");
     let (one, two) = (connect(), connect());
-    let near = one.near_cache(1 << 20).expect("there is a thread for it");
+    let near = one.near_cache(1 << 20).expect("there is randomness");
     a_copy_is_dropped_before_its_line_is_written(&near, &two);
     lines_that_are_written_together_are_read_so(&near, &two);
     a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(&two, connect());
@@ -77,13 +77,13 @@ fn lines_that_are_written_together_are_read_so(near: &NearCache, other: &Client)
 }
 
 fn a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(other: &Client, dead: Client) {
-    let near = dead.near_cache(1 << 20).expect("there is a thread for it");
+    let near = dead.near_cache(1 << 20).expect("there is randomness");
     // Nobody else keeps a copy of this shard's lines.
     other.cache().put("a", "1").wait().expect("it is written");
     keep(&near, "a");
     // It says nothing any more, as if its process had stopped.
-    drop(near);
     dead.detach();
+    drop(near);
     let begun = Instant::now();
     other.cache().put("a", "2").wait().expect("it is written");
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
@@ -119,7 +119,7 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     let mut cluster = Cluster::start(three_nodes("prices")).expect("three nodes start");
     let connect = || Client::connect(servers(&cluster)).expect("the cluster answers");
     let (shop, office) = (connect(), connect());
-    let near = shop.near_cache(1 << 20).expect("there is a thread for it");
+    let near = shop.near_cache(1 << 20).expect("there is randomness");
     let by_hand = Arc::new(ByHand::new(&shop));
     let changes = shop.cache().watch("price/").wait().expect("the cluster answers");
     let (lets_go, held) = channel::<()>();

@@ -4,6 +4,7 @@ mod admin;
 mod backup;
 mod calls;
 mod fake;
+mod futures;
 mod give_backs;
 mod io;
 mod leases;

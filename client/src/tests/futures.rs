@@ -1,0 +1,67 @@
+//! The library's futures do not block, even when they hold the client's last handle.
+
+use super::fake::{Act, Fake, refuse};
+use super::{connect, eventually};
+use crate::Client;
+use crate::core::Phase;
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+use wire::Code;
+use wire::message::{CacheFill, CacheLookup, SessionClose};
+
+/// Checks that `end` returns while the session is still being closed, and that the client then stops.
+fn returns_before_the_client_stops(end: impl Fn(Client)) {
+    let fake = Fake::new(1, 1);
+    fake.rule(|seen| if seen.kind == SessionClose::KIND { Act::Swallow } else { Act::Serve });
+    // On a busy machine, the shutdown may time out before this thread looks.
+    eventually("it returns first", || {
+        let client = connect(&fake);
+        client.cache().put("k", "v").wait().unwrap();
+        let shared = Arc::clone(client.handle.shared());
+        let phase = || shared.with(|inner, _| inner.core.phase());
+        end(client);
+        let returned_in = phase();
+        eventually("the client stops", || phase() == Phase::Gone);
+        returned_in == Phase::Leaving
+    });
+}
+
+/// Drops the client, and polls the future to its end.
+fn finish(future: impl Future, client: Client) {
+    drop(client);
+    let (mut future, mut context) = (pin!(future), Context::from_waker(Waker::noop()));
+    eventually("it completes", || future.as_mut().poll(&mut context).is_ready());
+}
+
+#[test]
+fn a_future_that_completes_with_the_last_handle_does_not_wait_for_the_shutdown() {
+    returns_before_the_client_stops(|client| finish(client.cache().get("k"), client));
+    returns_before_the_client_stops(|client| finish(client.cache().put("k", "w"), client));
+    returns_before_the_client_stops(|client| finish(client.cache().delete("k"), client));
+    returns_before_the_client_stops(|it| finish(it.cache().get_or_fill("k", Duration::ZERO), it));
+}
+
+#[test]
+fn a_future_that_is_dropped_with_the_last_handle_does_not_wait_for_the_shutdown() {
+    fn cancel(future: impl Future, client: Client) {
+        drop((client, future));
+    }
+    returns_before_the_client_stops(|client| cancel(client.cache().get("k"), client));
+    returns_before_the_client_stops(|it| cancel(it.cache().get_or_fill("k", Duration::ZERO), it));
+}
+
+#[test]
+fn a_near_cache_falls_back_to_the_request_that_older_nodes_know() {
+    let fake = Fake::new(1, 1);
+    let near = connect(&fake).near_cache(1 << 20).unwrap();
+    fake.rule(|seen| match seen.kind {
+        CacheLookup::KIND => refuse(Code::UnknownKind),
+        CacheFill::KIND => refuse(Code::KeyUnknown),
+        _ => Act::Swallow,
+    });
+    assert_eq!((near.get("a"), near.get("a")), (Ok(None), Ok(None)));
+    assert_eq!((fake.seen(CacheLookup::KIND).len(), fake.seen(CacheFill::KIND).len()), (1, 2));
+}
