@@ -348,6 +348,17 @@ impl PeerOutbox {
         self.outbox.to(self.places[at])
     }
 
+    /// Appends a copy of the last `bytes` that wait for node `from` to the buffer of node `to`.
+    pub fn repeat(&mut self, from: u32, to: u32, bytes: usize) {
+        assert!(from != to, "a frame is copied to another peer");
+        self.to(to);
+        let places = [from, to].map(|node| {
+            self.places[self.peers.binary_search(&node).expect("it has a buffer")] as usize
+        });
+        let [source, target] = self.outbox.buffers.get_disjoint_mut(places).expect("they differ");
+        target.extend_from_slice(&source[source.len() - bytes..]);
+    }
+
     /// As [`Outbox::drain`].
     pub fn drain(&mut self, mut each: impl FnMut(u32, &mut Vec<u8>)) {
         let met = &self.met;
@@ -420,6 +431,18 @@ mod tests {
         assert_eq!(seen, [(3, 2), (u32::MAX, 2), (1, 3), (100_000_000, 2)]);
         assert!(outbox.outbox.is_empty());
         assert_eq!(outbox.outbox.buffers.len(), 4, "there are as many buffers as peers");
+    }
+
+    #[test]
+    fn a_repeated_frame_follows_what_waited_for_its_peer() {
+        let mut outbox = PeerOutbox::default();
+        outbox.to(7).extend([1, 2, 3]);
+        outbox.to(9).push(4);
+        outbox.repeat(7, 9, 2);
+        outbox.repeat(9, 2, 2);
+        let mut seen = Vec::new();
+        outbox.drain(|node, bytes| seen.push((node, bytes.clone())));
+        assert_eq!(seen, [(7, [1, 2, 3].to_vec()), (9, [4, 2, 3].to_vec()), (2, [2, 3].to_vec())]);
     }
 
     #[test]

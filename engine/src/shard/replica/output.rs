@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::effects::Note;
 use crate::ids::Position;
-use crate::raft::{Hold, Persist};
+use crate::raft::{Hold, Outgoing, Persist};
 use crate::shard::step::Step;
 use crate::wal::{Journal, Record};
 use alloc::vec::Vec;
@@ -34,22 +34,8 @@ impl Replica {
             );
             self.raft.on_appended(position);
         }
-        for message in out.messages.drain(..) {
-            match message.hold {
-                // Nothing that it waits for is left to sync.
-                Hold::AfterSync
-                    if step.shared.journal.appended() <= step.shared.journal.synced() =>
-                {
-                    self.encode(&message.body, step.effects.peers.to(message.to.0));
-                }
-                Hold::Now => self.encode(&message.body, step.effects.peers.to(message.to.0)),
-                Hold::AfterSync => {
-                    let mut frame = Vec::new();
-                    self.encode(&message.body, &mut frame);
-                    step.shared.held.hold(step.shared.journal.appended(), message.to, frame);
-                }
-            }
-        }
+        self.send(step, &out.messages);
+        out.messages.clear();
         for event in out.events.drain(..) {
             step.effects.notes.push(Note::of_raft(self.group, event));
         }
@@ -57,6 +43,30 @@ impl Replica {
         step.shared.out = out;
         if wanted.is_some() {
             self.offer_snapshot(step);
+        }
+    }
+
+    /// Followers that keep up get identical appends, so a repeated message is copied instead of encoded and checksummed again.
+    fn send(&self, step: &mut Step<'_>, messages: &[Outgoing]) {
+        let (appended, synced) = (step.shared.journal.appended(), step.shared.journal.synced());
+        let peers = &mut step.effects.peers;
+        let mut previous: Option<(&Outgoing, usize)> = None;
+        for message in messages {
+            if message.hold == Hold::AfterSync && appended > synced {
+                let mut frame = Vec::new();
+                self.encode(&message.body, &mut frame);
+                step.shared.held.hold(appended, message.to, frame);
+            } else if let Some((sent, bytes)) = previous
+                && sent.to != message.to
+                && sent.body == message.body
+            {
+                peers.repeat(sent.to.0, message.to.0, bytes);
+            } else {
+                let buffer = peers.to(message.to.0);
+                let start = buffer.len();
+                self.encode(&message.body, buffer);
+                previous = Some((message, buffer.len() - start));
+            }
         }
     }
 
