@@ -15,7 +15,7 @@ pub const STAGED_BYTES_MAX: usize = 4 << 20;
 /// Requests beside those that give something back: release, acknowledge, nack, close.
 pub const STAGED_RESERVED: usize = 256;
 /// Log that a group keeps in memory for followers that lag a little, in bytes. One that lags further
-/// gets a snapshot.
+/// gets a snapshot. The log is trimmed to this size in steps, so it may be about 6 % larger.
 pub const LOG_KEPT_BYTES_MAX: usize = 1 << 20;
 /// Log that a leader keeps in memory while a follower that answers is being caught up, in bytes.
 pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;

@@ -10,6 +10,9 @@ use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Elapsed, Time};
 use wire::{Kind, peer};
 
+/// The log in memory is trimmed once it exceeds its limit by this fraction of the limit.
+const LOG_SLACK_DIVISOR: usize = 16;
+
 impl Raft {
     /// Appends an entry to the log in memory; it leaves with the next [`Raft::flush`]. `time` is the
     /// group's replicated clock, which never goes back: a lower one is raised to the last entry's.
@@ -248,7 +251,8 @@ impl Raft {
         }
         self.applied = index;
         let held = self.log.bytes_after(self.log.first_index().prev());
-        if held <= self.limits.log_kept as u64 {
+        // Trimming searches cold memory, so it waits until a worthwhile amount can go.
+        if held <= (self.limits.log_kept + self.limits.log_kept / LOG_SLACK_DIVISOR) as u64 {
             return;
         }
         let emitted = self.durability.emitted();
