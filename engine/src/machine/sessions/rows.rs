@@ -18,8 +18,12 @@ use crate::secret::Secret;
 use crate::time::{Duration, Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::bytes::u64_at;
 use wire::limits::{SESSION_ENDED_MS, WINDOW_WAITS_MAX};
 use wire::{Call, Code};
+
+/// The number of recent callers that a shard remembers: one for each value of a byte.
+const RECENT: usize = 256;
 
 /// Every session, and the ids of those that ended last.
 pub(super) struct Sessions {
@@ -31,8 +35,9 @@ pub(super) struct Sessions {
     pub(super) apart: usize,
     /// How many ended without being closed, since the start: no state.
     expired: u64,
-    /// Who made the last call: often the next one is of the same session. A slot, which decides nothing.
-    last: u32,
+    /// The slots of recent callers, by [`recent_place`]. A hit saves the keyed hash and two cache misses. Each is verified against
+    /// its row, so colliding ids only fall back to the table.
+    recent: Box<[u32; RECENT]>,
     /// Empty from [`Level::BOUNDED`] on.
     pub(super) ended: EndedIds,
     /// The level at which the snapshot that is being made was begun.
@@ -114,22 +119,31 @@ impl Sessions {
             over: 0,
             apart: 0,
             expired: 0,
-            last: NIL,
+            recent: Box::new([NIL; RECENT]),
             ended: EndedIds::default(),
             walk_level: Level::OLDEST,
         }
     }
 
-    /// Whether this session, which has not ended, made the last call.
-    fn is_last(&self, id: SessionId) -> bool {
-        let last = self.table.get(self.last);
-        last.is_some_and(|session| session.id == id && session.state == SessionState::Lives)
+    /// The slot of a session that has not ended, if it is among the recent callers.
+    #[inline]
+    fn find_recent(&self, id: SessionId) -> Option<u32> {
+        let slot = self.recent[recent_place(id)];
+        let session = self.table.get(slot)?;
+        (session.id == id && session.state == SessionState::Lives).then_some(slot)
     }
 
     /// How many live.
     fn living(&self) -> usize {
         self.table.len() - self.over
     }
+}
+
+/// A session's index among the recent callers: the top byte of a multiplicative hash.
+#[inline]
+fn recent_place(id: SessionId) -> usize {
+    let folded = u64_at(&id.0, 0) ^ u64_at(&id.0, 8);
+    (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - u8::BITS)) as usize
 }
 
 // ---- What services ask, and what they give to sessions and take from them ----
@@ -222,11 +236,11 @@ impl Ledger {
     /// The same, of who calls.
     #[inline]
     pub(in crate::machine) fn find_caller(&mut self, id: SessionId) -> Option<u32> {
-        let slot = match self.sessions.is_last(id) {
-            true => self.sessions.last,
-            false => self.find_session(id)?,
-        };
-        self.sessions.last = slot;
+        if let Some(slot) = self.sessions.find_recent(id) {
+            return Some(slot);
+        }
+        let slot = self.find_session(id)?;
+        self.sessions.recent[recent_place(id)] = slot;
         Some(slot)
     }
 
