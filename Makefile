@@ -151,6 +151,12 @@ cost: ## Count the instructions of each operation in the engine and the library 
 	$(CARGO) build --release -p simulator -p client --bin tercet-cost --example library_cost
 	.ci/cost
 
+.PHONY: cost-scale
+cost-scale: ## Compare those instructions at 1,000 and 10 million keys or locks, and at 10 and 10,000 connections (needs valgrind and 4 GB of memory)
+	$(call need,valgrind)
+	$(CARGO) build --release -p simulator --bin tercet-cost
+	.ci/cost-scale
+
 .PHONY: micro
 micro: ## Time hits in a near cache, and the pieces of wire and of the pure core, each alone (QUICK=1: coarser, in a minute)
 	$(CARGO) bench -p client --bench near

@@ -1,4 +1,5 @@
-//! `tercet-cost`: runs operations of one kind on one engine, so that callgrind can count their instructions. See `make cost`.
+//! `tercet-cost`: runs operations of one kind on one engine, so that callgrind can count their instructions. See `make cost`
+//! and `make cost-scale`.
 
 use clap::{Parser, ValueEnum};
 use engine::effects::Effects;
@@ -10,6 +11,7 @@ use engine::secret::Secret;
 use engine::time::{Duration, Time};
 use engine::timing::{Observed, Traced};
 use std::ops::Range;
+use std::process::Command;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::*;
@@ -32,6 +34,28 @@ struct Args {
     /// The number of iterations for each step of the operation.
     #[arg(long)]
     rounds: u64,
+    #[command(flatten)]
+    size: Size,
+    /// Warms up, and then turns on the instrumentation of a callgrind that was started with `--instr-atstart=no`.
+    #[arg(long)]
+    late_start: bool,
+}
+
+/// The size of the state that the operations run on.
+#[derive(clap::Args, Clone, Copy)]
+struct Size {
+    /// The number of cache keys. Operations visit them in a scattered order.
+    #[arg(long, default_value_t = 4_096, value_parser = clap::value_parser!(u64).range(1..))]
+    keys: u64,
+    /// The number of locks that stay held during the operations. A shard has room for 1 million.
+    #[arg(long, default_value_t = 0)]
+    locks: u64,
+    /// The number of connections, each with its own session.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..))]
+    connections: u64,
+    /// The number of shards.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    shards: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -56,12 +80,16 @@ enum Operation {
 
 /// Slow requests are looked for, as in `tercetd`. None here is.
 const SLOW_AFTER: std::time::Duration = std::time::Duration::from_millis(500);
-/// Clients, each with a connection and a session.
-const CLIENTS: u64 = 64;
 /// How many operations in a row are the same client's: what it has under way at once.
 const DEPTH: u64 = 16;
-/// Names that operations go round.
+/// The number of lock names that operations cycle through.
 const NAMES: u64 = 4_096;
+/// The distance between the keys of consecutive operations. It is prime, so that every key is visited.
+const KEY_STRIDE: u64 = 2_654_435_761;
+/// Operations per event loop iteration while the state is filled.
+const FILL_BATCH: u64 = 512;
+/// Operations before a late start: enough to use each of 10,000 connections, and to fill the history of cache changes.
+const WARM_UP: u64 = 200_000;
 /// Locks that all clients want, each of them one.
 const LINES: u64 = 4;
 /// Messages that are sent together: in no group, and each in another.
@@ -76,18 +104,17 @@ struct Node {
     engine: Engine,
     effects: Box<Effects>,
     now: Time,
+    size: Size,
     /// By client: the sequence of its last call.
     sequences: Vec<u64>,
     frame: Vec<u8>,
 }
 
 fn main() {
-    let Args { operation, batch, rounds } = Args::parse();
-    let mut node = Node::new();
-    for number in 0..NAMES {
-        node.put(number);
-    }
-    node.answers();
+    let Args { operation, batch, rounds, size, late_start } = Args::parse();
+    let mut node = Node::new(size);
+    node.fill(size.keys, Node::put);
+    node.fill(size.locks, |node, number| node.acquire(number, &name("held", number)));
     if let Operation::Line | Operation::WatchedLine = operation {
         assert_eq!(
             batch, 1,
@@ -95,35 +122,79 @@ fn main() {
         );
         return node.go_round(rounds, operation == Operation::WatchedLine);
     }
-    for round in 0..rounds {
-        let numbers = round * batch..(round + 1) * batch;
-        match operation {
-            Operation::Put => numbers.for_each(|number| node.put(number)),
-            Operation::Get => numbers.for_each(|number| node.get(number)),
-            Operation::Lock => {
-                numbers.clone().for_each(|number| node.acquire(number));
-                let fences: Vec<u64> = node.answers().iter().map(token).collect();
-                assert_eq!(fences.len() as u64, batch, "each lock is granted");
-                numbers.zip(fences).for_each(|(number, fence)| node.release(number, fence));
-            }
-            Operation::Queue => {
-                numbers.clone().for_each(|number| node.push(number));
-                node.answers();
-                numbers.clone().for_each(|number| node.pop(number));
-                let taken: Vec<(u64, u32)> = node.answers().iter().map(delivery).collect();
-                assert_eq!(taken.len() as u64, batch, "each message is delivered");
-                numbers.zip(taken).for_each(|(number, message)| node.ack(number, message));
-            }
-            Operation::Messages => node.pass_messages(numbers, LOOSE_MESSAGES, false),
-            Operation::Groups => node.pass_messages(numbers, GROUPS_MESSAGES, true),
-            Operation::Line | Operation::WatchedLine => unreachable!("it went round"),
+    let first = if late_start { WARM_UP / batch } else { 0 };
+    for round in 0..first + rounds {
+        if late_start && round == first {
+            start_instrumentation();
         }
-        assert_eq!(node.answers().len() as u64, batch, "each call is answered");
+        node.run(operation, round * batch..(round + 1) * batch);
     }
 }
 
+/// Asks the callgrind that runs this process to start counting.
+fn start_instrumentation() {
+    let mut control = Command::new("callgrind_control");
+    control.args(["--instr=on", &std::process::id().to_string()]);
+    let mut control = control.spawn().expect("callgrind_control is installed with valgrind");
+    // Valgrind polls for commands only while the program runs, so this must not block.
+    let status = loop {
+        if let Some(status) = control.try_wait().expect("it is this process's child") {
+            break status;
+        }
+    };
+    assert!(status.success(), "--late-start needs callgrind");
+}
+
 impl Node {
-    fn new() -> Node {
+    /// Runs one batch of operations.
+    fn run(&mut self, operation: Operation, numbers: Range<u64>) {
+        let batch = numbers.end - numbers.start;
+        match operation {
+            Operation::Put => numbers.for_each(|number| self.put(number)),
+            Operation::Get => numbers.for_each(|number| self.get(number)),
+            Operation::Lock => {
+                numbers.clone().for_each(|it| self.acquire(it, &name("locks", it % NAMES)));
+                let fences: Vec<u64> = self.answers().iter().map(token).collect();
+                assert_eq!(fences.len() as u64, batch, "each lock is granted");
+                numbers.zip(fences).for_each(|(number, fence)| self.release(number, fence));
+            }
+            Operation::Queue => {
+                numbers.clone().for_each(|number| self.push(number));
+                self.answers();
+                numbers.clone().for_each(|number| self.pop(number));
+                let taken: Vec<(u64, u32)> = self.answers().iter().map(delivery).collect();
+                assert_eq!(taken.len() as u64, batch, "each message is delivered");
+                numbers.zip(taken).for_each(|(number, message)| self.ack(number, message));
+            }
+            Operation::Messages => self.pass_messages(numbers, LOOSE_MESSAGES, false),
+            Operation::Groups => self.pass_messages(numbers, GROUPS_MESSAGES, true),
+            Operation::Line | Operation::WatchedLine => unreachable!("it went round"),
+        }
+        assert_eq!(self.answers().len() as u64, batch, "each call is answered");
+    }
+
+    /// Sends `count` requests in batches, and discards the replies.
+    fn fill(&mut self, count: u64, request: impl Fn(&mut Node, u64)) {
+        for number in 0..count {
+            request(self, number);
+            if (number + 1) % FILL_BATCH == 0 {
+                self.answers();
+            }
+        }
+        self.answers();
+    }
+
+    /// Calls the engine. `.ci/cost-scale` counts only the instructions inside this function.
+    #[inline(never)]
+    fn in_engine(&mut self, call: impl FnOnce(&mut Engine, Time, &mut Effects)) {
+        call(&mut self.engine, self.now, &mut self.effects);
+    }
+
+    fn on(&mut self, input: Input<'_>) {
+        self.in_engine(|engine, now, effects| engine.on(now, input, effects));
+    }
+
+    fn new(size: Size) -> Node {
         let blank = vec![0; usize::try_from(SEGMENT_BYTES).expect("it is small")];
         let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
         let disk = Disk {
@@ -134,12 +205,13 @@ impl Node {
             snapshot: &mut |_, _, _| false,
         };
         let (now, mut effects) = (Time(1_000_000_000), Box::<Effects>::default());
-        let engine = Engine::open(config(), now, disk, &mut effects).expect("the disk is blank");
-        let sequences = vec![0; CLIENTS as usize];
-        let mut node = Node { engine, effects, now, sequences, frame: Vec::new() };
+        let engine =
+            Engine::open(config(size), now, disk, &mut effects).expect("the disk is blank");
+        let sequences = vec![0; size.connections as usize];
+        let mut node = Node { engine, effects, now, size, sequences, frame: Vec::new() };
         for _ in 0..TICKS_MAX {
             node.now = node.now + Duration::from_millis(10);
-            node.engine.on(node.now, Input::Tick, &mut node.effects);
+            node.on(Input::Tick);
             node.answers();
         }
         let levels = node.engine.shards().iter().map(|shard| shard.state().level());
@@ -147,42 +219,60 @@ impl Node {
             levels.min() == Some(Level::NEWEST),
             "operations are counted as this build does them"
         );
-        for client in 0..CLIENTS {
+        for client in 0..size.connections {
             let number = client * DEPTH;
-            let conn = conn(number);
-            node.engine.on(
-                node.now,
-                Input::Opened { conn, request: 0, version: PROTOCOL_MAX },
-                &mut node.effects,
-            );
-            let open = SessionOpen { session: session(number), ttl_ms: 600_000 };
-            node.send(number, SessionOpen::KIND, |b| open.encode(b));
+            node.on(Input::Opened { conn: node.conn(number), request: 0, version: PROTOCOL_MAX });
+            let open = SessionOpen { session: session(client), ttl_ms: 600_000 };
+            for shard in 0..size.shards {
+                node.send_to(shard, number, SessionOpen::KIND, |b| open.encode(b));
+            }
+            node.answers();
         }
-        node.answers();
         node
     }
 
-    fn send(&mut self, number: u64, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
-        self.frame.clear();
-        wire::frame(&mut self.frame, &Header::new(kind, number), body);
-        let frame = wire::split(&self.frame, FRAME_BYTES_MAX);
+    /// Sends a request to the shard of `name`.
+    fn send(&mut self, name: &[u8], number: u64, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+        let shards = self.size.shards;
+        let shard = if shards == 1 { 0 } else { wire::name::shard(name, shards) };
+        self.send_to(shard, number, kind, body);
+    }
+
+    fn send_to(&mut self, shard: u32, number: u64, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+        let mut bytes = std::mem::take(&mut self.frame);
+        bytes.clear();
+        wire::frame(&mut bytes, &Header { shard, ..Header::new(kind, number) }, body);
+        let frame = wire::split(&bytes, FRAME_BYTES_MAX);
         let frame = frame.expect("it was encoded").expect("whole");
-        let (header, body) = (frame.header, frame.body);
-        let input = Input::Frame { conn: conn(number), header, body };
-        self.engine.on(self.now, input, &mut self.effects);
+        self.on(Input::Frame { conn: self.conn(number), header: frame.header, body: frame.body });
+        self.frame = bytes;
+    }
+
+    /// The client that an operation belongs to.
+    fn client(&self, number: u64) -> u64 {
+        number / DEPTH % self.size.connections
+    }
+
+    fn conn(&self, number: u64) -> ConnId {
+        ConnId { index: self.client(number) as u32, generation: 1 }
+    }
+
+    fn key(&self, number: u64) -> Vec<u8> {
+        name("cache", number * KEY_STRIDE % self.size.keys)
     }
 
     /// The session of an operation's client, and the number of its next call.
     fn stamp(&mut self, number: u64) -> ([u8; 16], u64) {
-        let sequence = &mut self.sequences[client(number) as usize];
+        let client = self.client(number);
+        let sequence = &mut self.sequences[client as usize];
         *sequence += 1;
-        (session(number), *sequence)
+        (session(client), *sequence)
     }
 
     fn put(&mut self, number: u64) {
         let (session, sequence) = self.stamp(number);
         let (answered_below, version, ttl_ms, expect) = (sequence, 0, 0, Expect::Any);
-        let (key, value) = (&name("cache", number)[..], &PAYLOAD[..]);
+        let (key, value) = (&self.key(number)[..], &PAYLOAD[..]);
         let put = CachePut {
             call: Call { session, sequence, answered_below },
             version,
@@ -191,18 +281,17 @@ impl Node {
             key,
             value,
         };
-        self.send(number, CachePut::KIND, |b| put.encode(b));
+        self.send(key, number, CachePut::KIND, |b| put.encode(b));
     }
 
     fn get(&mut self, number: u64) {
-        let key = &name("cache", number)[..];
-        self.send(number, CacheGet::KIND, |b| CacheGet { key }.encode(b));
+        let key = &self.key(number)[..];
+        self.send(key, number, CacheGet::KIND, |b| CacheGet { key }.encode(b));
     }
 
-    fn acquire(&mut self, number: u64) {
+    fn acquire(&mut self, number: u64, name: &[u8]) {
         let (session, sequence) = self.stamp(number);
         let (answered_below, wait_ms, lease_ms, mode) = (sequence, 0, 0, LockMode::Exclusive);
-        let name = &name("locks", number)[..];
         let acquire = LockAcquire {
             call: Call { session, sequence, answered_below },
             wait_ms,
@@ -210,29 +299,29 @@ impl Node {
             mode,
             name,
         };
-        self.send(number, LockAcquire::KIND, |b| acquire.encode(b));
+        self.send(name, number, LockAcquire::KIND, |b| acquire.encode(b));
     }
 
     fn release(&mut self, number: u64, fence: u64) {
         let (session, sequence) = self.stamp(number);
-        let name = &name("locks", number)[..];
+        let name = &name("locks", number % NAMES)[..];
         let release =
             LockRelease { call: Call { session, sequence, answered_below: sequence }, fence, name };
-        self.send(number, LockRelease::KIND, |b| release.encode(b));
+        self.send(name, number, LockRelease::KIND, |b| release.encode(b));
     }
 
     /// Has each lock go from hand to hand: with each turn somebody releases one, and stands in its line anew.
     fn go_round(&mut self, turns: u64, watched: bool) {
-        for client in 0..CLIENTS {
+        for client in 0..self.size.connections {
             self.stand_in_line(client, watched);
         }
-        let mut fences = vec![0; CLIENTS as usize];
+        let mut fences = vec![0; self.size.connections as usize];
         for turn in 0..turns {
             for answer in self.answers() {
-                fences[client(answer.0) as usize] = token(&answer);
+                fences[self.client(answer.0) as usize] = token(&answer);
             }
             // Clients are served in the order in which they came.
-            let holder = turn % CLIENTS;
+            let holder = turn % self.size.connections;
             let fence = fences[holder as usize];
             assert!(fence > 0, "it was granted the lock");
             self.release_line(holder, fence);
@@ -251,7 +340,7 @@ impl Node {
         let call = Call { session, sequence, answered_below };
         #[rustfmt::skip]
         let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
-        self.send(number, LockAcquireIn::KIND, |b| acquire.encode(b));
+        self.send(name, number, LockAcquireIn::KIND, |b| acquire.encode(b));
     }
 
     fn release_line(&mut self, client: u64, fence: u64) {
@@ -259,7 +348,9 @@ impl Node {
         let (session, sequence) = self.stamp(number);
         let name = &name("lines", client % LINES)[..];
         let call = Call { session, sequence, answered_below: sequence };
-        self.send(number + 1, LockRelease::KIND, |b| LockRelease { call, fence, name }.encode(b));
+        self.send(name, number + 1, LockRelease::KIND, |b| {
+            LockRelease { call, fence, name }.encode(b)
+        });
     }
 
     fn push(&mut self, number: u64) {
@@ -271,7 +362,7 @@ impl Node {
             name,
             payload: &PAYLOAD,
         };
-        self.send(number, QueuePush::KIND, |b| push.encode(b));
+        self.send(name, number, QueuePush::KIND, |b| push.encode(b));
     }
 
     fn pop(&mut self, number: u64) {
@@ -284,14 +375,14 @@ impl Node {
             visibility_ms,
             name,
         };
-        self.send(number, QueuePop::KIND, |b| pop.encode(b));
+        self.send(name, number, QueuePop::KIND, |b| pop.encode(b));
     }
 
     fn ack(&mut self, number: u64, (id, delivery): (u64, u32)) {
         let (session, sequence) = self.stamp(number);
         let (answered_below, name) = (sequence, &name("queue", number % 64)[..]);
         let ack = QueueAck { call: Call { session, sequence, answered_below }, id, delivery, name };
-        self.send(number, QueueAck::KIND, |b| ack.encode(b));
+        self.send(name, number, QueueAck::KIND, |b| ack.encode(b));
     }
 
     /// Has each operation send so many messages to one queue, receive as many, and acknowledge them. The last turn is not ended.
@@ -305,7 +396,7 @@ impl Node {
                 Draft { group, ..Draft::of(&PAYLOAD) }.write(&mut rows);
             }
             let send = QueueSend { call: self.call(number), version: 0, name, drafts: &rows };
-            self.send(number, QueueSend::KIND, |b| send.encode(b));
+            self.send(name, number, QueueSend::KIND, |b| send.encode(b));
         }
         self.answers();
         for number in numbers {
@@ -314,7 +405,7 @@ impl Node {
             let (wait_ms, visibility_ms, ahead, overflow) = (0, 30_000, 0, 0);
             #[rustfmt::skip]
             let receive = QueueReceive { call, wait_ms, visibility_ms, most, side, fill, ahead, overflow, name };
-            self.send(number, QueueReceive::KIND, |b| receive.encode(b));
+            self.send(name, number, QueueReceive::KIND, |b| receive.encode(b));
         }
         for (number, body) in self.answers() {
             rows.clear();
@@ -325,7 +416,7 @@ impl Node {
             assert_eq!(rows.len(), messages as usize * Receipt::BYTES, "each is delivered");
             let (call, how) = (self.call(number), Settlement::Ack);
             let settle = QueueSettle { call, time_ms: 0, how, name, receipts: &rows };
-            self.send(number, QueueSettle::KIND, |b| settle.encode(b));
+            self.send(name, number, QueueSettle::KIND, |b| settle.encode(b));
         }
     }
 
@@ -339,13 +430,12 @@ impl Node {
     fn answers(&mut self) -> Vec<(u64, Vec<u8>)> {
         self.now = self.now + Duration::from_micros(100);
         loop {
-            self.engine.end_turn(self.now, &mut self.effects);
+            self.in_engine(Engine::end_turn);
             for slot in std::mem::take(&mut self.effects.segments) {
-                self.engine.on(self.now, Input::SegmentReady { slot }, &mut self.effects);
+                self.on(Input::SegmentReady { slot });
             }
             let Some(write) = self.effects.write.take() else { break };
-            let synced = Input::Synced { position: write.position };
-            self.engine.on(self.now, synced, &mut self.effects);
+            self.on(Input::Synced { position: write.position });
         }
         let mut answers = Vec::new();
         self.effects.clients.drain(|_, bytes| {
@@ -377,33 +467,22 @@ fn delivery((_, body): &(u64, Vec<u8>)) -> (u64, u32) {
     (delivery.id, delivery.delivery)
 }
 
-/// Whose operation it is.
-fn client(number: u64) -> u64 {
-    number / DEPTH % CLIENTS
-}
-
-fn conn(number: u64) -> ConnId {
-    ConnId { index: client(number) as u32, generation: 1 }
-}
-
-fn session(number: u64) -> [u8; 16] {
-    (client(number) as u128 + 1)
-        .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
-        .to_le_bytes()
+fn session(client: u64) -> [u8; 16] {
+    (u128::from(client) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_le_bytes()
 }
 
 fn name(namespace: &str, number: u64) -> Vec<u8> {
-    format!("{namespace}/{:08}", number % NAMES).into_bytes()
+    format!("{namespace}/{number:08}").into_bytes()
 }
 
-fn config() -> EngineConfig {
+fn config(size: Size) -> EngineConfig {
     let incarnation = Incarnation([1; 16]);
     EngineConfig {
         cluster: ClusterId([7; 16]),
         node: NodeId(1),
         engine: 0,
         engines: 1,
-        shards: 1,
+        shards: size.shards,
         replication: 3,
         founders: vec![Founder { node: NodeId(1), incarnation, address: "node:7400".into() }],
         nodes: Vec::new(),
@@ -421,7 +500,8 @@ fn config() -> EngineConfig {
         balance_after: Duration::from_secs(5),
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT_BYTES,
-        segments_max: 12,
-        cache_bytes_max: 64 << 20,
+        // Large enough that no run needs a snapshot or an eviction.
+        segments_max: 4_096,
+        cache_bytes_max: (size.keys * 512).max(64 << 20),
     }
 }
