@@ -139,7 +139,8 @@ fn each_service_level_target_is_missed_by_its_own_measurement() {
         missed.map(|it| format!("{}; {}", it.target, it.measured)).collect::<Vec<_>>()
     };
     assert_eq!(missed(|_| {}), [""; 0]);
-    let cases: [(fn(&mut Report), &str); 9] = [
+    type Spoil = fn(&mut Report);
+    let cases: [(Spoil, &str); 9] = [
         (
             |it| it.scenarios[3].ops_per_s = 9_999.0,
             "10,000 operations/s; 9,999/s, queue via library",
