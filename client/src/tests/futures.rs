@@ -2,8 +2,8 @@
 
 use super::fake::{Act, Fake, refuse};
 use super::{connect, eventually};
-use crate::Client;
 use crate::core::Phase;
+use crate::{Cache, Client};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,28 +29,33 @@ fn returns_before_the_client_stops(end: impl Fn(Client)) {
     });
 }
 
-/// Drops the client, and polls the future to its end.
-fn finish(future: impl Future, client: Client) {
-    drop(client);
-    let (mut future, mut context) = (pin!(future), Context::from_waker(Waker::noop()));
+/// Returns a future that holds the client's last handle.
+fn last<F: Future>(client: Client, call: impl FnOnce(&Cache) -> F) -> F {
+    call(&client.cache())
+}
+
+/// Polls such a future to its end.
+fn finish<F: Future>(client: Client, call: impl FnOnce(&Cache) -> F) {
+    let (mut future, mut context) = (pin!(last(client, call)), Context::from_waker(Waker::noop()));
     eventually("it completes", || future.as_mut().poll(&mut context).is_ready());
 }
 
 #[test]
 fn a_future_that_completes_with_the_last_handle_does_not_wait_for_the_shutdown() {
-    returns_before_the_client_stops(|client| finish(client.cache().get("k"), client));
-    returns_before_the_client_stops(|client| finish(client.cache().put("k", "w"), client));
-    returns_before_the_client_stops(|client| finish(client.cache().delete("k"), client));
-    returns_before_the_client_stops(|it| finish(it.cache().get_or_fill("k", Duration::ZERO), it));
+    returns_before_the_client_stops(|client| finish(client, |cache| cache.get("k")));
+    returns_before_the_client_stops(|client| finish(client, |cache| cache.put("k", "w")));
+    returns_before_the_client_stops(|client| finish(client, |cache| cache.delete("k")));
+    returns_before_the_client_stops(|client| {
+        finish(client, |cache| cache.get_or_fill("k", Duration::ZERO))
+    });
 }
 
 #[test]
 fn a_future_that_is_dropped_with_the_last_handle_does_not_wait_for_the_shutdown() {
-    fn cancel(future: impl Future, client: Client) {
-        drop((client, future));
-    }
-    returns_before_the_client_stops(|client| cancel(client.cache().get("k"), client));
-    returns_before_the_client_stops(|it| cancel(it.cache().get_or_fill("k", Duration::ZERO), it));
+    returns_before_the_client_stops(|client| drop(last(client, |cache| cache.get("k"))));
+    returns_before_the_client_stops(|client| {
+        drop(last(client, |cache| cache.get_or_fill("k", Duration::ZERO)))
+    });
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The policy that stops a near cache from caching while that costs more than it saves.
 //!
-//! A hit saves one request. An invalidation costs about one: the leader's message and the
-//! acknowledgement. The policy keeps the balance of both. While the balance is negative, most misses
+//! A hit saves one request. An invalidation costs about 2: it wakes the client, which acknowledges
+//! it, and it delays a write. The policy keeps the balance of both. While the balance is negative, most misses
 //! are sent as ordinary reads, which the leader does not track. A sample is still cached, so that
 //! the hits on keys that rarely change restore the balance.
 //!
@@ -9,7 +9,9 @@
 
 /// The value of one request in the balance. Each ordinary read adds 1, so that a debt expires.
 const REQUEST: i64 = 128;
-/// The highest balance. It is the number of invalidations that an unprofitable phase may cost.
+/// The cost of one invalidation.
+const INVALIDATION: i64 = 2 * REQUEST;
+/// The highest balance, which bounds the cost of a phase in which caching does not pay.
 const CREDIT_MAX: i64 = 256 * REQUEST;
 /// The lowest balance.
 const DEBT_MAX: i64 = 256 * REQUEST;
@@ -31,7 +33,7 @@ impl Admission {
 
     /// Charges for invalidated keys.
     pub fn on_invalidated(&mut self, keys: usize) {
-        let cost = i64::try_from(keys).unwrap_or(i64::MAX).saturating_mul(REQUEST);
+        let cost = i64::try_from(keys).unwrap_or(i64::MAX).saturating_mul(INVALIDATION);
         self.balance = self.balance.saturating_sub(cost).max(-DEBT_MAX);
     }
 
@@ -69,7 +71,7 @@ mod tests {
 
     #[test]
     fn entries_that_are_read_again_are_all_cached() {
-        assert_eq!(cached(&mut { Admission::NEW }, 100_000, 2), 100_000);
+        assert_eq!(cached(&mut { Admission::NEW }, 100_000, 3), 100_000);
     }
 
     #[test]
@@ -77,6 +79,6 @@ mod tests {
         let mut admission = Admission::NEW;
         assert!(cached(&mut admission, 100_000, 0) < 1_500);
         admission.on_invalidated(usize::MAX);
-        assert!(cached(&mut admission, 100_000, 10) > 90_000);
+        assert!(cached(&mut admission, 100_000, 10) > 60_000);
     }
 }

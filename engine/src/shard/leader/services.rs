@@ -205,6 +205,11 @@ impl Services {
                 self.answer_with(cx, step, caller, wanted);
                 Served::Yes
             }
+            CacheLookup::KIND
+                if self.near_caches.parks(replica, step.now, (caller, deadline), ask) =>
+            {
+                Served::Yes
+            }
             CacheFill::KIND | CacheLookup::KIND => {
                 self.near_caches.serve_fill(replica, step, (probe, ask), caller, deadline)
             }
@@ -258,6 +263,6 @@ impl Services {
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
         let at = self.deadlocks.wake_at().min(self.queues.wake_at());
-        at.min(self.near_caches.copies.wake_at()).min(self.evictions.wake_at(replica))
+        at.min(self.near_caches.wake_at()).min(self.evictions.wake_at(replica))
     }
 }

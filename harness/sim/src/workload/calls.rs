@@ -118,6 +118,9 @@ pub enum Second {
     Checked,
 }
 
+/// The result of a read of a missing key.
+const MISSING: Saw = Saw::Refused(Code::KeyUnknown);
+
 /// What a client did.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Did {
@@ -609,10 +612,7 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Saw, Option<Detail<'_>>),
         }
         CacheCopy::KIND => {
             let CacheCopy { version, value, .. } = CacheCopy::decode(body).map_err(malformed)?;
-            match version {
-                0 => Saw::Refused(Code::KeyUnknown),
-                _ => Saw::Line { version, value: number(value)? },
-            }
+            if version == 0 { MISSING } else { Saw::Line { version, value: number(value)? } }
         }
         CacheNews::KIND => {
             let CacheNews { keys, .. } = CacheNews::decode(body).map_err(malformed)?;

@@ -145,7 +145,7 @@ impl Directory {
         // One more than there is room for tells that they are too many.
         agents.extend(self.holders().take(ROLL_AGENTS_MAX + 1));
         let are_known = match &self.roll.call {
-            Some(_) if agents.is_empty() && mutant::on(Mutant::NobodyListedEarly) => true,
+            Some(_) if agents.is_empty() && forgets_missing_holders() => true,
             Some(RollCall { missed, .. }) => {
                 agents.extend(missed.iter().flatten());
                 missed.is_some()
@@ -160,6 +160,11 @@ impl Directory {
         self.roll.is_changed = !agents.iter().eq(&self.roll.newest);
         self.roll.is_changed.then(|| agents.into_iter().collect())
     }
+}
+
+/// A lease holder that has not announced itself stays on the list, even if no other one is on it.
+fn forgets_missing_holders() -> bool {
+    mutant::on(Mutant::NobodyListedEarly)
 }
 
 /// All are waited for.

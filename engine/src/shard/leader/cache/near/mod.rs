@@ -214,6 +214,12 @@ impl Directory {
         self.lines.get(key).is_some_and(|line| line.held == Held::Value)
     }
 
+    /// True if a write of the key waits for invalidations, or may be proposed and not applied.
+    fn is_being_written(&self, key: &[u8], applied: Index) -> bool {
+        self.written.get(self.place(key)).is_some_and(|index| applied < *index)
+            || self.lines.get(key).is_some_and(|line| line.awaited > 0)
+    }
+
     /// When something is due.
     #[inline]
     pub fn wake_at(&self) -> Time {

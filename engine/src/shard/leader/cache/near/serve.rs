@@ -22,6 +22,7 @@ use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::status::CopiesStatus;
 use crate::time::{Duration, Elapsed, Time, millis};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::u64_bytes;
 use wire::lines::agent_number;
@@ -30,10 +31,27 @@ use wire::message::{
 };
 use wire::{Code, Request};
 
+/// The maximum time that a lookup waits for a write of its key. It covers an ordinary write, and not a failed near cache.
+const PARKED_FOR_MAX: Duration = Duration::from_millis(5);
+/// The maximum number of lookups that wait. Each loop iteration checks all of them.
+const PARKED_MAX: usize = 256;
+
 /// The leader's side of near caches.
 pub struct NearCaches {
     pub copies: Directory,
     write_hot: WriteHot,
+    /// The lookups that wait for a write of their key, in the order of their arrival.
+    parked: Vec<Parked>,
+}
+
+/// A lookup that waits until a write of its key is applied, so that its result can be cached. Otherwise the near cache
+/// would ask again for every read until then.
+struct Parked {
+    caller: Caller,
+    deadline: Time,
+    /// The time at which it is answered even if the write is still in progress.
+    until: Time,
+    body: Box<[u8]>,
 }
 
 impl NearCaches {
@@ -57,14 +75,15 @@ impl NearCaches {
             copies.begin(closes.then(|| now + LEASE));
             copies.begin_roll(now, last, agents);
         }
-        NearCaches { copies, write_hot: WriteHot::new(secret) }
+        NearCaches { copies, write_hot: WriteHot::new(secret), parked: Vec::new() }
     }
 
     /// Answers every request that waits, because the replica no longer leads. Returns the counters.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> CopiesStatus {
         let Directory { agents, orphans, counts, .. } = self.copies;
         let asks = agents.into_values().filter_map(|agent| agent.asks);
-        for caller in asks.map(|asks| asks.caller).chain(orphans) {
+        let parked = self.parked.into_iter().map(|it| it.caller);
+        for caller in asks.map(|asks| asks.caller).chain(orphans).chain(parked) {
             step.responder().error(caller, Code::Unavailable, hint);
         }
         counts
@@ -300,6 +319,9 @@ impl NearCaches {
     /// Sends invalidations, answers the polls that have timed out, and drops the near caches whose leases have expired.
     #[inline]
     pub fn notify(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        if !self.parked.is_empty() {
+            self.serve_parked(cx.replica, step);
+        }
         if self.copies.wake_at() <= step.now {
             self.look_after_copies(cx.replica, step);
         }
@@ -330,6 +352,56 @@ impl NearCaches {
             answer_follow(replica, step, caller, (COPIES_LEASE_MS, last, &keys));
         }
         self.copies.look_again(id);
+    }
+
+    /// The next time at which there is work without any input.
+    #[inline]
+    pub fn wake_at(&self) -> Time {
+        self.copies.wake_at().min(self.parked.first().map_or(Time::MAX, |it| it.until))
+    }
+
+    /// Parks a lookup if its key is being written and could be cached afterwards. True if it did.
+    pub fn parks(
+        &mut self,
+        replica: &Replica,
+        now: Time,
+        (caller, deadline): (Caller, Time),
+        ask: ReadAsk<'_>,
+    ) -> bool {
+        assert!(ask.kind == CacheLookup::KIND, "a parked request is decoded as a lookup");
+        assert!(self.parked.len() <= PARKED_MAX, "parked lookups are bounded");
+        let fill = fill_of(ask);
+        let until = now + PARKED_FOR_MAX;
+        let parks = self.copies.is_being_written(fill.key, replica.applied)
+            && until < deadline
+            && self.parked.len() < PARKED_MAX
+            && !self.write_hot.has(fill.key)
+            && replica.state.lines().sharing(fill.key).0 != Sharing::Uncopied;
+        if parks {
+            self.parked.push(Parked { caller, deadline, until, body: ask.body.into() });
+        }
+        parks
+    }
+
+    /// Answers the parked lookups whose write is applied, or that have waited long enough. They have passed the read barrier.
+    #[cold]
+    fn serve_parked(&mut self, replica: &Replica, step: &mut Step<'_>) {
+        let mut parked = core::mem::take(&mut self.parked);
+        parked.retain(|it| {
+            let ask = ReadAsk { kind: CacheLookup::KIND, body: &it.body };
+            if step.now < it.until && self.copies.is_being_written(ask.line(), replica.applied) {
+                return true;
+            }
+            if hides_cached_key(step.now, &mut self.copies, &replica.state, ask)
+                || self.serve_fill(replica, step, (None, ask), it.caller, it.deadline)
+                    != Served::Yes
+            {
+                step.responder().error(it.caller, Code::Busy, Hint::retry(1));
+            }
+            false
+        });
+        assert!(self.parked.is_empty(), "serving a lookup parks none");
+        self.parked = parked;
     }
 
     /// Answers a near cache's read, and allows it to cache the value if that is safe and worthwhile.
