@@ -152,7 +152,7 @@ cost: ## Count the instructions of each operation in the engine and the library 
 	.ci/cost
 
 .PHONY: cost-scale
-cost-scale: ## Compare those instructions at 1,000 and 10 million keys or locks, and at 10 and 10,000 connections (needs valgrind and 4 GB of memory)
+cost-scale: ## Compare those instructions at 1,000 and 10 million keys or locks, and at 10 and 10,000 connections (needs valgrind, 4 GB of memory and about 15 minutes)
 	$(call need,valgrind)
 	$(CARGO) build --release -p simulator --bin tercet-cost
 	.ci/cost-scale
