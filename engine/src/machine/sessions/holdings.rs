@@ -7,6 +7,8 @@ use alloc::vec::Vec;
 
 /// The bit of a slot that says it is a waiter's. Limits keep slots far below.
 const WAITER: u32 = 1 << 31;
+/// The most grants and waiters in [`Holdings::newer`].
+const NEWER_MAX: usize = 32;
 
 /// Something that a session has: by slot, or a message, which its number finds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +22,9 @@ pub(in crate::machine) enum Owned {
 #[derive(Default)]
 pub(super) struct Holdings {
     /// Grants, and waiters with the bit [`WAITER`]: in four bytes, since there are millions of them.
-    slots: BTreeMap<u64, u32>,
+    older: BTreeMap<u64, u32>,
+    /// The same for the latest ones. A lock that is held briefly then costs no search of all that the session holds.
+    newer: BTreeMap<u64, u32>,
     messages: Numbers<()>,
 }
 
@@ -37,7 +41,7 @@ fn unpack(packed: u32) -> Owned {
 
 impl Holdings {
     pub(super) fn len(&self) -> usize {
-        self.slots.len() + self.messages.len()
+        self.older.len() + self.newer.len() + self.messages.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -47,10 +51,17 @@ impl Holdings {
     #[inline(always)]
     pub(super) fn insert(&mut self, number: u64, thing: Owned) {
         match thing {
-            Owned::Grant(slot) => _ = self.slots.insert(number, pack(slot, 0)),
-            Owned::Waiter(slot) => _ = self.slots.insert(number, pack(slot, WAITER)),
+            Owned::Grant(slot) => self.insert_slot(number, pack(slot, 0)),
+            Owned::Waiter(slot) => self.insert_slot(number, pack(slot, WAITER)),
             Owned::Message => assert!(self.messages.insert((), number), "it is had once"),
         }
+    }
+
+    fn insert_slot(&mut self, number: u64, packed: u32) {
+        if self.newer.len() == NEWER_MAX {
+            self.older.extend(core::mem::take(&mut self.newer));
+        }
+        self.newer.insert(number, packed);
     }
 
     /// Removes one that is there.
@@ -58,26 +69,35 @@ impl Holdings {
     pub(super) fn remove(&mut self, number: u64, thing: Owned) {
         let was_there = match thing {
             Owned::Message => self.messages.remove((), number),
-            _ => self.slots.remove(&number).map(unpack) == Some(thing),
+            _ => {
+                let packed = self.newer.remove(&number).or_else(|| self.older.remove(&number));
+                packed.map(unpack) == Some(thing)
+            }
         };
         assert!(was_there, "a session knows what it has");
     }
 
     pub(super) fn get(&self, number: u64) -> Option<Owned> {
         let message = || self.messages.contains((), number).then_some(Owned::Message);
-        self.slots.get(&number).copied().map(unpack).or_else(message)
+        self.newer
+            .get(&number)
+            .or_else(|| self.older.get(&number))
+            .copied()
+            .map(unpack)
+            .or_else(message)
     }
 
     /// The one with the lowest number.
     pub(super) fn first(&self) -> Option<(u64, Owned)> {
-        let slot = self.slots.first_key_value().map(|(number, it)| (*number, unpack(*it)));
+        let firsts = [&self.older, &self.newer].into_iter().filter_map(BTreeMap::first_key_value);
+        let slots = firsts.map(|(number, it)| (*number, unpack(*it)));
         let message = self.messages.first().map(|((), id)| (id, Owned::Message));
-        slot.into_iter().chain(message).min_by_key(|(number, _)| *number)
+        slots.chain(message).min_by_key(|(number, _)| *number)
     }
 
     /// All of them, in the order of their numbers.
     pub(super) fn all(&self) -> Vec<(u64, Owned)> {
-        let slots = self.slots.iter().map(|(number, it)| (*number, unpack(*it)));
+        let slots = self.older.iter().chain(&self.newer).map(|(number, it)| (*number, unpack(*it)));
         let messages = self.messages.iter().map(|((), id)| (id, Owned::Message));
         let mut all: Vec<_> = slots.chain(messages).collect();
         all.sort_unstable_by_key(|(number, _)| *number);
@@ -86,7 +106,9 @@ impl Holdings {
 
     /// Frees some of it. True: nothing is left.
     pub(super) fn shed(&mut self, slice: &mut Slice) -> bool {
-        shed_map(&mut self.slots, slice) && self.messages.shed(slice)
+        shed_map(&mut self.older, slice)
+            && shed_map(&mut self.newer, slice)
+            && self.messages.shed(slice)
     }
 }
 
@@ -114,5 +136,25 @@ mod tests {
             holdings.remove(number, thing);
         }
         assert!(holdings.is_empty());
+    }
+
+    #[test]
+    fn many_grants_are_kept_as_in_one_map() {
+        let (mut holdings, mut model) = (Holdings::default(), BTreeMap::new());
+        let mut random = wire::random::Random::new(1);
+        for _ in 0..5_000 {
+            let number = random.below(300);
+            let grant = Owned::Grant(number as u32);
+            assert_eq!(holdings.get(number), model.get(&number).copied());
+            if model.remove(&number).is_some() {
+                holdings.remove(number, grant);
+            } else {
+                model.insert(number, grant);
+                holdings.insert(number, grant);
+            }
+            let all: Vec<_> = model.iter().map(|(number, thing)| (*number, *thing)).collect();
+            assert_eq!((holdings.first(), holdings.len()), (all.first().copied(), all.len()));
+            assert_eq!(holdings.all(), all);
+        }
     }
 }
