@@ -72,7 +72,7 @@ const USE_EVERY: Duration = Duration::from_millis(60);
 /// Such a one is heard by nobody for a while, one time in so many that it looks.
 const ISLANDS_ONE_IN: u32 = 120;
 /// A client closes its near cache and creates another, 1 of this many times.
-const CLOSES_ONE_IN: u32 = 400;
+const CLOSES_ONE_IN: u32 = 80;
 /// A client that looks what it wants to do falls asleep, one time in so many: it sends nothing for a while.
 const SLEEPS_ONE_IN: u32 = 300;
 /// A client's connections all break, with what is open on them, one time in so many that it looks what it wants to do.

@@ -102,6 +102,14 @@ impl Client {
     /// Reads some of the lines of which it has copies.
     pub(crate) fn use_copies(&mut self, now: Time, history: &mut History) {
         let Some(keeper) = &mut self.copies else { return };
+        // Reads join first, so that some join a fill whose reply arrived long ago.
+        for key in 0..RULED.end {
+            if let Some(fill) = keeper.copies.fill_in_flight(&key_name(key)) {
+                let (miss, begun) =
+                    keeper.waiting.remove(&key).unwrap_or((keeper.copies.begin_miss(), now));
+                keeper.joined.insert(fill, (key, miss, begun));
+            }
+        }
         let late = std::mem::take(&mut keeper.late).into_iter();
         let shared = late.filter_map(|reply| keeper.on_filled(reply));
         let mut reads: Vec<_> = shared.map(|read| (read, "fetch shared")).collect();
@@ -110,11 +118,6 @@ impl Client {
         for key in 0..RULED.end {
             let copy = keeper.found.get(&key_name(key)[..]);
             let Some((version, value)) = copy.and_then(|copy| copy.read(|| moment(now))) else {
-                if let Some(fill) = keeper.copies.fill_in_flight(&key_name(key)) {
-                    let (miss, begun) =
-                        keeper.waiting.remove(&key).unwrap_or((keeper.copies.begin_miss(), now));
-                    keeper.joined.insert(fill, (key, miss, begun));
-                }
                 continue;
             };
             if self.chance.u32(..USES_ONE_IN) > 0 {
