@@ -3,41 +3,43 @@
 //!
 //! The node is the tests' fake, in a child process that is not counted. It answers late, so the
 //! caller always sleeps first and then reads its own reply.
-#![allow(clippy::unwrap_used)] // It is a measuring rig.
 
 #[path = "../src/tests/fake.rs"]
-#[allow(dead_code)]
+#[allow(dead_code, clippy::unwrap_used)]
 mod fake;
 
 use client::Client;
+use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const ROUNDS: usize = 200;
 
-fn main() {
+fn main() -> Result<(), Box<dyn Error>> {
     let operation = std::env::args().nth(1).unwrap_or_default();
     if operation == "node" {
         return serve();
     }
-    let mut node = Command::new(std::env::args().next().unwrap());
-    let mut node = node.arg("node").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let address = BufReader::new(node.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-    let client = Client::connect([address]).unwrap();
+    let mut node = Command::new(std::env::args().next().ok_or("no program name")?);
+    let mut node = node.arg("node").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let output = BufReader::new(node.stdout.take().ok_or("no pipe")?);
+    let address = output.lines().next().ok_or("the node did not start")??;
+    let client = Client::connect([address])?;
     let (cache, key, value) = (client.cache(), "key/00000042", [7; 128]);
-    cache.put(key, value).wait().unwrap();
+    cache.put(key, value).wait()?;
     for _ in 0..ROUNDS {
         match operation.as_str() {
-            "get" => assert!(cache.get(key).wait().unwrap().is_some()),
-            "put" => assert!(cache.put(key, value).wait().unwrap() > 0),
-            "lock" => client.lock(key).acquire().wait().unwrap().release().wait().unwrap(),
+            "get" => assert!(cache.get(key).wait()?.is_some()),
+            "put" => assert!(cache.put(key, value).wait()? > 0),
+            "lock" => client.lock(key).acquire().wait()?.release().wait()?,
             _ => panic!("the operation must be get, put or lock"),
         }
         end_of_round();
     }
     client.close();
-    assert!(node.wait().unwrap().success());
+    assert!(node.wait()?.success());
+    Ok(())
 }
 
 /// Callgrind writes its counts whenever this is called.
@@ -47,12 +49,13 @@ fn end_of_round() {
 }
 
 /// Runs the node until its standard input is closed.
-fn serve() {
+fn serve() -> Result<(), Box<dyn Error>> {
     let fake = fake::Fake::new(1, 1);
     fake.rule(|_| {
         std::thread::sleep(Duration::from_millis(5));
         fake::Act::Serve
     });
     println!("{}", fake.addresses()[0]);
-    std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
+    std::io::stdin().read_to_end(&mut Vec::new())?;
+    Ok(())
 }

@@ -80,7 +80,7 @@ fn a_goal_is_met_or_missed_by_the_ratio_to_the_floor() {
     let slow = load(Step::Put, 1000, 500_000);
     let missed = of(64, &slow, Some(floor())).unwrap();
     assert!(!missed.met);
-    assert_eq!(missed.ops_ratio, Some(1000.0 / 200_000.0 / 0.5));
+    assert_eq!(missed.ops_ratio, Some(1000.0 / 200_000.0 / 0.25));
     assert!(!of(1, &slow, Some(floor())).unwrap().met, "500 us is twice the floor of 250");
     let quick = load(Step::Put, 110_000, 300_000);
     assert!(of(64, &quick, Some(floor())).unwrap().met);
