@@ -34,11 +34,6 @@ pub const LOOKUP_QUEUE_MAX: Duration = Duration::from_millis(100);
 /// The number of unanswered requests on a connection up to which a caller writes its own request.
 /// Beyond it, the I/O thread writes them in batches.
 pub const DIRECT_WRITES_MAX: u32 = 2;
-/// The number of unanswered requests on a connection from which the I/O thread waits for
-/// [`BATCH_PAUSE`] before it writes, so that a batch can grow.
-pub const BATCH_PAUSE_FROM: u32 = 32;
-/// The I/O thread's pause before it writes to busy connections. Linux adds 50 µs of timer slack.
-pub const BATCH_PAUSE: Duration = Duration::from_micros(50);
 /// The maximum time that a blocked caller polls for its reply before it sleeps.
 pub const SPIN_MAX: Duration = Duration::from_micros(50);
 /// The time for which a thread stops polling after another thread has taken its CPU.

@@ -18,7 +18,7 @@ use super::net::poller::{Poller, Reader, Sleeper};
 use super::pending::Outcome;
 use super::state::{Completed, Inner, Todo};
 use crate::core::{CallId, Phase};
-use crate::limits::{BATCH_PAUSE, DIALS_END_MAX, THREADS_END_MAX};
+use crate::limits::{DIALS_END_MAX, THREADS_END_MAX};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -189,7 +189,6 @@ impl Shared {
     fn run_io(self: &Arc<Shared>, mut sleeper: Sleeper) {
         let mut has_more = false;
         loop {
-            self.let_batches_grow();
             self.flush();
             let (mut inner, now) = (self.lock(), Moment::now());
             if inner.core.phase() == Phase::Gone {
@@ -216,16 +215,6 @@ impl Shared {
                 has_more = reader.has_more();
                 self.read(reader);
             }
-        }
-    }
-
-    /// Pauses while calls are pipelined. A thread that keeps up with its callers would otherwise
-    /// spend its time on writes of a few requests each.
-    fn let_batches_grow(&self) {
-        let inner = self.lock();
-        if inner.connections.are_pipelined(&inner.core) {
-            drop(inner);
-            std::thread::sleep(BATCH_PAUSE);
         }
     }
 

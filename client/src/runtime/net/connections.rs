@@ -14,7 +14,7 @@
 use super::handshake;
 use super::inbox::Inbox;
 use crate::core::{ConnectionError, Core, LinkId, Moment, ShardRequest};
-use crate::limits::{BATCH_PAUSE_FROM, CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX};
+use crate::limits::{CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX};
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
@@ -395,12 +395,6 @@ impl Connections {
     /// Returns the number of connections that wait for [`Connections::next_write`].
     pub fn unsent(&self) -> usize {
         self.unsent.len()
-    }
-
-    /// Returns whether connections wait to be written, and each has many requests in flight.
-    pub fn are_pipelined<A: ShardRequest>(&self, core: &Core<A>) -> bool {
-        let is_busy = |link: &LinkId| core.replies_due(*link) >= BATCH_PAUSE_FROM;
-        !self.unsent.is_empty() && self.unsent.iter().all(is_busy)
     }
 
     /// Returns the write of the connection that has waited longest.
