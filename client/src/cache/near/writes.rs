@@ -44,7 +44,7 @@ impl NearCache {
     /// the code `NotOwner` and does nothing.
     ///
     /// # Errors
-    /// The code `NotOwner`, those of [`Cache::put`], and [`Error::Machine`] in a child process
+    /// The code `NotOwner`, those of [`Cache::put`](crate::Cache::put), and [`Error::Machine`] in a child process
     /// created by `fork`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Result<(), Error> {
         block_on(self.put_as(key.as_ref(), value.into(), Caller::Blocking))
