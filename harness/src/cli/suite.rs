@@ -53,7 +53,7 @@ const BY_CLIENTS: [ByClients; 8] = [
 /// A scenario, its connections and depth, and the bytes of a payload.
 pub(super) type Cell = (Scenario, (usize, usize), usize);
 
-/// What is measured of queues. The table has the first one too. What leaves the nodes most to clear away is last.
+/// The queue loads. The first is also a row of the table. The last leaves the largest backlog to delete.
 pub(super) const QUEUES: [Cell; 8] = [
     (Scenario::Queue, (64, 16), PAYLOAD_BYTES),
     (Scenario::QueuePushDelivery, (2, 1), PAYLOAD_BYTES),

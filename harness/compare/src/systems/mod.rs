@@ -21,7 +21,7 @@ use std::path::Path;
 /// The name of the one queue that all clients of a system share.
 const QUEUE: &str = "jobs";
 
-/// What the report says about a running system.
+/// A running system's description in the report.
 #[derive(Clone, Debug, Serialize)]
 pub struct Product {
     pub name: &'static str,
