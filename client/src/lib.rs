@@ -102,7 +102,7 @@ pub use self::core::Lost;
 pub use self::{
     admin::{Probe, probe},
     cache::{Cache, Delete, Entry, Filled, Filler, NearCache, NearStats, Put},
-    client::{Batch, Client, proxy},
+    client::{Batch, Client, gateway, proxy},
     locks::{Contention, Lock, LockGuard, Semaphore, Transaction},
     queues::{Message, PRIORITY, Queue},
     runtime::{

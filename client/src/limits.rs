@@ -44,6 +44,12 @@ pub const SLOTS_RESERVED: u64 = 64;
 /// The maximum time that a long-waiting call waits in the ordinary call window, where it can block
 /// later calls, in milliseconds. It is then sent again as a new call.
 pub const WAIT_AMONG_OTHERS_MS_MAX: u32 = 1_000;
+/// The TTL of the sessions in which a gateway waits. A shard ends such a session at most 2.5 s after its last renewal.
+pub const WAIT_SESSION_TTL: Duration = Duration::from_secs(2);
+/// The time after which a gateway closes a wait session that it has not used.
+pub const WAIT_SESSION_IDLE: Duration = Duration::from_secs(10);
+/// The number of wait sessions that a gateway may use.
+pub const WAIT_SESSIONS: usize = 16;
 /// The number of release and acknowledgement frames that the client sends beyond a connection's
 /// credit. A server accepts 64 of them, 64 KiB in total.
 pub const CREDIT_GIVE_BACK: usize = 48;

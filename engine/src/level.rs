@@ -26,6 +26,7 @@
 //! | 12 | topics, groups, dead letters, schedules; pages of bodies; snapshots of version 10 |
 //! | 13 | queues are held to a share of the disk, and deliveries to the memory; snapshots of version 11 |
 //! | 14 | outages count for TTLs and delays; servers coordinate topics; only leaders evict, and a namespace may forbid it; minimum holds can be broken; lost pages are given up; snapshots of version 12 |
+//! | 15 | calls on behalf of an owner, leases, idempotency records; snapshots of version 13 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -55,7 +56,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(14);
+    pub const NEWEST: Level = Level(15);
     /// Before it neither snapshots nor manifests say their level.
     pub const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -102,6 +103,9 @@ impl Level {
     pub const SALVAGE: Level = Level(14);
     /// From this level on, the meta shard refuses a new node whose id collides with a member's.
     pub const NODE_IDS: Level = Level(14);
+
+    /// From this level on, a gateway makes calls on behalf of an owner, and shards keep leases and idempotency records.
+    pub const GATEWAYS: Level = Level(15);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

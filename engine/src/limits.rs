@@ -133,6 +133,10 @@ pub const SESSIONS_ENDED_MAX: usize = 4096;
 /// Sessions in one group, those included that ended within [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS): past
 /// it none is opened.
 pub const SESSIONS_REMEMBERED_MAX: usize = 500_000;
+/// Leases in one shard: the owners of locks and deliveries that have no session.
+pub const LEASES_MAX: usize = 1_000_000;
+/// Idempotency records in one shard. Each takes about 32 bytes.
+pub const IDEMPOTENCY_RECORDS_MAX: usize = 8_000_000;
 /// Calls of one group's sessions that are numbered apart and remembered, waiting or not.
 pub const CALLS_APART_MAX: usize = 4_000_000;
 /// Calls by which one transaction waits in a group.

@@ -25,6 +25,18 @@ impl LockMode {
 }
 
 choice! {
+    /// How much a gateway's release gives up.
+    ReleaseScope {
+        /// One of the grant's reentrant acquires.
+        0 Acquire level 15,
+        /// The whole grant.
+        1 Grant level 15,
+        /// The whole grant and its owner, which existed only for this lock.
+        2 Owner level 15,
+    }
+}
+
+choice! {
     /// The rows that a listing of a shard's locks contains.
     LockFilter {
         /// Each lock that is held or closed by a minimum hold time, with its oldest grant.

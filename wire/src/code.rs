@@ -105,6 +105,10 @@ codes! {
     34 Taken "taken" "the lock was taken away from this session, and may have a new holder. Stop the work that it protected",
     /// The target of a hand-over is not waiting for the lock.
     35 NotWaiting "not-waiting" "the target of the hand-over is not waiting for the lock, or is too far back in the wait queue. The lock is still held: check its waiters, or release it",
+    /// The session or lease for which a gateway calls has ended.
+    36 OwnerUnknown "owner-unknown" "the session or lease that this call names has ended or never existed, so it holds no locks or messages. Open a new session, or acquire the lock again",
+    /// The idempotency key was used, and its result is no longer valid.
+    37 KeyUsed "key-used" "this idempotency key was already used for this request, and its result has expired. Use a new key",
     /// The key does not exist.
     40 KeyUnknown "key-unknown" "the cache has no such key",
     /// The entry's version is not the expected one.

@@ -26,7 +26,8 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"TCT1");
 /// The header's version, which is also the lowest protocol version that this crate supports.
 pub const VERSION: u8 = 1;
 /// The highest protocol version that this crate supports. From version 2 on, an error may carry a [`Detail`](crate::Detail).
-pub const PROTOCOL_MAX: u8 = 2;
+/// Version 3 adds error codes.
+pub const PROTOCOL_MAX: u8 = 3;
 /// The offset of the first byte that the checksum covers.
 pub(crate) const CHECKED_FROM: usize = 8;
 

@@ -15,6 +15,8 @@ pub const SESSION_TTL_MS_MAX: u32 = 600_000;
 /// The time for which a shard rejects the id of an ended session, in milliseconds (20 min). A client may retry opening a session
 /// for at most half this time.
 pub const SESSION_ENDED_MS: u32 = 1_200_000;
+/// The minimum time for which a shard remembers an idempotency key, in milliseconds (22 min).
+pub const IDEMPOTENCY_MS: u32 = 1_320_000;
 /// The number of replies that a shard remembers per session. `sequence - answered_below` must be less than this.
 pub const WINDOW_REPLIES_MAX: u64 = 256;
 /// The size of the wait window, for calls that may wait for a long time. It is also the maximum number of such requests that

@@ -1,8 +1,9 @@
 //! The entry point: [`Client`] connects to a cluster and creates the handles of all services.
 //!
-//! The submodules contain the features that span services: atomic batches and proxied sessions.
+//! The submodules contain the features that span services: atomic batches, and calls on behalf of others.
 
 mod batch;
+pub mod gateway;
 pub mod proxy;
 
 pub use batch::Batch;

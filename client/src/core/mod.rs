@@ -21,6 +21,7 @@
 //! | `protocol` | the behaviour of [`Core`] |
 //! | `types` | requests, replies, outcomes and events |
 //! | `cache` | the near cache's protocols, and watermarks for replica reads |
+//! | `gateway` | calls on behalf of callers that run no client |
 //! | `multi_lock` | the order in which several locks are acquired |
 //! | `base` | time, timers, a slab and randomness |
 //!
@@ -47,6 +48,7 @@
 mod aliases;
 mod base;
 mod cache;
+pub mod gateway;
 mod multi_lock;
 mod protocol;
 #[cfg(test)]
@@ -95,6 +97,7 @@ use protocol::routes::Fetch;
 use protocol::seeds::SeedCheck;
 use protocol::session::Session;
 use protocol::subscriptions::Pushes;
+use protocol::waits::WaitSessions;
 use types::outcome::Out;
 use wire::message::Hello;
 
@@ -205,6 +208,7 @@ pub struct Core<A> {
     /// Its own, then those of guests.
     sessions: Vec<Session>,
     guests: Guests,
+    waits: WaitSessions,
     /// No heartbeat and no session's end is due before.
     sessions_due: Moment,
     calls: Slab<Call<A>>,
@@ -255,6 +259,7 @@ impl<A: ShardRequest> Core<A> {
             rests: BTreeMap::new(),
             sessions,
             guests: Guests::default(),
+            waits: WaitSessions::default(),
             sessions_due: Moment::MAX,
             calls: Slab::default(),
             timers: Timers::default(),
@@ -321,6 +326,11 @@ impl<A: ShardRequest> Core<A> {
     /// A number for a transaction, by chance: a session may have been another process' before.
     pub fn new_transaction(&mut self) -> u64 {
         self.chance.number().max(1)
+    }
+
+    /// Returns 128 unpredictable bits.
+    pub fn new_id(&mut self) -> [u8; 16] {
+        self.chance.session_id()
     }
 
     /// How many calls are open.

@@ -43,4 +43,4 @@ pub use self::{
 #[doc(hidden)]
 pub use EndReason as Ended;
 
-pub(crate) use acquire::{Owner, multi};
+pub(crate) use acquire::{Owner, full_note, multi};

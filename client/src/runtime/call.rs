@@ -4,6 +4,7 @@
 use super::clock::Moment;
 use super::pending::Slot;
 use super::session::Tenure;
+use crate::core::gateway::{self, Behalf};
 use crate::core::{Reply, SessionId, SessionLease, ShardRequest};
 use bytes::Bytes;
 use std::fmt;
@@ -79,6 +80,12 @@ impl Op {
         let Some(Guard { lock, fence }) = guard else { return self };
         let (call, fence, kind) = (Call::NONE, *fence, self.facts.kind().0);
         Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
+    }
+
+    /// The same, as a gateway sends it.
+    pub fn on_behalf(self, behalf: Behalf) -> Op {
+        let rewritten = behalf.rewrite(&self.request(), &mut Vec::new()).map(Op::new);
+        rewritten.unwrap_or(self)
     }
 
     /// Appends it to writes that are done together.
@@ -159,7 +166,12 @@ fn locate(name: &[u8], body: &[u8], kind: Kind) -> Range<u32> {
 
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.request().fmt(f)
+        match self.request() {
+            Request::Cache(message::CacheRequest::CacheOnce(it)) => {
+                Request::read(Kind(it.kind), it.request).expect("it was encoded here").fmt(f)
+            }
+            request => request.fmt(f),
+        }
     }
 }
 
@@ -291,7 +303,7 @@ impl ShardRequest for Errand {
                 }
                 Op::new(QueueSettle { call, time_ms: 0, how, name, receipts: &receipts })
             }
-            _ => return None,
+            (request, reply) => Op::new(gateway::undo(&request, &reply, &mut Vec::new())?),
         };
         Some(back.into())
     }

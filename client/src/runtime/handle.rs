@@ -11,6 +11,7 @@ use super::net::poller::Poller;
 use super::pending::{Next, Outcome, Pending, Slot};
 use super::shared::{Shared, does_io};
 use super::state::{Inner, SESSION, SESSIONS};
+use crate::core::gateway::Behalf;
 use crate::core::{CallId, Resume, SessionId, SessionKey, Settings, Watermarks};
 use crate::limits::DROP_LINGER;
 use std::any::Any;
@@ -27,6 +28,8 @@ pub(crate) struct Handle {
     session: SessionKey,
     /// Of a guest: the client's own handle.
     host: Option<Arc<Handle>>,
+    /// For a gateway: the party that its calls are for.
+    behalf: Option<Behalf>,
     marks: Mutex<Watermarks>,
     buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
     /// State that services keep per handle, one value per type.
@@ -50,6 +53,7 @@ impl Drop for Handle {
         match self.host {
             None if super::background::may_block() => self.close_within(DROP_LINGER),
             None => drop(super::closing::close(&self.shared, self.buffers(), DROP_LINGER)),
+            Some(_) if self.behalf.is_some() => {}
             Some(_) => self.shared.with(|inner, now| inner.core.detach_session(now, self.session)),
         }
     }
@@ -91,19 +95,44 @@ impl Shared {
 }
 
 impl Handle {
-    fn new(shared: Arc<Shared>, session: SessionKey, host: Option<Arc<Handle>>) -> Arc<Handle> {
+    fn new(
+        shared: Arc<Shared>,
+        session: SessionKey,
+        host: Option<Arc<Handle>>,
+        behalf: Option<Behalf>,
+    ) -> Arc<Handle> {
         let (marks, buffers, extensions, has_fallen_back) = Default::default();
-        Arc::new(Handle { shared, session, host, marks, buffers, extensions, has_fallen_back })
+        Arc::new(Handle {
+            shared,
+            session,
+            host,
+            behalf,
+            marks,
+            buffers,
+            extensions,
+            has_fallen_back,
+        })
     }
 
     /// One whose calls are made in a session that the core hosts.
     pub fn for_guest(self: &Arc<Handle>, session: SessionKey) -> Arc<Handle> {
-        Handle::new(Arc::clone(&self.shared), session, Some(Arc::clone(self)))
+        Handle::new(Arc::clone(&self.shared), session, Some(Arc::clone(self)), None)
+    }
+
+    /// One whose queue and cache calls are a gateway's.
+    pub fn on_behalf(self: &Arc<Handle>, behalf: Behalf) -> Arc<Handle> {
+        Handle::new(Arc::clone(&self.shared), self.session, Some(Arc::clone(self)), Some(behalf))
+    }
+
+    /// The session or lease that owns its deliveries, if it is a gateway's.
+    pub fn owner(&self) -> Option<SessionId> {
+        let (Behalf::Owner(owner) | Behalf::Lease(owner)) = self.behalf? else { return None };
+        Some(owner)
     }
 
     /// Whether its session is somebody else's: no other one takes its place when it ends.
     pub fn is_guest(&self) -> bool {
-        self.host.is_some()
+        self.host.is_some() && self.behalf.is_none()
     }
 
     pub fn shared(&self) -> &Arc<Shared> {
@@ -154,6 +183,10 @@ impl Handle {
             return Pending::failed(error);
         }
         let slot = Arc::<Slot>::default();
+        let op = match self.behalf {
+            Some(behalf) => op.on_behalf(behalf),
+            None => op,
+        };
         let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
         let limit = self.shared.config.deadline + wait;
         let errand = (self.session, errand);
@@ -284,7 +317,7 @@ pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> 
         .map_err(|error| Error::Machine { what: format!("could not create a poller: {error}") })?;
     let slot = Arc::<Slot>::default();
     let inner = Inner::new(Moment::now(), settings(&config, seed), &config.name, registry, &slot);
-    let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None);
+    let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None, None);
     handle.shared.start(sleeper).map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))
 }

@@ -348,6 +348,8 @@ impl Inner {
             }
             Event::Renewed { session: BUFFER_SESSION, .. }
             | Event::Ended { session: BUFFER_SESSION, .. } => {}
+            Event::Renewed { session, .. } | Event::Ended { session, .. }
+                if self.core.is_wait_session(session) => {}
             Event::Renewed { standing, .. } => {
                 if let Some(tenure) = self.tenures.get(&standing.shard) {
                     tenure.set_until(standing.until);
@@ -401,8 +403,7 @@ impl Inner {
     /// What guards of a shard know of the session.
     fn tenure(&mut self, standing: &SessionLease) -> Arc<Tenure> {
         if standing.session != self.life.id {
-            assert!(self.core.is_gateway(), "an answer is by the session that there is");
-            // Whoever keeps a guest alive knows how long it lives.
+            // It is a proxied session, whose owner knows how long it lives, or a wait session, which holds nothing.
             return Tenure::new(Life::new(standing.session), Moment::MAX);
         }
         let tenure = self.tenures.entry(standing.shard);

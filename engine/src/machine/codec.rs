@@ -34,8 +34,10 @@ pub(super) const VERSION_TOPICS: u32 = 10;
 pub(super) const VERSION_RUNS: u32 = 11;
 /// Adds the sum of outages, topic incarnations and the no-eviction policy.
 pub(super) const VERSION_OUTAGES: u32 = 12;
+/// Adds leases, waits on behalf of an owner, and idempotency records.
+pub(super) const VERSION_GATEWAYS: u32 = 13;
 /// The format at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_OUTAGES;
+pub(super) const VERSION: u32 = VERSION_GATEWAYS;
 
 /// Slots that are passed over at the cost of one row.
 const SLOTS_A_ROW: usize = 16;
@@ -184,6 +186,10 @@ impl<'a> RowReader<'a> {
 
     pub(super) fn time(&mut self) -> Result<Elapsed, Corrupt> {
         self.u64().map(Elapsed)
+    }
+
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Corrupt> {
+        Ok(wire::bytes::array_at(self.from.take(N)?, 0))
     }
 
     pub(super) fn session(&mut self) -> Result<SessionId, Corrupt> {

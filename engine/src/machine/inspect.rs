@@ -27,6 +27,7 @@ const SORTED: [PutSorted; SECTIONS.len()] = [
     |m, out| m.mails.put_sorted(out),
     |m, out| m.cache.put_sorted_namespaces(out),
     |m, out| m.cache.put_sorted_owners(out),
+    |m, out| m.ledger.put_sorted_records(out),
 ];
 
 impl Machine {

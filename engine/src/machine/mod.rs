@@ -104,8 +104,8 @@ use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::message::{
     CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces, CacheRead, CacheState,
-    CacheWatch, LockJournal, LockList, LockShow, LockValue, LockWatch, QueueList, QueueShow,
-    Sharing,
+    CacheWatch, LockJournal, LockList, LockListOwned, LockShow, LockValue, LockWatch, QueueList,
+    QueueShow, Sharing,
 };
 use wire::{Code, Detail, Kind};
 
@@ -336,7 +336,7 @@ impl Machine {
     #[inline(never)]
     fn look(&self, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
         match ask.kind {
-            LockShow::KIND | LockList::KIND | LockJournal::KIND => {
+            LockShow::KIND | LockList::KIND | LockListOwned::KIND | LockJournal::KIND => {
                 self.locks.look(&self.ledger, ask, at)
             }
             CacheList::KIND | CacheWatch::KIND | CacheRead::KIND | CacheNamespaces::KIND => {

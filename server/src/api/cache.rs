@@ -266,7 +266,7 @@ struct Put {
     /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// For 2 minutes, a retry with the same key writes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same key writes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -294,14 +294,6 @@ impl Document for Written {
 
     fn header(&self) -> String {
         Tag(self.version.0).to_string()
-    }
-}
-
-/// The cache, as a write to this key is to use it.
-async fn for_write(ask: &Ask, key: &Name) -> Result<Cache, Problem> {
-    match sessions::once(ask, &key.0).await? {
-        Some(once) => Ok(once.cache()),
-        None => Ok(ask.gateway.client().await?.cache()),
     }
 }
 
@@ -394,7 +386,8 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
     };
     let version = match Expect::of(&preconditions) {
         Some(expect) => {
-            let written = prepare(&for_write(&ask, &it.key).await?, value, expect).await;
+            let written =
+                prepare(&sessions::cache_for_write(&ask, &it.key.0).await?, value, expect).await;
             if written.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
                 preconditions.check(None)?;
             }
@@ -429,7 +422,7 @@ struct Delete {
     /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// For 2 minutes, a retry with the same key deletes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same key deletes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -445,9 +438,11 @@ async fn delete(ask: Ask, it: Delete, (): ()) -> Result<(), Problem> {
         guard.iter().fold(delete, |delete, it| delete.under_fence(&it.lock, it.fence))
     };
     let deleted = match Expect::of(&preconditions) {
-        Some(Expect::Anything) => prepare(&for_write(&ask, &it.key).await?).await?,
+        Some(Expect::Anything) => {
+            prepare(&sessions::cache_for_write(&ask, &it.key.0).await?).await?
+        }
         Some(Expect::Version(version)) => {
-            prepare(&for_write(&ask, &it.key).await?).if_version(version).await?
+            prepare(&sessions::cache_for_write(&ask, &it.key.0).await?).if_version(version).await?
         }
         Some(Expect::Absent) | None => {
             let write = async |cache: &Cache, version: Option<u64>| {
@@ -484,7 +479,7 @@ struct Increment {
     by: Option<Signed>,
     /// The entry's TTL, if this request creates the entry.
     ttl: Option<Span>,
-    /// For 2 minutes, a retry with the same key adds nothing and returns the same response.
+    /// For 22 minutes, a retry with the same key adds nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -500,7 +495,8 @@ impl Document for Sum {}
 
 async fn increment(ask: Ask, it: Increment, (): ()) -> Result<Sum, Problem> {
     let (by, ttl) = (it.by.map_or(1, |by| by.0), it.ttl.map(|ttl| ttl.0));
-    let sum = for_write(&ask, &it.key).await?.increment(&it.key.0, by, ttl).await?;
+    let sum =
+        sessions::cache_for_write(&ask, &it.key.0).await?.increment(&it.key.0, by, ttl).await?;
     Ok(Sum { value: sum.to_string() })
 }
 
@@ -509,14 +505,15 @@ struct Append {
     /// The cache key.
     #[schemars(example = &"log")]
     key: Name,
-    /// For 2 minutes, a retry with the same key appends nothing and returns the same response.
+    /// For 22 minutes, a retry with the same key appends nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
 
 async fn append(ask: Ask, it: Append, body: RawOr<NewValue>) -> Result<Written, Problem> {
     let value = value_of(body)?;
-    let version = for_write(&ask, &it.key).await?.append(&it.key.0, value).await?;
+    let version =
+        sessions::cache_for_write(&ask, &it.key.0).await?.append(&it.key.0, value).await?;
     Ok(Written { key: it.key, version: Decimal(version) })
 }
 
@@ -527,13 +524,16 @@ struct Touch {
     key: Name,
     /// The new TTL, counted from now: 1ms to 30d. Without it, the entry no longer expires.
     ttl: Option<Span>,
-    /// For 2 minutes, a retry with the same key changes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same key changes nothing and returns the same response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
 
 async fn touch(ask: Ask, it: Touch, (): ()) -> Result<Written, Problem> {
-    let touched = for_write(&ask, &it.key).await?.touch(&it.key.0, it.ttl.map(|ttl| ttl.0)).await?;
+    let touched = sessions::cache_for_write(&ask, &it.key.0)
+        .await?
+        .touch(&it.key.0, it.ttl.map(|ttl| ttl.0))
+        .await?;
     let version = Decimal(touched.ok_or_else(|| absent(&it.key))?);
     Ok(Written { key: it.key, version })
 }

@@ -1,28 +1,23 @@
-//! Locks: acquire, renew, release. A lock is held by a session: the caller's, or one that is opened for this lock alone.
+//! Locks: acquire, renew, convert and release. A lock's owner is the caller's session, or else a lease that exists only for it.
 
+mod legacy;
 mod looks;
+mod of_session;
+mod token;
 
 use super::conditions::Guard;
 use super::route::{Ask, Document, Route};
 use super::sessions::{self, Key, SessionId};
-use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis, textual};
+use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis};
 use crate::gateway::Problem;
-use crate::http::{sleep, spawn};
-use client::guest::Guest;
-use client::{Lock, LockGuard};
+use client::gateway::{Granted, LockOrder};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::cell::Cell;
-use std::fmt;
-use std::str::FromStr;
-use std::time::{Duration, Instant};
-use wire::Code;
-use wire::limits::HOLD_MS_MAX;
-
-/// How often the session of a lock that is waited for is renewed within its time to live.
-const RENEWALS_PER_TTL: u32 = 4;
-/// How often a repeated acquire is released at most.
-const REPETITIONS_MAX: usize = 64;
+use std::time::Duration;
+use token::{Holder, Token, TransactionId};
+use wire::Call;
+use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX, LOCK_VALUE_BYTES_MAX, WAIT_MS_MAX};
+use wire::message::{LockAcquireFor, LockConvert, LockMode, ReleaseScope};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
@@ -34,12 +29,12 @@ pub fn routes() -> Vec<Route> {
              disconnects leaves the wait queue.",
             acquire,
         )
-        .leads_to(&["renew_lock", "release"], Some(("token", "/token")))
+        .leads_to(&["renew_lock", "upgrade", "downgrade", "release"], Some(("token", "/token")))
         .leads_to(&["break_lock"], Some(("fence", "/fence"))),
         Route::new(
             "POST /v1/locks/{name}/renew",
             "renew_lock",
-            "Renews a lock's session and checks that the lock is still held. A 404 or 409 means \
+            "Renews a lock's lease or session, and checks that the lock is still held. A 404 or 409 means \
              that the lock is lost: stop the work that it protects.",
             renew,
         ),
@@ -50,6 +45,19 @@ pub fn routes() -> Vec<Route> {
             release,
         ),
         Route::new(
+            "POST /v1/locks/{name}/upgrade",
+            "upgrade",
+            "Converts a shared lock to an exclusive one, ahead of other waiters. The response \
+             has a new fencing token and a new token. After a refusal the lock is still shared.",
+            upgrade,
+        ),
+        Route::new(
+            "POST /v1/locks/{name}/downgrade",
+            "downgrade",
+            "Converts an exclusive lock to a shared one without releasing it. Its token stays valid.",
+            downgrade,
+        ),
+        Route::new(
             "POST /v1/locks/{name}/break",
             "break_lock",
             "Revokes a lock from its holder. The next waiter is granted the lock.",
@@ -57,51 +65,8 @@ pub fn routes() -> Vec<Route> {
         ),
     ];
     routes.extend(looks::routes());
+    routes.extend(of_session::routes());
     routes
-}
-
-/// What renews and releases a grant, at any node: `session.fence.holder`.
-#[derive(Clone, Copy)]
-struct Token {
-    session: SessionId,
-    fence: u64,
-    holder: Holder,
-}
-textual!(Token, {
-    "pattern": "^[0-9a-f]{32}\\.[0-9]{1,20}\\.[lsk]$",
-    "examples": ["687474709b3d4c2e8a6f7b1d0e9c3a45.42.l"],
-});
-
-/// Whose the session of a grant is.
-#[derive(Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-enum Holder {
-    /// This lock's alone.
-    Lock = b'l',
-    /// The caller's.
-    Session = b's',
-    /// The caller's, and each repetition under its `Idempotency-Key` counts as one more acquire.
-    Keyed = b'k',
-}
-
-impl FromStr for Token {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Token, String> {
-        let (session, fence, holder) = match text.split('.').collect::<Vec<_>>()[..] {
-            [session, fence, "l"] => (session, fence, Holder::Lock),
-            [session, fence, "s"] => (session, fence, Holder::Session),
-            [session, fence, "k"] => (session, fence, Holder::Keyed),
-            _ => return Err("invalid token. Pass the one that the acquire returned".into()),
-        };
-        Ok(Token { session: session.parse()?, fence: fence.parse::<Decimal>()?.0, holder })
-    }
-}
-
-impl fmt::Display for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.session, self.fence, char::from(self.holder as u8))
-    }
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -115,8 +80,10 @@ struct Acquire {
     ttl: Option<Span>,
     /// The session that will hold the lock. Keep renewing it while this request waits.
     session: Option<SessionId>,
-    /// The id of the lock transaction, which owns several locks and takes part in deadlock detection. Requires `session`. Use its start time in Unix milliseconds: the youngest transaction in a deadlock cycle is refused.
-    transaction: Option<Decimal>,
+    /// The id of the lock transaction, which owns several locks and takes part in deadlock detection. Requires `session`. Get it from begin_transaction. A plain number also works: it must be unique within the session, and the highest in a deadlock cycle is refused.
+    transaction: Option<TransactionId>,
+    /// The time for which the request keeps its place in the wait queue after it has timed out or disconnected, at most 10m. To poll, repeat it with the same `Idempotency-Key`, which is required.
+    keep_place: Option<Span>,
     /// True for shared mode. The default is exclusive.
     shared: Option<bool>,
     /// The total number of permits, which makes the lock a semaphore.
@@ -132,7 +99,7 @@ struct Acquire {
     /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A retry with the same key returns the same grant, as long as that grant is held. The key must be unique to its caller, such as a UUID: callers that share a key all hold the lock at once.
+    /// A retry with the same key takes over the earlier wait, or returns the same grant as long as that is held. The key must be unique to its caller, such as a UUID: callers that share a key all hold the lock at once.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -146,7 +113,7 @@ struct Grant {
     fence: Decimal,
     /// The token that renews and releases the lock, at any node. Keep it secret.
     token: Token,
-    /// The guaranteed hold time in milliseconds, counted from when the request was sent. Null if the request named a session.
+    /// The guaranteed hold time in milliseconds, counted from when the request was sent. Null if the request named a session, and after a conversion.
     held_for_ms: Option<u64>,
 }
 
@@ -160,16 +127,21 @@ impl Document for Grant {
 
 impl Acquire {
     fn vet(&self, ask: &Ask) -> Result<(), Problem> {
+        let is_outside = |span: Option<Span>, min: u64, max: u32| {
+            span.is_some_and(|it| !(min..=max.into()).contains(&millis(it.0)))
+        };
         let why = match (self.session, self.transaction) {
             (Some(_), _) if self.ttl.is_some() => {
                 "ttl cannot be combined with session, which \
                 has its own TTL. Use lease to limit the hold time"
             }
             (None, Some(_)) => "transaction requires a session. Add the session parameter",
-            (_, Some(_)) if ask.fingerprint.is_some() => {
-                "a transaction counts each acquire, so retries are not idempotent. Remove the \
-                 Idempotency-Key"
+            (_, Some(it)) if it.number == 0 || it.begun_ms == 0 => "transaction cannot be 0",
+            _ if self.keep_place.is_some() && ask.fingerprint.is_none() => {
+                "keep_place requires an Idempotency-Key, by which the next poll finds its place"
             }
+            _ if is_outside(self.keep_place, 1, WAIT_MS_MAX) => "keep_place must be 1ms to 10m",
+            _ if is_outside(self.lease, 1, LEASE_MS_MAX) => "lease must be 1ms to 12h",
             _ if self.permits.is_none() && self.weight.is_some() => {
                 "weight applies only to a semaphore. Add the permits parameter"
             }
@@ -181,153 +153,205 @@ impl Acquire {
             {
                 "hold_at_least needs an exclusive lock. Remove shared and permits"
             }
-            _ if self.hold_at_least.is_some_and(|it| millis(it.0) > HOLD_MS_MAX.into()) => {
+            _ if is_outside(self.hold_at_least, 0, HOLD_MS_MAX) => {
                 "hold_at_least must be at most 30d"
             }
-            _ => return Ok(()),
+            _ => return sessions::ttl(self.ttl).map(drop),
         };
         Err(Problem::unfit(why))
     }
 
-    fn lock(&self, ask: &Ask, guest: &Guest) -> Lock {
-        let name = &self.name.0;
-        match (self.transaction, ask.fingerprint) {
-            (Some(Decimal(number)), _) => guest.lock_in(name, number, number),
-            // What a transaction holds it is granted again, under the same fence.
-            (_, Some(print)) => guest.lock_in(name, u128::from_be_bytes(print) as u64 | 1, 0),
-            (None, None) => guest.lock(name),
-        }
+    /// The TTL of the lease that is to own the lock, or `None` if a session is.
+    fn lease_ttl(&self) -> Option<Duration> {
+        sessions::ttl(self.ttl).ok().filter(|_| self.session.is_none())
     }
 
-    async fn of(&self, ask: &Ask, mut lock: Lock) -> Result<LockGuard, Problem> {
-        if self.shared == Some(true) {
-            lock = lock.shared();
-        }
-        if let Some(permits) = self.permits {
-            lock = lock.counted(self.weight.map_or(1, |it| it.0), permits.0);
-        }
-        if let Some(lease) = self.lease {
-            lock = lock.lease(lease.0);
-        }
-        if let Some(time) = self.hold_at_least {
-            lock = lock.hold_at_least(time.0);
-        }
-        let note = format!("http {}", self.note.clone().unwrap_or_default());
-        match lock.note(note).wait(values::wait(self.wait, self.prefer)).acquire().await {
-            Ok(guard) => Ok(guard),
-            Err(error) => Err(looks::refusal(ask, &self.name, error).await),
-        }
+    fn wait(&self) -> Duration {
+        values::wait(self.wait, self.prefer)
     }
 
-    /// The guard is left: from here on the caller has the lock.
-    fn grant(self, guard: LockGuard, holder: Holder, held_for: Option<Duration>) -> Grant {
-        let token = Token { session: SessionId(guard.session()), fence: guard.fence(), holder };
-        guard.leave();
-        let held_for = held_for.map(|time| self.lease.map_or(time, |lease| time.min(lease.0)));
-        Grant {
-            name: self.name,
-            fence: Decimal(token.fence),
-            token,
-            held_for_ms: held_for.map(millis),
+    fn note(&self) -> String {
+        format!("http {}", self.note.clone().unwrap_or_default())
+    }
+
+    async fn run(&self, ask: &Ask, owner: SessionId) -> Result<Granted, Problem> {
+        if self.keep_place.is_none() && ask.gateway.delegate_if_upgraded().await?.is_none() {
+            return legacy::acquire(ask, self, owner).await;
+        }
+        let (ttl_ms, keep_ms) = (self.lease_ttl().map_or(0, narrow), span_ms(self.keep_place));
+        let order = LockOrder { owner: owner.owner()?, ttl_ms, key: ask.fingerprint, keep_ms };
+        let (mode, permits, weight) = match (self.permits, self.shared) {
+            (Some(permits), _) => (LockMode::Counted, permits.0, self.weight.map_or(1, |it| it.0)),
+            (None, Some(true)) => (LockMode::Shared, 0, 0),
+            (None, _) => (LockMode::Exclusive, 0, 0),
+        };
+        let note = self.note();
+        let acquire = LockAcquireFor {
+            call: Call::NONE,
+            transaction: self.transaction.map_or(0, |it| it.number),
+            begun_ms: self.transaction.map_or(0, |it| it.begun_ms),
+            wait_ms: narrow(self.wait()),
+            lease_ms: span_ms(self.lease),
+            hold_min_ms: span_ms(self.hold_at_least),
+            ahead_max: u32::MAX,
+            permits,
+            weight,
+            mode,
+            name: &self.name.0,
+            note: note.as_bytes(),
+        };
+        match ask.gateway.delegate().await?.acquire(order, &acquire).await {
+            Ok(granted) => Ok(granted),
+            Err(error) => Err(looks::refusal(ask, &self.name, self.session, error).await),
         }
     }
+}
+
+/// A validated duration, in milliseconds.
+fn narrow(duration: Duration) -> u32 {
+    u32::try_from(millis(duration)).expect("every limit fits")
+}
+
+fn span_ms(span: Option<Span>) -> u32 {
+    span.map_or(0, |span| narrow(span.0))
 }
 
 async fn acquire(ask: Ask, asked: Acquire, (): ()) -> Result<Grant, Problem> {
     asked.vet(&ask)?;
-    let Some(session) = asked.session else { return acquire_alone(&ask, asked).await };
-    let lock = asked.lock(&ask, &session.guest(&ask).await?);
-    let holder = if ask.fingerprint.is_some() { Holder::Keyed } else { Holder::Session };
-    let guard = ask.gateway.unless_stopping(asked.of(&ask, lock)).await?;
-    Ok(asked.grant(guard, holder, None))
+    let (session, holder) = match asked.session {
+        None => (SessionId::for_request(&ask).await?, Holder::Lease),
+        Some(session) if ask.fingerprint.is_some() && asked.transaction.is_none() => {
+            (session, Holder::Keyed)
+        }
+        Some(session) => (session, Holder::Session),
+    };
+    let Granted { fence, held_for } = ask.gateway.unless_stopping(asked.run(&ask, session)).await?;
+    let held_for = held_for.map(|time| asked.lease.map_or(time, |lease| time.min(lease.0)));
+    let token = Token { session, fence, holder };
+    Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
 }
 
-/// Acquires in a session that is opened for it. The caller does not know that yet, so it is renewed here while the lock is waited for.
-async fn acquire_alone(ask: &Ask, asked: Acquire) -> Result<Grant, Problem> {
-    let (came, ttl) = (Instant::now(), asked.ttl.map_or(sessions::TTL, |ttl| ttl.0));
-    let guest = SessionId::for_request(ask).guest(ask).await?.only_for(&asked.name.0);
-    sessions::begin(ask, &guest, ttl).await?;
-    let renewed = Cell::new(came);
-    let renews = async {
-        loop {
-            sleep(ttl / RENEWALS_PER_TTL).await;
-            let sent = Instant::now();
-            // If the session ends for this, the acquire says so.
-            if guest.open(ttl).await.is_ok() {
-                renewed.set(sent);
+/// Declares the parameters of a request on a held lock, with further ones.
+macro_rules! on_held_lock {
+    ($name:ident { $($(#[$about:meta])* $field:ident: $type:ty,)* }) => {
+        #[derive(Deserialize, JsonSchema)]
+        struct $name {
+            /// The lock's name.
+            #[schemars(example = &"nightly")]
+            name: Name,
+            /// The token that the acquire request returned.
+            token: Token,
+            $($(#[$about])* $field: $type,)*
+            /// If present, the percent-encoded name of this lock.
+            #[serde(rename = "Tercet-Lock")]
+            lock: Option<String>,
+            /// If present, the fencing token of this grant.
+            #[serde(rename = "Tercet-Fence")]
+            fence: Option<Decimal>,
+        }
+
+        impl $name {
+            fn held(&self) -> Result<Held, Problem> {
+                Held::new(&self.name, self.token, Guard::parse(self.lock.as_deref(), self.fence)?)
             }
         }
     };
-    let waits = futures_lite::future::or(asked.of(ask, asked.lock(ask, &guest)), renews);
-    let guard = ask.gateway.unless_stopping(waits).await.inspect_err(|_| {
-        // A repetition would have a use for the session. If this fails, it ends by its time.
-        if ask.fingerprint.is_none() {
-            let closes = guest.close();
-            spawn(async move { drop(closes.await) });
-        }
-    })?;
-    Ok(asked.grant(guard, Holder::Lock, Some(renewed.get() - came + ttl)))
 }
 
-#[derive(Deserialize, JsonSchema)]
+on_held_lock!(WithToken {});
+on_held_lock!(Release {
+    /// A value of up to 256 bytes to store with an exclusive lock, which show_lock returns. An empty value removes the stored one.
+    value: Option<Bytes<0, LOCK_VALUE_BYTES_MAX>>,
+});
+on_held_lock!(Upgrade {
+    /// The maximum time to wait for the other holders, capped at 55s, which `Preference-Applied` then reports. By default the request does not wait.
+    wait: Option<Span>,
+    /// An alternative to the `wait` parameter, in seconds: `wait=30`.
+    #[serde(rename = "Prefer")]
+    prefer: Option<Prefer>,
+    /// A retry with the same key takes over the earlier wait, or returns the same grant. Without one, a lost response loses the new token.
+    #[serde(rename = "Idempotency-Key")]
+    _key: Key,
+});
+
+/// A grant that a request names.
 struct Held {
-    /// The lock's name.
-    #[schemars(example = &"nightly")]
     name: Name,
-    /// The token that the acquire request returned.
     token: Token,
-    /// If present, the percent-encoded name of this lock.
-    #[serde(rename = "Tercet-Lock")]
-    lock: Option<String>,
-    /// If present, the fencing token of this grant.
-    #[serde(rename = "Tercet-Fence")]
-    fence: Option<Decimal>,
 }
 
 impl Held {
-    async fn guest(&self, ask: &Ask) -> Result<Guest, Problem> {
+    fn new(name: &Name, token: Token, guard: Option<Guard>) -> Result<Held, Problem> {
         // The token already makes the request conditional on its own grant.
-        let guard = Guard::parse(self.lock.as_deref(), self.fence)?;
-        if guard.is_some_and(|it| it.lock != self.name.0 || it.fence != self.token.fence) {
+        if guard.is_some_and(|it| it.lock != name.0 || it.fence != token.fence) {
             return Err(Problem::unfit(
                 "Tercet-Lock and Tercet-Fence name another grant than the token does, which this \
                  operation cannot check. Remove them",
             ));
         }
-        let guest = self.token.session.guest(ask).await?;
-        Ok(if self.token.holder == Holder::Lock { guest.only_for(&self.name.0) } else { guest })
+        token.session.owner()?;
+        Ok(Held { name: name.clone(), token })
+    }
+
+    fn grant(&self) -> (&[u8], u64) {
+        (&self.name.0, self.token.fence)
+    }
+
+    async fn convert(self, ask: &Ask, mode: LockMode, wait: Duration) -> Result<Grant, Problem> {
+        let (Held { name, token }, wait_ms) = (self, narrow(wait));
+        // Only an upgrade changes the token, so only its retry needs a key.
+        let key = ask.fingerprint.filter(|_| mode == LockMode::Exclusive);
+        let order = LockOrder { owner: token.session.0, ttl_ms: 0, key, keep_ms: 0 };
+        let convert =
+            LockConvert { call: Call::NONE, fence: token.fence, wait_ms, mode, name: &name.0 };
+        let converted = async { Ok(ask.gateway.delegate().await?.convert(order, &convert).await?) };
+        let Granted { fence, .. } = ask.gateway.unless_stopping(converted).await?;
+        Ok(Grant {
+            name,
+            fence: Decimal(fence),
+            token: Token { fence, ..token },
+            held_for_ms: None,
+        })
     }
 }
 
-async fn renew(ask: Ask, held: Held, (): ()) -> Result<(), Problem> {
-    let guest = held.guest(&ask).await?;
-    guest.renew().await?;
-    Ok(guest.holds(&held.name.0, held.token.fence).await?)
-}
-
-async fn release(ask: Ask, held: Held, (): ()) -> Result<(), Problem> {
-    let guest = held.guest(&ask).await?;
-    let release = || guest.release(&held.name.0, held.token.fence);
-    release().await?;
+async fn renew(ask: Ask, it: WithToken, (): ()) -> Result<(), Problem> {
+    let held = it.held()?;
+    let Some(delegate) = ask.gateway.delegate_if_upgraded().await? else {
+        return legacy::renew(&ask, &held).await;
+    };
+    let owner = held.token.session.0;
     match held.token.holder {
-        Holder::Lock => guest.close().await?,
-        Holder::Session => {}
-        Holder::Keyed => {
-            for _ in 0..REPETITIONS_MAX {
-                match release().await.map_err(Problem::from) {
-                    Err(free) if matches!(free.code, Code::NotHolder | Code::StaleFence) => {
-                        return Ok(());
-                    }
-                    again => again?,
-                }
-            }
-            return Err(Problem::of(
-                Code::HeldAgain,
-                "retried acquires still hold the lock. Release it again",
-            ));
-        }
+        Holder::Lease => delegate.renew_lease(owner, &held.name.0).await?,
+        Holder::Session | Holder::Keyed => delegate.renew(owner).await?,
     }
-    Ok(())
+    Ok(delegate.holds(owner, held.grant()).await?)
+}
+
+async fn release(ask: Ask, it: Release, (): ()) -> Result<(), Problem> {
+    let (held, value) = (it.held()?, it.value.as_ref().map(|value| &value.0[..]));
+    if value.is_none() && ask.gateway.delegate_if_upgraded().await?.is_none() {
+        return legacy::release(&ask, &held).await;
+    }
+    let scope = match held.token.holder {
+        Holder::Lease => ReleaseScope::Owner,
+        Holder::Keyed => ReleaseScope::Grant,
+        Holder::Session => ReleaseScope::Acquire,
+    };
+    Ok(ask
+        .gateway
+        .delegate()
+        .await?
+        .release(held.token.session.0, held.grant(), scope, value)
+        .await?)
+}
+
+async fn upgrade(ask: Ask, it: Upgrade, (): ()) -> Result<Grant, Problem> {
+    it.held()?.convert(&ask, LockMode::Exclusive, values::wait(it.wait, it.prefer)).await
+}
+
+async fn downgrade(ask: Ask, it: WithToken, (): ()) -> Result<Grant, Problem> {
+    it.held()?.convert(&ask, LockMode::Shared, Duration::ZERO).await
 }
 
 #[derive(Deserialize, JsonSchema)]

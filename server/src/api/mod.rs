@@ -9,7 +9,7 @@
 //! - Every error is a problem document with a code of the wire.
 //!
 //! # Left out
-//! Upgrades of locks, batches over several services, and changes of the cluster's nodes. The library and the tool have those.
+//! Batches over several services, and changes of the cluster's nodes. The library and the tool have those.
 
 mod values;
 mod params;

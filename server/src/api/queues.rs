@@ -1,7 +1,6 @@
 //! Queues: push, pop, and what ends a delivery. A name is used as it is: a plain queue, or a topic that was made.
 //!
-//! A pop without a session receives by the gateway's own, which outlives its node by ten minutes. The receipt names the session. So
-//! any node settles it.
+//! A delivery belongs to the caller's session, or else to a lease. Its receipt names that owner, so any node can settle it.
 
 mod batch_ack;
 mod messages;
@@ -17,7 +16,6 @@ use super::values::{
 };
 use crate::gateway::Problem;
 use crate::http::{Answer, respond};
-use client::core::Numbering;
 use client::topic::{self, Consume, Fate, Letter, Outgoing, Verdict};
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
@@ -394,7 +392,7 @@ async fn pop(ask: Ask, pop: Pop, (): ()) -> Result<Popped, Problem> {
     ask.gateway.has_room_for_answers()?;
     let topic = match pop.session {
         None => ask.gateway.topic(&pop.topic.0).await?,
-        Some(session) => session.guest(&ask).await?.topic(&pop.topic.0).as_it_is(),
+        Some(session) => SessionId(session.owner()?).topic(&ask, &pop.topic.0).await?,
     };
     let visibility = pop.visibility.map_or(Consume::DEFAULT.visibility, |it| it.0);
     let received = topic.pop_batch(
@@ -449,7 +447,7 @@ struct Extend {
 }
 
 impl Receipt {
-    /// A plain ack or nack is taken from any session, and disturbs none. All else is said in the session that has the delivery.
+    /// Any session may ack or nack a delivery. The other verdicts are sent on behalf of its owner.
     async fn settle(self, ask: &Ask, topic: &Name, verdict: Verdict) -> Result<(), Problem> {
         let (MessageId(id), delivery) = (self.id, self.delivery);
         let name = partition::name(&topic.0, id.partition);
@@ -457,10 +455,7 @@ impl Receipt {
         match verdict {
             Verdict::Ack => queue.ack(id.id, delivery).await?,
             Verdict::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
-            _ => {
-                let guest = ask.gateway.guest(self.session.0, Numbering::Runs).await?;
-                guest.topic(&topic.0).settle(id, delivery, verdict).await?;
-            }
+            _ => self.session.topic(ask, &topic.0).await?.settle(id, delivery, verdict).await?,
         }
         Ok(())
     }

@@ -1,10 +1,12 @@
 //! Sessions: what a caller holds locks and messages by. It renews its session, at any node; if it dies, all of that is free.
 
 use super::route::{Ask, Document, Route};
-use super::values::{Bytes, Span, textual};
+use super::values::{Bytes, Span, millis, textual};
 use crate::gateway::Problem;
 use client::core::Numbering;
-use client::guest::Guest;
+use client::proxy::ProxiedSession;
+use client::topic::Topic;
+use client::{Cache, Operation};
 use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,11 +14,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 use wire::Code;
+use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 
 /// How long a session lives after a renewal, if nothing is said.
-pub const TTL: Duration = Duration::from_secs(30);
-/// How long the answer to a request with an `Idempotency-Key` is remembered at least, where a session does that.
-pub const KEY_REMEMBERED: Duration = Duration::from_secs(120);
+const TTL: Duration = Duration::from_secs(30);
+/// The time for which the response to a keyed write is remembered below feature level 15.
+const KEY_REMEMBERED: Duration = Duration::from_secs(120);
 
 /// How the id of each session begins that HTTP makes.
 const MARK: &[u8] = b"http";
@@ -31,7 +34,14 @@ pub fn routes() -> Vec<Route> {
             open,
         )
         .leads_to(
-            &["renew_session", "close_session", "acquire", "pop"],
+            &[
+                "renew_session",
+                "close_session",
+                "begin_transaction",
+                "list_session_locks",
+                "acquire",
+                "pop",
+            ],
             Some(("session", "/session")),
         ),
         Route::new(
@@ -60,26 +70,48 @@ textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["687474709b3d4c2
 pub type Key = Option<Bytes<1, 255>>;
 
 impl SessionId {
-    /// One for a request: the same for each repetition under its `Idempotency-Key`, else by chance.
-    pub fn for_request(ask: &Ask) -> SessionId {
-        let mut id = ask.fingerprint.unwrap_or_else(|| {
-            let mut id = [0; 16];
-            getrandom::fill(&mut id).expect("Linux gives random bytes once it has booted");
-            id
-        });
+    /// The id for a new session or lease: the same for each retry with an `Idempotency-Key`, and otherwise random.
+    pub async fn for_request(ask: &Ask) -> Result<SessionId, Problem> {
+        let mut id = match ask.fingerprint {
+            Some(fingerprint) => fingerprint,
+            None => ask.gateway.delegate().await?.random(),
+        };
         id[..MARK.len()].copy_from_slice(MARK);
-        SessionId(id)
+        Ok(SessionId(id))
     }
 
-    /// The session, if it is one that HTTP made. Those of gateways stand in receipts, and are nobody else's to use or to end.
-    pub async fn guest(self, ask: &Ask) -> Result<Guest, Problem> {
-        if !self.0.starts_with(MARK) {
-            return Err(Problem::of(
-                Code::SessionUnknown,
-                "this session was not opened over HTTP. Open one with POST /v1/sessions",
-            ));
-        }
-        ask.gateway.guest(self.0, Numbering::Runs).await
+    /// Whether a caller opened it. Other ids are in the receipts of pops without a session.
+    pub fn is_callers(self) -> bool {
+        self.0.starts_with(MARK)
+    }
+
+    /// The id, if a caller may use and close it.
+    pub fn owner(self) -> Result<[u8; 16], Problem> {
+        let why = "this session was not opened over HTTP. Open one with POST /v1/sessions";
+        self.is_callers().then_some(self.0).ok_or_else(|| Problem::of(Code::SessionUnknown, why))
+    }
+
+    /// The session, below feature level 15.
+    pub async fn borrowed(self, ask: &Ask) -> Result<ProxiedSession, Problem> {
+        ask.gateway.borrowed(self.owner()?, Numbering::Runs).await
+    }
+
+    /// Renews the session in all shards.
+    pub async fn renew(self, ask: &Ask) -> Result<(), Problem> {
+        Ok(match ask.gateway.delegate_if_upgraded().await? {
+            Some(delegate) => delegate.renew(self.owner()?).await?,
+            None => self.borrowed(ask).await?.renew().await?,
+        })
+    }
+
+    /// A topic whose deliveries belong to this session or lease.
+    pub async fn topic(self, ask: &Ask, name: &[u8]) -> Result<Topic, Problem> {
+        let topic = match ask.gateway.delegate_if_upgraded().await? {
+            Some(delegate) if self.is_callers() => delegate.topic(self.0, name),
+            Some(delegate) => delegate.leased_topic(self.0, name),
+            None => ask.gateway.borrowed(self.0, Numbering::Runs).await?.topic(name),
+        };
+        Ok(topic.without_creating())
     }
 }
 
@@ -102,26 +134,35 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// Opens a session that was made for a request.
-pub async fn begin(ask: &Ask, guest: &Guest, ttl: Duration) -> Result<(), Problem> {
+/// Validates the `ttl` of a session or a lease, and applies its default.
+pub fn ttl(given: Option<Span>) -> Result<Duration, Problem> {
+    let ttl = given.map_or(TTL, |ttl| ttl.0);
+    match (SESSION_TTL_MS_MIN.into()..=SESSION_TTL_MS_MAX.into()).contains(&millis(ttl)) {
+        true => Ok(ttl),
+        false => Err(Problem::unfit(format!("ttl must be 1s to 10m; got {} ms", millis(ttl)))),
+    }
+}
+
+/// Opens a session that was made for a request, unless too many were opened recently.
+pub async fn begin(ask: &Ask, open: impl FnOnce() -> Operation<()>) -> Result<(), Problem> {
     ask.gateway.admit_session().await?;
-    guest.open(ttl).await.map_err(|error| match error.code() {
-        Some(Code::SessionUnknown) => {
-            let why = "this Idempotency-Key was already used for this request, and its result \
-                has expired. Use a new key";
-            Problem::of(Code::SequenceStale, why)
-        }
+    open().await.map_err(|error| match error.code() {
+        Some(Code::SessionUnknown) => Problem::key_used(),
         _ => error.into(),
     })
 }
 
-/// The session in which a request's one call to the shard of `name` is done once, however often the request comes. None without
-/// an `Idempotency-Key`.
-pub async fn once(ask: &Ask, name: &[u8]) -> Result<Option<Guest>, Problem> {
-    let Some(id) = ask.fingerprint else { return Ok(None) };
-    let guest = ask.gateway.guest(id, Numbering::Repeated).await?.only_for(name);
-    begin(ask, &guest, KEY_REMEMBERED).await?;
-    Ok(Some(guest))
+/// The cache for a request's one write to `key`. With an `Idempotency-Key`, that write is applied once however often it is sent.
+pub async fn cache_for_write(ask: &Ask, key: &[u8]) -> Result<Cache, Problem> {
+    let Some(fingerprint) = ask.fingerprint else {
+        return Ok(ask.gateway.client().await?.cache());
+    };
+    if let Some(delegate) = ask.gateway.delegate_if_upgraded().await? {
+        return Ok(delegate.cache_once(fingerprint));
+    }
+    let session = ask.gateway.borrowed(fingerprint, Numbering::Repeated).await?.only_for(key);
+    begin(ask, || session.open(KEY_REMEMBERED)).await?;
+    Ok(session.cache())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -152,9 +193,11 @@ impl Document for Session {
 }
 
 async fn open(ask: Ask, open: Open, (): ()) -> Result<Session, Problem> {
-    let (session, ttl) = (SessionId::for_request(&ask), open.ttl.unwrap_or(Span(TTL)));
-    begin(&ask, &session.guest(&ask).await?, ttl.0).await?;
-    Ok(Session { session, ttl })
+    let (ttl, session) = (ttl(open.ttl)?, SessionId::for_request(&ask).await?);
+    // Opening and closing are not numbered calls, so they are the same at every feature level.
+    let delegate = ask.gateway.delegate().await?;
+    begin(&ask, || delegate.open(session.0, ttl)).await?;
+    Ok(Session { session, ttl: Span(ttl) })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -164,9 +207,9 @@ struct Which {
 }
 
 async fn renew(ask: Ask, which: Which, (): ()) -> Result<(), Problem> {
-    Ok(which.session.guest(&ask).await?.renew().await?)
+    which.session.renew(&ask).await
 }
 
 async fn close(ask: Ask, which: Which, (): ()) -> Result<(), Problem> {
-    Ok(which.session.guest(&ask).await?.close().await?)
+    Ok(ask.gateway.delegate().await?.close(which.session.owner()?).await?)
 }

@@ -9,16 +9,17 @@
 //! - The gateway keeps no state that a caller needs later. Sessions, tokens and receipts are valid at every node.
 
 pub mod events;
+mod owners;
 pub mod problem;
 
 pub use problem::Problem;
 
 use crate::http::{self, Serving, Site};
 use async_lock::{OnceCell, Semaphore};
-use client::core::Numbering;
-use client::guest::Guest;
+use client::gateway::Delegate;
 use client::topic::Topic;
 use client::{Client, NearCache};
+use owners::Legacy;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::mem::ManuallyDrop;
@@ -30,8 +31,6 @@ use wire::limits::SESSION_TTL_MS_MAX;
 
 /// Threads that make blocking calls at a time.
 const BLOCKING_MAX: usize = 8;
-/// Topics whose policy is remembered.
-const TOPICS_MAX: usize = 1024;
 /// What the node's copies of lines may take, in bytes.
 const NEAR_BYTES_MAX: usize = 16 << 20;
 /// Sessions that all gateways of a cluster open in a second. A shard remembers 500,000, each for 20 minutes past its end.
@@ -45,6 +44,9 @@ pub struct Gateway {
     /// Each open event stream holds a clone.
     streams: Rc<()>,
     link: OnceCell<Link>,
+    legacy: OnceCell<Legacy>,
+    /// Whether the cluster is known to be at feature level 15 or above.
+    is_upgraded: Cell<bool>,
     near: OnceCell<NearCache>,
     topics: RefCell<HashMap<Vec<u8>, Topic>>,
     /// How many sessions it may open, and when that was so.
@@ -53,9 +55,9 @@ pub struct Gateway {
 }
 
 struct Link {
-    /// It is never closed: what it received stays hidden when the node stops, and is acknowledged at another one.
+    /// It is never closed, because that would wait for engines that have stopped. Its sessions own nothing, and expire.
     client: ManuallyDrop<Client>,
-    guests: client::guest::Gateway,
+    delegate: Delegate,
 }
 
 impl Gateway {
@@ -65,6 +67,8 @@ impl Gateway {
             site,
             streams: Rc::default(),
             link: OnceCell::new(),
+            legacy: OnceCell::new(),
+            is_upgraded: Cell::new(false),
             near: OnceCell::new(),
             topics: RefCell::default(),
             sessions: Cell::new((SESSIONS_AT_ONCE, Instant::now())),
@@ -83,25 +87,10 @@ impl Gateway {
         Ok(Client::clone(&self.link().await?.client))
     }
 
-    /// A caller's session.
-    pub async fn guest(&self, id: [u8; 16], numbering: Numbering) -> Result<Guest, Problem> {
-        Ok(self.link().await?.guests.guest(id, numbering))
-    }
-
     /// The node's copies of lines.
     pub async fn near_cache(&self) -> Result<&NearCache, Problem> {
         let make = async || Ok(self.client().await?.near_cache(NEAR_BYTES_MAX)?);
         self.near.get_or_try_init(make).await
-    }
-
-    /// A queue or a topic, as it is.
-    pub async fn topic(&self, name: &[u8]) -> Result<Topic, Problem> {
-        let client = self.client().await?;
-        let mut topics = self.topics.borrow_mut();
-        if topics.len() >= TOPICS_MAX {
-            topics.clear();
-        }
-        Ok(topics.entry(name.to_vec()).or_insert_with(|| client.topic(name).as_it_is()).clone())
     }
 
     /// Its policy has changed.
@@ -122,7 +111,7 @@ impl Gateway {
         let earned = at.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
         let left = SESSIONS_AT_ONCE.min(left + earned);
         if left < 1.0 {
-            let why = "too many sessions were opened recently: each lock request without a session opens one, as does each cache write with an Idempotency-Key. Open one session and reuse it";
+            let why = "too many sessions were opened recently. Reuse a session, or use none: from feature level 15 on, locks without a session and keyed writes open none";
             return Err(Problem::of(Code::Busy, why));
         }
         self.sessions.set((left - 1.0, Instant::now()));
@@ -162,14 +151,17 @@ impl Gateway {
         if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
     }
 
+    fn client_config(&self) -> Result<client::Config, Problem> {
+        let facts = &self.serving()?.facts;
+        Ok(client::Config::new([&facts.listen, &facts.advertise])
+            .name(format!("http of node {}", facts.node))
+            .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into())))
+    }
+
     async fn link(&self) -> Result<&Link, Problem> {
         let connect = async || {
-            let facts = &self.serving()?.facts;
-            let config = client::Config::new([&facts.listen, &facts.advertise])
-                .name(format!("http of node {}", facts.node))
-                .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into()));
-            let client = config.start().await?;
-            Ok(Link { guests: client.gateway(facts.node.0), client: ManuallyDrop::new(client) })
+            let client = self.client_config()?.start().await?;
+            Ok(Link { delegate: client.delegate(), client: ManuallyDrop::new(client) })
         };
         self.link.get_or_try_init(connect).await
     }

@@ -41,6 +41,13 @@ impl Problem {
         Problem::of(Code::BadMessage, detail)
     }
 
+    /// The result that the request's `Idempotency-Key` stands for is no longer valid.
+    pub fn key_used() -> Problem {
+        let why = "this Idempotency-Key was already used for this request, and its result has \
+            expired. Use a new key";
+        Problem::of(Code::SequenceStale, why)
+    }
+
     /// With one more member.
     pub fn and(mut self, name: &'static str, value: Value) -> Problem {
         self.more.push((name, value));
@@ -91,6 +98,7 @@ impl Problem {
                     "description": "For lock-held and lock-timeout: the holder of the oldest \
                         grant, if it still held the lock just after the refusal.",
                 },
+                "token": text("For lock-held and lock-timeout: the token of a grant of this lock that the caller's own session holds."),
                 "closed_ms": {
                     "type": "integer",
                     "description": "For lock-held and lock-timeout: the remaining minimum hold \
@@ -121,11 +129,14 @@ impl From<client::Error> for Problem {
     fn from(error: client::Error) -> Problem {
         let problem = match &error {
             // The library would open a new one by itself.
-            client::Error::SessionLost { subject, .. } => {
+            client::Error::SessionLost { subject, .. }
+            | client::Error::Refused { code: Code::OwnerUnknown, subject, .. } => {
                 let why = "the session has ended or never existed, so it holds no locks or \
                     messages. Open a new session, or acquire the lock again";
                 Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
             }
+            // HTTP callers know it by its earlier code.
+            client::Error::Refused { code: Code::KeyUsed, .. } => Problem::key_used(),
             _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),
         };
         match error.detail() {
@@ -147,11 +158,11 @@ pub fn status_of(code: Code) -> StatusCode {
     use Code::*;
     match code {
         BadFrame => StatusCode::BAD_REQUEST,
-        SessionUnknown | MessageUnknown | KeyUnknown | NodeUnknown | TopicUnknown
-        | ScheduleUnknown | QueueEmpty => StatusCode::NOT_FOUND,
+        SessionUnknown | OwnerUnknown | MessageUnknown | KeyUnknown | NodeUnknown
+        | TopicUnknown | ScheduleUnknown | QueueEmpty => StatusCode::NOT_FOUND,
         LockHeld | LockTimeout | NotHolder | StaleFence | Deadlock | HeldShared | HeldAgain
         | HeldCounted | Taken | NotWaiting | StaleDelivery | NotConsumer | NotUnique
-        | NotANumber | NotOwner | ChangesForgotten | PushesUnread | SequenceStale
+        | NotANumber | NotOwner | ChangesForgotten | PushesUnread | SequenceStale | KeyUsed
         | TopicChanged | TopicInUse | NodeKnown | LastNode | NodeInUse | NodesFull | NodeBehind => {
             StatusCode::CONFLICT
         }

@@ -17,7 +17,8 @@ mod replies;
 mod requests;
 
 pub use crate::choices::{
-    Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, WriteBackAction,
+    Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, ReleaseScope,
+    WriteBackAction,
 };
 pub use notifications::*;
 pub use replies::*;

@@ -111,6 +111,34 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             receipts: bytes = &rows::example_receipt(),
         }
 
+        /// Receives messages like [`QueueReceive`] without a wait, for another session or a lease. Answered with [`QueueRows`].
+        0x18 QueueReceiveAs<'a> "receive from queue": level 15, grants -> QueueRows {
+            /// The identity of this call, in the gateway's own session.
+            call: call = call(46, 45),
+            /// The id of the session or lease that the deliveries will belong to.
+            owner: session = id(0x20),
+            /// The lease flag: 1 = if the owner does not exist, create a lease that lasts as long as it has deliveries.
+            leases: u8 in (0..=1) = 1,
+            /// The name of the queue or partition.
+            name: name = b"mail",
+            /// The encoded body of a [`QueueReceive`] with the same name. Its call fields and its wait are ignored.
+            request: bytes = b"",
+        }
+
+        /// Ends or extends an owner's deliveries like [`QueueSettle`]. Answered with [`QueueRows`].
+        0x19 QueueSettleAs<'a> "ack or nack in queue": level 15, gives_back -> QueueRows {
+            /// The identity of this call, in the gateway's own session.
+            call: call = call(47, 46),
+            /// The id of the session or lease that received the messages.
+            owner: session = id(0x20),
+            /// The lease flag: 1 = if the owner does not exist, answer as for a lease without deliveries.
+            leases: u8 in (0..=1) = 1,
+            /// The name of the queue or partition.
+            name: name = b"mail",
+            /// The encoded body of a [`QueueSettle`] with the same name. Its call fields are ignored.
+            request: bytes = b"",
+        }
+
         /// Applies an action to one page of messages, in id order. Answered with [`QueueRows`]: one `Receipt`, with the id at
         /// which to continue (0 = finished) and the number of messages changed.
         0x37 QueueChange<'a> "modify messages in queue": level 12 -> QueueRows {

@@ -4,7 +4,8 @@
 use super::TopologyPush;
 use super::replies::*;
 use crate::choices::{
-    Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, WriteBackAction,
+    Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, ReleaseScope,
+    WriteBackAction,
 };
 use crate::code::Code;
 use crate::error::WireError;
@@ -105,6 +106,15 @@ super::queues::requests_around! {[
             call: call = call(21, 19),
             /// The sequence number of the waiting call.
             waits: u64 = 20,
+        }
+
+        /// Renews another session or a lease, the *owner*. Every call that names an owner renews it, or fails with
+        /// `owner-unknown`. The header selects the shard. Answered with [`Done`], whose token is the owner's TTL in milliseconds.
+        0x13 OwnerRenew "renew session": level 15 -> Done {
+            /// The identity of this call, in the gateway's own session.
+            call: call = call(41, 40),
+            /// The id of the session or lease.
+            owner: session = id(0x20),
         }
     }
 
@@ -335,6 +345,74 @@ super::queues::requests_around! {[
             told: HistoryReport = HistoryReport::Lock,
             /// The lock's name if `told` is 0, otherwise empty.
             lock: bytes in (0..=NAME_BYTES_MAX) = b"jobs/{nightly}",
+        }
+
+        /// Acquires a lock for another session or a lease. The grant is the owner's, but the wait ends with this call or its
+        /// session. Answered with [`Done`], whose token is the fencing token.
+        0x14 LockAcquireAs<'a> "acquire lock": level 15, grants, apart -> Done {
+            /// The identity of this call, in the gateway's own session.
+            call: call = call(42, 41),
+            /// The id of the session or lease that will hold the lock.
+            owner: session = id(0x20),
+            /// The idempotency key, which a waiting call needs. A call with the same owner and key takes over the earlier wait
+            /// or grant. All zero = none.
+            key: id = id(0x90),
+            /// The key's origin: 0 = the gateway, 1 = its caller, who may retry elsewhere. Then an ended lease is not created again.
+            is_callers_key: u8 in (0..=1) = 1,
+            /// The TTL of the lease to create if the owner does not exist, in milliseconds; 0 = create none.
+            ttl_ms: u32 in (0..=SESSION_TTL_MS_MAX) = 30_000,
+            /// The time for which the wait keeps its place after this call has ended, in milliseconds.
+            keep_ms: u32 in (0..=WAIT_MS_MAX) = 10_000,
+            /// The maximum wait, in milliseconds; 0 = try once.
+            wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
+            /// The lock's name.
+            name: name = b"jobs/{nightly}",
+            /// The encoded body of a [`LockAcquireFor`] with the same name. Its call fields and its wait are ignored.
+            request: bytes = b"",
+        }
+
+        /// Converts an owner's grant like [`LockConvert`]. Answered with [`Done`], whose token is the fencing token afterwards.
+        0x15 LockConvertAs<'a> "convert lock": level 15, grants, apart -> Done {
+            /// The identity of this call, in the gateway's own session.
+            call: call = call(43, 42),
+            /// The id of the session or lease that holds the lock.
+            owner: session = id(0x20),
+            /// The idempotency key, as in [`LockAcquireAs`].
+            key: id = id(0x90),
+            /// The grant's fencing token.
+            fence: u64 = 81,
+            /// The maximum wait, in milliseconds; 0 = try once.
+            wait_ms: u32 in (0..=WAIT_MS_MAX) = 2_000,
+            /// The new mode: 1 = shared, 2 = exclusive.
+            mode: LockMode in (LockMode::Shared | LockMode::Exclusive) = LockMode::Exclusive,
+            /// The lock's name.
+            name: name = b"jobs/{nightly}",
+        }
+
+        /// Releases an owner's grant. Answered with [`Done`], whose token is 0.
+        0x16 LockReleaseAs<'a> "release lock": level 15, gives_back -> Done {
+            /// The identity of this call, in the gateway's own session.
+            call: call = call(44, 43),
+            /// The id of the session or lease that holds the lock.
+            owner: session = id(0x20),
+            /// The grant's fencing token.
+            fence: u64 = 82,
+            /// The scope: 0 = one reentrant acquire, 1 = the whole grant, 2 = the whole grant and its owner.
+            scope: ReleaseScope = ReleaseScope::Owner,
+            /// The value flag: 1 = store `value` as [`LockReleaseWith`] does.
+            stores: u8 in (0..=1) = 1,
+            /// The lock's name.
+            name: name = b"jobs/{nightly}",
+            /// The value to store.
+            value: bytes in (0..=LOCK_VALUE_BYTES_MAX) = b"up to 4711",
+        }
+
+        /// Lists one page of an owner's grants, by fencing token. The header selects the shard. Answered with [`LockRows`].
+        0x17 LockListOwned "list locks of session": level 15, reads -> LockRows {
+            /// The id of the session or lease.
+            owner: session = id(0x20),
+            /// The cursor returned with the previous page; 0 = start at the beginning.
+            cursor: u64 = 77,
         }
     }
 ] [
@@ -628,6 +706,21 @@ super::queues::requests_around! {[
             epoch: u64 in (1..=u64::MAX) = 3,
             /// The entry's key.
             key: name = b"user/1",
+        }
+
+        /// Applies a write once per idempotency key, whichever session sends it. The shard remembers the result for at least
+        /// 22 min, and fails with `state-full` rather than forget it earlier. Answered with [`Done`], as the write would be.
+        0x78 CacheOnce<'a> "write": level 15 -> Done {
+            /// The identity of this call. The call fields of the enclosed write are ignored.
+            call: call = call(45, 44),
+            /// The idempotency key: a random number, or a hash of the caller's key and the request.
+            key: session = id(0x90),
+            /// The kind of the write: a put, delete, touch, increment, append, [`CacheBatch`] or [`LockGuarded`].
+            kind: u16 = 0x44,
+            /// The name in the enclosed write.
+            name: name = b"visits/1",
+            /// The encoded body of the write.
+            request: bytes = b"",
         }
     }
 

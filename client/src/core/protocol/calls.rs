@@ -170,7 +170,7 @@ impl<A: ShardRequest> Core<A> {
     /// Takes a call. It is finished once, whatever happens, if somebody waits for it. Where everything is must be
     /// known: see [`crate::core::Event::Ready`].
     #[inline]
-    pub fn submit(&mut self, now: Moment, order: Submission<A>) -> CallId {
+    pub fn submit(&mut self, now: Moment, mut order: Submission<A>) -> CallId {
         let refused = match self.phase {
             Phase::Running => self.excess(&order).filter(|_| !is_awaited(order.ask.kind())),
             Phase::Leaving | Phase::Gone => Some(Failure::Closed),
@@ -183,6 +183,9 @@ impl<A: ShardRequest> Core<A> {
         let shards = self.map.as_ref().expect("calls are made once the topology is known").shards;
         let shard = order.shard.unwrap_or_else(|| wire::name::shard(order.ask.name(), shards));
         assert!(shard < shards, "the caller names a shard that there is");
+        if self.waits.are_used() && order.ask.facts().is_call && order.ask.wait_ms() > 0 {
+            order.session = self.wait_session(now, shard);
+        }
         self.take(now, shard, order)
     }
 

@@ -29,6 +29,8 @@ enum Fate {
     Unknown,
     /// It is as good under the new session, unless it was about the old one.
     Anew,
+    /// It is a gateway's wait, which can be sent again whether or not it was applied.
+    Repeated,
     /// Nothing.
     Stays,
 }
@@ -125,12 +127,12 @@ impl<A: ShardRequest> Core<A> {
         };
         seat.opening = Opening::Sent { since, on: link };
         let header = Header { shard, ..Header::new(SessionOpen::KIND, 0) };
-        let ttl_ms = millis(self.settings.session_ttl);
+        let ttl_ms = millis(self.ttl_of(key));
         let what = What::Open { session: key, life, shard };
         self.send_prompt(now, link, header, what, |out| {
             SessionOpen { session: id, ttl_ms }.encode(out);
         });
-        self.session_due(since + self.tenure);
+        self.session_due(since + self.tenure_of(key));
     }
 
     /// A heartbeat or a session's end is due.
@@ -152,7 +154,7 @@ impl<A: ShardRequest> Core<A> {
         of: (SessionKey, u32),
         shard: u32,
     ) {
-        let tenure = self.tenure;
+        let tenure = self.tenure_of(of.0);
         let Some(session) = self.of_life(of) else { return };
         let id = session.id;
         let seat = session.take_seat(shard, now);
@@ -192,15 +194,17 @@ impl<A: ShardRequest> Core<A> {
         if now < self.sessions_due {
             return self.due(self.sessions_due);
         }
-        let tenure = self.tenure;
+        self.close_idle_wait_sessions(now);
         for key in self.session_keys() {
+            let tenure = self.tenure_of(key);
             if let Some(shard) = self.sessions[key.0 as usize].run_out(now, tenure) {
                 self.end_session(now, key, SessionEnd::Silent { shard, tenure });
             }
         }
         self.send_heartbeats(now);
         self.sessions_due = Moment::MAX;
-        let next = self.own_sessions().iter().map(|session| session.wake_at(tenure)).min();
+        let wake_at = |key: SessionKey| self.sessions[key.0 as usize].wake_at(self.tenure_of(key));
+        let next = self.session_keys().map(wake_at).min();
         self.session_due(next.unwrap_or(Moment::MAX));
     }
 
@@ -221,7 +225,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     fn beat_for(&mut self, now: Moment, key: SessionKey) {
-        let tenure = self.tenure;
+        let tenure = self.tenure_of(key);
         let seats = self.sessions[key.0 as usize].seats();
         let due = seats.filter(|(_, seat)| seat.opening.is_known() && seat.beat_at <= now);
         let due: Vec<u32> = due.map(|(shard, _)| shard).collect();
@@ -272,7 +276,7 @@ impl<A: ShardRequest> Core<A> {
         expected: &[u32],
         alive: &[[u8; 4]],
     ) {
-        let tenure = self.tenure;
+        let tenure = self.tenure_of(of.0);
         let Some(session) = self.of_life(of) else { return };
         let id = session.id;
         let (mut late, mut renewed) = (None, Vec::with_capacity(alive.len()));
@@ -351,6 +355,7 @@ impl<A: ShardRequest> Core<A> {
                     call.seated = None;
                     self.dispatch(now, of_it);
                 }
+                Fate::Repeated => self.repeat_wait(now, of_it),
                 Fate::Stays => {}
             }
         }
@@ -365,6 +370,9 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get(id.0) else { return Fate::Stays };
         let life = self.sessions[call.session.0 as usize].life;
         let begun = call.seated.is_some_and(|seated| seated.life != life);
+        if begun && self.waits.repeats(call) {
+            return Fate::Repeated;
+        }
         if begun && call.may_be_applied() {
             return Fate::Unknown;
         }

@@ -16,4 +16,5 @@ pub(super) mod seeds;
 pub(super) mod session;
 mod shutdown;
 pub(super) mod subscriptions;
+pub(super) mod waits;
 pub(super) mod window;

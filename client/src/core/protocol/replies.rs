@@ -180,13 +180,18 @@ impl<A: ShardRequest> Core<A> {
 
     /// Gives back what an answer brought and nobody took, unless its session has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: SessionLease) {
-        if self.phase == Phase::Running && self.session_id(session) == standing.session {
+        // What a gateway obtains is an owner's, so the end of its own session would not give it back.
+        let (session, bound) = match self.waits.are_used() {
+            true => (SessionKey(0), None),
+            false => (session, Some(standing.session)),
+        };
+        if self.phase == Phase::Running && bound.is_none_or(|id| id == self.session_id(session)) {
             let order = Submission {
                 ask,
                 session,
                 shard: Some(standing.shard),
                 limit: Duration::MAX,
-                bound: Some(standing.session),
+                bound,
                 caller: Caller::Nobody,
             };
             self.submit(now, order);
@@ -323,6 +328,9 @@ impl<A: ShardRequest> Core<A> {
             let complaint = seat.complaint.as_ref().map(|said| Obstacle::Unopened(said.clone()));
             let pause = self.pause(id);
             return self.retry(now, id, pause, complaint.unwrap_or(why));
+        }
+        if self.waits.repeats(call) {
+            return self.end_session(now, session, SessionEnd::Told(why));
         }
         let failure = match call.ambiguous && !self.guests.only_holds(session) {
             true => Failure::Unknown(UnknownReason::Told(why.clone())),

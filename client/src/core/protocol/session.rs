@@ -145,6 +145,16 @@ impl Seat {
         self.window_of(sequence).on_passed(sequence);
     }
 
+    /// Whether the wait window has room for another call.
+    pub fn has_room_apart(&self) -> bool {
+        self.apart.as_ref().is_none_or(|apart| apart.has_room(Asks::Apart.room()))
+    }
+
+    /// Whether no call is open.
+    pub fn is_idle(&self) -> bool {
+        self.window.is_empty() && self.apart.as_ref().is_none_or(Window::is_empty)
+    }
+
     /// The calls of a kind that wait for room.
     #[inline]
     pub fn line(&mut self, asks: Asks) -> &mut VecDeque<CallId> {

@@ -78,6 +78,11 @@ impl Window {
         self.next - self.answered_below < room
     }
 
+    /// Whether no call is open.
+    pub(in crate::core) fn is_empty(&self) -> bool {
+        self.answered_below == self.next
+    }
+
     /// The next sequence, for a call, unless the oldest open one is `room` or more behind it.
     #[inline]
     pub fn take(&mut self, call: u32, room: u64) -> Option<u64> {

@@ -282,7 +282,7 @@ fn wrong_lease(lease: Option<Duration>) -> Option<String> {
 }
 
 /// Who asks, and what for: as much of it as a note takes.
-fn full_note(whoami: &str, what_for: &str) -> String {
+pub(crate) fn full_note(whoami: &str, what_for: &str) -> String {
     let mut note = format!("{whoami} {what_for}");
     let mut whole = (0..=note.len().min(NOTE_BYTES_MAX)).rev();
     note.truncate(whole.find(|end| note.is_char_boundary(*end)).unwrap_or(0));

@@ -346,7 +346,7 @@ impl Party {
 }
 
 impl Listed {
-    fn of(row: &wire::locks::Row<'_>) -> Listed {
+    pub(crate) fn of(row: &wire::locks::Row<'_>) -> Listed {
         Listed {
             name: row.name.to_vec(),
             holders: row.holders,

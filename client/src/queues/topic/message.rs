@@ -159,7 +159,7 @@ impl fmt::Debug for Received {
 impl Received {
     /// Returns the id of the session that received the message.
     pub fn session(&self) -> [u8; 16] {
-        self.tenure.life.id
+        self.topic.handle.owner().unwrap_or(self.tenure.life.id)
     }
 
     /// Returns how much longer the receiving session is certain to last if no further heartbeat is

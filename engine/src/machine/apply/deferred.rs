@@ -44,6 +44,7 @@ impl Machine {
         match timer {
             Timer::SessionEnd(session) => self.expire_session(session, turn),
             Timer::SessionForget(session) => self.ledger.forget_session(session),
+            Timer::Records(batch) => self.ledger.drop_records(batch, turn),
             Timer::Wait(waiter) => self.wait_ended(waiter, turn),
             Timer::LockLease(grant) => self.locks.lease_ended(&mut self.ledger, grant, turn),
             Timer::LockOpens(lock) => self.locks.opens(&mut self.ledger, lock, turn),

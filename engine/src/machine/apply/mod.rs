@@ -2,7 +2,7 @@
 //!
 //! An entry is either a client's request (`request.rs`) or internal: proposed by the leader on its own behalf. Before either,
 //! due timers fire and deferred work continues (`deferred.rs`). The other files handle session lifecycles, atomic batches,
-//! writes guarded by a lock, cross-shard messages and cross-shard deadlocks.
+//! writes guarded by a lock, calls through a gateway, cross-shard messages and cross-shard deadlocks.
 
 mod batch;
 mod compat;
@@ -10,6 +10,7 @@ pub(super) mod cross_shard;
 pub(super) mod deadlocks;
 mod deferred;
 mod guarded;
+mod proxied;
 mod request;
 mod sessions;
 
@@ -59,6 +60,7 @@ impl Machine {
         }
         let applied = self.apply_in(kind, payload, turn);
         self.locks.break_circles(&mut self.ledger, turn);
+        self.ledger.remove_unused_leases();
         #[cfg(test)]
         {
             self.most_steps = self.most_steps.max(turn.taken);

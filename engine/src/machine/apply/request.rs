@@ -38,7 +38,7 @@ impl Machine {
         })
     }
 
-    fn operate(
+    pub(super) fn operate(
         &mut self,
         asked: SessionCall,
         request: &Request<'_>,
@@ -57,6 +57,14 @@ impl Machine {
                     outcome => Verdict::Now(outcome),
                 }
             }
+            Request::Session(SessionRequest::OwnerRenew(_))
+            | Request::Cache(CacheRequest::CacheOnce(_))
+            | Request::Queue(QueueRequest::QueueReceiveAs(_) | QueueRequest::QueueSettleAs(_))
+            | Request::Lock(
+                LockRequest::LockAcquireAs(_)
+                | LockRequest::LockConvertAs(_)
+                | LockRequest::LockReleaseAs(_),
+            ) => self.operate_proxied(asked, request, turn),
             _ => self.serve(asked, request, turn),
         }
     }

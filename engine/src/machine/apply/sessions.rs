@@ -62,7 +62,7 @@ impl Machine {
 
     /// The slot of a session that lives. One whose end is due but has not fired ends here.
     #[inline(always)]
-    fn live_session(&mut self, id: SessionId, turn: &mut Turn<'_>) -> Option<u32> {
+    pub(super) fn live_session(&mut self, id: SessionId, turn: &mut Turn<'_>) -> Option<u32> {
         let slot = self.ledger.find_caller(id)?;
         if self.ledger.session_deadline(slot) <= turn.now {
             self.expire_session(slot, turn);
@@ -117,8 +117,9 @@ impl Machine {
         turn: &mut Turn<'_>,
     ) -> Outcome {
         if let Some(waiter) = self.ledger.waiter_of(session, sequence).filter(|_| cancels_waits()) {
-            assert!(self.ledger.waiter(waiter).wait.session == session, "it is the session's own");
-            let left = self.end_wait(waiter, Outcome::refused(Code::SequenceStale), turn);
+            let wait = &self.ledger.waiter(waiter).wait;
+            assert!(wait.session == session || wait.proxy.is_some(), "it is the session's own");
+            let left = self.end_call(waiter, Outcome::refused(Code::SequenceStale), turn);
             self.advance(&[left], turn);
         }
         Outcome::Done { token: 0 }
@@ -136,7 +137,7 @@ impl Machine {
     fn cancel_answered(&mut self, slot: u32, first: u32, turn: &mut Turn<'_>) {
         let (mut next, mut left) = (Some(first), Vec::new());
         while let Some(waiter) = next {
-            left.push(self.end_wait(waiter, Outcome::refused(Code::SequenceStale), turn));
+            left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), turn));
             next = self.ledger.take_answered(slot);
         }
         self.advance(&left, turn);
@@ -155,21 +156,21 @@ impl Machine {
         while left.len() < WINDOW_REPLIES_MAX as usize
             && let Some(waiter) = self.ledger.take_answered_apart(slot, below)
         {
-            left.push(self.end_wait(waiter, Outcome::refused(Code::SequenceStale), turn));
+            left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), turn));
         }
         self.advance(&left, turn);
     }
 
     /// Ends a session: its waiters leave, and what it has is given back over the entries that it takes. Those whose calls are
     /// numbered apart leave with that.
-    fn end_session(&mut self, slot: u32, turn: &mut Turn<'_>) {
+    pub(super) fn end_session(&mut self, slot: u32, turn: &mut Turn<'_>) {
         self.ledger.keep_session(slot);
         if self.ledger.level() < Level::BOUNDED {
             return self.end_session_at_once(slot, turn);
         }
         let mut left = Vec::new();
         for waiter in self.ledger.waits_of(slot) {
-            left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn));
+            left.push(self.end_call(waiter, Outcome::refused(Code::SessionUnknown), turn));
         }
         self.ledger.end_session(slot);
         self.advance(&left, turn);
@@ -184,6 +185,9 @@ impl Machine {
             let Some((number, thing)) = self.ledger.first_owned(slot) else { break };
             turn.step();
             match thing {
+                Owned::Waiter(waiter) if self.ledger.waiter(waiter).wait.session != slot => {
+                    left.push(self.end_call(waiter, Outcome::refused(Code::SessionUnknown), turn));
+                }
                 Owned::Waiter(waiter) => {
                     left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn));
                 }
@@ -216,6 +220,16 @@ impl Machine {
         for (_, session) in sessions {
             self.end_session(session, turn);
         }
+        self.ledger.remove_unused_leases();
+    }
+
+    /// Ends a waiting call. Its wait ends too, unless that is to keep its place for a later call.
+    fn end_call(&mut self, waiter: u32, outcome: Outcome, turn: &mut Turn<'_>) -> Resource {
+        if !self.ledger.keeps_place(waiter) {
+            return self.end_wait(waiter, outcome, turn);
+        }
+        self.ledger.detach_call(waiter, outcome, turn);
+        self.ledger.waiter(waiter).resource
     }
 
     /// Ends a wait with its outcome: somebody is told. What it waited for is named, and others may be next there.
@@ -239,7 +253,7 @@ impl Machine {
     /// A wait's time ran out: whoever stood behind it may be next.
     pub(in crate::machine) fn wait_ended(&mut self, waiter: u32, turn: &mut Turn<'_>) {
         let outcome = self.timeout(waiter, turn);
-        let left = self.end_wait(waiter, outcome, turn);
+        let left = self.end_call(waiter, outcome, turn);
         self.advance(&[left], turn);
     }
 

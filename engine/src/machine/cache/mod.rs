@@ -313,7 +313,8 @@ impl Cache {
             | CacheRequest::CacheNamespaces(_)
             | CacheRequest::CacheNeverEvicting(_)
             | CacheRequest::CacheShow(_)
-            // It is served where the queues are known too.
+            // `apply/` unwraps these two.
+            | CacheRequest::CacheOnce(_)
             | CacheRequest::CacheBatch(_) => Outcome::refused(Code::UnknownKind),
         })
     }

@@ -40,6 +40,7 @@ mod convert;
 mod deadlocks;
 mod hand_over;
 mod permits;
+mod proxied;
 mod retained;
 mod resume;
 mod rules;
@@ -211,8 +212,12 @@ impl Locks {
             LockRequest::LockTake(it) => self.take(ledger, asked, it, turn),
             LockRequest::LockHandOver(it) => Verdict::Now(self.hand_over(ledger, asked, it, turn)),
             LockRequest::LockResume(it) => Verdict::Now(self.resume(ledger, asked, it, turn)),
-            // What a lock guards is no lock's affair, and a read is never proposed.
+            // `apply/` unwraps guarded writes and calls on behalf of an owner. A read is never proposed.
             LockRequest::LockGuarded(_)
+            | LockRequest::LockAcquireAs(_)
+            | LockRequest::LockConvertAs(_)
+            | LockRequest::LockReleaseAs(_)
+            | LockRequest::LockListOwned(_)
             | LockRequest::LockValue(_)
             | LockRequest::LockShow(_)
             | LockRequest::LockJournal(_)
@@ -289,7 +294,7 @@ impl Locks {
         let SessionCall { session, sequence } = asked;
         let name = self.locks[lock].name.clone();
         let (deadline, since, note) = (turn.now + millis(wait_ms), ledger.since(), note.into());
-        let wait = Wait { session, sequence, deadline, ask, name, note, since };
+        let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
         let waiter = ledger.start_wait(self.waitlist(lock), Resource::Lock(lock), wait);
         if let Some(owner) = ask.owner(session) {
             self.suspect(ledger, owner);

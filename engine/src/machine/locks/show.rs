@@ -13,16 +13,22 @@
 
 use super::permits::Permits;
 use super::{Grant, Lock, Locks, owner_of};
+use crate::ids::SessionId;
 use crate::limits::{LOCK_LIST_BYTES_MAX, LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
 use crate::machine::pagination::{ListPage, PageLimits};
-use crate::machine::sessions::{Ask, Ledger, Owner, Resource, Waiter, left_ms, millis_since};
+use crate::machine::sessions::{
+    Ask, Ledger, Owned, Owner, Resource, Waiter, left_ms, millis_since,
+};
 use crate::machine::{ReadAsk, ReadAt, View};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::locks::{Party, Row};
-use wire::message::{Listed, LockList, LockMode, LockRequest, LockRows, LockState};
+use wire::message::{Listed, LockList, LockListOwned, LockMode, LockRequest, LockRows, LockState};
 use wire::{Code, Request, detail};
+
+/// The most rows in a page of an owner's grants.
+const OWNED_ROWS_MAX: usize = 256;
 
 /// A lock that nobody knows.
 const FREE: LockState<'static> = LockState {
@@ -47,6 +53,9 @@ impl Locks {
         match Request::read(ask.kind, ask.body) {
             Ok(Request::Lock(LockRequest::LockShow(it))) => self.show(ledger, it.name, at.clock),
             Ok(Request::Lock(LockRequest::LockList(it))) => self.list(ledger, &it, at),
+            Ok(Request::Lock(LockRequest::LockListOwned(it))) => {
+                self.list_owned(ledger, &it, at.clock)
+            }
             Ok(Request::Lock(LockRequest::LockJournal(it))) => ledger.look_back(&it, at.clock),
             _ => View::Refused(Code::UnknownKind),
         }
@@ -107,6 +116,29 @@ impl Locks {
         });
         let mut body = Vec::new();
         LockRows { cursor, anew, rows: &rows }.encode(&mut body);
+        View::Answer { kind: LockRows::KIND, body }
+    }
+
+    /// A page of an owner's grants. Its cursor is a fencing token, so it survives a leader change.
+    fn list_owned(&self, ledger: &Ledger, list: &LockListOwned, now: Elapsed) -> View<'static> {
+        let Some(owner) = ledger.find_session(SessionId(list.owner)) else {
+            return View::Refused(Code::OwnerUnknown);
+        };
+        let (owned, mut rows) =
+            (ledger.owned_after(owner, list.cursor, OWNED_ROWS_MAX), Vec::new());
+        for (_, thing) in &owned {
+            let Owned::Grant(slot) = *thing else { continue };
+            let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
+            if grant.deadline <= now || ledger.is_session_over(owner, now) {
+                return View::Due;
+            }
+            let (holders, waiters) = (count(lock.grants.len()), count(lock.waitlist.len()));
+            let party = held_by(ledger, grant, lock.mode, now);
+            Row { name: &lock.name, holders, waiters, party }.write(&mut rows);
+        }
+        let cursor = owned.get(OWNED_ROWS_MAX - 1).map_or(0, |(number, _)| *number);
+        let mut body = Vec::new();
+        LockRows { cursor, anew: 0, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockRows::KIND, body }
     }
 

@@ -330,7 +330,10 @@ impl Queues {
             QueueRequest::QueueSchedule(it) => self.schedule(ledger, it).map(|()| done(0)),
             QueueRequest::QueueMark(it) => self.mark(ledger, it).map(|()| done(0)),
             QueueRequest::QueueQuota(it) => self.set_quota(it).map(|()| done(0)),
-            QueueRequest::QueueShow(_)
+            // `apply/proxied.rs` unwraps these two.
+            QueueRequest::QueueReceiveAs(_)
+            | QueueRequest::QueueSettleAs(_)
+            | QueueRequest::QueueShow(_)
             | QueueRequest::QueuePeek(_)
             | QueueRequest::QueueList(_) => Err(Code::UnknownKind),
         };

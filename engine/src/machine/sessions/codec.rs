@@ -8,6 +8,8 @@
 //!             | from version 7 on the same of the calls that are numbered apart, u64
 //!             | taken away u32 | taken away x ( fence u64 | reason ), from level 6 on
 //!             | calls u32 | calls x ( sequence u64 | what )
+//!             | proxied waits u32 | proxied waits x ( what | proxy ), from version 13 on
+//! proxy:    key 16 | is recorded u8 | keep ms u32 | the call's session 16 | the call's sequence u64, 0 if there is no call
 //! what:     0 | token u64    or  1 | id u64 | delivery u32    or  2 | code u16
 //!           or 3 | wait | mode u8 | lease ms u32    or  4 | wait | visibility ms u32
 //!           or 5 | code u16 | detail, from level 4 on
@@ -17,11 +19,13 @@
 //!           or 10 | rows of deliveries    or  11 | rows of receipts, all three from level 12 on
 //! wait:     ticket u64 | deadline u64 | name of the lock or queue | since u64 | note, from level 6 on
 //! transaction: number u64 | when it began, in ms, u64
-//! state: 0 = it lives, 1 = it ended, and its deadline is when it is forgotten
+//! state: 0 = it lives, 1 = it ended, and its deadline is when it is forgotten; plus 2 for a plain lease, 4 for a keyed one
 //! ```
 //!
 //! Wait queues are rebuilt in ticket order. Timers and what each session owns are derived, and not stored.
 
+use super::leases::Lease;
+use super::proxied::{Caller, Proxy};
 use super::revoked::Taken;
 use super::rows::{Session, SessionState};
 use super::waiters::{Ask, Claim, Resource, Wait, Waiter, Waiters, Waitlist, Want};
@@ -31,9 +35,11 @@ use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::Outcome;
 use crate::machine::codec::{
-    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_OLDEST, VERSION_OUTAGES,
-    VERSION_OWNED, VERSION_TRANSACTIONS, kept, put_bytes, put_count, put_owed, walk,
+    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_OLDEST,
+    VERSION_OUTAGES, VERSION_OWNED, VERSION_TRANSACTIONS, kept, put_bytes, put_count, put_owed,
+    walk,
 };
+use crate::machine::collections::slab::NIL;
 use crate::machine::collections::slice::{Slice, SliceProgress, shed_map};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
@@ -116,7 +122,9 @@ impl Ledger {
     ) -> SliceProgress {
         let (level, waiters) = (self.sessions.walk_level, &self.waiters);
         walk(&mut self.sessions.table, slice, out, |table, owed, out| {
-            put_owed(out, owed, |out| put_session(out, &table[owed.slot], waiters, level));
+            put_owed(out, owed, |out| {
+                put_session(out, (owed.slot, &table[owed.slot]), waiters, level)
+            });
         })
     }
 
@@ -126,7 +134,7 @@ impl Ledger {
         if self.sessions.table.owes(slot) {
             let (level, waiters) = (self.sessions.walk_level, &self.waiters);
             let session = &self.sessions.table[slot];
-            let bytes = kept(|out| put_session(out, session, waiters, level));
+            let bytes = kept(|out| put_session(out, (slot, session), waiters, level));
             self.sessions.table.keep(slot, bytes);
         }
     }
@@ -136,9 +144,12 @@ impl Ledger {
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
         let (id, number, ttl_ms) = (from.session()?, from.u64()?, from.u32()?);
-        let state = match if from.version < VERSION_ENDED { 0 } else { from.u8()? } {
-            0 => SessionState::Lives,
-            1 => SessionState::Ended,
+        let flags = if from.version < VERSION_ENDED { 0 } else { from.u8()? };
+        let state = if flags & 1 == 0 { SessionState::Lives } else { SessionState::Ended };
+        let lease = match flags & !1 {
+            0 => None,
+            2 => Some(Lease::Plain),
+            4 => Some(Lease::Keyed),
             _ => return Err(Corrupt::Malformed),
         };
         let deadline = restored(from.time()?, self.clock, state);
@@ -152,14 +163,21 @@ impl Ledger {
         }
         let apart = Window { answered_below: apart_below, ..Window::default() };
         let apart = (apart_below > 0).then(|| apart.into());
-        let row =
-            Session { state, window, apart, taken, ..Session::new(id, number, ttl_ms, deadline) };
+        let row = Session {
+            state,
+            lease,
+            window,
+            apart,
+            taken,
+            ..Session::new(id, number, ttl_ms, deadline)
+        };
         let slot = self.sessions.table.insert(row);
         let timer = match state {
             SessionState::Lives => Timer::SessionEnd(slot),
             SessionState::Ended => Timer::SessionForget(slot),
         };
-        self.sessions.over += usize::from(state == SessionState::Ended);
+        self.sessions.over += usize::from(state == SessionState::Ended && lease.is_none());
+        self.sessions.leases += usize::from(lease.is_some());
         self.timers.arm(deadline, number, timer);
         for _ in 0..from.u32()? {
             let sequence = from.u64()?;
@@ -170,7 +188,22 @@ impl Ledger {
                 Call::Waits { ticket, wait } => _ = self.waiters.read.insert(ticket, wait),
             }
         }
+        for _ in 0..if from.version < VERSION_GATEWAYS { 0 } else { from.u32()? } {
+            let Call::Waits { ticket, wait } = read_call(from, slot, 0)? else {
+                return Err(Corrupt::Malformed);
+            };
+            let proxy = Some(Box::new(read_proxy(from)?));
+            self.waiters.read.insert(ticket, Wait { sequence: ticket, proxy, ..wait });
+        }
         Ok(Part::Last)
+    }
+
+    /// Finds the session of the gateway's call, if a wait that was read has one.
+    pub(in crate::machine) fn find_caller_of(&self, wait: &mut Wait) -> Result<(), Corrupt> {
+        if let Some(caller) = wait.proxy.as_mut().and_then(|proxy| proxy.caller.as_mut()) {
+            caller.session = self.read_owner(caller.id)?;
+        }
+        Ok(())
     }
 
     /// The next of the waits that were read, by ticket: it is to be put in line.
@@ -191,8 +224,16 @@ impl Ledger {
     ) {
         let (session, sequence) = (wait.session, wait.sequence);
         let slot = self.link_wait(waitlist, resource, ticket, wait);
-        self.remember(session, sequence, Remembered::Waiting(slot));
         self.note_if_ended(session);
+        let Some(proxy) = &self.waiters.rows[slot].wait.proxy else {
+            return self.remember(session, sequence, Remembered::Waiting(slot));
+        };
+        self.waiters.proxied.insert((session, proxy.key), slot);
+        if let Some(Caller { session, sequence, .. }) = proxy.caller {
+            self.list_with_caller(slot, session);
+            self.remember(session, sequence, Remembered::Waiting(slot));
+            self.note_if_ended(session);
+        }
     }
 
     /// The slot of a session that a row names.
@@ -208,6 +249,7 @@ impl Ledger {
             && shed_map(&mut self.transactions, slice)
             && shed_map(&mut self.lone_waits, slice)
             && shed_map(&mut self.tracked_waits, slice)
+            && shed_map(&mut self.waiters.proxied, slice)
             && self.waiters.rows.shed(slice, |_, _| true)
     }
 }
@@ -219,12 +261,17 @@ fn restored(deadline: Elapsed, now: Elapsed, state: SessionState) -> Elapsed {
 }
 
 /// Writes a session as it is at a level.
-pub(super) fn put_session(out: &mut Vec<u8>, session: &Session, waiters: &Waiters, level: Level) {
+pub(super) fn put_session(
+    out: &mut Vec<u8>,
+    (slot, session): (u32, &Session),
+    waiters: &Waiters,
+    level: Level,
+) {
     out.put(&session.id.0);
     out.put_u64(session.number);
     out.put_u32(session.ttl_ms);
     if level >= Level::BOUNDED {
-        out.put_u8(session.state as u8);
+        out.put_u8(session.state as u8 | session.lease.map_or(0, |lease| lease as u8));
     }
     out.put_u64(session.deadline.0);
     out.put_u64(session.window.answered_below);
@@ -239,7 +286,9 @@ pub(super) fn put_session(out: &mut Vec<u8>, session: &Session, waiters: &Waiter
         }
     }
     let calls = session.window.calls.iter().chain(apart.into_iter().flat_map(|it| &it.calls));
-    let calls = calls.filter(|(_, what)| is_written(what));
+    // A gateway's waiting call is written with its owner.
+    let is_proxied = |what: &Remembered| matches!(what, Remembered::Waiting(it) if waiters.rows[*it].wait.proxy.is_some());
+    let calls = calls.filter(|(_, what)| is_written(what) && !is_proxied(what));
     put_count(out, calls.clone().count());
     for (sequence, what) in calls {
         out.put_u64(*sequence);
@@ -248,6 +297,28 @@ pub(super) fn put_session(out: &mut Vec<u8>, session: &Session, waiters: &Waiter
             Remembered::Waiting(waiter) => put_waiter(out, &waiters.rows[*waiter], level),
         }
     }
+    if level >= Level::GATEWAYS {
+        put_count(out, waiters.proxied_of(slot).count());
+        for waiter in waiters.proxied_of(slot) {
+            put_waiter(out, waiter, level);
+            put_proxy(out, waiter.wait.proxy.as_ref().expect("only proxied waits are listed"));
+        }
+    }
+}
+
+fn put_proxy(out: &mut Vec<u8>, proxy: &Proxy) {
+    out.put(&proxy.key);
+    out.put_u8(proxy.is_recorded.into());
+    out.put_u32(proxy.keep_ms);
+    out.put(&proxy.caller.map_or([0; 16], |caller| caller.id.0));
+    out.put_u64(proxy.caller.map_or(0, |caller| caller.sequence));
+}
+
+fn read_proxy(from: &mut RowReader<'_>) -> Result<Proxy, Corrupt> {
+    let (key, is_recorded, keep_ms) = (from.session()?.0, from.row()?, from.u32()?);
+    let (id, sequence) = (from.session()?, from.u64()?);
+    let caller = (sequence > 0).then_some(Caller { id, session: NIL, sequence });
+    Ok(Proxy { key, is_recorded, keep_ms, caller })
 }
 
 /// Every call of the window is written, done or not.
@@ -303,7 +374,7 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
     }
 }
 
-fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
+pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
     match outcome {
         Outcome::Done { token } => {
             out.put_u8(0);
@@ -375,6 +446,14 @@ enum Call {
     Waits { ticket: u64, wait: Wait },
 }
 
+/// Reads what [`put_outcome`] wrote.
+pub(super) fn read_outcome(from: &mut RowReader<'_>) -> Result<Outcome, Corrupt> {
+    match read_call(from, NIL, 0)? {
+        Call::Done(outcome) => Ok(outcome),
+        Call::Waits { .. } => Err(Corrupt::Malformed),
+    }
+}
+
 fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Call, Corrupt> {
     Ok(Call::Done(match from.u8()? {
         0 => Outcome::Done { token: from.u64()? },
@@ -413,7 +492,7 @@ fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Ca
             };
             return Ok(Call::Waits {
                 ticket,
-                wait: Wait { session, sequence, deadline, ask, name, note, since },
+                wait: Wait { session, sequence, deadline, ask, name, note, since, proxy: None },
             });
         }
         _ => return Err(Corrupt::Malformed),

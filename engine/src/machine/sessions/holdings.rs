@@ -4,6 +4,7 @@ use super::numbers::Numbers;
 use crate::machine::collections::slice::{Slice, shed_map};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 /// The bit of a slot that says it is a waiter's. Limits keep slots far below.
 const WAITER: u32 = 1 << 31;
@@ -93,6 +94,16 @@ impl Holdings {
         let slots = firsts.map(|(number, it)| (*number, unpack(*it)));
         let message = self.messages.first().map(|((), id)| (id, Owned::Message));
         slots.chain(message).min_by_key(|(number, _)| *number)
+    }
+
+    /// The first `most` grants and waiters after a number, in order.
+    pub(super) fn after(&self, number: u64, most: usize) -> Vec<(u64, Owned)> {
+        let later = (Bound::Excluded(number), Bound::Unbounded);
+        let slots = self.older.range(later).take(most).chain(self.newer.range(later));
+        let mut found: Vec<_> = slots.map(|(number, it)| (*number, unpack(*it))).collect();
+        found.sort_unstable_by_key(|(number, _)| *number);
+        found.truncate(most);
+        found
     }
 
     /// All of them, in the order of their numbers.

@@ -35,7 +35,7 @@ impl Ledger {
         for (slot, session) in self.sessions.table.iter() {
             assert_eq!(self.sessions.table.find(&session.id), Some(slot));
             let ended = session.state == SessionState::Ended;
-            over += usize::from(ended);
+            over += usize::from(ended && session.lease.is_none());
             let stands = self.unfinished.contains_key(&session.number);
             assert_eq!(stands, ended && !session.owned.is_empty(), "it gives back what it has");
             unfinished += usize::from(stands);
@@ -48,16 +48,12 @@ impl Ledger {
                     Owned::Message => messages += 1,
                     Owned::Waiter(waiter) => {
                         waits += 1;
-                        let row = &self.waiters.rows[waiter];
-                        assert_eq!((row.ticket, row.wait.session), (number, slot));
-                        let window = session.window_of(row.wait.sequence);
-                        let remembered = window.expect("it waits").get(row.wait.sequence);
-                        assert_eq!(remembered, Some(&Remembered::Waiting(waiter)));
+                        waiters += usize::from(self.verify_waiter(slot, number, waiter));
                     }
                 }
             }
             assert_eq!(waits, session.waits, "a session's waits are counted");
-            waiters += waits as usize;
+            assert!(!session.is_unused_lease(), "an unused lease is removed");
             assert!(session.taken.len() <= GRANTS_TAKEN_REMEMBERED_MAX, "few are remembered");
             assert!(session.taken.iter().all(|taken| session.owned.get(taken.fence).is_none()));
             let calls = &session.window.calls;
@@ -66,7 +62,8 @@ impl Ledger {
             assert!(calls.iter().all(|(s, _)| *s >= session.window.answered_below));
             let windows = [Some(&session.window), session.apart.as_deref()];
             let waiting = windows.into_iter().flatten().flat_map(|window| window.waiting());
-            assert_eq!(waiting.count(), waits as usize, "a call that waits has a waiter");
+            let waiting = waiting.count() + self.waiters.proxied_of(slot).count();
+            assert_eq!(waiting, waits as usize, "a call that waits has a waiter");
             apart += session.apart_count();
         }
         assert_eq!(over, self.sessions.over, "ended sessions are counted");
@@ -86,8 +83,29 @@ impl Ledger {
         assert_eq!(for_locks as u64, self.waiters.for_locks, "who waits for a lock is counted");
         assert!(self.waiters.read.is_empty(), "a wait that was read is in line");
         self.verify_transactions(census.tracked);
-        let timers = self.sessions.table.len() + waiters + census.timers;
+        let leases = self.sessions.table.iter().filter(|(_, it)| it.lease.is_some());
+        assert_eq!(leases.count(), self.sessions.leases, "leases are counted");
+        let timers = self.sessions.table.len() + waiters + census.timers + self.verify_records();
         assert_eq!(timers, self.timers.len(), "every timer belongs to something");
+    }
+
+    /// Checks a waiter that a session lists under a ticket. False if the session is only its gateway.
+    fn verify_waiter(&self, session: u32, ticket: u64, waiter: u32) -> bool {
+        let row = &self.waiters.rows[waiter];
+        assert_eq!(row.ticket, ticket);
+        let call = match &row.wait.proxy {
+            None => (row.wait.session, row.wait.sequence),
+            Some(proxy) if row.wait.session == session => {
+                assert_eq!(self.waiters.proxied.get(&(session, proxy.key)), Some(&waiter));
+                assert!(proxy.caller.is_some() || proxy.keep_ms > 0, "a plain wait has a call");
+                return true;
+            }
+            Some(proxy) => proxy.caller.map(|it| (it.session, it.sequence)).expect("it has a call"),
+        };
+        assert_eq!(call.0, session);
+        let window = self.sessions.table[session].window_of(call.1).expect("it waits");
+        assert_eq!(window.get(call.1), Some(&Remembered::Waiting(waiter)));
+        row.wait.proxy.is_none()
     }
 
     fn verify_transactions(&self, tracked: usize) {
@@ -141,7 +159,7 @@ impl Ledger {
     /// Appends every session, sorted by its bytes.
     pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
         let rows = self.sessions.table.iter();
-        let write = |(_, session)| row(|out| put_session(out, session, &self.waiters, self.level));
+        let write = |session| row(|out| put_session(out, session, &self.waiters, self.level));
         put_sorted(out, rows.map(write));
     }
 

@@ -24,11 +24,16 @@ mod inspect;
 mod waiters;
 mod window;
 mod deliveries;
+mod idempotency;
+mod leases;
+mod proxied;
 
 pub(super) use self::history::{EndsNow, left_ms, millis_since};
 pub(super) use self::holdings::Owned;
 #[cfg(any(test, feature = "simulator"))]
 pub(super) use self::inspect::Census;
+pub(super) use self::leases::Lease;
+pub(super) use self::proxied::Proxy;
 pub(super) use self::rows::{Recalled, cancels_waits, gives_grants_back};
 pub(super) use self::timers::{QueueTimer, Timer};
 pub(super) use self::transactions::{Owner, Transaction};
@@ -37,6 +42,7 @@ pub(super) use self::waiters::{Ask, Claim, Resource, Wait, Waiter, Waitlist, Wan
 pub(super) use self::window::Remembered;
 
 use self::history::Past;
+use self::idempotency::Records;
 use self::rows::Sessions;
 use self::timers::Timers;
 use self::transactions::{LoneWaits, Transactions};
@@ -60,6 +66,7 @@ pub(super) struct Ledger {
     timers: Timers,
     sessions: Sessions,
     waiters: Waiters,
+    records: Records,
     transactions: Transactions,
     lone_waits: LoneWaits,
     /// The waits of tracked transactions, by ticket: slots.
@@ -83,6 +90,7 @@ impl Ledger {
             timers: Timers::default(),
             sessions: Sessions::new(secret),
             waiters: Waiters::new(),
+            records: Records::new(secret),
             transactions: Transactions::new(),
             lone_waits: LoneWaits::new(),
             tracked_waits: BTreeMap::new(),

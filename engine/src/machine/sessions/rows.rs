@@ -4,6 +4,7 @@
 
 use super::compat::EndedIds;
 use super::holdings::{Holdings, Owned};
+use super::leases::Lease;
 use super::revoked::Taken;
 use super::window::{Remembered, Window};
 use super::{Ledger, Timer, Unfinished};
@@ -29,8 +30,12 @@ const RECENT: usize = 256;
 pub(super) struct Sessions {
     /// Those that live, and those that ended and are remembered.
     pub(super) table: Table<Session>,
-    /// How many of them ended.
+    /// How many of them ended, not counting leases.
     pub(super) over: usize,
+    /// How many of them are leases.
+    pub(super) leases: usize,
+    /// The leases that may have become unused during the current entry.
+    pub(super) idle: Vec<u32>,
     /// How many calls are remembered that were numbered apart.
     pub(super) apart: usize,
     /// How many ended without being closed, since the start: no state.
@@ -50,6 +55,7 @@ pub(super) struct Session {
     pub(super) number: u64,
     pub(super) ttl_ms: u32,
     pub(super) state: SessionState,
+    pub(super) lease: Option<Lease>,
     /// When it ends; when it is forgotten, if it has ended.
     pub(super) deadline: Elapsed,
     pub(super) window: Window,
@@ -82,7 +88,8 @@ impl Session {
     pub(super) fn new(id: SessionId, number: u64, ttl_ms: u32, deadline: Elapsed) -> Session {
         let (state, window, waits) = (SessionState::Lives, Window::default(), 0);
         let (owned, apart, taken) = (Holdings::default(), None, Vec::new());
-        Session { id, number, ttl_ms, state, deadline, window, apart, owned, waits, taken }
+        let lease = None;
+        Session { id, number, ttl_ms, state, lease, deadline, window, apart, owned, waits, taken }
     }
 
     /// Whether it has ended, or its end is due.
@@ -117,6 +124,8 @@ impl Sessions {
         Sessions {
             table: Table::new(secret),
             over: 0,
+            leases: 0,
+            idle: Vec::new(),
             apart: 0,
             expired: 0,
             recent: Box::new([NIL; RECENT]),
@@ -135,7 +144,7 @@ impl Sessions {
 
     /// How many live.
     fn living(&self) -> usize {
-        self.table.len() - self.over
+        self.table.len() - self.over - self.leases
     }
 }
 
@@ -186,7 +195,11 @@ impl Ledger {
     /// A session does not have thing `number` any more.
     #[inline(always)]
     pub(in crate::machine) fn disown(&mut self, session: u32, number: u64, thing: Owned) {
-        self.sessions.table.rows_mut()[session].owned.remove(number, thing);
+        let row = &mut self.sessions.table.rows_mut()[session];
+        row.owned.remove(number, thing);
+        if row.lease.is_some() {
+            self.sessions.idle.push(session);
+        }
         // Below that level one that others took the last thing from stood there until its turn came. A replica that was
         // restored meanwhile did not know that, and shared its steps otherwise.
         if self.has_ended(session) && self.level >= Level::MENDED {
@@ -197,6 +210,16 @@ impl Ledger {
     /// What a session has under `number`.
     pub(in crate::machine) fn owned(&self, session: u32, number: u64) -> Option<Owned> {
         self.sessions.table[session].owned.get(number)
+    }
+
+    /// The first `most` grants and waiters of a session after a number, in order.
+    pub(in crate::machine) fn owned_after(
+        &self,
+        session: u32,
+        number: u64,
+        most: usize,
+    ) -> Vec<(u64, Owned)> {
+        self.sessions.table[session].owned.after(number, most)
     }
 
     /// The first thing that a session has, with its number.
@@ -263,13 +286,14 @@ impl Ledger {
 
     /// Opens a session of whose id there is no row.
     pub(in crate::machine) fn open(&mut self, id: SessionId, ttl_ms: u32) -> Outcome {
-        if self.sessions.ended.contains(id) && refuses_ended() {
+        // Below level 15, a keyed write opens a session that is named by its key. It must not repeat a write that has a record.
+        if (self.sessions.ended.contains(id) && refuses_ended()) || self.recorded(id.0).is_some() {
             return Outcome::refused(Code::SessionUnknown);
         }
         if self.sessions.living() >= SESSIONS_MAX {
             return Outcome::refused(Code::StateFull);
         }
-        if self.sessions.table.len() >= SESSIONS_REMEMBERED_MAX {
+        if self.sessions.table.len() - self.sessions.leases >= SESSIONS_REMEMBERED_MAX {
             return Outcome::refused(Code::Busy);
         }
         let number = self.issue();
@@ -282,8 +306,17 @@ impl Ledger {
     /// A session that lives gave a sign of life.
     pub(in crate::machine) fn renew(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
-        let (before, number) = (session.deadline, session.number);
         let deadline = self.clock + session_time(session.ttl_ms);
+        // A waiting lease already has a deadline beyond its wait.
+        let is_extended = session.lease.is_some() && session.waits > 0;
+        if !is_extended || deadline > session.deadline {
+            self.set_deadline(slot, deadline);
+        }
+    }
+
+    /// Moves the end of a live session.
+    pub(super) fn set_deadline(&mut self, slot: u32, deadline: Elapsed) {
+        let Session { deadline: before, number, .. } = self.sessions.table[slot];
         if deadline != before {
             self.keep_session(slot);
             self.sessions.table.row_mut(slot).deadline = deadline;
@@ -330,8 +363,12 @@ impl Ledger {
             apart.calls.retain(|(_, what)| matches!(what, Remembered::Waiting(_)));
         }
         self.sessions.apart += session.apart_count();
-        assert!(session.waits as usize == session.apart_count(), "all others have ended");
-        self.sessions.over += 1;
+        let lasting = session.apart_count() + self.waiters.proxied_of(slot).count();
+        assert!(session.waits as usize == lasting, "all others have ended");
+        match session.lease {
+            Some(_) => self.sessions.idle.push(slot),
+            None => self.sessions.over += 1,
+        }
         self.timers.disarm_session(before, number);
         self.timers.arm(until, number, Timer::SessionForget(slot));
         self.note_ended(slot);
@@ -360,8 +397,7 @@ impl Ledger {
         let number = session.number;
         self.keep_session(slot);
         if self.sessions.table[slot].owned.is_empty() {
-            self.sessions.table.remove(slot);
-            self.sessions.over -= 1;
+            self.remove_row(slot);
         } else {
             let deadline = remembered(self.clock);
             self.sessions.table.row_mut(slot).deadline = deadline;
@@ -377,10 +413,20 @@ impl Ledger {
             let (deadline, number) = (session.deadline, session.number);
             self.keep_session(slot);
             self.timers.disarm(deadline, number);
-            self.sessions.table.remove(slot);
-            self.sessions.over -= 1;
+            self.remove_row(slot);
         }
         forgets
+    }
+
+    /// Removes the row of an ended session or of a lease. It owns nothing, and has no timer.
+    pub(super) fn remove_row(&mut self, slot: u32) {
+        let row = self.sessions.table.remove(slot);
+        assert!(row.owned.is_empty(), "nothing refers to a removed row");
+        self.sessions.apart -= row.apart_count();
+        match row.lease {
+            Some(_) => self.sessions.leases -= 1,
+            None => self.sessions.over -= 1,
+        }
     }
 }
 
@@ -515,7 +561,7 @@ fn is_done_once() -> bool {
 }
 
 /// How long a session lives after a renewal: its TTL, and the quarter by which renewals may lag.
-fn session_time(ttl_ms: u32) -> Duration {
+pub(super) fn session_time(ttl_ms: u32) -> Duration {
     let lasts = millis(ttl_ms) + millis(ttl_ms) / 4;
     match () {
         () if mutant::on(Mutant::SessionLate) => lasts + millis(ttl_ms),

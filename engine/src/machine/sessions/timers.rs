@@ -22,6 +22,8 @@ pub(in crate::machine) enum Timer {
     SessionEnd(u32),
     /// A session that ended is forgotten.
     SessionForget(u32),
+    /// A batch of idempotency records is dropped.
+    Records(u32),
     /// A grant of a lock ends.
     LockLease(u32),
     /// A lock that was kept from others after its grant may be granted again.

@@ -14,6 +14,7 @@
 //!   because nobody else could be served before it.
 //! - A waiter whose wait or session has expired is not served, even if its timer has not fired.
 
+use super::proxied::Proxy;
 use super::rows::SessionState;
 use super::{Ledger, Owned, Owner, Remembered, Timer, Transaction, Unfinished};
 use crate::machine::collections::slab::{Linked, Links, List, Slab};
@@ -21,6 +22,7 @@ use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::{Outcome, Turn, Wake};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Code;
@@ -34,6 +36,8 @@ pub(super) struct Waiters {
     pub(super) for_locks: u64,
     /// Waits that were read from a snapshot and stand in no waitlist yet, by ticket.
     pub(super) read: BTreeMap<u64, Wait>,
+    /// The waits that gateways began, by their owner's slot and their idempotency key.
+    pub(super) proxied: BTreeMap<(u32, [u8; 16]), u32>,
 }
 
 /// A call that waits.
@@ -58,6 +62,8 @@ pub(in crate::machine) struct Wait {
     pub(in crate::machine) note: SmallBytes,
     /// When it began; [`Elapsed::ZERO`] if that was below [`Level::LOCKS`](crate::level::Level::LOCKS).
     pub(in crate::machine) since: Elapsed,
+    /// Present if a gateway began it. `session` is then the owner, and `sequence` is the ticket.
+    pub(in crate::machine) proxy: Option<Box<Proxy>>,
 }
 
 /// How a lock is asked for.
@@ -192,7 +198,7 @@ impl Linked for Waiter {
 
 impl Waiters {
     pub(super) const fn new() -> Waiters {
-        Waiters { rows: Slab::new(), for_locks: 0, read: BTreeMap::new() }
+        Waiters { rows: Slab::new(), for_locks: 0, read: BTreeMap::new(), proxied: BTreeMap::new() }
     }
 }
 
@@ -298,22 +304,40 @@ impl Ledger {
         turn: &mut Turn<'_>,
     ) {
         turn.step();
-        self.keep_session(self.waiters.rows[slot].wait.session);
+        self.keep_sessions_of(slot);
         waitlist.list.unlink(&mut self.waiters.rows, slot);
         let Waiter { ticket, resource, wait, .. } = self.waiters.rows.remove(slot);
         self.waiters.for_locks -= u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.disarm(wait.deadline, ticket);
         self.note_wait_over(wait.session, wait.ask, (ticket, slot));
         self.note_waited(ticket, &wait, &outcome);
-        let session = self.sessions.table.row_mut(wait.session);
+        match wait.proxy {
+            None => self.answer_wait((wait.session, wait.sequence), (ticket, slot), outcome, turn),
+            Some(proxy) => self.end_proxied(wait.session, &proxy, (ticket, slot), outcome, turn),
+        }
+    }
+
+    /// Ends a waiting call, given by its session's slot and its sequence number, with an outcome.
+    #[inline]
+    pub(super) fn answer_wait(
+        &mut self,
+        (caller, sequence): (u32, u64),
+        (ticket, slot): (u64, u32),
+        outcome: Outcome,
+        turn: &mut Turn<'_>,
+    ) {
+        let session = self.sessions.table.row_mut(caller);
         session.owned.remove(ticket, Owned::Waiter(slot));
         session.waits -= 1;
-        let (id, ended, sequence) = (session.id, session.state, wait.sequence);
+        let (id, ended) = (session.id, session.state);
+        if session.lease.is_some() {
+            self.sessions.idle.push(caller);
+        }
         let window = session.window_of_mut(sequence);
         if ended == SessionState::Ended {
             window.forget(sequence);
             self.sessions.apart -= 1;
-            self.note_ended(wait.session);
+            self.note_ended(caller);
         } else if sequence >= window.answered_below {
             // A cancelled call is out of the window already.
             window.set(sequence, Remembered::Outcome(outcome.clone()));
@@ -333,6 +357,9 @@ impl Ledger {
         let wait = &self.waiters.rows[slot].wait;
         if self.sessions.table[wait.session].is_over(now) {
             return Some(Code::SessionUnknown);
+        }
+        if let Some(proxy) = &wait.proxy {
+            return self.proxied_wait_is_over(proxy, wait.deadline, now);
         }
         (wait.deadline <= now).then_some(wait.ask.timeout())
     }

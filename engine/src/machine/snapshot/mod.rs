@@ -37,9 +37,9 @@ pub(super) mod restore;
 
 use super::Machine;
 use super::codec::{
-    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_LOCKS, VERSION_MAIL,
-    VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_RUNS, VERSION_SAID, VERSION_TOPICS,
-    VERSION_TRANSACTIONS, begin_row, end_row, put_count,
+    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_LOCKS,
+    VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_RUNS, VERSION_SAID,
+    VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -88,7 +88,7 @@ macro_rules! of_queues {
 }
 
 /// The tables, in the order of the bytes.
-pub(super) const SECTIONS: [Section; 12] = [
+pub(super) const SECTIONS: [Section; 13] = [
     Section {
         since: VERSION_OLDEST,
         rows: |m| m.ledger.session_rows(),
@@ -149,6 +149,15 @@ pub(super) const SECTIONS: [Section; 12] = [
         read: |m, from| m.cache.read_owner(&mut m.ledger, from),
         order: None,
         shed: |m, slice| m.cache.shed_owners(slice),
+    },
+    Section {
+        since: VERSION_GATEWAYS,
+        rows: |m| m.ledger.record_batches(),
+        begin: |m| m.ledger.begin_walk_records(),
+        walk: |m, slice, out| m.ledger.walk_records(slice, out),
+        read: |m, from| m.ledger.read_records(from),
+        order: None,
+        shed: |m, slice| m.ledger.shed_records(slice),
     },
 ];
 
@@ -217,6 +226,7 @@ impl Machine {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::GATEWAYS => VERSION_GATEWAYS,
         level if level >= Level::OUTAGES => VERSION_OUTAGES,
         level if level >= Level::BACKLOGS => VERSION_RUNS,
         level if level >= Level::TOPICS => VERSION_TOPICS,

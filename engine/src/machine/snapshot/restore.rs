@@ -136,9 +136,10 @@ impl Machine {
 
     /// Puts the first of the waits that were read in line, behind those with lower tickets.
     pub(in crate::machine) fn order_wait(&mut self) -> Result<SliceProgress, Corrupt> {
-        let Some((ticket, wait)) = self.ledger.take_read_wait() else {
+        let Some((ticket, mut wait)) = self.ledger.take_read_wait() else {
             return Ok(SliceProgress::Done);
         };
+        self.ledger.find_caller_of(&mut wait)?;
         match wait.ask {
             Ask::Lock { .. } | Ask::Upgrade { .. } => {
                 self.locks.read_wait(&mut self.ledger, ticket, wait)?;

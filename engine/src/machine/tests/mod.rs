@@ -5,6 +5,7 @@ mod bounded;
 mod cache;
 mod clock;
 mod crowded;
+mod gateways;
 mod kit;
 mod limits;
 mod locks;

@@ -358,6 +358,8 @@ fn ended_by(request: &Request<'_>, applied: &Applied) -> Option<u64> {
         LockRequest::LockRelease(it) => Some(it.fence),
         LockRequest::LockReleaseWith(it) => Some(it.fence),
         LockRequest::LockConvert(it) => Some(it.fence),
+        LockRequest::LockReleaseAs(it) => Some(it.fence),
+        LockRequest::LockConvertAs(it) => Some(it.fence),
         LockRequest::LockResume(it) => Some(it.fence),
         LockRequest::LockHandOver(it) => Some(it.fence),
         LockRequest::LockTake(_) => match applied {

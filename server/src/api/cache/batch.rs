@@ -3,6 +3,7 @@
 use super::Signed;
 use crate::api::conditions::Guard;
 use crate::api::route::{Ask, Json, Route};
+use crate::api::sessions::Key;
 use crate::api::values::{Decimal, Encoding, Name, Span};
 use crate::gateway::Problem;
 use client::{Batch, Cache, Detail};
@@ -33,6 +34,9 @@ struct Conditions {
     /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
+    /// For 22 minutes, a retry with the same key writes nothing and returns the same response.
+    #[serde(rename = "Idempotency-Key")]
+    _key: Key,
 }
 
 /// The writes of a batch.
@@ -156,16 +160,16 @@ fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
 async fn batch(ask: Ask, it: Conditions, Json(body): Json<Writes>) -> Result<(), Problem> {
     let (mut writes, mut guard) = (body.writes, Guard::parse(it.lock.as_deref(), it.fence)?);
     let values = take_values(&mut writes)?;
-    if ask.fingerprint.is_some() {
-        return Err(Problem::unfit("a batch does not support Idempotency-Key. Use if_version"));
-    }
     if guard.is_some() && !writes.iter().any(|write| matches!(write.op, Op::Put | Op::Delete)) {
         return Err(Problem::unfit(
             "Tercet-Lock can guard only a batch with a put or a delete. Add one",
         ));
     }
     let client = ask.gateway.client().await?;
-    let mut batch = client.batch();
+    let mut batch = match ask.fingerprint {
+        Some(fingerprint) => ask.gateway.delegate().await?.batch_once(fingerprint),
+        None => client.batch(),
+    };
     for (write, value) in writes.iter().zip(values) {
         batch = write.add(batch, &client.cache(), value, &mut guard);
     }

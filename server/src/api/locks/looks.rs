@@ -1,8 +1,10 @@
 //! Looking at locks: who holds one, who waits, and for whom.
 
+use super::token::{Holder, Token};
 use crate::api::PAGE_ROWS;
 use crate::api::events::{self, Stream};
 use crate::api::route::{Ask, Document, Plain, Route};
+use crate::api::sessions::SessionId;
 use crate::api::values::{Cursor, Decimal, Encoding, Label, Name, Prefix, Span, choice, millis};
 use crate::gateway::Problem;
 use crate::gateway::events::event;
@@ -197,7 +199,12 @@ fn has_changed(before: &Seen, after: &Seen) -> bool {
 
 /// Converts the error of an acquire. If the lock was not free, the problem names its holder, provided that a read finds the grant
 /// in time.
-pub async fn refusal(ask: &Ask, name: &Name, error: client::Error) -> Problem {
+pub async fn refusal(
+    ask: &Ask,
+    name: &Name,
+    session: Option<SessionId>,
+    error: client::Error,
+) -> Problem {
     let fence = match error.detail() {
         Some(client::Detail::Holder { fence, .. }) => Some(*fence),
         _ => None,
@@ -212,6 +219,12 @@ pub async fn refusal(ask: &Ask, name: &Name, error: client::Error) -> Problem {
         None
     };
     let Some(seen) = future::or(read, late).await else { return problem };
+    // The session may have lost the response to an earlier acquire.
+    let own = session.and_then(|session| {
+        let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
+        Some(Token { session, fence: grant.number, holder: Holder::Session })
+    });
+    let problem = own.into_iter().fold(problem, |it, token| it.and("token", json!(token)));
     match seen.held.iter().find(|it| fence.is_none_or(|fence| it.number == fence)) {
         Some(holder) => problem.and("holder", json!(Party::from(holder))),
         None if seen.closed.is_zero() => problem,

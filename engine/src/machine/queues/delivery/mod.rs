@@ -87,7 +87,7 @@ impl Queues {
         }
         let deadline = ledger.clock() + millis(wait_ms);
         let (name, note, since) = (name.into(), SmallBytes::EMPTY, ledger.since());
-        let wait = Wait { session, sequence, deadline, ask, name, note, since };
+        let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
         Verdict::Later(ledger.start_wait(self.waitlist(queue, ask), Resource::Queue(queue), wait))
     }
 

@@ -5,12 +5,23 @@ use wire::{Kind, Request, batch};
 
 /// The keys that a request writes, alone, in a batch, or guarded by a lock.
 pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let request = &without_key(request);
     let writes = match request {
         Request::Cache(CacheRequest::CacheBatch(it)) => it.writes,
         _ => &[],
     };
     let batched = batch::read(writes).map_while(Result::ok);
     writes.is_empty().then_some(*request).into_iter().chain(batched).filter_map(key_written)
+}
+
+/// The write that a request with an idempotency key encloses, or else the request itself.
+fn without_key<'a>(request: &Request<'a>) -> Request<'a> {
+    match request {
+        Request::Cache(CacheRequest::CacheOnce(it)) => {
+            Request::read(Kind(it.kind), it.request).unwrap_or(*request)
+        }
+        _ => *request,
+    }
 }
 
 /// The cache key that a single write changes, if any.

@@ -15,9 +15,9 @@ use crate::time::Time;
 use deliveries::Deliveries;
 use lost_pages::Inquiry;
 use schedules::QueueDuties;
-use wire::message::{CacheBatch, LockGuarded, QueuePush, QueueRequest, QueueSend};
+use wire::message::{CacheBatch, CacheRequest, LockGuarded, QueuePush, QueueRequest, QueueSend};
 use wire::peer::PageMissing;
-use wire::{Code, Request};
+use wire::{Code, Kind, Request};
 
 /// The queue service's leader state.
 pub struct Queues {
@@ -46,7 +46,7 @@ impl Queues {
         let may_push = matches!(
             proposal.kind,
             QueuePush::KIND | QueueSend::KIND | CacheBatch::KIND | LockGuarded::KIND
-        );
+        ) || matches!(request, Request::Cache(CacheRequest::CacheOnce(it)) if matches!(Kind(it.kind), CacheBatch::KIND | LockGuarded::KIND));
         let refuses = may_push && replica.is_swamped(step.shared.queue_share.pages_bytes);
         if refuses {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));

@@ -1,0 +1,209 @@
+//! Calls on behalf of callers that run no client, for a front such as the HTTP API. Needs feature level 15.
+//!
+//! This module runs what [`core::gateway`](crate::core::gateway) decides. It replaces [`proxy`](crate::proxy), which older clusters need.
+
+use super::Batch;
+use crate::core::SessionId;
+use crate::core::gateway::{Acquisition, Behalf, Progress};
+pub use crate::core::gateway::{Fingerprint, Granted, LockOrder};
+use crate::locks::Listed;
+use crate::queues::topic::Topic;
+use crate::runtime::call::{Answer, Given, Op};
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Operation;
+use crate::runtime::pending::Pending;
+use crate::{Cache, Client};
+use std::sync::Arc;
+use std::time::Duration;
+use wire::message::{
+    LockAcquireFor, LockConvert, LockListOwned, LockReleaseAs, LockWatch, OwnerRenew, ReleaseScope,
+    SessionClose, SessionOpen,
+};
+use wire::{Call, Code};
+
+/// A client that makes calls on behalf of sessions and leases. Created by [`Client::delegate`].
+#[derive(Clone)]
+pub struct Delegate {
+    handle: Arc<Handle>,
+}
+
+impl Client {
+    /// Makes this client a gateway. It must not acquire locks or receive messages for itself afterwards.
+    pub fn delegate(&self) -> Delegate {
+        self.handle.shared().with(|inner, now| inner.core.use_wait_sessions(now));
+        Delegate { handle: Arc::clone(&self.handle) }
+    }
+}
+
+impl Delegate {
+    /// Returns 128 unpredictable bits, for the id of a session or a lease.
+    pub fn random(&self) -> [u8; 16] {
+        self.handle.shared().with(|inner, _| inner.core.new_id())
+    }
+
+    /// Returns the number of shards.
+    pub fn shards(&self) -> u32 {
+        self.handle.shards()
+    }
+
+    /// Opens a session in all shards, or renews it if it is open.
+    pub fn open(&self, session: SessionId, ttl: Duration) -> Operation<()> {
+        self.in_all_shards(&Op::new(SessionOpen { session, ttl_ms: millis(ttl) }))
+    }
+
+    /// Renews a session in all shards. If it has ended in any, it is closed in all, and the code is `OwnerUnknown`.
+    pub fn renew(&self, owner: SessionId) -> Operation<()> {
+        let (renewed, delegate) =
+            (self.in_all_shards(&Op::new(OwnerRenew { call: Call::NONE, owner })), self.clone());
+        Operation::new(async move {
+            let renewed = renewed.await;
+            if renewed.as_ref().is_err_and(has_ended) {
+                // Where this fails, the session expires.
+                let _closed = delegate.close(owner).await;
+            }
+            renewed
+        })
+    }
+
+    /// Renews an owner that exists only in the shard of the lock `name`.
+    pub fn renew_lease(&self, owner: SessionId, name: &[u8]) -> Pending<()> {
+        let (op, shard) = (Op::new(OwnerRenew { call: Call::NONE, owner }), self.shard_of(name));
+        self.handle.call_shard(op, shard, Duration::ZERO, |_, outcome| outcome.map(drop))
+    }
+
+    /// Closes a session in all shards, which releases everything that it holds.
+    pub fn close(&self, session: SessionId) -> Operation<()> {
+        self.in_all_shards(&Op::new(SessionClose { session }))
+    }
+
+    /// Acquires a lock. The request's note is prefixed with this host's name and process id.
+    ///
+    /// Dropping the future ends the wait, and releases a grant that it obtains unless the order has a key.
+    pub async fn acquire(
+        &self,
+        order: LockOrder,
+        acquire: &LockAcquireFor<'_>,
+    ) -> Result<Granted, Error> {
+        let note = crate::locks::full_note(
+            &self.handle.shared().whoami,
+            &String::from_utf8_lossy(acquire.note),
+        );
+        let acquire = LockAcquireFor { note: note.as_bytes(), ..*acquire };
+        self.run(Acquisition::acquire(Moment::now(), order, &acquire, self.random())).await
+    }
+
+    /// Converts an owner's grant to another mode. A failed conversion leaves the grant as it was.
+    pub async fn convert(
+        &self,
+        order: LockOrder,
+        convert: &LockConvert<'_>,
+    ) -> Result<Granted, Error> {
+        self.run(Acquisition::convert(Moment::now(), order, convert, self.random())).await
+    }
+
+    async fn run(&self, mut acquisition: Acquisition) -> Result<Granted, Error> {
+        let shard = self.shard_of(acquisition.name());
+        loop {
+            let request = acquisition.request();
+            let wait = Duration::from_millis(request.wait_ms().into());
+            let answer =
+                self.handle.call_shard(Op::new(request), shard, wait, |_, it| it.map(token)).await;
+            match acquisition
+                .on_answer(Moment::now(), answer.as_ref().copied().map_err(Error::code))
+            {
+                Progress::Next => {}
+                Progress::Granted(granted) => return Ok(granted),
+                Progress::Failed => return Err(answer.expect_err("only an error fails it")),
+            }
+        }
+    }
+
+    /// Releases an owner's grant, and stores `value` with the lock if there is one.
+    pub fn release(
+        &self,
+        owner: SessionId,
+        (name, fence): (&[u8], u64),
+        scope: ReleaseScope,
+        value: Option<&[u8]>,
+    ) -> Pending<()> {
+        let (stores, value) = (value.is_some().into(), value.unwrap_or_default());
+        let op =
+            Op::new(LockReleaseAs { call: Call::NONE, owner, fence, scope, stores, name, value });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop))
+    }
+
+    /// Checks that an owner holds a lock with this fencing token. If it does not, the error is the one that a release would return.
+    pub fn holds(&self, session: SessionId, (name, fence): (&[u8], u64)) -> Pending<()> {
+        let look = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
+        self.handle.call(Op::new(look), Duration::ZERO, None, |_, outcome| outcome.map(drop))
+    }
+
+    /// Lists one page of an owner's grants in a shard. Returns them with the cursor of the next page, which is 0 after the last.
+    pub fn locks(&self, owner: SessionId, shard: u32, cursor: u64) -> Pending<(Vec<Listed>, u64)> {
+        self.handle.call_shard(
+            Op::new(LockListOwned { owner, cursor }),
+            shard,
+            Duration::ZERO,
+            |_, outcome| {
+                let Given::Rows { cursor, rows } = outcome?.given else {
+                    unreachable!("a listing is answered with rows")
+                };
+                let rows = wire::locks::read_rows(&rows).expect("the core has validated them");
+                Ok((rows.iter().map(Listed::of).collect(), cursor))
+            },
+        )
+    }
+
+    /// Returns a topic whose deliveries belong to an existing session or lease.
+    pub fn topic(&self, owner: SessionId, name: &[u8]) -> Topic {
+        Topic::new(self.handle.on_behalf(Behalf::Owner(owner)), name)
+    }
+
+    /// Returns a topic whose deliveries belong to a lease, which exists while it has any. They outlast this client.
+    pub fn leased_topic(&self, lease: SessionId, name: &[u8]) -> Topic {
+        Topic::new(self.handle.on_behalf(Behalf::Lease(lease)), name)
+    }
+
+    /// Returns a cache for one write, which is applied once however many gateways send it with this key.
+    pub fn cache_once(&self, key: Fingerprint) -> Cache {
+        Cache::new(self.handle.on_behalf(Behalf::Once(key)))
+    }
+
+    /// Like [`Delegate::cache_once`], for a batch of cache writes.
+    pub fn batch_once(&self, key: Fingerprint) -> Batch {
+        Batch::new(self.handle.on_behalf(Behalf::Once(key)))
+    }
+
+    fn shard_of(&self, name: &[u8]) -> u32 {
+        wire::name::shard(name, self.shards())
+    }
+
+    /// Sends a request to all shards at once. The owner's end is reported before any other failure.
+    fn in_all_shards(&self, op: &Op) -> Operation<()> {
+        let ask =
+            |shard| self.handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
+        let calls: Vec<_> = (0..self.shards()).map(ask).collect();
+        Operation::new(async move {
+            let mut all = Ok(());
+            for call in calls {
+                let outcome = call.await;
+                all =
+                    if outcome.as_ref().is_err_and(has_ended) { outcome } else { all.and(outcome) };
+            }
+            all
+        })
+    }
+}
+
+fn has_ended(error: &Error) -> bool {
+    error.code() == Some(Code::OwnerUnknown)
+}
+
+fn token(answer: Answer) -> u64 {
+    let Given::Token(token) = answer.given else {
+        unreachable!("the core has checked the answer's kind")
+    };
+    token
+}

@@ -1,0 +1,203 @@
+//! The calls by which a gateway acquires or converts a lock for a caller.
+//!
+//! 1. It tries once without a wait, so a free lock needs no wait session.
+//! 2. It waits, under the caller's idempotency key or else a random one.
+//! 3. If a lease was granted late, it renews the lease. The time of the grant is unknown, so only a renewal tells the caller how
+//!    long it may rely on the lock.
+
+use super::Fingerprint;
+use crate::core::SessionId;
+use crate::core::base::time::{Moment, millis};
+use alloc::vec::Vec;
+use core::time::Duration;
+use wire::message::{LockAcquireAs, LockAcquireFor, LockConvertAs, LockMode, OwnerRenew};
+use wire::mutant::{self, Mutant};
+use wire::{Call, Code, Request};
+
+/// A lease is renewed if its grant arrives after more than this fraction of its TTL.
+const LATE_DIVISOR: u32 = 4;
+
+/// The owner and the retry options of a lock request.
+#[derive(Clone, Copy, Debug)]
+pub struct LockOrder {
+    /// The caller's session, or the id of a lease. A retry must give the same id.
+    pub owner: SessionId,
+    /// The TTL of the lease, in milliseconds; 0 = the owner exists already.
+    pub ttl_ms: u32,
+    /// The caller's idempotency key.
+    pub key: Option<Fingerprint>,
+    /// The time for which a wait keeps its place after this request, in milliseconds. It needs a key.
+    pub keep_ms: u32,
+}
+
+/// A lock that an owner holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Granted {
+    /// The fencing token.
+    pub fence: u64,
+    /// For a new lease: the time for which it certainly lasts, counted from the start of the acquisition.
+    pub held_for: Option<Duration>,
+}
+
+/// What follows from the answer to a call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Progress {
+    /// Send [`Acquisition::request`] again.
+    Next,
+    /// The owner holds the lock.
+    Granted(Granted),
+    /// The call's error is the caller's.
+    Failed,
+}
+
+/// A lock request in progress.
+#[derive(Clone, Debug)]
+pub struct Acquisition {
+    order: LockOrder,
+    what: What,
+    name: Vec<u8>,
+    /// The key of the wait if the caller gave none.
+    random: Fingerprint,
+    wait_ms: u32,
+    stage: Stage,
+    begun: Moment,
+    /// The start of the current call.
+    sent: Moment,
+}
+
+#[derive(Clone, Debug)]
+enum What {
+    /// The encoded [`LockAcquireFor`].
+    Acquire(Vec<u8>),
+    Convert {
+        fence: u64,
+        mode: LockMode,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Try,
+    Wait,
+    Renew(Granted),
+}
+
+impl Acquisition {
+    /// Begins an acquire. If `acquire.transaction` is 0, the request is in a transaction of its own. `random` must be unpredictable.
+    pub fn acquire(
+        now: Moment,
+        order: LockOrder,
+        acquire: &LockAcquireFor<'_>,
+        random: [u8; 16],
+    ) -> Acquisition {
+        assert!(
+            order.keep_ms == 0 || order.key.is_some(),
+            "a later poll finds the wait by its key"
+        );
+        // A retry must get the same number, also from a gateway of an earlier release.
+        let own = u128::from_be_bytes(order.key.unwrap_or(random)) as u64 | 1;
+        let transaction = if acquire.transaction == 0 { own } else { acquire.transaction };
+        let mut body = Vec::new();
+        LockAcquireFor { transaction, ..*acquire }.encode(&mut body);
+        Acquisition::new(now, order, What::Acquire(body), (acquire.name, acquire.wait_ms), random)
+    }
+
+    /// Begins a conversion. Only the request's `fence`, `wait_ms`, `mode` and `name` are used.
+    pub fn convert(
+        now: Moment,
+        order: LockOrder,
+        convert: &wire::message::LockConvert<'_>,
+        random: [u8; 16],
+    ) -> Acquisition {
+        assert!(
+            order.ttl_ms == 0 && order.keep_ms == 0,
+            "a conversion creates no lease, and keeps no place"
+        );
+        let what = What::Convert { fence: convert.fence, mode: convert.mode };
+        Acquisition::new(now, order, what, (convert.name, convert.wait_ms), random)
+    }
+
+    fn new(
+        now: Moment,
+        order: LockOrder,
+        what: What,
+        (name, wait_ms): (&[u8], u32),
+        random: [u8; 16],
+    ) -> Acquisition {
+        let stage = if order.keep_ms > 0 { Stage::Wait } else { Stage::Try };
+        Acquisition {
+            order,
+            what,
+            name: name.to_vec(),
+            random,
+            wait_ms,
+            stage,
+            begun: now,
+            sent: now,
+        }
+    }
+
+    /// The lock's name. Every call goes to its shard.
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    /// The call to send now.
+    pub fn request(&self) -> Request<'_> {
+        let (call, name, LockOrder { owner, ttl_ms, key, keep_ms }) =
+            (Call::NONE, &self.name, self.order);
+        let is_callers_key = u8::from(key.is_some());
+        let (key, wait_ms) = match self.stage {
+            Stage::Try => (key.unwrap_or_default(), 0),
+            Stage::Wait => {
+                let left = self.wait_ms.saturating_sub(millis(self.sent.since(self.begun)));
+                (key.unwrap_or(self.random), left.max(1))
+            }
+            Stage::Renew(_) => return OwnerRenew { call, owner }.into(),
+        };
+        match self.what {
+            What::Acquire(ref request) => LockAcquireAs {
+                call,
+                owner,
+                key,
+                is_callers_key,
+                ttl_ms,
+                keep_ms,
+                wait_ms,
+                name,
+                request,
+            }
+            .into(),
+            What::Convert { fence, mode } => {
+                LockConvertAs { call, owner, key, fence, wait_ms, mode, name }.into()
+            }
+        }
+    }
+
+    /// Takes the answer to the last call: its token, or its error code if it has one.
+    pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
+        let ttl = Duration::from_millis(self.order.ttl_ms.into());
+        let renewed = if mutant::on(Mutant::HoldCountedFromAnswer) { now } else { self.sent };
+        let held_for = (!ttl.is_zero()).then(|| renewed.since(self.begun) + ttl);
+        self.stage = match (self.stage, answer) {
+            (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
+            (Stage::Try | Stage::Wait, Ok(fence))
+                if !ttl.is_zero() && now.since(renewed) > ttl / LATE_DIVISOR =>
+            {
+                Stage::Renew(Granted { fence, held_for })
+            }
+            (Stage::Try | Stage::Wait, Ok(fence))
+            | (Stage::Renew(Granted { fence, .. }), Ok(_)) => {
+                return Progress::Granted(Granted { fence, held_for });
+            }
+            (Stage::Try | Stage::Wait, Err(_))
+            | (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => {
+                return Progress::Failed;
+            }
+            // The caller still needs the token, to renew or release the lock.
+            (Stage::Renew(granted), Err(_)) => return Progress::Granted(granted),
+        };
+        self.sent = now;
+        Progress::Next
+    }
+}

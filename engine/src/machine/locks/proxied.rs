@@ -1,0 +1,65 @@
+//! What locks do differently for a gateway's calls, which `apply/proxied.rs` dispatches.
+
+use super::Locks;
+use crate::machine::context::{SessionCall, Verdict};
+use crate::machine::sessions::{Ledger, Owner, Transaction};
+use crate::machine::{Outcome, Turn};
+use crate::mutant::{self, Mutant};
+use wire::message::{LockAcquireFor, LockReleaseAs, ReleaseScope};
+
+impl Locks {
+    /// Acquires a lock. If the transaction already holds it, this is a retry: it extends the grant's lease, but does not count.
+    pub(in crate::machine) fn acquire_once(
+        &mut self,
+        ledger: &mut Ledger,
+        asked: SessionCall,
+        acquire: &LockAcquireFor<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Verdict {
+        let verdict = self.acquire(ledger, asked, acquire, turn);
+        if matches!(verdict, Verdict::Now(Outcome::Done { .. }))
+            && !mutant::on(Mutant::RetryCountsAgain)
+        {
+            let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
+            let owner = Owner { session: asked.session, transaction };
+            let grant = self.locks.find(acquire.name).and_then(|lock| self.grant_of(lock, owner));
+            let grant = &mut self.grants[grant.expect("it was just granted")];
+            grant.count = (grant.count - 1).max(1);
+        }
+        verdict
+    }
+
+    /// Releases one acquire of an owner's grant, or all of them.
+    pub(in crate::machine) fn release_for(
+        &mut self,
+        ledger: &mut Ledger,
+        owner: u32,
+        release: &LockReleaseAs<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Outcome {
+        let &LockReleaseAs { fence, scope, stores, name, value, .. } = release;
+        let outcome =
+            self.release(ledger, owner, (name, fence), (stores > 0).then_some(value), turn);
+        let is_whole = scope != ReleaseScope::Acquire && matches!(outcome, Outcome::Done { .. });
+        match self.numbered_grant(ledger, name, owner, fence).filter(|_| is_whole) {
+            Some(grant) => {
+                assert!(self.grants[grant].count > 0, "other acquires are left");
+                self.grants[grant].count = 1;
+                self.release(ledger, owner, (name, fence), None, turn)
+            }
+            None => outcome,
+        }
+    }
+
+    /// Whether an owner holds a lock with this fencing token, and the grant is not due to end.
+    pub(in crate::machine) fn is_held_by(
+        &self,
+        ledger: &Ledger,
+        owner: u32,
+        name: &[u8],
+        fence: u64,
+    ) -> bool {
+        let grant = self.numbered_grant(ledger, name, owner, fence);
+        grant.is_some_and(|grant| !self.is_grant_over(ledger, grant))
+    }
+}

@@ -1,0 +1,271 @@
+//! Idempotency records: the outcomes of keyed requests, which any gateway may repeat.
+//!
+//! A busy shard holds millions, so they are stored in *batches* of up to 1,024 that share one timer and one snapshot row. A batch
+//! takes records for [`BATCH_OPEN_MS`], and is dropped [`IDEMPOTENCY_MS`] after that. Records never change.
+//!
+//! ```text
+//! batch:  number u64 | deadline u64 | records u32 | records x ( key 15 | outcome, as in a session's row )
+//! ```
+//!
+//! # Invariants
+//!
+//! - A record is never dropped before its time. At [`IDEMPOTENCY_RECORDS_MAX`], new keys are refused.
+//! - The index is derived, and decides nothing but speed. It has many small tables, so that growing one is a short pause.
+
+use super::codec::{put_outcome, read_outcome};
+use super::{Ledger, Timer};
+use crate::limits::IDEMPOTENCY_RECORDS_MAX;
+use crate::machine::codec::{Corrupt, Part, RowReader, kept, put_count, put_owed, walk};
+use crate::machine::collections::slice::{Slice, SliceProgress};
+use crate::machine::collections::table::{Row, Table};
+use crate::machine::{Outcome, Turn};
+use crate::mutant::{self, Mutant};
+use crate::secret::Secret;
+use crate::time::{Elapsed, millis};
+use alloc::vec::Vec;
+use hashbrown::HashTable;
+use wire::bytes::{Put, array_at};
+use wire::limits::IDEMPOTENCY_MS;
+
+const BATCH_RECORDS: u32 = 1024;
+/// How long a batch takes new records, in milliseconds.
+const BATCH_OPEN_MS: u32 = 10_000;
+const INDEX_TABLES: usize = 1024;
+/// The records that are dropped for one step of an entry's budget.
+const RECORDS_PER_STEP: usize = 4;
+
+/// The first 120 bits of an idempotency key, which leave a byte of a record for its flag.
+type Key = [u8; 15];
+
+/// A shard's idempotency records.
+pub(super) struct Records {
+    batches: Table<Batch>,
+    /// The slot of the batch with the highest number.
+    newest: Option<u32>,
+    /// Each record's batch slot times [`BATCH_RECORDS`], plus its position. Empty while there is no record.
+    index: Vec<HashTable<u32>>,
+    len: usize,
+    secret: Secret,
+}
+
+struct Batch {
+    number: u64,
+    deadline: Elapsed,
+    records: Vec<Record>,
+    /// The outcomes that are more than a token.
+    others: Vec<Outcome>,
+}
+
+struct Record {
+    key: Key,
+    /// Whether `value` is a position in [`Batch::others`] instead of a token.
+    is_other: bool,
+    value: u64,
+}
+
+impl Row for Batch {
+    type Key = u64;
+    fn key(&self) -> &u64 {
+        &self.number
+    }
+}
+
+impl Batch {
+    fn outcome(&self, record: &Record) -> Outcome {
+        match record.is_other {
+            true => self.others[record.value as usize].clone(),
+            false => Outcome::Done { token: record.value },
+        }
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.number);
+        out.put_u64(self.deadline.0);
+        put_count(out, self.records.len());
+        for record in &self.records {
+            out.put(&record.key);
+            put_outcome(out, &self.outcome(record));
+        }
+    }
+}
+
+fn record_at(batches: &Table<Batch>, place: u32) -> &Record {
+    &batches[place / BATCH_RECORDS].records[(place % BATCH_RECORDS) as usize]
+}
+
+/// The index table of a hash. A table uses the lowest and the highest bits itself.
+fn table_of(hash: u64) -> usize {
+    (hash >> 32) as usize % INDEX_TABLES
+}
+
+impl Records {
+    pub(super) fn new(secret: Secret) -> Records {
+        Records { batches: Table::new(secret), newest: None, index: Vec::new(), len: 0, secret }
+    }
+
+    fn find(&self, key: &Key) -> Option<u32> {
+        let hash = (!self.index.is_empty()).then(|| self.secret.hash(key))?;
+        let is_it = |place: &u32| record_at(&self.batches, *place).key == *key;
+        self.index[table_of(hash)].find(hash, is_it).copied()
+    }
+
+    fn push(&mut self, slot: u32, key: Key, outcome: &Outcome) {
+        let Batch { records, others, .. } = self.batches.row_mut(slot);
+        assert!(records.len() < BATCH_RECORDS as usize, "the batch has room");
+        let place = slot * BATCH_RECORDS + records.len() as u32;
+        records.push(match outcome {
+            Outcome::Done { token } => Record { key, is_other: false, value: *token },
+            other => {
+                others.push(other.clone());
+                Record { key, is_other: true, value: others.len() as u64 - 1 }
+            }
+        });
+        let Records { batches, index, secret, len, .. } = self;
+        index.resize_with(INDEX_TABLES, HashTable::new);
+        let hash = secret.hash(&key);
+        index[table_of(hash)]
+            .insert_unique(hash, place, |it| secret.hash(&record_at(batches, *it).key));
+        *len += 1;
+    }
+
+    /// Saves a batch for a running snapshot, before it changes.
+    fn keep(&mut self, slot: u32) {
+        if self.batches.owes(slot) {
+            let bytes = kept(|out| self.batches[slot].put(out));
+            self.batches.keep(slot, bytes);
+        }
+    }
+}
+
+impl Ledger {
+    /// The outcome that is recorded under a key.
+    pub(in crate::machine) fn recorded(&self, key: [u8; 16]) -> Option<Outcome> {
+        let (place, batches) = (self.records.find(&array_at(&key, 0))?, &self.records.batches);
+        Some(batches[place / BATCH_RECORDS].outcome(record_at(batches, place)))
+    }
+
+    /// Whether new keys must be refused. Waits that have already begun may still add their records.
+    pub(in crate::machine) fn are_records_full(&self) -> bool {
+        self.records.len >= IDEMPOTENCY_RECORDS_MAX
+    }
+
+    /// Records an outcome under a key, unless the key has one.
+    pub(in crate::machine) fn record(&mut self, key: [u8; 16], outcome: &Outcome) {
+        let key = array_at(&key, 0);
+        if self.records.find(&key).is_some() {
+            return;
+        }
+        let retention_ms = if mutant::on(Mutant::KeyForgottenEarly) { 0 } else { IDEMPOTENCY_MS };
+        let until = self.clock + millis(retention_ms);
+        let is_open =
+            |batch: &Batch| batch.records.len() < BATCH_RECORDS as usize && batch.deadline >= until;
+        let slot = match self.records.newest.filter(|slot| is_open(&self.records.batches[*slot])) {
+            Some(slot) => slot,
+            None => {
+                let number = self.issue();
+                self.add_batch(number, until + millis(BATCH_OPEN_MS))
+            }
+        };
+        self.records.keep(slot);
+        self.records.push(slot, key, outcome);
+    }
+
+    fn add_batch(&mut self, number: u64, deadline: Elapsed) -> u32 {
+        let Records { batches, newest, .. } = &mut self.records;
+        let slot =
+            batches.insert(Batch { number, deadline, records: Vec::new(), others: Vec::new() });
+        assert!(slot < u32::MAX / BATCH_RECORDS, "the limit keeps batches few");
+        if newest.is_none_or(|newest| batches[newest].number < number) {
+            *newest = Some(slot);
+        }
+        self.timers.arm(deadline, number, Timer::Records(slot));
+        slot
+    }
+
+    /// Drops a batch whose timer has fired.
+    pub(in crate::machine) fn drop_records(&mut self, slot: u32, turn: &mut Turn<'_>) {
+        let records = &mut self.records;
+        records.keep(slot);
+        let batch = records.batches.remove(slot);
+        assert!(batch.deadline <= turn.now, "no record is dropped early");
+        for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
+            let hash = records.secret.hash(&record.key);
+            let table = &mut records.index[table_of(hash)];
+            table.find_entry(hash, |it| *it == place).expect("each record is indexed").remove();
+        }
+        (0..batch.records.len() / RECORDS_PER_STEP).for_each(|_| turn.step());
+        records.len -= batch.records.len();
+        records.newest.take_if(|newest| *newest == slot);
+        if records.len == 0 {
+            records.index = Vec::new();
+        }
+    }
+
+    // ---- Snapshots ----
+
+    pub(in crate::machine) fn record_batches(&self) -> usize {
+        self.records.batches.len()
+    }
+
+    pub(in crate::machine) fn begin_walk_records(&mut self) {
+        self.records.batches.begin_walk();
+    }
+
+    pub(in crate::machine) fn walk_records(
+        &mut self,
+        slice: &mut Slice,
+        out: &mut Vec<u8>,
+    ) -> SliceProgress {
+        walk(&mut self.records.batches, slice, out, |batches, owed, out| {
+            put_owed(out, owed, |out| batches[owed.slot].put(out));
+        })
+    }
+
+    pub(in crate::machine) fn read_records(
+        &mut self,
+        from: &mut RowReader<'_>,
+    ) -> Result<Part, Corrupt> {
+        let (number, deadline, count) = (from.u64()?, from.time()?, from.u32()?);
+        if count > BATCH_RECORDS || self.records.batches.find(&number).is_some() {
+            return Err(Corrupt::Malformed);
+        }
+        let slot = self.add_batch(number, deadline);
+        for _ in 0..count {
+            let mut key: Key = from.array()?;
+            key[0] ^= u8::from(mutant::on(Mutant::KeysNotRestored));
+            self.records.push(slot, key, &read_outcome(from)?);
+        }
+        Ok(Part::Last)
+    }
+
+    /// Frees some of the records. True if none is left.
+    pub(in crate::machine) fn shed_records(&mut self, slice: &mut Slice) -> bool {
+        self.records.batches.shed(slice, |_, _| true)
+    }
+
+    /// Appends every batch, sorted by its bytes.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(in crate::machine) fn put_sorted_records(&self, out: &mut Vec<u8>) {
+        use crate::machine::codec::{put_sorted, row};
+        put_sorted(out, self.records.batches.iter().map(|(_, batch)| row(|out| batch.put(out))));
+    }
+
+    /// Checks the index, and returns the number of timers.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(super) fn verify_records(&self) -> usize {
+        let records = &self.records;
+        for (slot, batch) in records.batches.iter() {
+            for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
+                assert_eq!(records.find(&record.key), Some(place), "a key has one record");
+            }
+        }
+        assert_eq!(records.index.iter().map(HashTable::len).sum::<usize>(), records.len);
+        records.batches.len()
+    }
+
+    /// Makes the ledger believe that it has this many records.
+    #[cfg(test)]
+    pub(in crate::machine) fn pretend_records(&mut self, count: usize) {
+        self.records.len = count;
+    }
+}

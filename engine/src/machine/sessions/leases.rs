@@ -1,0 +1,94 @@
+//! Leases: the owners of locks and deliveries whose callers have no session.
+//!
+//! A lease is a row of the session table, so it owns things, is renewed and expires as a session does. It differs in its cost:
+//!
+//! - The call that first needs it creates it, and the entry that leaves it unused removes it.
+//! - Its id is not remembered afterwards. Only a gateway's call creates one, and that call is applied once.
+//! - It counts towards [`LEASES_MAX`], not towards the limits of sessions.
+
+use super::rows::{Session, SessionState, session_time};
+use super::{Ledger, Timer};
+use crate::ids::SessionId;
+use crate::limits::LEASES_MAX;
+use crate::mutant::{self, Mutant};
+use crate::time::Elapsed;
+use wire::Code;
+
+/// The kind of a lease. The numbers are those of the snapshot format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::machine) enum Lease {
+    /// It lasts while it owns something.
+    Plain = 2,
+    /// Its caller may retry, so it lasts until it is released or expires.
+    Keyed = 4,
+}
+
+impl Session {
+    /// Whether this is a lease that nobody needs. One that lost a lock by force stays, so that its holder can learn the reason.
+    pub(super) fn is_unused_lease(&self) -> bool {
+        let Some(lease) = self.lease.filter(|_| self.owned.is_empty()) else { return false };
+        self.state == SessionState::Ended || (lease == Lease::Plain && self.taken.is_empty())
+    }
+}
+
+impl Ledger {
+    /// Creates a lease under an id that has no live owner, and returns its slot.
+    pub(in crate::machine) fn create_lease(
+        &mut self,
+        id: SessionId,
+        ttl_ms: u32,
+        lease: Lease,
+    ) -> Result<u32, Code> {
+        let is_used = self.recorded(id.0).is_some() && !mutant::on(Mutant::EndedLeaseReturns);
+        if is_used || self.sessions.table.find(&id).is_some() {
+            return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
+        }
+        if self.sessions.leases >= LEASES_MAX || (lease == Lease::Keyed && self.are_records_full())
+        {
+            return Err(Code::StateFull);
+        }
+        if lease == Lease::Keyed {
+            self.record(id.0, &crate::machine::Outcome::refused(Code::KeyUsed));
+        }
+        let (number, deadline) = (self.issue(), self.clock + session_time(ttl_ms));
+        let row = Session { lease: Some(lease), ..Session::new(id, number, ttl_ms, deadline) };
+        let slot = self.sessions.table.insert(row);
+        self.timers.arm(deadline, number, Timer::SessionEnd(slot));
+        self.sessions.leases += 1;
+        self.sessions.idle.push(slot);
+        Ok(slot)
+    }
+
+    /// Makes an owner that is a lease outlast a wait that ends at `until`. Its caller has no token yet, so cannot renew it.
+    pub(super) fn outlast_wait(&mut self, owner: u32, until: Elapsed) {
+        let row = &self.sessions.table[owner];
+        assert!(row.waits > 0, "it waits");
+        let is_extended = row.lease.is_some() && !mutant::on(Mutant::LeaseExpiresInLine);
+        if is_extended && !row.is_over(self.clock) {
+            self.set_deadline(owner, row.deadline.max(until + session_time(row.ttl_ms)));
+        }
+    }
+
+    /// Removes the leases that the current entry left unused. No slot is reused before the entry's end.
+    #[inline]
+    pub(in crate::machine) fn remove_unused_leases(&mut self) {
+        while let Some(slot) = self.sessions.idle.pop() {
+            self.remove_if_unused(slot);
+        }
+    }
+
+    #[inline(never)]
+    fn remove_if_unused(&mut self, slot: u32) {
+        let Some(row) = self.sessions.table.get(slot).filter(|row| row.is_unused_lease()) else {
+            return;
+        };
+        let Session { deadline, number, state, .. } = *row;
+        assert!(!self.unfinished.contains_key(&number), "it has nothing to give back");
+        match state {
+            SessionState::Lives => self.timers.disarm_session(deadline, number),
+            SessionState::Ended => self.timers.disarm(deadline, number),
+        }
+        self.keep_session(slot);
+        self.remove_row(slot);
+    }
+}

@@ -1,0 +1,194 @@
+//! Proxied waits: lock waits that a gateway began on behalf of an owner.
+//!
+//! The waiter belongs to its owner, so grants, deadlock detection and the owner's end treat it like any other. The gateway's call is
+//! *attached* to it, and gets its outcome. When that call ends first (by timeout, by cancellation or with the gateway's session), a
+//! plain wait ends too. A wait with `keep_ms` stays in line that long, and a later call with the same key attaches to it.
+//!
+//! # Invariants
+//!
+//! - A waiter has at most one call, and without one it has `keep_ms`.
+//! - Both the owner and the attached call's session list the waiter, so the end of either finds it.
+//! - The waiter's deadline is the end of the attached call, or else the end of `keep_ms`.
+
+use super::waiters::{Waiter, Waiters};
+use super::{Ledger, Owned, Timer};
+use crate::ids::SessionId;
+use crate::machine::context::SessionCall;
+use crate::machine::{Outcome, Turn};
+use crate::mutant::{self, Mutant};
+use crate::time::{Elapsed, millis};
+use alloc::boxed::Box;
+use wire::Code;
+
+/// The gateway's part of a wait.
+pub(in crate::machine) struct Proxy {
+    pub(in crate::machine) key: [u8; 16],
+    /// Whether the grant leaves an idempotency record.
+    pub(in crate::machine) is_recorded: bool,
+    /// How long the wait keeps its place without a call.
+    pub(in crate::machine) keep_ms: u32,
+    pub(super) caller: Option<Caller>,
+}
+
+/// A gateway's waiting call.
+#[derive(Clone, Copy)]
+pub(super) struct Caller {
+    pub(super) id: SessionId,
+    /// The slot of the session `id`.
+    pub(super) session: u32,
+    pub(super) sequence: u64,
+}
+
+impl Proxy {
+    pub(in crate::machine) fn new(key: [u8; 16], is_recorded: bool, keep_ms: u32) -> Proxy {
+        let is_kept = keep_ms == 0 && mutant::on(Mutant::WaitOutlivesGateway);
+        Proxy { key, is_recorded, keep_ms: if is_kept { 30_000 } else { keep_ms }, caller: None }
+    }
+
+    /// Whether the wait outlasts its attached call.
+    fn keeps_place(&self) -> bool {
+        self.caller.is_some() && self.keep_ms > 0 && !mutant::on(Mutant::TicketLosesPlace)
+    }
+}
+
+impl Waiters {
+    /// An owner's proxied waits, in the order of their keys.
+    pub(super) fn proxied_of(&self, owner: u32) -> impl Iterator<Item = &Waiter> {
+        let all = self.proxied.range((owner, [0; 16])..=(owner, [u8::MAX; 16]));
+        all.map(|(_, waiter)| &self.rows[*waiter])
+    }
+}
+
+impl Ledger {
+    /// The wait that a gateway began for an owner under a key.
+    pub(in crate::machine) fn proxied_wait(&self, owner: u32, key: [u8; 16]) -> Option<u32> {
+        self.waiters.proxied.get(&(owner, key)).copied()
+    }
+
+    /// Whether an owner has as many waits as one session may have.
+    pub(in crate::machine) fn has_all_waits(&self, owner: u32) -> bool {
+        u64::from(self.sessions.table[owner].waits) >= wire::limits::WINDOW_WAITS_MAX
+    }
+
+    /// Turns a wait that has just begun for its owner into a proxied one. A call must be attached next.
+    pub(in crate::machine) fn make_proxied(&mut self, waiter: u32, proxy: Proxy) {
+        let Waiter { ticket, wait, .. } = &mut self.waiters.rows[waiter];
+        let before = self.waiters.proxied.insert((wait.session, proxy.key), waiter);
+        assert!(before.is_none(), "a key has one wait");
+        (wait.sequence, wait.proxy) = (*ticket, Some(Box::new(proxy)));
+    }
+
+    /// Attaches a call that waits for `wait_ms`. An earlier call is answered as if its time had run out.
+    pub(in crate::machine) fn attach_call(
+        &mut self,
+        waiter: u32,
+        call: SessionCall,
+        wait_ms: u32,
+        turn: &mut Turn<'_>,
+    ) {
+        assert!(self.waiters.rows[waiter].wait.session != call.session, "a gateway is no owner");
+        self.detach_call(waiter, Outcome::refused(Code::LockTimeout), turn);
+        let (id, SessionCall { session, sequence }) = (self.session_id(call.session), call);
+        self.proxy_mut(waiter).caller = Some(Caller { id, session, sequence });
+        self.list_with_caller(waiter, session);
+        self.move_deadline(waiter, turn.now + millis(wait_ms));
+    }
+
+    pub(super) fn list_with_caller(&mut self, waiter: u32, session: u32) {
+        let session = &mut self.sessions.table.rows_mut()[session];
+        session.owned.insert(self.waiters.rows[waiter].ticket, Owned::Waiter(waiter));
+        session.waits += 1;
+    }
+
+    /// Whether a wait has an attached call, and outlasts it.
+    pub(in crate::machine) fn keeps_place(&self, waiter: u32) -> bool {
+        self.waiters.rows[waiter].wait.proxy.as_ref().is_some_and(|proxy| proxy.keeps_place())
+    }
+
+    /// Answers the attached call, if there is one, and leaves the wait in line for its `keep_ms`.
+    pub(in crate::machine) fn detach_call(
+        &mut self,
+        waiter: u32,
+        outcome: Outcome,
+        turn: &mut Turn<'_>,
+    ) {
+        self.keep_sessions_of(waiter);
+        let proxy = self.proxy_mut(waiter);
+        let (Some(caller), keep_ms) = (proxy.caller.take(), proxy.keep_ms) else { return };
+        turn.step();
+        let ticket = self.waiters.rows[waiter].ticket;
+        self.answer_wait((caller.session, caller.sequence), (ticket, waiter), outcome, turn);
+        let keep_ms = if mutant::on(Mutant::TicketNeverExpires) { u32::MAX } else { keep_ms };
+        self.move_deadline(waiter, turn.now + millis(keep_ms));
+    }
+
+    fn move_deadline(&mut self, waiter: u32, deadline: Elapsed) {
+        let keep_ms = self.proxy_mut(waiter).keep_ms;
+        let Waiter { ticket, wait, .. } = &mut self.waiters.rows[waiter];
+        self.timers.disarm(core::mem::replace(&mut wait.deadline, deadline), *ticket);
+        self.timers.arm(deadline, *ticket, Timer::Wait(waiter));
+        let owner = wait.session;
+        self.outlast_wait(owner, deadline + millis(keep_ms));
+    }
+
+    fn proxy_mut(&mut self, waiter: u32) -> &mut Proxy {
+        self.waiters.rows[waiter].wait.proxy.as_mut().expect("the wait is proxied")
+    }
+
+    /// Saves the sessions that list a waiter for a running snapshot, before the waiter changes.
+    #[inline]
+    pub(super) fn keep_sessions_of(&mut self, waiter: u32) {
+        let wait = &self.waiters.rows[waiter].wait;
+        let (owner, caller) = (wait.session, wait.proxy.as_ref().and_then(|proxy| proxy.caller));
+        self.keep_session(owner);
+        if let Some(caller) = caller {
+            self.keep_session(caller.session);
+        }
+    }
+
+    /// Why a proxied wait of a live owner may no longer be served, although its timer has not fired.
+    #[cold]
+    pub(super) fn proxied_wait_is_over(
+        &self,
+        proxy: &Proxy,
+        deadline: Elapsed,
+        now: Elapsed,
+    ) -> Option<Code> {
+        if proxy.keeps_place() {
+            return (deadline + millis(proxy.keep_ms) <= now).then_some(Code::LockTimeout);
+        }
+        if proxy.caller.is_some_and(|caller| self.is_session_over(caller.session, now)) {
+            return Some(Code::SessionUnknown);
+        }
+        (deadline <= now).then_some(Code::LockTimeout)
+    }
+
+    /// Finishes a proxied wait that has left its line.
+    #[cold]
+    pub(super) fn end_proxied(
+        &mut self,
+        owner: u32,
+        proxy: &Proxy,
+        (ticket, waiter): (u64, u32),
+        mut outcome: Outcome,
+        turn: &mut Turn<'_>,
+    ) {
+        let listed = self.waiters.proxied.remove(&(owner, proxy.key));
+        assert!(listed == Some(waiter), "a proxied wait is found by its key");
+        self.sessions.table.row_mut(owner).waits -= 1;
+        self.disown(owner, ticket, Owned::Waiter(waiter));
+        if self.is_session_over(owner, turn.now) {
+            // `SessionUnknown` would tell the gateway that its own session has ended.
+            outcome = Outcome::refused(Code::OwnerUnknown);
+        } else if self.sessions.table[owner].lease.is_some() {
+            self.renew(owner);
+        }
+        let is_granted = matches!(outcome, Outcome::Done { .. });
+        if is_granted && proxy.is_recorded && !mutant::on(Mutant::WaitedGrantUnrecorded) {
+            self.record(proxy.key, &outcome);
+        }
+        if let Some(caller) = proxy.caller {
+            self.answer_wait((caller.session, caller.sequence), (ticket, waiter), outcome, turn);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Locks below feature level 15, where the gateway borrows the caller's session, or opens one for each lock.
+
+use super::{Acquire, Held, Holder, looks};
+use crate::api::route::Ask;
+use crate::api::sessions::{self, SessionId};
+use crate::gateway::Problem;
+use crate::http::{sleep, spawn};
+use client::gateway::Granted;
+use client::proxy::ProxiedSession;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+use wire::Code;
+
+/// How often the session of a waiting lock is renewed within its TTL.
+const RENEWALS_PER_TTL: u32 = 4;
+/// The most releases that are sent for one keyed grant, which counts each retry as an acquire.
+const REPETITIONS_MAX: usize = 64;
+
+pub async fn acquire(ask: &Ask, asked: &Acquire, owner: SessionId) -> Result<Granted, Problem> {
+    if asked.transaction.is_some() && ask.fingerprint.is_some() {
+        return Err(Problem::unfit(
+            "a transaction's acquire can be retried only from feature level 15 on. Remove the \
+             Idempotency-Key, or finish the cluster's upgrade",
+        ));
+    }
+    let session = owner.borrowed(ask).await?;
+    match asked.lease_ttl() {
+        Some(ttl) => acquire_alone(ask, asked, session.only_for(&asked.name.0), ttl).await,
+        None => Ok(Granted { fence: wait(ask, asked, &session).await?, held_for: None }),
+    }
+}
+
+/// Acquires in a session that is opened for this lock. The caller does not know it yet, so it is renewed here during the wait.
+async fn acquire_alone(
+    ask: &Ask,
+    asked: &Acquire,
+    session: ProxiedSession,
+    ttl: Duration,
+) -> Result<Granted, Problem> {
+    let came = Instant::now();
+    sessions::begin(ask, || session.open(ttl)).await?;
+    let renewed = Cell::new(came);
+    let renews = async {
+        loop {
+            sleep(ttl / RENEWALS_PER_TTL).await;
+            let sent = Instant::now();
+            // If this failure ends the session, the acquire reports it.
+            if session.open(ttl).await.is_ok() {
+                renewed.set(sent);
+            }
+        }
+    };
+    let fence =
+        futures_lite::future::or(wait(ask, asked, &session), renews).await.inspect_err(|_| {
+            // A retry needs the session. If closing fails, it expires.
+            if ask.fingerprint.is_none() {
+                let closes = session.close();
+                spawn(async move { drop(closes.await) });
+            }
+        })?;
+    Ok(Granted { fence, held_for: Some(renewed.get() - came + ttl) })
+}
+
+/// Waits for the lock, and returns its fencing token.
+async fn wait(ask: &Ask, asked: &Acquire, session: &ProxiedSession) -> Result<u64, Problem> {
+    let name = &asked.name.0;
+    let mut lock = match (asked.transaction, ask.fingerprint) {
+        (Some(transaction), _) => session.lock_in(name, transaction.number, transaction.begun_ms),
+        // A transaction is granted what it holds again, with the same fencing token.
+        (_, Some(key)) => session.lock_in(name, u128::from_be_bytes(key) as u64 | 1, 0),
+        (None, None) => session.lock(name),
+    };
+    if asked.shared == Some(true) {
+        lock = lock.shared();
+    }
+    if let Some(permits) = asked.permits {
+        lock = lock.permits(asked.weight.map_or(1, |it| it.0), permits.0);
+    }
+    if let Some(lease) = asked.lease {
+        lock = lock.lease(lease.0);
+    }
+    if let Some(time) = asked.hold_at_least {
+        lock = lock.hold_at_least(time.0);
+    }
+    match lock.note(asked.note()).wait(asked.wait()).acquire().await {
+        Ok(guard) => {
+            let fence = guard.fence();
+            guard.detach();
+            Ok(fence)
+        }
+        Err(error) => Err(looks::refusal(ask, &asked.name, asked.session, error).await),
+    }
+}
+
+async fn session_of(ask: &Ask, held: &Held) -> Result<ProxiedSession, Problem> {
+    let session = held.token.session.borrowed(ask).await?;
+    Ok(if held.token.holder == Holder::Lease { session.only_for(&held.name.0) } else { session })
+}
+
+pub async fn renew(ask: &Ask, held: &Held) -> Result<(), Problem> {
+    let session = session_of(ask, held).await?;
+    session.renew().await?;
+    Ok(session.holds(&held.name.0, held.token.fence).await?)
+}
+
+pub async fn release(ask: &Ask, held: &Held) -> Result<(), Problem> {
+    let session = session_of(ask, held).await?;
+    let release = || session.release(&held.name.0, held.token.fence);
+    release().await?;
+    match held.token.holder {
+        Holder::Lease => Ok(session.close().await?),
+        Holder::Session => Ok(()),
+        Holder::Keyed => {
+            for _ in 0..REPETITIONS_MAX {
+                match release().await.map_err(Problem::from) {
+                    Err(free) if matches!(free.code, Code::NotHolder | Code::StaleFence) => {
+                        return Ok(());
+                    }
+                    again => again?,
+                }
+            }
+            Err(Problem::of(
+                Code::HeldAgain,
+                "retried acquires still hold the lock. Release it again",
+            ))
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The routes of a session that concern its locks: issuing a transaction's id, and listing what it holds.
+
+use super::token::{Holder, Token, TransactionId};
+use crate::api::PAGE_ROWS;
+use crate::api::route::{Ask, Document, Route};
+use crate::api::sessions::SessionId;
+use crate::api::values::{Cursor, Decimal, Name, millis};
+use crate::gateway::Problem;
+use client::locks::Listed;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub fn routes() -> [Route; 2] {
+    [
+        Route::new(
+            "POST /v1/sessions/{session}/transactions",
+            "begin_transaction",
+            "Issues the id of a new lock transaction, and renews the session. A transaction \
+             needs no commit: it ends when its locks are released.",
+            begin,
+        ),
+        Route::new(
+            "GET /v1/sessions/{session}/locks",
+            "list_session_locks",
+            "Lists the locks that a session holds, with their tokens. Use it to find a grant \
+             whose response was lost.",
+            list,
+        ),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Begin {
+    /// The session's id.
+    session: SessionId,
+}
+
+/// A new lock transaction.
+#[derive(Serialize, JsonSchema)]
+struct Begun {
+    /// The value for the `transaction` parameter of its acquires.
+    transaction: TransactionId,
+}
+
+impl Document for Begun {}
+
+async fn begin(ask: Ask, it: Begin, (): ()) -> Result<Begun, Problem> {
+    it.session.renew(&ask).await?;
+    let begun_ms = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).max(1);
+    let number = u128::from_be_bytes(ask.gateway.delegate().await?.random()) as u64 | 1;
+    Ok(Begun { transaction: TransactionId { begun_ms, number } })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct List {
+    /// The session's id.
+    session: SessionId,
+    /// The `next` value of the previous page.
+    cursor: Option<Cursor>,
+}
+
+/// A lock that a session holds.
+#[derive(Serialize, JsonSchema)]
+struct SessionLock {
+    name: Name,
+    /// The fencing token.
+    fence: Decimal,
+    /// The token that releases the lock.
+    token: Token,
+    /// The number of the lock transaction that holds it.
+    transaction: Decimal,
+    /// The number of releases that are needed to free it.
+    acquires: u32,
+    /// The time for which it has been held, in milliseconds.
+    since_ms: Option<u64>,
+}
+
+/// A page of a session's locks.
+#[derive(Serialize, JsonSchema)]
+struct SessionLocks {
+    locks: Vec<SessionLock>,
+    /// The cursor of the next page; null after the last.
+    next: Option<Cursor>,
+}
+
+impl Document for SessionLocks {}
+
+async fn list(ask: Ask, it: List, (): ()) -> Result<SessionLocks, Problem> {
+    let (delegate, session, mut locks) = (ask.gateway.delegate().await?, it.session, Vec::new());
+    let client::Cursor { mut shard, mut place } =
+        it.cursor.map_or(client::Cursor { shard: 0, place: 0 }, |it| it.0);
+    if shard >= delegate.shards() {
+        return Err(Problem::unfit("invalid cursor. Pass the previous page's next value"));
+    }
+    while shard < delegate.shards() && locks.len() < PAGE_ROWS {
+        let (page, next) = delegate.locks(session.owner()?, shard, place).await?;
+        locks.extend(page.into_iter().map(|Listed { name, party, .. }| SessionLock {
+            name: Name::of(&name),
+            fence: Decimal(party.number),
+            token: Token { session, fence: party.number, holder: Holder::Session },
+            transaction: Decimal(party.transaction),
+            acquires: party.acquires,
+            since_ms: party.since.map(millis),
+        }));
+        (shard, place) = (shard + u32::from(next == 0), next);
+    }
+    let next = (shard < delegate.shards()).then_some(Cursor(client::Cursor { shard, place }));
+    Ok(SessionLocks { locks, next })
+}
