@@ -116,6 +116,19 @@ class Opened:
             self.assertGreater(fence, fences["exclusive"])
             self.assertEqual(self.again(f"{copy} waiter", 1).token("LockAcquire", name, mode=EXCLUSIVE), fence)
 
+    def test_idempotency_records_stay_and_leases_keep_their_line_unless_restored(self):
+        for copy, facts in self.each("gateways"):
+            name = f"{copy}/lease"
+            self.assertEqual(stored.keyed_increment(self.visitor, copy), 1)
+            if self.is_restored:
+                self.assertEqual(self.holders(name), [])
+                continue
+            first, second = (stored.lease_fields(self.visitor, copy, it) for it in ("first", "second"))
+            self.assertEqual(self.visitor.token("LockAcquireAs", name, **first), facts["fence"])
+            self.visitor.ask("LockReleaseAs", name, owner=first["owner"], fence=facts["fence"])
+            ((fence, *_),) = self.holders(name)
+            self.assertEqual(self.visitor.token("LockAcquireAs", name, **second), fence)
+
     def test_queues_deliver_each_message_once_and_in_order(self):
         for copy, ids in self.each("queues"):
             name = f"{copy}/queue"

@@ -45,7 +45,7 @@ class Session:
 
     def numbered(self, message: str, name: str, fields: dict[str, Any]) -> dict[str, Any]:
         names = dict(raw.fields_of(message))
-        fields = {"key" if "key" in names else "name": name.encode()} | fields
+        fields = {"name" if "name" in names else "key": name.encode()} | fields
         if "sequence" in names:
             fields |= {"session": self.id, "sequence": self.sequence, "answered_below": self.sequence}
             self.sequence += 1
@@ -66,6 +66,10 @@ class Session:
             return None
 
         return wait_for(f"the level of {message}", answer)
+
+    def enclosed(self, message: str, name: str, **fields: Any) -> bytes:
+        """The body of a request that another request encloses."""
+        return bytes(raw.encode(message, **self.numbered(message, name, fields)))
 
     def token(self, message: str, name: str, **fields: Any) -> int:
         return int(self.ask(message, name, **fields)["token"])

@@ -16,7 +16,7 @@ from typing import Any
 
 from compat.tools import nodes
 from compat.tools.nodes import Build
-from compat.tools.session import COUNTED, EXCLUSIVE, SHARED, Session
+from compat.tools.session import COUNTED, EXCLUSIVE, LONGEST_MS, SHARED, Session, raw
 
 STORED = nodes.ROOT / "compat/stored"
 BYTES_MAX = 50_000
@@ -159,7 +159,38 @@ def never_evict(build: Build, copy: str) -> Facts:
     return {"version": build.tool(f"cache put {copy}-never/{{a}}kept kept")["version"]}
 
 
-KINDS = {sessions: 1, locks: 1, queues: 1, cache: 1, transactions: 6, topics: 12, namespaces: 11, never_evict: 14}
+def keyed_increment(gateway: Session, copy: str) -> int:
+    name, key = f"{copy}/keyed", f"{copy} increment".encode().ljust(16, b".")
+    request = gateway.enclosed("CacheIncrement", name, by=1)
+    return gateway.token("CacheOnce", name, key=key, kind=raw.MESSAGES["CacheIncrement"][0], request=request)
+
+
+def lease_fields(gateway: Session, copy: str, label: str) -> dict[str, Any]:
+    """The fields of a keyed acquire for the lease named `label`."""
+    owner = f"{copy} {label}".encode().ljust(16, b".")
+    request = gateway.enclosed("LockAcquireFor", f"{copy}/lease", transaction=1, ahead_max=ANY_WAITERS, mode=EXCLUSIVE)
+    return {"owner": owner, "key": owner[::-1], "is_callers_key": 1, "ttl_ms": LONGEST_MS, "request": request}
+
+
+def gateways(build: Build, copy: str) -> Facts:
+    gateway, name = Session(build, f"{copy} gateway").open(), f"{copy}/lease"
+    keyed_increment(gateway, copy)
+    fence = gateway.token("LockAcquireAs", name, **lease_fields(gateway, copy, "first"))
+    gateway.leave_waiting("LockAcquireAs", name, keep_ms=LONGEST_MS, **lease_fields(gateway, copy, "second"))
+    return {"fence": fence}
+
+
+KINDS = {
+    sessions: 1,
+    locks: 1,
+    queues: 1,
+    cache: 1,
+    transactions: 6,
+    topics: 12,
+    namespaces: 11,
+    never_evict: 14,
+    gateways: 15,
+}
 """Each kind of state, and the level from which it exists."""
 
 

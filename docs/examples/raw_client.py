@@ -117,6 +117,7 @@ MESSAGES = {
     "SessionOpen": (0x10, "session:id ttl_ms:u32"),
     "SessionClose": (0x11, "session:id"),
     "CallCancel": (0x12, CALL + "waits:u64"),
+    "OwnerRenew": (0x13, CALL + "owner:id"),
     "LockAcquire": (0x20, CALL + "wait_ms:u32 lease_ms:u32 mode:u8 name:bytes"),
     "LockRelease": (0x21, CALL + "fence:u64 name:bytes"),
     "LockAcquireIn": (
@@ -138,6 +139,13 @@ MESSAGES = {
     "LockResume": (0x2C, CALL + "from:id fence:u64 transaction:u64 begun_ms:u64 lease_ms:u32 name:bytes note:bytes"),
     "LockHandOver": (0x2D, CALL + "fence:u64 to:u64 name:bytes"),
     "LockJournal": (0x2E, "told:u8 lock:bytes"),
+    "LockAcquireAs": (
+        0x14,
+        CALL + "owner:id key:id is_callers_key:u8 ttl_ms:u32 keep_ms:u32 wait_ms:u32 name:bytes request:bytes",
+    ),
+    "LockConvertAs": (0x15, CALL + "owner:id key:id fence:u64 wait_ms:u32 mode:u8 name:bytes"),
+    "LockReleaseAs": (0x16, CALL + "owner:id fence:u64 scope:u8 stores:u8 name:bytes value:bytes"),
+    "LockListOwned": (0x17, "owner:id cursor:u64"),
     "QueuePush": (0x30, CALL + "priority:u8 name:bytes payload:bytes"),
     "QueuePop": (0x31, CALL + "wait_ms:u32 visibility_ms:u32 name:bytes"),
     "QueueAck": (0x32, CALL + "id:u64 delivery:u32 name:bytes"),
@@ -148,6 +156,8 @@ MESSAGES = {
         CALL + "wait_ms:u32 visibility_ms:u32 most:u32 side:u8 fill:u8 ahead:u8 overflow:u8 name:bytes",
     ),
     "QueueSettle": (0x36, CALL + "time_ms:u32 how:u8 name:bytes receipts:bytes"),
+    "QueueReceiveAs": (0x18, CALL + "owner:id leases:u8 name:bytes request:bytes"),
+    "QueueSettleAs": (0x19, CALL + "owner:id leases:u8 name:bytes request:bytes"),
     "QueueChange": (
         0x37,
         CALL + "from:u64 to:u64 most:u32 amount:u32 action:u8 side:u8 states:u8 group:bytes tag:bytes name:bytes",
@@ -188,6 +198,7 @@ MESSAGES = {
     "CacheNeverEvicting": (0x75, "reserved:u32"),
     "CacheUpdate": (0x76, CALL + "agent:id version:u64 expect:u8 claims:u8 key:bytes value:bytes"),
     "CacheLookup": (0x77, "agent:id epoch:u64 key:bytes"),
+    "CacheOnce": (0x78, CALL + "key:id kind:u16 name:bytes request:bytes"),
     "Status": (0x04, "reserved:u32"),
     "NodeAdd": (0x50, "incarnation:id node:u32 engines:u32 replaces:u8 address:bytes"),
     "NodeDrain": (0x51, "node:u32"),

@@ -5,6 +5,7 @@ mod cache;
 mod conditions;
 mod locks;
 mod messages;
+mod owners;
 mod queues;
 mod schema;
 
@@ -84,11 +85,24 @@ impl Balancer {
 }
 
 fn start(test: &str, flags: &[&str]) -> (Cluster, Balancer) {
+    start_at_level(test, engine::level::Level::NEWEST.0, flags)
+}
+
+/// Waits until each node knows that the cluster is at a feature level.
+fn await_level(any: &Balancer, level: u32) {
+    for port in &any.ports {
+        let one = Balancer { ports: vec![*port], turn: AtomicUsize::new(0) };
+        one.until("GET /status", |it| it.status == 200 && it.json()["level"] == level);
+    }
+}
+
+fn start_at_level(test: &str, level: u32, flags: &[&str]) -> (Cluster, Balancer) {
     let flags = flags.iter().map(ToString::to_string).collect();
     let config = ClusterConfig { shards: Some(3), flags, ..three_nodes(test) };
     let cluster = Cluster::start(config).expect("three nodes start");
     let balancer = Balancer::of(&cluster);
     balancer.until("GET /v1/queues", |answer| answer.status == 200);
+    await_level(&balancer, level);
     (cluster, balancer)
 }
 
@@ -103,6 +117,7 @@ fn any_node_answers_for_any_name() {
     let (cluster, any) = start("http", &["--cors-origins", "https://app.example"]);
     std::thread::scope(|scope| {
         scope.spawn(|| locks::keep_their_promises(&any));
+        scope.spawn(|| owners::keep_their_promises(&any));
         scope.spawn(|| queues::keep_their_promises(&any));
         scope.spawn(|| messages::are_managed(&any));
         scope.spawn(|| cache::keeps_its_promises(&any));

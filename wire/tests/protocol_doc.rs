@@ -93,7 +93,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 33] = [
+    let expected: [(&str, u64); 34] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -101,6 +101,7 @@ fn the_limits_are_the_documents() {
         ("SESSION_TTL_MS_MIN", limits::SESSION_TTL_MS_MIN.into()),
         ("SESSION_TTL_MS_MAX", limits::SESSION_TTL_MS_MAX.into()),
         ("SESSION_ENDED_MS", limits::SESSION_ENDED_MS.into()),
+        ("IDEMPOTENCY_MS", limits::IDEMPOTENCY_MS.into()),
         ("WINDOW_REPLIES_MAX", limits::WINDOW_REPLIES_MAX),
         ("WINDOW_WAITS_MAX", limits::WINDOW_WAITS_MAX),
         ("CREDIT_NEAR_FRAMES", limits::CREDIT_NEAR_FRAMES.into()),

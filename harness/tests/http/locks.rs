@@ -61,7 +61,7 @@ fn a_capped_wait_is_accepted_and_reported(any: &Balancer) {
     assert_eq!(granted.header("preference-applied"), Some("wait=55"));
 }
 
-fn waiters(any: &Balancer, name: &str, count: u32) {
+pub fn waiters(any: &Balancer, name: &str, count: u32) {
     any.until(&format!("GET /v1/locks/{name}"), |answer| answer.json()["waiters"] == count);
 }
 

@@ -139,7 +139,7 @@ pub fn ttl(given: Option<Span>) -> Result<Duration, Problem> {
     let ttl = given.map_or(TTL, |ttl| ttl.0);
     match (SESSION_TTL_MS_MIN.into()..=SESSION_TTL_MS_MAX.into()).contains(&millis(ttl)) {
         true => Ok(ttl),
-        false => Err(Problem::unfit(format!("ttl must be 1s to 10m; got {} ms", millis(ttl)))),
+        false => Err(Problem::unfit(format!("ttl must be 1 s to 10 min; got {} ms", millis(ttl)))),
     }
 }
 

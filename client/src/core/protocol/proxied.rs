@@ -1,4 +1,5 @@
-//! Sessions that several gateways share, on behalf of callers that run no client.
+//! Sessions that several gateways share, on behalf of callers that run no client. From feature level 15 on,
+//! [`gateway`](crate::core::gateway) needs none of this.
 //!
 //! A *proxied session* (`Guest` in this module) is opened and renewed by its owner. The core only
 //! makes calls in it: it sends no heartbeats for it and never closes it. A gateway's own session is

@@ -83,7 +83,7 @@ impl Machine {
             return Err(Code::BadMessage);
         }
         self.ledger.keep_session(owner);
-        if !mutant::on(Mutant::CallDoesNotRenewOwner) {
+        if call_renews_owner() {
             self.ledger.renew(owner);
         }
         Ok(owner)
@@ -204,7 +204,7 @@ impl Machine {
         let Some(waiter) = self.ledger.proxied_wait(attempt.owner, attempt.proxy.key) else {
             return Ok(None);
         };
-        let requeued = mutant::on(Mutant::RetryQueuesAnew).then_some(Code::LockTimeout);
+        let requeued = (!retry_keeps_place()).then_some(Code::LockTimeout);
         if let Some(code) = self.ledger.wait_is_over(waiter, turn.now).or(requeued) {
             let left = self.end_wait(waiter, Outcome::refused(code), turn);
             self.advance(&[left], turn);
@@ -307,4 +307,14 @@ fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, 
     request.set_wait_ms(0);
     request.validate()?;
     if request.name() == Some(name) { Ok(request) } else { Err(Code::BadMessage) }
+}
+
+/// Every call on behalf of an owner renews it.
+fn call_renews_owner() -> bool {
+    !mutant::on(Mutant::CallDoesNotRenewOwner)
+}
+
+/// A retry keeps its earlier wait's place in line.
+fn retry_keeps_place() -> bool {
+    !mutant::on(Mutant::RetryQueuesAnew)
 }

@@ -17,9 +17,7 @@ impl Locks {
         turn: &mut Turn<'_>,
     ) -> Verdict {
         let verdict = self.acquire(ledger, asked, acquire, turn);
-        if matches!(verdict, Verdict::Now(Outcome::Done { .. }))
-            && !mutant::on(Mutant::RetryCountsAgain)
-        {
+        if matches!(verdict, Verdict::Now(Outcome::Done { .. })) && retry_is_uncounted() {
             let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
             let owner = Owner { session: asked.session, transaction };
             let grant = self.locks.find(acquire.name).and_then(|lock| self.grant_of(lock, owner));
@@ -62,4 +60,9 @@ impl Locks {
         let grant = self.numbered_grant(ledger, name, owner, fence);
         grant.is_some_and(|grant| !self.is_grant_over(ledger, grant))
     }
+}
+
+/// One release frees a grant, however often its acquire was retried.
+fn retry_is_uncounted() -> bool {
+    !mutant::on(Mutant::RetryCountsAgain)
 }

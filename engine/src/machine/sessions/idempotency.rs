@@ -155,8 +155,7 @@ impl Ledger {
         if self.records.find(&key).is_some() {
             return;
         }
-        let retention_ms = if mutant::on(Mutant::KeyForgottenEarly) { 0 } else { IDEMPOTENCY_MS };
-        let until = self.clock + millis(retention_ms);
+        let until = self.clock + millis(retention_ms());
         let is_open =
             |batch: &Batch| batch.records.len() < BATCH_RECORDS as usize && batch.deadline >= until;
         let slot = match self.records.newest.filter(|slot| is_open(&self.records.batches[*slot])) {
@@ -231,8 +230,7 @@ impl Ledger {
         }
         let slot = self.add_batch(number, deadline);
         for _ in 0..count {
-            let mut key: Key = from.array()?;
-            key[0] ^= u8::from(mutant::on(Mutant::KeysNotRestored));
+            let key = restored(from.array()?);
             self.records.push(slot, key, &read_outcome(from)?);
         }
         Ok(Part::Last)
@@ -268,4 +266,15 @@ impl Ledger {
     pub(in crate::machine) fn pretend_records(&mut self, count: usize) {
         self.records.len = count;
     }
+}
+
+/// A record lasts for its whole retention.
+fn retention_ms() -> u32 {
+    if mutant::on(Mutant::KeyForgottenEarly) { 0 } else { IDEMPOTENCY_MS }
+}
+
+/// A record that was loaded is found by its key.
+fn restored(mut key: Key) -> Key {
+    key[0] ^= u8::from(mutant::on(Mutant::KeysNotRestored));
+    key
 }

@@ -10,6 +10,7 @@ use super::rows::{Session, SessionState, session_time};
 use super::{Ledger, Timer};
 use crate::ids::SessionId;
 use crate::limits::LEASES_MAX;
+use crate::machine::Outcome;
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use wire::Code;
@@ -39,7 +40,7 @@ impl Ledger {
         ttl_ms: u32,
         lease: Lease,
     ) -> Result<u32, Code> {
-        let is_used = self.recorded(id.0).is_some() && !mutant::on(Mutant::EndedLeaseReturns);
+        let is_used = self.recorded(id.0).is_some() && ended_lease_stays_ended();
         if is_used || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
         }
@@ -48,7 +49,7 @@ impl Ledger {
             return Err(Code::StateFull);
         }
         if lease == Lease::Keyed {
-            self.record(id.0, &crate::machine::Outcome::refused(Code::KeyUsed));
+            self.record(id.0, &Outcome::refused(Code::KeyUsed));
         }
         let (number, deadline) = (self.issue(), self.clock + session_time(ttl_ms));
         let row = Session { lease: Some(lease), ..Session::new(id, number, ttl_ms, deadline) };
@@ -91,4 +92,9 @@ impl Ledger {
         self.keep_session(slot);
         self.remove_row(slot);
     }
+}
+
+/// A late retry does not create a keyed lease again.
+fn ended_lease_stays_ended() -> bool {
+    !mutant::on(Mutant::EndedLeaseReturns)
 }

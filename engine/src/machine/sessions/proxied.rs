@@ -118,8 +118,7 @@ impl Ledger {
         turn.step();
         let ticket = self.waiters.rows[waiter].ticket;
         self.answer_wait((caller.session, caller.sequence), (ticket, waiter), outcome, turn);
-        let keep_ms = if mutant::on(Mutant::TicketNeverExpires) { u32::MAX } else { keep_ms };
-        self.move_deadline(waiter, turn.now + millis(keep_ms));
+        self.move_deadline(waiter, kept_until(keep_ms, turn.now));
     }
 
     fn move_deadline(&mut self, waiter: u32, deadline: Elapsed) {
@@ -184,11 +183,21 @@ impl Ledger {
             self.renew(owner);
         }
         let is_granted = matches!(outcome, Outcome::Done { .. });
-        if is_granted && proxy.is_recorded && !mutant::on(Mutant::WaitedGrantUnrecorded) {
+        if is_granted && proxy.is_recorded && records_waited_grants() {
             self.record(proxy.key, &outcome);
         }
         if let Some(caller) = proxy.caller {
             self.answer_wait((caller.session, caller.sequence), (ticket, waiter), outcome, turn);
         }
     }
+}
+
+/// A wait that nobody polls expires.
+fn kept_until(keep_ms: u32, now: Elapsed) -> Elapsed {
+    now + millis(if mutant::on(Mutant::TicketNeverExpires) { u32::MAX } else { keep_ms })
+}
+
+/// A grant after a wait is recorded like an immediate one.
+fn records_waited_grants() -> bool {
+    !mutant::on(Mutant::WaitedGrantUnrecorded)
 }
