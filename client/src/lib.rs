@@ -21,7 +21,8 @@
 //! ```
 //!
 //! Most calls return a [`Pending`] or an [`Operation`]. Block on either with `.wait()`, or `.await`
-//! it on any executor: the client has an I/O thread of its own.
+//! it on any executor: the client has an I/O thread of its own. A [`Driver`] replaces that thread
+//! with the application's event loop.
 //!
 //! # How it works
 //! A call goes directly to the engine that leads its name's shard. Calls are pipelined, by default
@@ -106,8 +107,8 @@ pub use self::{
     locks::{Contention, Lock, LockGuard, Semaphore, Transaction},
     queues::{Message, PRIORITY, Queue},
     runtime::{
-        config::Config, error::Error, operation::Operation, paging::Cursor, pending::Pending,
-        trace::traced,
+        config::Config, driver::Driver, error::Error, operation::Operation, paging::Cursor,
+        pending::Pending, trace::traced,
     },
 };
 

@@ -21,10 +21,11 @@ use crate::runtime::background::Promise;
 use crate::runtime::call::Op;
 use crate::runtime::closing;
 use crate::runtime::config::Config;
+use crate::runtime::driver::Driver;
 use crate::runtime::error::Error;
 use crate::runtime::handle::{Handle, launch};
 use crate::runtime::operation::Operation;
-use crate::runtime::pending::{Next, Pending};
+use crate::runtime::pending::{Next, Pending, Slot};
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Call;
@@ -56,12 +57,28 @@ impl Config {
     /// Like [`Config::connect`], but returns a future instead of blocking.
     pub fn start(self) -> Pending<Client> {
         match self.check().and_then(|()| launch(self)) {
-            Ok((handle, ready)) => Pending::new(handle, ready, None, |handle, outcome| {
-                outcome.map(|_| Next::Done(Client { handle }))
-            }),
+            Ok((handle, ready)) => connecting(handle, ready),
             Err(error) => Pending::failed(error),
         }
     }
+
+    /// Like [`Config::start`], but the client has no I/O thread. It makes progress only while the
+    /// application's event loop runs the [`Driver`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a setting is out of range, and [`Error::Machine`] if the operating
+    /// system cannot provide a poller.
+    pub fn start_driven(self) -> Result<(Pending<Client>, Driver), Error> {
+        self.check()?;
+        let (driver, handle, ready) = Driver::launch(self)?;
+        Ok((connecting(handle, ready), driver))
+    }
+}
+
+fn connecting(handle: Arc<Handle>, ready: Arc<Slot>) -> Pending<Client> {
+    Pending::new(handle, ready, None, |handle, outcome| {
+        outcome.map(|_| Next::Done(Client { handle }))
+    })
 }
 
 impl Client {

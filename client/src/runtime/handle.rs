@@ -308,17 +308,30 @@ fn check(op: &Op) -> Result<(), Error> {
 
 /// Starts a client. The slot is completed once the topology is known.
 pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
+    let (poller, sleeper, registry) = Poller::new().map_err(no_poller)?;
+    let (handle, slot) = assemble(config, poller, registry)?;
+    handle.shared.start(sleeper).map_err(|what| Error::Machine { what })?;
+    Ok((handle, slot))
+}
+
+pub(super) fn no_poller(error: std::io::Error) -> Error {
+    Error::Machine { what: format!("could not create a poller: {error}") }
+}
+
+/// Like [`launch`], but nothing does the client's I/O yet.
+pub(super) fn assemble(
+    config: Config,
+    poller: Poller,
+    registry: mio::Registry,
+) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
     let mut seed = [0u8; 16];
     if let Err(error) = getrandom::fill(&mut seed) {
         let what = format!("no randomness for a session's id: {error}");
         return Err(Error::Machine { what });
     }
-    let (poller, sleeper, registry) = Poller::new()
-        .map_err(|error| Error::Machine { what: format!("could not create a poller: {error}") })?;
     let slot = Arc::<Slot>::default();
     let inner = Inner::new(Moment::now(), settings(&config, seed), &config.name, registry, &slot);
     let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None, None);
-    handle.shared.start(sleeper).map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))
 }
 

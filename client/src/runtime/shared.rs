@@ -2,7 +2,7 @@
 //!
 //! A client has one I/O thread. It runs the timers, writes batches of requests, and reads the
 //! sockets while no blocked caller does (see `park`). A second thread exists only while a host name
-//! is being looked up.
+//! is being looked up. A `driver` does the I/O thread's work on the application's event loop.
 //!
 //! # Invariants
 //! - Slots are completed, threads are started and sockets are read or written only after the mutex
@@ -42,10 +42,10 @@ pub(crate) fn does_io() -> bool {
 }
 
 /// Marks this thread as doing I/O until it is dropped.
-struct DoingIo(bool);
+pub(super) struct DoingIo(bool);
 
 impl DoingIo {
-    fn begin() -> DoingIo {
+    pub fn begin() -> DoingIo {
         DoingIo(DOES_IO.replace(true))
     }
 }
@@ -75,6 +75,16 @@ struct Progress {
     is_session_closed: bool,
     io_threads: usize,
     lookup_threads: usize,
+}
+
+/// The next step of the I/O loop.
+pub(super) enum Step {
+    /// More work is waiting.
+    Continue,
+    /// Nothing is due for this long. The poller is woken if that changes.
+    Sleep(Duration),
+    /// The client has stopped.
+    Exit,
 }
 
 type Counter = fn(&mut Progress) -> &mut usize;
@@ -189,33 +199,55 @@ impl Shared {
     fn run_io(self: &Arc<Shared>, mut sleeper: Sleeper) {
         let mut has_more = false;
         loop {
-            self.flush();
-            let (mut inner, now) = (self.lock(), Moment::now());
-            if inner.core.phase() == Phase::Gone {
-                return;
+            match self.step() {
+                Step::Exit => return,
+                Step::Continue => {}
+                Step::Sleep(sleep) => {
+                    if !has_more {
+                        sleeper.sleep(sleep);
+                    }
+                    self.on_awake();
+                }
             }
-            if inner.wake_at() <= now {
-                inner.tick(now);
-            }
-            let mut todo = inner.take_todo(now);
-            if todo.is_empty() && inner.connections.unsent() == 0 && !has_more {
-                let sleep = inner.wake_at().since(now).min(SLEEP_MAX);
-                inner.io_sleeps_until = Some(now + sleep);
-                drop(inner);
-                sleeper.sleep(sleep);
-                self.lock().io_sleeps_until = None;
-            } else {
-                drop(inner);
-                self.perform(&mut todo);
-            }
-            has_more = false;
-            if let Some(mut reader) = self.poller.reader()
-                && reader.wait(Some(Duration::ZERO))
-            {
-                has_more = reader.has_more();
-                self.read(reader);
-            }
+            has_more = self.read_ready();
         }
+    }
+
+    /// Writes the waiting requests and runs the timers that are due.
+    pub(super) fn step(self: &Arc<Shared>) -> Step {
+        self.flush();
+        let (mut inner, now) = (self.lock(), Moment::now());
+        if inner.core.phase() == Phase::Gone {
+            return Step::Exit;
+        }
+        if inner.wake_at() <= now {
+            inner.tick(now);
+        }
+        let mut todo = inner.take_todo(now);
+        if todo.is_empty() && inner.connections.unsent() == 0 {
+            let sleep = inner.wake_at().since(now).min(SLEEP_MAX);
+            inner.io_sleeps_until = Some(now + sleep);
+            return Step::Sleep(sleep);
+        }
+        drop(inner);
+        self.perform(&mut todo);
+        Step::Continue
+    }
+
+    /// Notes that the sleep of [`Step::Sleep`] is over, so new work needs no wake-up.
+    pub(super) fn on_awake(&self) {
+        self.lock().io_sleeps_until = None;
+    }
+
+    /// Reads the sockets that are ready, unless a caller does. Returns whether more may be ready.
+    pub(super) fn read_ready(self: &Arc<Shared>) -> bool {
+        let Some(mut reader) = self.poller.reader() else { return false };
+        if !reader.wait(Some(Duration::ZERO)) {
+            return false;
+        }
+        let has_more = reader.has_more();
+        self.read(reader);
+        has_more
     }
 
     fn start_resolver(self: &Arc<Shared>) {

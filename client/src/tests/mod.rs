@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod calls;
+mod driver;
 mod fake;
 mod futures;
 mod give_backs;

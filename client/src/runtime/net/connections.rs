@@ -42,6 +42,8 @@ pub(crate) struct Connections {
     wants_resolver: bool,
     /// No connection's deadline is earlier.
     wake_at: Moment,
+    /// Whether a caller may write its own request. See [`Connections::collect`].
+    pub allows_direct_writes: bool,
 }
 
 struct Connection {
@@ -130,6 +132,7 @@ impl Connections {
             resolvers: 0,
             wants_resolver: false,
             wake_at: Moment::MAX,
+            allows_direct_writes: true,
         }
     }
 
@@ -377,7 +380,10 @@ impl Connections {
     pub fn collect<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
         let mut direct = None;
         while let Some(link) = core.next_to_send() {
-            if direct.is_none() && core.replies_due(link) <= DIRECT_WRITES_MAX {
+            if self.allows_direct_writes
+                && direct.is_none()
+                && core.replies_due(link) <= DIRECT_WRITES_MAX
+            {
                 direct = self.take_write(link, core);
             } else {
                 self.list(link);

@@ -4,6 +4,9 @@
 //! I/O thread sleeps on a second instance, which watches the first. A caller that takes over turns
 //! that watch off and later on again. Each is one system call that wakes no thread.
 //!
+//! A client with a [`Driver`](crate::Driver) has no I/O thread and no second instance. The
+//! application's event loop watches the first one, and no caller takes over.
+//!
 //! # Invariants
 //! - The watch is turned on after the `Reader` is released, and turning it on reports sockets that
 //!   are already ready. So no event is lost when the I/O thread finds the `Reader` taken.
@@ -12,7 +15,8 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::{Mutex, MutexGuard, TryLockError};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::task;
 use std::time::Duration;
 
 /// The token of the two wakers, and of the watch. A socket's token is its connection's index.
@@ -24,9 +28,13 @@ const EVENTS_MAX: usize = 128;
 pub(crate) struct Poller {
     reader: Mutex<Reader>,
     sockets: RawFd,
-    interrupt: Waker,
-    watch: Registry,
-    alarm: Waker,
+    runner: Runner,
+}
+
+/// The party that does the client's I/O, and the means to wake it.
+enum Runner {
+    Thread { interrupt: Waker, watch: Registry, alarm: Waker },
+    Driver(Mutex<task::Waker>),
 }
 
 /// The right to wait for the sockets and to read them.
@@ -48,28 +56,57 @@ pub(crate) struct Takeover<'a> {
     _watch: WatchOff<'a>,
 }
 
-struct WatchOff<'a>(&'a Poller);
+struct WatchOff<'a> {
+    watch: &'a Registry,
+    sockets: RawFd,
+}
+
+impl WatchOff<'_> {
+    fn watch_for(&self, interest: Interest) {
+        let changed = self.watch.reregister(&mut SourceFd(&self.sockets), NO_SOCKET, interest);
+        changed.expect("the sockets stay registered, and a change allocates nothing");
+    }
+}
 
 impl Drop for WatchOff<'_> {
     fn drop(&mut self) {
-        self.0.watch_for(Interest::READABLE);
+        self.watch_for(Interest::READABLE);
     }
 }
 
 impl Poller {
     /// Returns the poller, the I/O thread's part of it, and the registry for sockets.
     pub fn new() -> io::Result<(Poller, Sleeper, Registry)> {
-        let (sockets, outer) = (Poll::new()?, Poll::new()?);
-        let (fd, registry) = (sockets.as_raw_fd(), sockets.registry().try_clone()?);
-        outer.registry().register(&mut SourceFd(&fd), NO_SOCKET, Interest::READABLE)?;
-        let poller = Poller {
-            sockets: fd,
+        let ((poller, registry), outer) = (Poller::for_driver()?, Poll::new()?);
+        outer.registry().register(&mut SourceFd(&poller.sockets), NO_SOCKET, Interest::READABLE)?;
+        let runner = Runner::Thread {
             interrupt: Waker::new(&registry, NO_SOCKET)?,
             watch: outer.registry().try_clone()?,
             alarm: Waker::new(outer.registry(), NO_SOCKET)?,
-            reader: Mutex::new(Reader { poll: sockets, events: Events::with_capacity(EVENTS_MAX) }),
         };
-        Ok((poller, Sleeper { poll: outer, events: Events::with_capacity(2) }, registry))
+        let sleeper = Sleeper { poll: outer, events: Events::with_capacity(2) };
+        Ok((Poller { runner, ..poller }, sleeper, registry))
+    }
+
+    /// Returns a poller for a client without an I/O thread, and the registry for sockets.
+    pub fn for_driver() -> io::Result<(Poller, Registry)> {
+        let poll = Poll::new()?;
+        let (sockets, registry) = (poll.as_raw_fd(), poll.registry().try_clone()?);
+        let reader = Mutex::new(Reader { poll, events: Events::with_capacity(EVENTS_MAX) });
+        let runner = Runner::Driver(Mutex::new(task::Waker::noop().clone()));
+        Ok((Poller { reader, sockets, runner }, registry))
+    }
+
+    /// Returns the descriptor that becomes readable when a socket has an event.
+    pub fn descriptor(&self) -> RawFd {
+        self.sockets
+    }
+
+    /// Sets the waker that [`Poller::wake_sleeper`] wakes in place of an I/O thread.
+    pub fn set_waker(&self, new: &task::Waker) {
+        if let Runner::Driver(waker) = &self.runner {
+            waker.lock().unwrap_or_else(PoisonError::into_inner).clone_from(new);
+        }
     }
 
     /// Returns the reader for the I/O thread, unless a caller has it.
@@ -81,27 +118,33 @@ impl Poller {
         }
     }
 
-    /// Returns the reader for a caller, unless another thread has it.
+    /// Returns the reader for a caller, unless another thread or a driver has it.
     pub fn take_over(&self) -> Option<Takeover<'_>> {
+        let Runner::Thread { watch, .. } = &self.runner else { return None };
         let reader = self.reader()?;
+        let watch = WatchOff { watch, sockets: self.sockets };
         // mio has no empty interest, but an epoll instance is never writable.
-        self.watch_for(Interest::WRITABLE);
-        Some(Takeover { reader, _watch: WatchOff(self) })
-    }
-
-    fn watch_for(&self, interest: Interest) {
-        let changed = self.watch.reregister(&mut SourceFd(&self.sockets), NO_SOCKET, interest);
-        changed.expect("the sockets stay registered, and a change allocates nothing");
+        watch.watch_for(Interest::WRITABLE);
+        Some(Takeover { reader, _watch: watch })
     }
 
     /// Ends a wait in [`Reader::wait`].
     pub fn interrupt_reader(&self) {
-        self.interrupt.wake().expect("an eventfd can be written");
+        if let Runner::Thread { interrupt, .. } = &self.runner {
+            interrupt.wake().expect("an eventfd can be written");
+        }
     }
 
-    /// Ends a wait in [`Sleeper::sleep`].
+    /// Ends a wait in [`Sleeper::sleep`], or wakes the driver's task.
     pub fn wake_sleeper(&self) {
-        self.alarm.wake().expect("an eventfd can be written");
+        match &self.runner {
+            Runner::Thread { alarm, .. } => alarm.wake().expect("an eventfd can be written"),
+            Runner::Driver(waker) => {
+                // The lock is released first, because a waker may run its task at once.
+                let waker = waker.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                waker.wake();
+            }
+        }
     }
 }
 

@@ -1,0 +1,69 @@
+//! The client's I/O on the application's event loop, in place of the I/O thread.
+
+use super::config::Config;
+use super::error::Error;
+use super::handle::{Handle, assemble, no_poller};
+use super::net::poller::Poller;
+use super::pending::Slot;
+use super::shared::{DoingIo, Shared, Step};
+use super::state::Inner;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+/// The I/O of a client that has no thread of its own. Created by [`Config::start_driven`].
+///
+/// The event loop calls [`Driver::turn`] once at the start. It calls it again when the driver's
+/// descriptor becomes readable, when the waker is woken, and when the returned time has passed. The
+/// descriptor may be watched edge-triggered.
+///
+/// A call only queues its request and wakes the waker. So all calls made between two turns share
+/// one write per connection, and their replies arrive without a second thread being woken.
+///
+/// The loop's thread must not block on this client: use `.await` and
+/// [`Client::close_async`](crate::Client::close_async). Other threads may block on it. Dropping the
+/// driver stops the client without closing its session.
+pub struct Driver {
+    shared: Arc<Shared>,
+}
+
+impl Driver {
+    /// Creates a client and its driver. The slot is completed once the topology is known.
+    pub(crate) fn launch(config: Config) -> Result<(Driver, Arc<Handle>, Arc<Slot>), Error> {
+        let (poller, registry) = Poller::for_driver().map_err(no_poller)?;
+        let (handle, ready) = assemble(config, poller, registry)?;
+        let shared = Arc::clone(handle.shared());
+        shared.with(|inner, _| inner.connections.allows_direct_writes = false);
+        Ok((Driver { shared }, handle, ready))
+    }
+
+    /// Reads replies if the descriptor `is_readable`, writes requests and runs timers, all without
+    /// blocking. Returns the time until the next timer, or `None` once the client has stopped.
+    pub fn turn(&mut self, waker: &Waker, is_readable: bool) -> Option<Duration> {
+        let _io = DoingIo::begin();
+        self.shared.poller.set_waker(waker);
+        self.shared.on_awake();
+        while is_readable && self.shared.read_ready() {}
+        loop {
+            match self.shared.step() {
+                Step::Continue => {}
+                Step::Sleep(sleep) => return Some(sleep),
+                Step::Exit => return None,
+            }
+        }
+    }
+}
+
+impl AsRawFd for Driver {
+    fn as_raw_fd(&self) -> RawFd {
+        self.shared.poller.descriptor()
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.shared.poller.set_waker(Waker::noop());
+        self.shared.with(Inner::vanish);
+    }
+}

@@ -1,0 +1,106 @@
+//! A client whose I/O runs on the application's event loop.
+
+use super::fake::{Act, Fake};
+use super::{config, ms};
+use crate::{Client, Config, Driver, Error};
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Token};
+use std::os::fd::AsRawFd;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Instant;
+use wire::message::{CacheGet, CachePut};
+
+const SOCKETS: Token = Token(0);
+
+/// A minimal edge-triggered event loop.
+struct EventLoop {
+    driver: Driver,
+    poll: mio::Poll,
+    waker: Waker,
+}
+
+struct Interrupt(mio::Waker);
+
+impl Wake for Interrupt {
+    fn wake(self: Arc<Self>) {
+        self.0.wake().unwrap();
+    }
+}
+
+impl EventLoop {
+    fn connect(config: Config) -> (EventLoop, Client) {
+        let ((client, driver), poll) = (config.start_driven().unwrap(), mio::Poll::new().unwrap());
+        let registry = poll.registry();
+        registry.register(&mut SourceFd(&driver.as_raw_fd()), SOCKETS, Interest::READABLE).unwrap();
+        let waker = Arc::new(Interrupt(mio::Waker::new(registry, Token(1)).unwrap())).into();
+        let mut events = EventLoop { driver, poll, waker };
+        let client = events.run(client).unwrap();
+        (events, client)
+    }
+
+    fn run<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let (mut future, mut events) = (pin!(future), Events::with_capacity(2));
+        loop {
+            let is_readable = events.iter().any(|event| event.token() == SOCKETS);
+            let sleep = self.driver.turn(&self.waker, is_readable);
+            if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&self.waker))
+            {
+                return output;
+            }
+            self.poll.poll(&mut events, sleep).unwrap();
+        }
+    }
+}
+
+#[test]
+fn calls_are_sent_by_the_next_turn_and_not_before() {
+    let fake = Fake::new(1, 1);
+    let (mut events, client) = EventLoop::connect(config(&fake));
+    events.run(client.cache().put("k", "v").send()).unwrap();
+    let gets: Vec<_> = (0..10).map(|_| client.cache().get("k")).collect();
+    std::thread::sleep(ms(50));
+    assert!(fake.seen(CacheGet::KIND).is_empty());
+    for get in gets {
+        assert_eq!(events.run(get).unwrap().unwrap().value, "v");
+    }
+    events.run(client.close_async());
+    assert_eq!(events.driver.turn(Waker::noop(), false), None);
+}
+
+#[test]
+fn the_loop_runs_the_deadlines() {
+    let fake = Fake::new(1, 1);
+    let (mut events, client) = EventLoop::connect(config(&fake).deadline(ms(500)));
+    fake.rule(|seen| if seen.kind == CacheGet::KIND { Act::Swallow } else { Act::Serve });
+    let begun = Instant::now();
+    assert!(events.run(client.cache().get("k")).is_err());
+    assert!((ms(500)..ms(3_000)).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+}
+
+#[test]
+fn another_thread_may_block_on_a_call() {
+    let fake = Fake::new(1, 1);
+    let (mut events, client) = EventLoop::connect(config(&fake));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            client.cache().put("k", "v").wait().unwrap();
+            client.clone().close();
+        });
+        let mut ready = Events::with_capacity(2);
+        while let Some(sleep) = events.driver.turn(&events.waker, true) {
+            events.poll.poll(&mut ready, Some(sleep)).unwrap();
+        }
+    });
+    assert_eq!(fake.seen(CachePut::KIND).len(), 1);
+}
+
+#[test]
+fn dropping_the_driver_fails_open_calls() {
+    let fake = Fake::new(1, 1);
+    let (events, client) = EventLoop::connect(config(&fake));
+    let get = client.cache().get("k");
+    drop(events);
+    assert!(matches!(get.wait(), Err(Error::Closed { .. })));
+}
