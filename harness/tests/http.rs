@@ -8,6 +8,7 @@ mod messages;
 mod owners;
 mod queues;
 mod schema;
+mod threads;
 
 use crate::common::three_nodes;
 use harness::cluster::http::{Answer, Http};

@@ -14,9 +14,9 @@ const CONNECTIONS_DEFAULT: u32 = 10_000 + SLOTS_RESERVED as u32;
 
 /// Descriptors that a node needs whatever it serves: its logs, its lock, its listeners.
 const FILES_OF_NODE: u64 = 32;
-/// Descriptors of one connection that the HTTP API makes, as a client, to an engine.
-const FILES_OF_CLIENT: u64 = 3;
-/// By default HTTP has one in so many descriptors.
+/// Descriptors of a gateway's event loop and of its client's poller.
+const FILES_OF_GATEWAY: u64 = 5;
+/// By default HTTP connections have one in so many descriptors. The gateway threads have at most as many.
 const HTTP_ONE_IN: u64 = 8;
 /// Descriptors that a thread needs: its rings and doorbells.
 const FILES_OF_THREAD: u64 = 24;
@@ -54,6 +54,13 @@ pub struct Needs {
     pub http: u32,
 }
 
+impl Needs {
+    /// Descriptors of one gateway, which may connect to every engine of the cluster.
+    fn of_gateway(self) -> u64 {
+        FILES_OF_GATEWAY + u64::from(self.engines) * (self.peers as u64 + 1)
+    }
+}
+
 /// How many files this process may open.
 pub fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
@@ -65,6 +72,12 @@ pub fn http_connections(files: u64) -> u32 {
     share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
 }
 
+/// The number of gateway threads: one per data thread, unless the process may open too few `files`.
+pub fn gateway_threads(files: u64, needs: Needs) -> u32 {
+    let affordable = u32::try_from(files / HTTP_ONE_IN / needs.of_gateway()).unwrap_or(u32::MAX);
+    affordable.clamp(1, needs.threads)
+}
+
 /// How many connections each thread has seats for, when the process may open `files` and `needs` is kept back.
 ///
 /// # Errors
@@ -73,7 +86,9 @@ pub fn seats(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> 
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
     let links = LINKS_MIN.max(2 * needs.peers as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
-    let of_http = u64::from(needs.http) + engines * FILES_OF_CLIENT * (needs.peers as u64 + 1);
+    // The console has a gateway too.
+    let gateways = u64::from(gateway_threads(files, needs)) + 1;
+    let of_http = u64::from(needs.http) + gateways * needs.of_gateway();
     let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
     // A quarter for those who have not said who they are: a peer may be among them.
@@ -102,5 +117,14 @@ mod tests {
         }
         let refused = seats(128, needs).unwrap_err().to_string();
         assert!(refused.contains("E308 ") && refused.contains("ulimit -n"), "{refused}");
+    }
+
+    #[test]
+    fn a_low_file_limit_reduces_the_gateway_threads_instead_of_stopping_the_node() {
+        let needs = Needs { engines: 64, threads: 64, segments_max: 12, peers: 2, http: 1_024 };
+        assert_eq!(gateway_threads(1 << 19, needs), 64);
+        assert_eq!(gateway_threads(8_192, needs), 5);
+        assert!(seats(8_192, needs).is_ok());
+        assert_eq!(gateway_threads(64, needs), 1);
     }
 }

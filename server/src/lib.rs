@@ -5,11 +5,11 @@
 //! | [`daemon`] | the process: subcommands, startup, shutdown and exit codes |
 //! | [`config`] | settings from flags, the environment and files |
 //! | `control` | the control plane's thread: background writes, status queries, signals |
-//! | `http` | the HTTP transport: connections, their limits, health probes |
+//! | `http` | the HTTP transport: gateway threads, connections, their limits, health probes |
 //! | `router` | dispatch of all other HTTP requests to `api` or `console` |
 //! | `api` | the HTTP API and its OpenAPI document |
 //! | `console` | the web console |
-//! | `gateway` | the node's client of its own cluster, used by both |
+//! | `gateway` | each thread's client of the node's own cluster, used by both |
 //! | [`telemetry`] | logs, metrics, spans and the status document |
 //! | `restore` | `tercetd restore` and `tercetd recover` |
 //! | `manifest` | the encoding of the `MANIFEST` file |

@@ -217,7 +217,7 @@ async fn back_up(ask: Ask, _: Plain, (): ()) -> Result<Backup, Problem> {
     let addresses = gateway.addresses().await?;
     let taken =
         || Problem::of(Code::Busy, "this node is already streaming a backup. Use another node");
-    let turn = ask.api.backups.try_lock_arc().ok_or_else(taken)?;
+    let turn = ask.api.limits.backups.try_lock_arc().ok_or_else(taken)?;
     // The leaders are read as fast as the caller reads.
     let (put, pieces) = async_channel::bounded(1);
     let failed = put.clone();

@@ -34,29 +34,36 @@ use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use route::Route;
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use wire::Code;
 
 /// A page of a list ends once it has so many rows.
 const PAGE_ROWS: usize = 1_000;
 
-/// What the API keeps between requests.
-pub struct Api {
-    gateway: Rc<Gateway>,
-    routes: Vec<Route>,
-    reference: OnceCell<openapi::Reference>,
+/// The limits that the APIs of all gateway threads share.
+#[derive(Default)]
+pub struct Limits {
     /// Bytes of the bodies of all requests that are not answered yet.
-    bodies_bytes: Rc<Cell<usize>>,
-    events: events::Events,
+    bodies_bytes: AtomicUsize,
     /// Held while a backup is given.
     backups: Arc<async_lock::Mutex<()>>,
 }
 
+/// What one thread's API keeps between requests.
+pub struct Api {
+    gateway: Rc<Gateway>,
+    routes: Vec<Route>,
+    reference: OnceCell<openapi::Reference>,
+    limits: Arc<Limits>,
+    events: events::Events,
+}
+
 impl Api {
     /// Builds the table of routes.
-    pub fn new(gateway: Rc<Gateway>) -> Api {
+    pub fn new(gateway: Rc<Gateway>, limits: Arc<Limits>) -> Api {
         let routes = [
             locks::routes(),
             sessions::routes(),
@@ -65,9 +72,9 @@ impl Api {
             namespaces::routes(),
             cluster::routes(),
         ];
-        let (reference, bodies_bytes, events, backups) = Default::default();
+        let (reference, events) = Default::default();
         let routes = routes.into_iter().flatten().collect();
-        Api { gateway, routes, reference, bodies_bytes, events, backups }
+        Api { gateway, routes, reference, limits, events }
     }
 }
 
@@ -82,7 +89,7 @@ pub async fn answer(api: &Rc<Api>, head: Parts, body: Incoming) -> Result<Answer
         });
     }
     let here = || api.routes.iter().filter(|route| route.matches(path));
-    if let Some(route) = here().find(|route| route.method == method) {
+    if let Some(route) = api.routes.iter().find(|it| it.method == method && it.matches(path)) {
         return route.serve(api, head, body).await;
     }
     if here().next().is_some() {

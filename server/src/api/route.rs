@@ -14,9 +14,9 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
@@ -46,6 +46,8 @@ pub struct Route {
     pub params: fn(&mut SchemaGenerator) -> Schema,
     pub content: fn(&mut SchemaGenerator) -> Option<Value>,
     pub replies: fn(&mut SchemaGenerator) -> Value,
+    /// The part of the path before its first placeholder, which rules out most requests quickly.
+    prefix: &'static str,
     around_key: Option<AroundKey>,
     /// The condition headers that are not among its parameters.
     undeclared: Vec<&'static str>,
@@ -139,6 +141,7 @@ impl Route {
             params: P::json_schema,
             content: C::describe,
             replies: R::describe,
+            prefix: path.split_once('{').map_or(path, |(prefix, _)| prefix),
             around_key,
             undeclared: conditions::HEADERS.into_iter().filter(is_undeclared).collect(),
             run: Box::new(run),
@@ -156,6 +159,9 @@ impl Route {
         if let Some(around) = self.around_key {
             return around.key(path).is_some();
         }
+        if !path.starts_with(self.prefix) {
+            return false;
+        }
         let mut given = path.split('/');
         let fits = |part| given.next().is_some_and(|it| it == part || placeholder(part).is_some());
         self.path.split('/').all(fits) && given.next().is_none()
@@ -168,7 +174,7 @@ impl Route {
         head: Parts,
         body: Incoming,
     ) -> Result<Answer, Problem> {
-        let mut share = Share { all: Rc::clone(&api.bodies_bytes), bytes: 0 };
+        let mut share = Share { all: &api.limits.bodies_bytes, bytes: 0 };
         let body = share.read(body).await?;
         let undeclared = Undeclared::of(&head, &self.undeclared)?;
         let (trace, fingerprint) = (trace_id(&head), fingerprint(&head, &body));
@@ -192,12 +198,12 @@ impl Ask {
 }
 
 /// What one request's body takes of the memory for all.
-struct Share {
-    all: Rc<Cell<usize>>,
+struct Share<'a> {
+    all: &'a AtomicUsize,
     bytes: usize,
 }
 
-impl Share {
+impl Share<'_> {
     async fn read(&mut self, mut body: Incoming) -> Result<Vec<u8>, Problem> {
         if body.is_end_stream() {
             return Ok(Vec::new());
@@ -215,7 +221,7 @@ impl Share {
                 };
                 let piece = frame.map_err(broken)?.into_data().unwrap_or_default();
                 self.bytes += piece.len();
-                self.all.set(self.all.get() + piece.len());
+                self.all.fetch_add(piece.len(), Relaxed);
                 bytes.extend_from_slice(&piece);
             }
             Ok(bytes)
@@ -237,7 +243,7 @@ impl Share {
                 format!("the request body exceeds {BODY_BYTES_MAX} bytes. Send a smaller one"),
             ));
         }
-        if self.all.get() > BODIES_BYTES_MAX {
+        if self.all.load(Relaxed) > BODIES_BYTES_MAX {
             return Err(Problem::of(
                 Code::Busy,
                 "this node's memory for request bodies is full. Retry later",
@@ -247,9 +253,11 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for Share<'_> {
     fn drop(&mut self) {
-        self.all.set(self.all.get() - self.bytes);
+        if self.bytes > 0 {
+            self.all.fetch_sub(self.bytes, Relaxed);
+        }
     }
 }
 

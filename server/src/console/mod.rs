@@ -49,6 +49,7 @@ use routes::{Page, SECTIONS};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use wire::Code;
 
 /// What a page may load and do: what this node serves, and nothing that stands in the page itself.
@@ -145,7 +146,7 @@ fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
 
 /// The pulse, which begins now if nobody looked.
 fn pulse(console: &Console) -> Result<Rc<Feed<Pulse>>, Problem> {
-    let facts = Rc::clone(&console.gateway.serving()?.facts);
+    let facts = Arc::clone(&console.gateway.serving()?.facts);
     let mut pulse = console.pulse.borrow_mut();
     Ok(pulse.upgrade().unwrap_or_else(|| {
         let mut taker = Taker::new(Rc::clone(&console.gateway), facts);

@@ -16,11 +16,12 @@ use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The cluster at one moment, and what came before.
 pub struct Pulse {
-    pub facts: Rc<Facts>,
+    pub facts: Arc<Facts>,
     pub view: View,
     /// What the nodes that answer say beyond the view, by id.
     pub nodes: BTreeMap<u32, Said>,
@@ -87,14 +88,14 @@ pub struct Health {
 /// Takes one pulse after the other.
 pub struct Taker {
     gateway: Rc<Gateway>,
-    facts: Rc<Facts>,
+    facts: Arc<Facts>,
     before: Option<View>,
     history: VecDeque<Rc<Sample>>,
     changes: VecDeque<(Instant, String)>,
 }
 
 impl Taker {
-    pub fn new(gateway: Rc<Gateway>, facts: Rc<Facts>) -> Taker {
+    pub fn new(gateway: Rc<Gateway>, facts: Arc<Facts>) -> Taker {
         Taker { gateway, facts, before: None, history: VecDeque::new(), changes: VecDeque::new() }
     }
 
@@ -126,7 +127,7 @@ impl Taker {
         let (history, changes) = (self.history.clone(), self.changes.clone());
         let health = Health::of(&view);
         let event = events::event("health", &health.to_string());
-        Pulse { facts: Rc::clone(&self.facts), view, nodes, history, changes, health, event }
+        Pulse { facts: Arc::clone(&self.facts), view, nodes, history, changes, health, event }
     }
 }
 

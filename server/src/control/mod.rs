@@ -1,9 +1,9 @@
-//! The control plane: one thread that does the node's background work and serves HTTP.
+//! The control plane: one thread that does the node's background work and accepts HTTP connections.
 //!
 //! # How it works
 //!
 //! It is an unpinned [`executor`]. Its main task drains the mailbox that the engines fill, and then waits for the
-//! doorbell. Other tasks queue snapshot writes and serve HTTP, which answers from the start of the process. Blocking work has
+//! doorbell. Other tasks queue snapshot writes and answer probes and the console, from the start of the process. Blocking work has
 //! its own threads: one writes snapshots, one creates WAL segments (64 MiB of zeros each), one writes the manifest, two handle
 //! pages of messages, and one exports spans. A graceful shutdown first transfers the leadership of every shard.
 //!
@@ -36,7 +36,6 @@ use node::data_plane::counters::Counters;
 use node::fatal::Fatal;
 use node::io::executor::{self, Async};
 use node::mailbox::{Inbox, Post, ToControl, ToCore};
-use node::startup::Startup;
 use node::storage::data_dir::{DataDir, Manifest};
 use pages::Pagers;
 use queries::Queries;
@@ -121,6 +120,8 @@ pub struct Setup {
     pub stop: Stop,
     /// How long a stop waits for groups to be handed over.
     pub resign_within: Duration,
+    /// The maximum number of gateway threads.
+    pub gateway_threads: usize,
 }
 
 /// The running control plane.
@@ -142,21 +143,21 @@ impl ControlPlane {
     }
 }
 
-/// Starts the control plane. Until it is given a data plane it only answers HTTP, by what `startup` says.
+/// Starts the control plane. Until it is given a data plane it only answers HTTP.
 ///
 /// # Errors
 /// When there is no thread for it.
-pub fn start(http: Port, startup: Startup) -> Result<ControlPlane, String> {
+pub fn start(http: Port) -> Result<ControlPlane, String> {
     let (setup, given) = crossbeam::channel::bounded(1);
-    let thread = executor::start("tercet-control", move || attend(http, startup, given))
+    let thread = executor::start("tercet-control", move || attend(http, given))
         .map_err(|e| format!("cannot start the control plane's threads: {e}"))?;
     Ok(ControlPlane { thread, setup })
 }
 
-async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<Fatal> {
-    let site = Rc::new(Site::new(startup, &http));
-    let answering = executor::spawn(http::serve(http, Rc::clone(&site)));
-    let telling = executor::spawn(systemd::keep_told(Rc::clone(&site)));
+async fn attend(http: Port, given: Receiver<Setup>) -> Option<Fatal> {
+    let site = Arc::clone(&http.site);
+    let answering = executor::spawn(http.serve());
+    let telling = executor::spawn(systemd::keep_told(Arc::clone(&site)));
     let ended = loop {
         match given.try_recv() {
             Ok(setup) => break run(setup, &site).await.err(),
@@ -169,10 +170,10 @@ async fn attend(http: Port, startup: Startup, given: Receiver<Setup>) -> Option<
     ended
 }
 
-async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
+async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers);
     let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
-    let resign_within = setup.resign_within;
+    let Setup { resign_within, gateway_threads, .. } = setup;
     let node = facts.node;
     let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes));
@@ -186,14 +187,15 @@ async fn run(setup: Setup, site: &Rc<Site>) -> Result<(), Fatal> {
     let pagers = Pagers::start(&writers.data_dir, &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
     let (jobs, snapshots) = writers.start_snapshots(Rc::clone(&state));
-    site.serving.get_or_init(|| Serving { facts: Rc::clone(&state.facts), gather: gather(&state) });
+    let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
+    site.serving.get_or_init(|| Serving { facts, gather, gateway_threads });
     let observer = timings::observe(&state);
 
     let mut bell = doorbell(&inbox)?;
     let mut leaders = Leaders::default();
     while state.leave.get() != Leave::Done && state.fatal.borrow().is_none() {
         if stop.is_asked() && state.leave.replace(Leave::Resigning) == Leave::Stays {
-            http::spawn(resign(Rc::clone(&state), Rc::clone(site), stop.clone(), resign_within));
+            http::spawn(resign(Rc::clone(&state), Arc::clone(site), stop.clone(), resign_within));
         }
         while let Some(message) = inbox.take() {
             match message {
@@ -267,7 +269,7 @@ enum Leave {
 }
 
 /// Has every group handed over. The node stops once others lead them and HTTP has answered, or the time is over.
-async fn resign(state: Rc<State>, site: Rc<Site>, stop: Stop, within: Duration) {
+async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration) {
     info!("stopping");
     systemd::tell_stopping();
     site.stop();
@@ -381,7 +383,7 @@ impl Cores {
 
 /// What the tasks of the control plane share.
 struct State {
-    facts: Rc<Facts>,
+    facts: Arc<Facts>,
     cores: Cores,
     notes: Cell<NoteCounts>,
     spans: Arc<Tally>,
@@ -400,7 +402,7 @@ struct State {
 impl State {
     fn new(facts: Facts, cores: Cores, nodes: Meta) -> State {
         State {
-            facts: Rc::new(facts),
+            facts: Arc::new(facts),
             cores,
             notes: Cell::default(),
             spans: Arc::default(),
@@ -584,11 +586,24 @@ fn report(state: &Rc<State>, engine: u32) {
     executor::spawn(telling).detach();
 }
 
+/// Starts the task that gathers the node's state for any thread. Each caller awaits its reply, which bounds the queue.
 fn gather(state: &Rc<State>) -> http::Gather {
+    let (ask, asked) = async_channel::unbounded::<async_channel::Sender<Gathered>>();
     let state = Rc::clone(state);
+    http::spawn(async move {
+        while let Ok(reply) = asked.recv().await {
+            let state = Rc::clone(&state);
+            http::spawn(async move {
+                let gather = async { drop(reply.try_send(state.gathered().await)) };
+                futures_lite::future::or(reply.closed(), gather).await;
+            });
+        }
+    });
     Box::new(move || {
-        let state = Rc::clone(&state);
-        Box::pin(async move { state.gathered().await })
+        let (reply, replied) = async_channel::bounded(1);
+        drop(ask.try_send(reply));
+        // An executor that ends leaks its tasks, so a question that comes too late waits until the process exits.
+        Box::pin(async move { replied.recv().await.expect("the task is never dropped") })
     })
 }
 

@@ -16,7 +16,7 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
@@ -28,7 +28,7 @@ const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 const LOOKS_MIN: u32 = 4;
 
 /// Tells systemd how the node is, until the task is dropped. Ends at once where nobody listens.
-pub async fn keep_told(site: Rc<Site>) {
+pub async fn keep_told(site: Arc<Site>) {
     let Some(mut manager) = Manager::of_environment() else { return };
     let watchdog = std::env::var("WATCHDOG_USEC").ok().and_then(|it| it.parse().ok());
     let every = watchdog.map_or(LOOK_EVERY_MAX, |it| Duration::from_micros(it) / LOOKS_MIN);

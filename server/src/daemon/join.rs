@@ -12,7 +12,6 @@ use crate::manifest::CODEC;
 use crate::{console, router};
 use node::bootstrap::{self, JoinError, JoinPlan};
 use node::host::environment;
-use node::io::executor::Async;
 use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
 use node::startup::Startup;
 use node::storage::data_dir::{DataDir, Manifest};
@@ -70,13 +69,10 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
     startup.say("it is contacting its peers to find its cluster");
     let origins = config.cors_origins.clone().unwrap_or_default();
     let settings = console::Configured::of(&config);
-    let port = Port {
-        listener: Async::new(asked)
-            .map_err(|e| Failure::System(format!("cannot watch the HTTP port: {e}")))?,
-        connections: config.http_connections_max() as usize,
-        front: Box::new(move |site| router::front(site, &origins, settings)),
-    };
-    let control = control::start(port, startup.clone()).map_err(Failure::System)?;
+    let connections = config.http_connections_max() as usize;
+    let port = Port::open(asked, connections, startup.clone(), router::handlers(origins, settings))
+        .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
+    let control = control::start(port).map_err(Failure::System)?;
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
     let stop = Stop::new(post.clone());

@@ -30,13 +30,13 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
     }
 }
 
-/// How many connections each thread has seats for: what the files leave that this process may open.
-pub(super) fn seats(
+/// The connection limits of each data thread and the number of gateway threads that the open-file limit allows.
+pub(super) fn divide_files(
     config: &Config,
     manifest: &Manifest,
     threads: u32,
     nodes: usize,
-) -> Result<ConnectionLimits, Failure> {
+) -> Result<(ConnectionLimits, usize), Failure> {
     let needs = descriptors::Needs {
         engines: manifest.engines,
         threads,
@@ -58,7 +58,15 @@ pub(super) fn seats(
             "connection limits per thread are reduced by the open-file limit. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
         );
     }
-    Ok(seats)
+    let gateways = descriptors::gateway_threads(files, needs);
+    if gateways < threads {
+        warn!(
+            target: LOG_TARGET,
+            files,
+            "the open-file limit allows only {gateways} of {threads} gateway threads for HTTP. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
+        );
+    }
+    Ok((seats, gateways as usize))
 }
 
 pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plane::MakeConfig> {

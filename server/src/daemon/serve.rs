@@ -4,7 +4,7 @@ use super::LOG_TARGET;
 use super::data_dir::keep_durable;
 use super::failure::Failure;
 use super::join::Node;
-use super::plan::{make_config, place, seats};
+use super::plan::{divide_files, make_config, place};
 use crate::config::Config;
 use crate::control::Setup;
 use crate::telemetry::status::Facts;
@@ -47,7 +47,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let make_config = make_config(&node.config, &node.manifest);
     let nodes = make_config(0).known_nodes();
     let Manifest { writer, segment_bytes, .. } = node.manifest;
-    let seats = seats(&node.config, &node.manifest, threads, nodes.nodes().count())?;
+    let (seats, gateway_threads) =
+        divide_files(&node.config, &node.manifest, threads, nodes.nodes().count())?;
     let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
     let plan = Plan {
         listener: node.listener,
@@ -86,6 +87,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         nodes,
         peers: node.config.peers.addresses(),
         stop: node.stop,
+        gateway_threads,
         // One for the hand-over, and one for an election if that fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });

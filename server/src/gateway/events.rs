@@ -32,12 +32,11 @@ pub fn stream(
     events: impl stream::Stream<Item = Bytes> + 'static,
     within: Option<Duration>,
 ) -> Result<Answer, Problem> {
-    let seat = Rc::clone(&gateway.streams);
-    if Rc::strong_count(&seat) > STREAMS_MAX + 1 {
+    let Some(seat) = gateway.shared.streams.try_acquire_arc() else {
         let why =
             format!("this node is at its limit of {STREAMS_MAX} event streams. Use another node");
         return Err(Problem::of(Code::Busy, why));
-    }
+    };
     let until = within.and_then(|span| Instant::now().checked_add(span));
     let state = (Box::pin(events), Rc::clone(gateway), seat);
     let pieces = stream::unfold(state, move |mut state| async move {

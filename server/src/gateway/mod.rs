@@ -1,13 +1,15 @@
 //! The gateway, through which any node can answer an HTTP request for any name.
 //!
-//! It is a client of its own cluster, built on the library that applications use. Requests are awaited on the control plane's
-//! thread, and the client's threads do their I/O. To the data plane, HTTP is just one more client.
+//! It is a client of its own cluster, built on the library that applications use. Each gateway thread has a gateway
+//! of its own, and does the client's I/O itself (`driver`). The console has one more, on the control thread. To the data plane,
+//! each is just one more client.
 //!
 //! # Invariants
 //!
-//! - Nothing here blocks the control plane's thread.
+//! - Nothing here blocks its thread.
 //! - The gateway keeps no state that a caller needs later. Sessions, tokens and receipts are valid at every node.
 
+mod driver;
 pub mod events;
 mod owners;
 pub mod problem;
@@ -23,8 +25,7 @@ use owners::Legacy;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::mem::ManuallyDrop;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use wire::Code;
 use wire::limits::SESSION_TTL_MS_MAX;
@@ -35,23 +36,39 @@ const BLOCKING_MAX: usize = 8;
 const NEAR_BYTES_MAX: usize = 16 << 20;
 /// Sessions that all gateways of a cluster open in a second. A shard remembers 500,000, each for 20 minutes past its end.
 pub const SESSIONS_PER_SECOND: f64 = 200.0;
-/// Those that one gateway opens at once, after a quiet time.
+/// Those that one node opens at once, after a quiet time.
 pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
 
-/// A node's gateway.
-pub struct Gateway {
-    site: Rc<Site>,
-    /// Each open event stream holds a clone.
-    streams: Rc<()>,
-    link: OnceCell<Link>,
+/// The resources that all gateways of a node share, because their limits are the node's.
+pub struct Shared {
+    /// Each open event stream holds a permit.
+    streams: Arc<Semaphore>,
+    /// Each blocking call holds a permit.
+    threads: Arc<Semaphore>,
+    /// It uses the client of the gateway that needed it first.
+    near: OnceCell<NearCache>,
     legacy: OnceCell<Legacy>,
+    /// The number of sessions that the node may open, and the time at which that was computed.
+    sessions: Mutex<(f64, Instant)>,
+}
+
+impl Default for Shared {
+    fn default() -> Shared {
+        let [streams, threads] =
+            [events::STREAMS_MAX, BLOCKING_MAX].map(Semaphore::new).map(Arc::new);
+        let sessions = Mutex::new((SESSIONS_AT_ONCE, Instant::now()));
+        Shared { streams, threads, near: OnceCell::new(), legacy: OnceCell::new(), sessions }
+    }
+}
+
+/// One thread's gateway.
+pub struct Gateway {
+    site: Arc<Site>,
+    shared: Arc<Shared>,
+    link: OnceCell<Link>,
+    topics: RefCell<HashMap<Vec<u8>, Topic>>,
     /// Whether the cluster is known to be at feature level 15 or above.
     is_upgraded: Cell<bool>,
-    near: OnceCell<NearCache>,
-    topics: RefCell<HashMap<Vec<u8>, Topic>>,
-    /// How many sessions it may open, and when that was so.
-    sessions: Cell<(f64, Instant)>,
-    threads: Arc<Semaphore>,
 }
 
 struct Link {
@@ -62,17 +79,13 @@ struct Link {
 
 impl Gateway {
     /// A gateway that connects to its cluster on the first request.
-    pub fn new(site: Rc<Site>) -> Gateway {
+    pub fn new(site: Arc<Site>, shared: Arc<Shared>) -> Gateway {
         Gateway {
             site,
-            streams: Rc::default(),
+            shared,
             link: OnceCell::new(),
-            legacy: OnceCell::new(),
             is_upgraded: Cell::new(false),
-            near: OnceCell::new(),
             topics: RefCell::default(),
-            sessions: Cell::new((SESSIONS_AT_ONCE, Instant::now())),
-            threads: Arc::new(Semaphore::new(BLOCKING_MAX)),
         }
     }
 
@@ -82,7 +95,7 @@ impl Gateway {
         self.site.serving.get().ok_or_else(starts)
     }
 
-    /// The node's client. The first request makes it.
+    /// This gateway's client. The first request makes it.
     pub async fn client(&self) -> Result<Client, Problem> {
         Ok(Client::clone(&self.link().await?.client))
     }
@@ -90,7 +103,7 @@ impl Gateway {
     /// The node's copies of lines.
     pub async fn near_cache(&self) -> Result<&NearCache, Problem> {
         let make = async || Ok(self.client().await?.near_cache(NEAR_BYTES_MAX)?);
-        self.near.get_or_try_init(make).await
+        self.shared.near.get_or_try_init(make).await
     }
 
     /// Its policy has changed.
@@ -107,14 +120,15 @@ impl Gateway {
     /// Counts a session that is about to be opened, unless too many were lately.
     pub async fn admit_session(&self) -> Result<(), Problem> {
         let nodes = self.client().await?.topology().0.len().max(1);
-        let (left, at) = self.sessions.get();
+        let mut sessions = self.shared.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let (left, at) = *sessions;
         let earned = at.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
         let left = SESSIONS_AT_ONCE.min(left + earned);
         if left < 1.0 {
             let why = "too many sessions were opened recently. Reuse a session, or use none: from feature level 15 on, locks without a session and keyed writes open none";
             return Err(Problem::of(Code::Busy, why));
         }
-        self.sessions.set((left - 1.0, Instant::now()));
+        *sessions = (left - 1.0, Instant::now());
         Ok(())
     }
 
@@ -123,7 +137,7 @@ impl Gateway {
         &self,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        let turn = self.threads.acquire_arc().await;
+        let turn = self.shared.threads.acquire_arc().await;
         let (tell, told) = async_channel::bounded(1);
         let thread = std::thread::Builder::new().name("tercet-call".into()).spawn(move || {
             let _turn = turn;
@@ -160,7 +174,7 @@ impl Gateway {
 
     async fn link(&self) -> Result<&Link, Problem> {
         let connect = async || {
-            let client = self.client_config()?.start().await?;
+            let client = driver::connect(self.client_config()?).await?;
             Ok(Link { delegate: client.delegate(), client: ManuallyDrop::new(client) })
         };
         self.link.get_or_try_init(connect).await

@@ -73,6 +73,6 @@ impl Gateway {
             let proxy = client.gateway(self.serving()?.facts.node.0);
             Ok(Legacy { proxy, client: ManuallyDrop::new(client) })
         };
-        self.legacy.get_or_try_init(connect).await
+        self.shared.legacy.get_or_try_init(connect).await
     }
 }

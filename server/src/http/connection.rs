@@ -2,21 +2,20 @@
 
 use super::slots::{HEAD_WITHIN, Ousted, Slot};
 use super::socket::Socket;
-use super::{Answer, Body, CLOGGED, Front, Site, WATCHED, problem, sleep, watched};
+use super::{Answer, Body, CLOGGED, Front, Site, WATCHED, problem, sleep};
 use futures_lite::future::or;
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode};
-use node::io::executor::Async;
 use std::convert::Infallible;
 use std::io;
-use std::net::{Shutdown, TcpStream};
 use std::pin::Pin;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use wire::Code;
 
 /// A request's head, at most, in bytes.
@@ -27,22 +26,22 @@ const SMALL_BYTES_MAX: usize = 32 << 10;
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends, or is ousted.
-pub async fn converse(stream: Async<TcpStream>, slot: Rc<Slot>, site: Rc<Site>, front: Rc<Front>) {
+pub async fn converse(stream: TcpStream, slot: &Arc<Slot>, site: &Site, front: &Front) {
     // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
-    let _ = stream.get_ref().set_nodelay(true);
+    let _ = stream.set_nodelay(true);
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
-        let (slot, site, front) = (Rc::clone(&slot), Rc::clone(&site), Rc::clone(&front));
         Box::pin(async move {
-            let answer = answer(&slot, &site, &front, request).await;
-            slot.weigh(answer.body().bytes().map_or(0, <[u8]>::len));
-            Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot }))
+            let answer = answer(slot, site, front, request).await;
+            slot.weigh(answer.body().bytes().map_or(0, Bytes::len));
+            Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
     });
     let mut http = hyper::server::conn::http1::Builder::new();
     http.max_buf_size(HEAD_BYTES_MAX);
-    let mut connection = http.serve_connection(Socket::new(stream, Rc::clone(&slot)), service);
-    let ended = or(async { Ok((&mut connection).await) }, async { Err(slot.ousted().await) }).await;
+    let mut connection = http.serve_connection(Socket::new(stream, slot), service);
+    // A connection that was ousted while idle must not start another request.
+    let ended = or(async { Err(slot.ousted().await) }, async { Ok((&mut connection).await) }).await;
     let socket = connection.into_parts().io;
     let last = match (ended, socket.withheld) {
         (Err(Ousted::Silent), _) => return,
@@ -69,14 +68,16 @@ pub async fn converse(stream: Async<TcpStream>, slot: Rc<Slot>, site: Rc<Site>, 
 
 async fn answer(slot: &Slot, site: &Site, front: &Front, request: Request<Incoming>) -> Answer {
     if WATCHED.contains(&request.uri().path()) {
-        return watched(site, &request).await;
+        return site.forward(request.into_parts().0).await;
     }
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
-    if site.slots.is_closed() {
+    // The slot is occupied first: a stopping node then either waits for this request, or has refused it.
+    let has_slot = slot.occupy();
+    if site.is_stopping() {
         let why = Code::Stopping.advice();
         return closing(problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []));
     }
-    if !slot.occupy() {
+    if !has_slot {
         return busy(
             "all HTTP connections have requests in progress. Use another node, or raise --http-connections",
         );
@@ -86,7 +87,7 @@ async fn answer(slot: &Slot, site: &Site, front: &Front, request: Request<Incomi
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
     match () {
         () if is_large && is_safe && site.is_clogged() => busy(CLOGGED),
-        () if site.slots.is_closed() => closing(answer),
+        () if site.is_stopping() => closing(answer),
         () => answer,
     }
 }
@@ -98,7 +99,7 @@ fn closing(mut answer: Answer) -> Answer {
 }
 
 /// Says a last word that hyper does not, and waits for the other side to close.
-async fn close(mut stream: Async<TcpStream>, last: Option<Answer>) -> io::Result<()> {
+async fn close(mut stream: TcpStream, last: Option<Answer>) -> io::Result<()> {
     if let Some(answer) = last.map(closing) {
         let body = answer.body().bytes().expect("a problem is whole");
         let mut head =
@@ -108,18 +109,16 @@ async fn close(mut stream: Async<TcpStream>, last: Option<Answer>) -> io::Result
         }
         stream.write_all(&[head.as_bytes(), b"\r\n", body].concat()).await?;
     }
-    stream.get_ref().shutdown(Shutdown::Write)?;
+    stream.shutdown().await?;
     let mut unread = vec![0; HEAD_BYTES_MAX];
-    while stream.read(&mut unread).await? > 0 {
-        futures_lite::future::yield_now().await;
-    }
+    while stream.read(&mut unread).await? > 0 {}
     Ok(())
 }
 
 /// A body that tells its slot when hyper is done with it.
 struct Tracked {
     body: Body,
-    slot: Rc<Slot>,
+    slot: Arc<Slot>,
 }
 
 impl hyper::body::Body for Tracked {

@@ -40,7 +40,7 @@ impl Body {
     }
 
     /// Its bytes, if they are all there.
-    pub(super) fn bytes(&self) -> Option<&[u8]> {
+    pub(super) fn bytes(&self) -> Option<&Bytes> {
         match &self.0 {
             Pieces::Whole(bytes) => Some(bytes),
             Pieces::Stream(_) => None,
@@ -64,7 +64,7 @@ impl hyper::body::Body for Body {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.bytes().is_some_and(<[u8]>::is_empty)
+        self.bytes().is_some_and(Bytes::is_empty)
     }
 
     fn size_hint(&self) -> SizeHint {

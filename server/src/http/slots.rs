@@ -3,13 +3,19 @@
 //! Each connection occupies a slot. It is *busy* while the front owes it a response, and *idle* otherwise. When all slots are
 //! taken, the connection that has been idle longest is closed. [`SLOTS_RESERVED`] slots are never busy, so neither silent
 //! connections nor long polls can lock out a health probe.
+//!
+//! The control thread hands out the [`Slots`] and enforces the timeouts. A gateway thread updates only its connection's [`Slot`]
+//! and the counters in [`Usage`], so requests on different threads share no lock.
 
-use super::sleep;
 use crate::descriptors::SLOTS_RESERVED;
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use event_listener::Event;
+use node::io::executor::sleep;
+use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::future::poll_fn;
-use std::rc::{Rc, Weak};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -28,30 +34,40 @@ const FULL_REST: Duration = Duration::from_millis(1);
 /// How often the times of all connections are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// All slots.
-pub struct Slots {
+/// The use of slots by all threads of the node.
+pub struct Usage {
     most: usize,
-    /// Numbers connections, and the times that one becomes idle.
-    count: Cell<u64>,
-    all: RefCell<BTreeMap<u64, Weak<Slot>>>,
-    /// Who is idle longest comes first.
-    idle: RefCell<BTreeMap<u64, Weak<Slot>>>,
-    answers_bytes: Cell<usize>,
-    is_closed: Cell<bool>,
+    taken: AtomicUsize,
+    busy: AtomicUsize,
+    answers_bytes: AtomicUsize,
+    freed: Event,
 }
 
-/// One connection's.
+/// The control thread's list of all slots.
+pub struct Slots {
+    usage: Arc<Usage>,
+    /// [`Slots::watch`] removes the entries of closed connections.
+    all: RefCell<Vec<Weak<Slot>>>,
+    /// The slots that were idle when this list was made, and since when; the longest idle comes last. A slot that has become
+    /// idle later is younger than all of these, so the list is valid until it is used up.
+    candidates: RefCell<Vec<(Instant, Weak<Slot>)>>,
+}
+
+/// One connection's slot.
 pub struct Slot {
-    slots: Rc<Slots>,
-    number: u64,
-    /// Its place among the idle, and since when it has that. None: it is busy.
-    idle: Cell<Option<(u64, Instant)>>,
-    exchange: Cell<Exchange>,
+    usage: Arc<Usage>,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// `None` while the slot is busy.
+    idle_since: Option<Instant>,
+    exchange: Exchange,
     /// Since when its caller has taken nothing of what there is to write.
-    stalled: Cell<Option<Instant>>,
-    answer_bytes: Cell<usize>,
-    ousted: Cell<Option<Ousted>>,
-    waker: Cell<Option<Waker>>,
+    stalled: Option<Instant>,
+    answer_bytes: usize,
+    ousted: Option<Ousted>,
+    waker: Waker,
 }
 
 /// How far a request and its answer have come.
@@ -74,39 +90,71 @@ pub enum Ousted {
     Slow,
 }
 
-impl Slots {
-    pub fn new(most: usize) -> Slots {
+impl Usage {
+    pub fn new(most: usize) -> Usage {
         assert!(most > SLOTS_RESERVED, "the front has a slot");
-        let (count, all, idle, answers_bytes, is_closed) = Default::default();
-        Slots { most, count, all, idle, answers_bytes, is_closed }
+        let (taken, busy, answers_bytes, freed) = Default::default();
+        Usage { most, taken, busy, answers_bytes, freed }
+    }
+
+    /// How many the front owes an answer.
+    pub fn busy(&self) -> usize {
+        self.busy.load(SeqCst)
+    }
+
+    /// Whether too much of answers waits to be written.
+    pub fn is_clogged(&self) -> bool {
+        self.answers_bytes.load(Relaxed) > ANSWERS_BYTES_MAX
+    }
+
+    fn is_full(&self) -> bool {
+        self.taken.load(SeqCst) >= self.most
+    }
+}
+
+impl Slots {
+    pub fn new(usage: Arc<Usage>) -> Slots {
+        Slots { usage, all: RefCell::default(), candidates: RefCell::default() }
     }
 
     /// A slot, once there is one.
-    pub async fn take(self: &Rc<Slots>) -> Rc<Slot> {
-        while self.all.borrow().len() >= self.most {
-            let longest = self.idle.borrow().values().next().and_then(Weak::upgrade);
-            match longest.filter(|slot| slot.idle_for() >= GRACE) {
-                Some(slot) => {
-                    slot.oust(Ousted::Silent);
-                    drop(slot);
-                    futures_lite::future::yield_now().await;
-                }
-                None => sleep(FULL_REST).await,
+    pub async fn take(&self) -> Arc<Slot> {
+        while self.usage.is_full() {
+            let freed = self.usage.freed.listen();
+            if self.evict() { freed.await } else { sleep(FULL_REST).await }
+        }
+        self.usage.taken.fetch_add(1, SeqCst);
+        let state = State {
+            idle_since: Some(Instant::now()),
+            exchange: Exchange::None,
+            stalled: None,
+            answer_bytes: 0,
+            ousted: None,
+            waker: Waker::noop().clone(),
+        };
+        let slot = Arc::new(Slot { usage: Arc::clone(&self.usage), state: Mutex::new(state) });
+        self.all.borrow_mut().push(Arc::downgrade(&slot));
+        slot
+    }
+
+    /// Ousts the connection that has been idle longest. Returns false if none has been idle for [`GRACE`].
+    fn evict(&self) -> bool {
+        let mut candidates = self.candidates.borrow_mut();
+        if candidates.is_empty() {
+            let idle =
+                |slot: &Weak<Slot>| Some((slot.upgrade()?.state().idle_since?, slot.clone()));
+            candidates.extend(self.all.borrow().iter().filter_map(idle));
+            candidates.sort_unstable_by_key(|(since, _)| Reverse(*since));
+        }
+        while let Some((since, slot)) = candidates.pop_if(|(since, _)| since.elapsed() >= GRACE) {
+            let Some(slot) = slot.upgrade() else { continue };
+            let mut state = slot.state();
+            if state.idle_since == Some(since) {
+                state.oust(Ousted::Silent);
+                return true;
             }
         }
-        let slot = Rc::new(Slot {
-            slots: Rc::clone(self),
-            number: self.next_number(),
-            idle: Cell::default(),
-            exchange: Cell::new(Exchange::None),
-            stalled: Cell::default(),
-            answer_bytes: Cell::default(),
-            ousted: Cell::default(),
-            waker: Cell::default(),
-        });
-        self.all.borrow_mut().insert(slot.number, Rc::downgrade(&slot));
-        slot.rest();
-        slot
+        false
     }
 
     /// Ends the connections whose time is over, for ever.
@@ -114,144 +162,133 @@ impl Slots {
         loop {
             sleep(LOOK_EVERY).await;
             let now = Instant::now();
-            for slot in self.all.borrow().values().filter_map(Weak::upgrade) {
-                if let Some(why) = slot.overdue(now) {
-                    slot.oust(why);
-                }
-            }
+            self.all.borrow_mut().retain(|slot| {
+                slot.upgrade().inspect(|slot| slot.state().oust_if_overdue(now)).is_some()
+            });
         }
-    }
-
-    /// How many the front owes an answer.
-    pub fn busy(&self) -> usize {
-        self.all.borrow().len() - self.idle.borrow().len()
-    }
-
-    /// From now on a connection ends after its answer.
-    pub fn close(&self) {
-        self.is_closed.set(true);
-    }
-
-    pub fn is_closed(&self) -> bool {
-        self.is_closed.get()
-    }
-
-    /// Whether too much of answers waits to be written.
-    pub fn is_clogged(&self) -> bool {
-        self.answers_bytes.get() > ANSWERS_BYTES_MAX
-    }
-
-    fn next_number(&self) -> u64 {
-        self.count.replace(self.count.get() + 1)
     }
 }
 
 impl Slot {
     /// Bytes came.
     pub fn on_read(&self) {
-        if self.exchange.get() == Exchange::None {
-            self.exchange.set(Exchange::Head(Instant::now()));
+        let mut state = self.state();
+        if state.exchange == Exchange::None {
+            state.exchange = Exchange::Head(Instant::now());
         }
     }
 
     /// A head is whole.
-    pub fn on_request(self: &Rc<Slot>) {
-        self.exchange.set(Exchange::Answering);
-        self.rest();
+    pub fn on_request(&self) {
+        let mut state = self.state();
+        state.exchange = Exchange::Answering;
+        state.rest(&self.usage);
     }
 
     /// The request is for the front. False: that has all its slots.
     pub fn occupy(&self) -> bool {
-        let has_room = self.slots.busy() < self.slots.most - SLOTS_RESERVED;
-        if has_room {
-            self.leave_idle();
+        let (mut state, most) = (self.state(), self.usage.most - SLOTS_RESERVED);
+        let one_more = |busy: usize| (busy < most).then_some(busy + 1);
+        if state.idle_since.is_some()
+            && self.usage.busy.fetch_update(SeqCst, SeqCst, one_more).is_ok()
+        {
+            state.idle_since = None;
         }
-        has_room
+        state.idle_since.is_none()
     }
 
     /// Its answer takes so much memory until it is written.
     pub fn weigh(&self, bytes: usize) {
-        let all = &self.slots.answers_bytes;
-        all.set(all.get() + bytes - self.answer_bytes.replace(bytes));
+        self.state().weigh(&self.usage, bytes);
     }
 
     pub fn is_clogged(&self) -> bool {
-        self.slots.is_clogged()
+        self.usage.is_clogged()
     }
 
     /// hyper has all of the answer.
     pub fn on_answered(&self) {
-        self.exchange.set(Exchange::Answered);
+        self.state().exchange = Exchange::Answered;
     }
 
     /// A write went on, or has to wait.
     pub fn on_write<T>(&self, wrote: &Poll<T>) {
-        let since = || self.stalled.get().unwrap_or_else(Instant::now);
-        self.stalled.set(wrote.is_pending().then(since));
+        let mut state = self.state();
+        state.stalled = wrote.is_pending().then(|| state.stalled.unwrap_or_else(Instant::now));
     }
 
     /// hyper has written all that it has.
-    pub fn on_flushed(self: &Rc<Slot>) {
-        if self.exchange.get() == Exchange::Answered {
-            self.exchange.set(Exchange::None);
-            self.weigh(0);
-            self.rest();
+    pub fn on_flushed(&self) {
+        let mut state = self.state();
+        if state.exchange == Exchange::Answered {
+            state.exchange = Exchange::None;
+            state.weigh(&self.usage, 0);
+            state.rest(&self.usage);
         }
     }
 
     /// Whether an answer of ours is under way.
     pub fn is_answering(&self) -> bool {
-        matches!(self.exchange.get(), Exchange::Answering | Exchange::Answered)
+        matches!(self.state().exchange, Exchange::Answering | Exchange::Answered)
     }
 
     /// Waits until the connection is to end, and takes the reason.
     pub async fn ousted(&self) -> Ousted {
         poll_fn(|context| {
-            self.waker.set(Some(context.waker().clone()));
-            self.ousted.take().map_or(Poll::Pending, Poll::Ready)
+            let mut state = self.state();
+            state.waker.clone_from(context.waker());
+            state.ousted.take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 
     /// It is idle from now on.
-    pub fn rest(self: &Rc<Slot>) {
-        self.leave_idle();
-        let place = self.slots.next_number();
-        self.slots.idle.borrow_mut().insert(place, Rc::downgrade(self));
-        self.idle.set(Some((place, Instant::now())));
+    pub fn rest(&self) {
+        self.state().rest(&self.usage);
     }
 
-    fn leave_idle(&self) {
-        if let Some((place, _)) = self.idle.take() {
-            self.slots.idle.borrow_mut().remove(&place);
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("a panic ends the process")
+    }
+}
+
+impl State {
+    fn weigh(&mut self, usage: &Usage, bytes: usize) {
+        let before = std::mem::replace(&mut self.answer_bytes, bytes);
+        if bytes != before {
+            // Atomic addition wraps, so this also subtracts.
+            usage.answers_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
         }
     }
 
-    fn idle_for(&self) -> Duration {
-        self.idle.get().map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    fn rest(&mut self, usage: &Usage) {
+        if self.idle_since.replace(Instant::now()).is_none() {
+            usage.busy.fetch_sub(1, SeqCst);
+        }
     }
 
-    fn overdue(&self, now: Instant) -> Option<Ousted> {
-        if matches!(self.exchange.get(), Exchange::Head(since) if now - since >= HEAD_WITHIN) {
-            return Some(Ousted::Slow);
+    fn oust_if_overdue(&mut self, now: Instant) {
+        let is_stalled = self.stalled.is_some_and(|since| now - since >= WRITE_WITHIN);
+        let is_idle = self.idle_since.is_some_and(|since| now - since >= IDLE_MAX);
+        if matches!(self.exchange, Exchange::Head(since) if now - since >= HEAD_WITHIN) {
+            self.oust(Ousted::Slow);
+        } else if is_stalled || is_idle {
+            self.oust(Ousted::Silent);
         }
-        let is_stalled = self.stalled.get().is_some_and(|since| now - since >= WRITE_WITHIN);
-        let is_idle = self.idle.get().is_some_and(|(_, since)| now - since >= IDLE_MAX);
-        (is_stalled || is_idle).then_some(Ousted::Silent)
     }
 
-    fn oust(&self, why: Ousted) {
-        self.ousted.set(Some(why));
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
+    fn oust(&mut self, why: Ousted) {
+        self.ousted = Some(why);
+        self.waker.wake_by_ref();
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.weigh(0);
-        self.leave_idle();
-        self.slots.all.borrow_mut().remove(&self.number);
+        let mut state = self.state();
+        state.weigh(&self.usage, 0);
+        state.rest(&self.usage);
+        self.usage.taken.fetch_sub(1, SeqCst);
+        self.usage.freed.notify(1);
     }
 }

@@ -1,15 +1,13 @@
 //! Adapts a socket to hyper's I/O traits, and reports its traffic to the connection's slot.
 
 use super::slots::Slot;
-use futures_lite::io::{AsyncRead, AsyncWrite};
 use hyper::StatusCode;
 use hyper::rt::{Read, ReadBufCursor, Write};
-use node::io::executor::Async;
 use std::io::Result;
-use std::net::TcpStream;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 
 /// How much is read at a time, in bytes.
 const READ_BYTES: usize = 4096;
@@ -17,38 +15,38 @@ const READ_BYTES: usize = 4096;
 const STATUS_AT: std::ops::Range<usize> = 9..12;
 
 /// A socket that hyper can read and write.
-pub struct Socket {
-    pub stream: Async<TcpStream>,
+pub struct Socket<'a> {
+    pub stream: TcpStream,
     /// hyper answers a head that it can't read by itself, and without a body. That answer is not sent: this is its status.
     pub withheld: Option<StatusCode>,
-    slot: Rc<Slot>,
+    slot: &'a Slot,
     /// The buffer for reads, since hyper's own buffer is not initialized.
     buffer: Box<[u8; READ_BYTES]>,
 }
 
-impl Socket {
+impl Socket<'_> {
     /// Takes a stream over.
-    pub fn new(stream: Async<TcpStream>, slot: Rc<Slot>) -> Socket {
+    pub fn new(stream: TcpStream, slot: &Slot) -> Socket<'_> {
         Socket { stream, withheld: None, slot, buffer: Box::new([0; READ_BYTES]) }
     }
 }
 
-impl Read for Socket {
+impl Read for Socket<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         mut out: ReadBufCursor<'_>,
     ) -> Poll<Result<()>> {
         let Socket { stream, buffer, slot, .. } = &mut *self;
-        let room = out.remaining().min(READ_BYTES);
-        let count = ready!(Pin::new(stream).poll_read(cx, &mut buffer[..room]))?;
-        out.put_slice(&buffer[..count]);
+        let mut buffer = ReadBuf::new(&mut buffer[..out.remaining().min(READ_BYTES)]);
+        ready!(Pin::new(stream).poll_read(cx, &mut buffer))?;
+        out.put_slice(buffer.filled());
         slot.on_read();
         Poll::Ready(Ok(()))
     }
 }
 
-impl Write for Socket {
+impl Write for Socket<'_> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

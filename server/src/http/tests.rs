@@ -2,7 +2,7 @@ use super::slots::HEAD_WITHIN;
 use super::*;
 use crate::config::{Config, Settings};
 use crate::descriptors::{CONNECTIONS_MIN, SLOTS_RESERVED};
-use crate::telemetry::status::{NoteCounts, Phase};
+use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::machine::meta::{self, Meta};
 use engine::raft::ReadMode;
@@ -12,6 +12,7 @@ use engine::status::{
     PeerStatus, TwinStatus,
 };
 use node::data_plane::counters::Counters;
+use node::io::executor;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -129,6 +130,7 @@ fn the_status_of_thousands_of_shards_fits_a_frame_and_still_says_who_leads() {
 }
 
 const SLOTS: usize = CONNECTIONS_MIN as usize;
+const THREADS: usize = 3;
 
 /// Answers with a stream that says one thing and never ends.
 fn front(_: Request<Incoming>) -> Later<Answer> {
@@ -148,17 +150,21 @@ fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
 
 /// A site on an executor of its own, as long as the test runs.
 fn site(leader: Option<u32>) -> SocketAddr {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let pages = |_| -> Pages { Box::new(|_| unreachable!("this front forwards nothing")) };
+    site_of(leader, Handlers { front: Arc::new(|_| Box::new(front)), pages: Box::new(pages) })
+}
+
+fn site_of(leader: Option<u32>, handlers: Handlers) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let listener = Async::new(listener).unwrap();
-    let serving = executor::start("site", move || async move {
-        let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
-        let port = Port { listener, connections: SLOTS, front: Box::new(|_| Box::new(front)) };
-        let site = Site::new(Startup::default(), &port);
-        site.serving.get_or_init(|| Serving { facts: facts().into(), gather });
-        serve(port, Rc::new(site)).await;
+    let port = Port::open(listener, SLOTS, Startup::default(), handlers).unwrap();
+    let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
+    port.site.serving.get_or_init(|| Serving {
+        facts: facts().into(),
+        gather,
+        gateway_threads: THREADS,
     });
-    drop(serving.unwrap());
+    executor::start("control", move || port.serve()).unwrap();
     address
 }
 
@@ -319,6 +325,79 @@ fn a_front_that_has_all_its_slots_refuses_more_and_probes_are_answered() {
     while held(to, "/events").1 != "HTTP/1.1 200" {
         assert!(Instant::now() < until, "who went away keeps its slot");
     }
+}
+
+#[test]
+fn connections_are_spread_evenly_over_the_gateway_threads() {
+    let (seen, threads) = std::sync::mpsc::channel();
+    let recording = move |_| -> Front {
+        let seen = seen.clone();
+        Box::new(move |request| {
+            seen.send(std::thread::current().id()).unwrap();
+            front(request)
+        })
+    };
+    let pages = |_| -> Pages { Box::new(|_| unreachable!("this front forwards nothing")) };
+    let to = site_of(None, Handlers { front: Arc::new(recording), pages: Box::new(pages) });
+    let _open: Vec<_> = (0..4 * THREADS).map(|_| held(to, "/events")).collect();
+    let mut counts = std::collections::HashMap::new();
+    threads.try_iter().for_each(|thread| *counts.entry(thread).or_insert(0) += 1);
+    assert_eq!(counts.into_values().collect::<Vec<_>>(), [4; THREADS]);
+}
+
+/// A front that answers `/api` itself, and forwards all other paths.
+fn forwarding(site: Arc<Site>) -> Front {
+    Box::new(move |request| {
+        let site = Arc::clone(&site);
+        Box::pin(async move {
+            match request.uri().path() {
+                "/api" => nothing(hyper::StatusCode::NO_CONTENT),
+                _ => site.forward(request.into_parts().0).await,
+            }
+        })
+    })
+}
+
+#[test]
+fn a_page_that_blocks_the_control_thread_does_not_delay_the_api() {
+    let barrier = Arc::new(std::sync::Barrier::new(2));
+    let theirs = Arc::clone(&barrier);
+    let blocking: Box<dyn Fn(Parts) -> Later<Answer> + Send> = Box::new(move |_| {
+        theirs.wait();
+        theirs.wait();
+        Box::pin(async { Answer::new(Body::whole("page")) })
+    });
+    let to = site_of(None, Handlers { front: Arc::new(forwarding), pages: Box::new(|_| blocking) });
+    let (mut api, _) = held(to, "/api");
+    let page = std::thread::spawn(move || get(to, "/page"));
+    barrier.wait();
+    api.write_all(b"GET /api HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").unwrap();
+    api.set_read_timeout(Some(HEAD_WITHIN)).unwrap();
+    assert!(std::io::read_to_string(api).unwrap().contains("HTTP/1.1 204"));
+    barrier.wait();
+    assert_eq!(body(&page.join().unwrap()), "page");
+}
+
+#[test]
+fn a_forwarded_stream_is_dropped_when_its_reader_hangs_up() {
+    use futures_lite::{StreamExt, stream};
+    use std::sync::mpsc::RecvTimeoutError;
+    let (alive, dropped) = std::sync::mpsc::channel();
+    let pages = move |_| -> Pages {
+        let alive = std::cell::Cell::new(Some(alive));
+        Box::new(move |_| {
+            let alive = alive.take().unwrap();
+            let pieces = stream::once("begun".into()).chain(stream::pending());
+            let pieces = pieces.inspect(move |_| alive.send(()).unwrap());
+            Box::pin(async { Answer::new(Body::stream(pieces)) })
+        })
+    };
+    let to = site_of(None, Handlers { front: Arc::new(forwarding), pages: Box::new(pages) });
+    let reader = held(to, "/live");
+    assert_eq!(dropped.recv_timeout(HEAD_WITHIN), Ok(()));
+    assert_eq!(dropped.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout));
+    drop(reader);
+    assert_eq!(dropped.recv_timeout(HEAD_WITHIN), Err(RecvTimeoutError::Disconnected));
 }
 
 #[test]

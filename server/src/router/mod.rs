@@ -6,33 +6,50 @@ mod origins;
 
 use crate::api::{self, Api};
 use crate::console::{self, Configured, Console};
-use crate::gateway::{Gateway, Problem};
-use crate::http::{Answer, Front, Site};
+use crate::gateway::{self, Gateway, Problem};
+use crate::http::{Answer, Front, Handlers, Pages, Site};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request};
 use origins::Origins;
 use std::rc::Rc;
+use std::sync::Arc;
 
+/// One gateway thread's router.
 struct Router {
+    site: Arc<Site>,
     origins: Origins,
     gateway: Rc<Gateway>,
     api: Rc<Api>,
-    console: Console,
 }
 
-/// The handler for every path that the transport does not answer itself. `origins` is the value of `--cors-origins`.
-pub fn front(site: Rc<Site>, origins: &str, settings: Configured) -> Front {
-    let gateway = Rc::new(Gateway::new(site));
-    let router = Rc::new(Router {
-        origins: Origins::new(origins),
-        api: Rc::new(Api::new(Rc::clone(&gateway))),
-        console: Console::new(Rc::clone(&gateway), settings),
-        gateway,
-    });
-    Box::new(move |request| {
-        let router = Rc::clone(&router);
-        Box::pin(async move { router.answer(request).await })
+/// The handlers for every path that the transport does not answer itself. `origins` is the value of `--cors-origins`.
+pub fn handlers(origins: String, settings: Configured) -> Handlers {
+    let (shared, limits) = (Arc::<gateway::Shared>::default(), Arc::<api::Limits>::default());
+    let for_console = Arc::clone(&shared);
+    let front = move |site: Arc<Site>| -> Front {
+        let gateway = Rc::new(Gateway::new(Arc::clone(&site), Arc::clone(&shared)));
+        let api = Rc::new(Api::new(Rc::clone(&gateway), Arc::clone(&limits)));
+        let router = Rc::new(Router { site, origins: Origins::new(&origins), gateway, api });
+        Box::new(move |request| {
+            let router = Rc::clone(&router);
+            Box::pin(async move { router.answer(request).await })
+        })
+    };
+    let pages = move |site| console_pages(Rc::new(Gateway::new(site, for_console)), settings);
+    Handlers { front: Arc::new(front), pages: Box::new(pages) }
+}
+
+fn console_pages(gateway: Rc<Gateway>, settings: Configured) -> Pages {
+    let console = Rc::new(Console::new(Rc::clone(&gateway), settings));
+    Box::new(move |head| {
+        let (console, gateway) = (Rc::clone(&console), Rc::clone(&gateway));
+        Box::pin(async move {
+            match console::answer(&console, &head).await {
+                Ok(answer) => answer,
+                Err(problem) => problem.with_what_is_known(&gateway).await.answer(),
+            }
+        })
     })
 }
 
@@ -56,7 +73,7 @@ impl Router {
         let is_console = path == "/" || path == "/console" || path.starts_with("/console/");
         match head.method {
             _ if !is_console => api::answer(&self.api, head, body).await,
-            Method::GET | Method::HEAD => console::answer(&self.console, &head).await,
+            Method::GET | Method::HEAD => Ok(self.site.forward(head).await),
             _ => Ok(api::other_method(&head, [&Method::GET])),
         }
     }

@@ -1,0 +1,69 @@
+//! The gateway threads of a node: their number, and the limits that they share.
+
+use super::PATIENCE;
+use crate::common::three_nodes;
+use harness::cluster::http::Http;
+use harness::cluster::{Cluster, ClusterConfig};
+
+const CORES: usize = 2;
+
+fn start(test: &str, nodes: u32) -> Cluster {
+    let config =
+        ClusterConfig { nodes, cores: CORES as u32, shards: Some(10), ..three_nodes(test) };
+    Cluster::start(config).expect("the nodes start")
+}
+
+/// Connections to node 1, which are open together and so are spread over its gateway threads.
+fn connect(cluster: &Cluster, count: usize) -> Vec<Http> {
+    let connect = |_| Http::connect(cluster.nodes()[0].http, PATIENCE).expect("the node listens");
+    (0..count).map(connect).collect()
+}
+
+/// The sorted names of node 1's threads, after each gateway has used every shard.
+fn threads_under_load(nodes: u32) -> Vec<String> {
+    let cluster = start(&format!("http-threads-{nodes}"), nodes);
+    for http in &mut connect(&cluster, 2 * CORES) {
+        assert_eq!(http.ask("GET /v1/cache", b"").expect("the node answers").status, 200);
+    }
+    let tasks = format!("/proc/{}/task", cluster.pid(1).expect("it runs"));
+    let tasks = std::fs::read_dir(tasks).expect("it has threads").flatten();
+    let names = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
+    // The kernel starts and ends io_uring's workers as it likes.
+    let mut names: Vec<_> = names.filter(|it| !it.starts_with("iou-")).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn a_node_has_one_gateway_thread_per_core_and_no_more_threads_in_a_larger_cluster() {
+    let (small, large) = (threads_under_load(3), threads_under_load(5));
+    assert_eq!(small, large);
+    let count = |name: &str| large.iter().filter(|it| it.trim() == name).count();
+    assert_eq!((count("tercet-gateway"), count("tercet-io")), (CORES, 0), "{large:?}");
+}
+
+#[test]
+fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
+    let cluster = start("http-bodies", 1);
+    // 80 MiB are more than the node's limit, and each thread gets less than that limit.
+    let head = format!("PUT /v1/cache/big HTTP/1.1\r\nContent-Length: {}\r\n\r\n", 2 << 20);
+    let unfinished = [head.as_bytes(), &vec![0; 1 << 20]].concat();
+    let mut uploads = connect(&cluster, 80);
+    let mut probe = connect(&cluster, 1).remove(0);
+    let until = std::time::Instant::now() + PATIENCE / 6;
+    // The node refuses some uploads, and may close their connections before all is sent.
+    uploads.iter_mut().for_each(|http| drop(http.write(&unfinished)));
+    let refused = std::thread::scope(|scope| {
+        let (found, refusals) = std::sync::mpsc::channel();
+        for http in &mut uploads {
+            let found = found.clone();
+            scope.spawn(move || found.send(http.answer().ok()));
+        }
+        let refused = refusals.recv_timeout(until - std::time::Instant::now());
+        assert_eq!(probe.ask("GET /livez", b"").expect("the node answers").status, 200);
+        drop(cluster);
+        refused
+    });
+    let refused = refused.expect("an upload is refused").expect("it gets a response");
+    assert_eq!(refused.status, 429, "{}", refused.text("/detail"));
+}

@@ -1,0 +1,54 @@
+//! Runs a gateway's client on the gateway thread itself, so that no request crosses threads.
+//!
+//! A call wakes the driver's task, which runs after the tasks that are already queued. So the requests that arrive in one
+//! iteration of the event loop share one write to each engine.
+
+use crate::http;
+use client::{Client, Config, Driver, Error};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::time::{Instant, sleep};
+
+/// Connects a client. On the control thread, which serves only the console, the client gets its own I/O thread.
+pub async fn connect(config: Config) -> Result<Client, Error> {
+    if !http::is_gateway_thread() {
+        return config.start().await;
+    }
+    let (client, driver) = config.start_driven()?;
+    // The successor is `unsafe`. Its condition holds: a driver owns one descriptor for as long as it lives.
+    #[allow(deprecated, reason = "this crate has no unsafe code")]
+    let driver = AsyncFd::with_interest(driver, Interest::READABLE)
+        .map_err(|why| Error::Machine { what: format!("could not watch a poller: {why}") })?;
+    http::spawn(drive(driver));
+    client.await
+}
+
+/// Runs the driver until its client stops.
+async fn drive(mut driver: AsyncFd<Driver>) {
+    let mut timer = pin!(sleep(Duration::ZERO));
+    poll_fn(|context| {
+        // The poll that is pending registers the waker for the next event.
+        let mut is_readable = false;
+        while let Poll::Ready(ready) = driver.poll_read_ready(context) {
+            ready.expect("the runtime outlives its tasks").clear_ready();
+            is_readable = true;
+        }
+        let Some(rest) = driver.get_mut().turn(context.waker(), is_readable) else {
+            return Poll::Ready(());
+        };
+        // A timer that fires early costs one idle turn, which is cheaper than moving it in every turn.
+        let due = Instant::now() + rest;
+        if timer.is_elapsed() || due < timer.deadline() {
+            timer.as_mut().reset(due);
+        }
+        if timer.as_mut().poll(context).is_ready() {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    })
+    .await;
+}

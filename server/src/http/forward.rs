@@ -1,0 +1,86 @@
+//! The forwarding of requests from the gateway threads to the control thread, and of the responses back.
+//!
+//! A caller that hangs up cancels its request or its stream. A stream is produced at most 2 pieces ahead of its reader.
+
+use super::response::{Answer, Body, problem};
+use super::{Later, spawn};
+use async_channel::{Receiver, Sender};
+use futures_lite::future::or;
+use http_body_util::BodyExt;
+use hyper::body::Bytes;
+use hyper::http::request::Parts;
+use hyper::{Response, StatusCode};
+use std::io;
+use wire::Code;
+
+/// The gateway threads' end.
+pub struct Forwarder(Sender<Forwarded>);
+
+/// The control thread's end.
+pub struct Requests(Receiver<Forwarded>);
+
+struct Forwarded {
+    head: Parts,
+    reply: Sender<Response<SentBody>>,
+}
+
+/// A [`Body`] that can cross threads.
+enum SentBody {
+    Whole(Bytes),
+    Stream(Receiver<io::Result<Bytes>>),
+}
+
+/// Creates both ends. A connection has one request at a time, which bounds the queue.
+pub fn channel() -> (Forwarder, Requests) {
+    let (sender, receiver) = async_channel::unbounded();
+    (Forwarder(sender), Requests(receiver))
+}
+
+impl Forwarder {
+    /// Returns the control thread's response.
+    pub async fn forward(&self, head: Parts) -> Answer {
+        let (reply, replied) = async_channel::bounded(1);
+        // If the control thread has ended, `reply` is dropped here.
+        drop(self.0.try_send(Forwarded { head, reply }));
+        let Ok(response) = replied.recv().await else {
+            let why = Code::Stopping.advice();
+            return problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []);
+        };
+        response.map(|body| match body {
+            SentBody::Whole(bytes) => Body::whole(bytes),
+            SentBody::Stream(pieces) => Body::fallible(pieces),
+        })
+    }
+}
+
+impl Requests {
+    /// Answers each request in a task of its own.
+    pub async fn serve(self, answer: impl Fn(Parts) -> Later<Answer>) {
+        while let Ok(Forwarded { head, reply }) = self.0.recv().await {
+            let answer = answer(head);
+            spawn(async move {
+                let respond = async { drop(reply.try_send(answer.await.map(sendable))) };
+                or(reply.closed(), respond).await;
+            });
+        }
+    }
+}
+
+fn sendable(mut body: Body) -> SentBody {
+    if let Some(bytes) = body.bytes() {
+        return SentBody::Whole(bytes.clone());
+    }
+    let (sender, pieces) = async_channel::bounded(1);
+    spawn(async move {
+        let copy = async {
+            while let Some(frame) = body.frame().await {
+                let piece = frame.map(|frame| frame.into_data().unwrap_or_default());
+                if sender.send(piece).await.is_err() {
+                    return;
+                }
+            }
+        };
+        or(sender.closed(), copy).await;
+    });
+    SentBody::Stream(pieces)
+}

@@ -1,0 +1,49 @@
+//! The monitoring paths: status, metrics and health probes.
+
+use super::response::{Answer, nothing, problem, respond};
+use super::site::Site;
+use crate::telemetry::metrics::{self, Exposition};
+use crate::telemetry::status::Report;
+use hyper::header::{ACCEPT, ALLOW, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use wire::Code;
+
+/// The monitoring paths.
+pub const WATCHED: [&str; 4] = ["/status", "/metrics", "/livez", "/readyz"];
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// Answers one of [`WATCHED`].
+pub async fn answer(site: &Site, head: &Parts) -> Answer {
+    let (method, path) = (&head.method, head.uri.path());
+    if method != Method::GET && method != Method::HEAD {
+        let detail = format!("{path} is read-only: use GET");
+        let mut answer = match *method {
+            Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
+            _ => problem(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, &detail, []),
+        };
+        answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
+        return answer;
+    }
+    if path == "/livez" {
+        return respond(StatusCode::OK, TEXT, "live\n");
+    }
+    let unready = |why: &str| problem(StatusCode::SERVICE_UNAVAILABLE, Code::NotReady, why, []);
+    let Some(site) = site.serving.get() else { return unready(&site.startup.why()) };
+    let gathered = (site.gather)().await;
+    match path {
+        "/status" => {
+            respond(StatusCode::OK, "application/json", Report::new(&site.facts, &gathered).json())
+        }
+        "/metrics" => {
+            let accepted = head.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+            let format = Exposition::accepted(accepted);
+            let text = format.of(metrics::text(&site.facts, &gathered));
+            respond(StatusCode::OK, format.media_type(), text)
+        }
+        _ => match gathered.unready(&site.facts) {
+            None => respond(StatusCode::OK, TEXT, "ready\n"),
+            Some(why) => unready(&why),
+        },
+    }
+}

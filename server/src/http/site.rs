@@ -1,0 +1,74 @@
+//! The state that the control thread and all gateway threads share.
+
+use super::Later;
+use super::forward::Forwarder;
+use super::response::Answer;
+use super::slots::Usage;
+use crate::telemetry::status::{Facts, Gathered};
+use async_channel::{Receiver, Sender};
+use hyper::http::request::Parts;
+use node::startup::Startup;
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+
+/// Asks the engines for their state. Any thread may call it.
+pub type Gather = Box<dyn Fn() -> Later<Gathered> + Send + Sync>;
+
+/// The node, as HTTP sees it.
+pub struct Site {
+    /// What the node waits for.
+    pub startup: Startup,
+    /// Set once it has started.
+    pub serving: OnceLock<Serving>,
+    pub(super) usage: Arc<Usage>,
+    control: Forwarder,
+    /// A channel that carries nothing, and is closed when the node stops.
+    stop: (Sender<Infallible>, Receiver<Infallible>),
+}
+
+/// What there is to see of a node that has started.
+pub struct Serving {
+    /// What does not change.
+    pub facts: Arc<Facts>,
+    /// Where the rest comes from.
+    pub gather: Gather,
+    /// The maximum number of gateway threads.
+    pub gateway_threads: usize,
+}
+
+impl Site {
+    pub(super) fn new(startup: Startup, connections: usize, control: Forwarder) -> Site {
+        let (serving, usage) = (OnceLock::new(), Arc::new(Usage::new(connections)));
+        Site { startup, serving, usage, control, stop: async_channel::bounded(1) }
+    }
+
+    /// The node stops: each connection ends after its answer.
+    pub fn stop(&self) {
+        self.stop.0.close();
+    }
+
+    /// Whether [`Site::stop`] was called.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stop.0.is_closed()
+    }
+
+    /// Waits until the node stops.
+    pub async fn stopping(&self) {
+        let _closed = self.stop.1.recv().await;
+    }
+
+    /// Whether more than [`super::slots::ANSWERS_BYTES_MAX`] of answers wait to be written.
+    pub fn is_clogged(&self) -> bool {
+        self.usage.is_clogged()
+    }
+
+    /// Whether the front owes anybody an answer.
+    pub fn is_answering(&self) -> bool {
+        self.usage.busy() > 0
+    }
+
+    /// Has the control thread answer a request.
+    pub async fn forward(&self, head: Parts) -> Answer {
+        self.control.forward(head).await
+    }
+}

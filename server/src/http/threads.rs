@@ -1,0 +1,138 @@
+//! The gateway threads, which serve the HTTP connections.
+//!
+//! Each is a single-threaded tokio runtime with a [`Front`](super::Front) of its own. A connection goes to the thread that has the
+//! fewest, and stays there. The first thread starts with the process. Each further one starts when all others have a connection.
+//!
+//! The threads end with the process. They drop nothing before, so a stopping node does not give back what its callers hold.
+
+use super::MakeFront;
+use super::connection::converse;
+use super::site::Site;
+use super::slots::Slot;
+use async_channel::{Receiver, Sender};
+use node::io::executor;
+use std::io;
+use std::net::TcpStream;
+use std::rc::Rc;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle, LocalOptions};
+
+/// The gateway threads of a node.
+pub struct Threads {
+    site: Arc<Site>,
+    make_front: MakeFront,
+    running: Vec<Thread>,
+    /// Whether a thread has failed to start. No more are tried then.
+    has_failed: bool,
+}
+
+struct Thread {
+    /// The connection slots bound this queue.
+    queue: Sender<Accepted>,
+    /// Each of the thread's connections holds a clone.
+    load: Arc<()>,
+}
+
+struct Accepted {
+    stream: TcpStream,
+    slot: Arc<Slot>,
+    load: Arc<()>,
+}
+
+impl Threads {
+    /// Starts the first thread.
+    pub fn start(site: Arc<Site>, make_front: MakeFront) -> io::Result<Threads> {
+        let mut threads = Threads { site, make_front, running: Vec::new(), has_failed: false };
+        threads.add()?;
+        Ok(threads)
+    }
+
+    /// Passes a non-blocking connection to the least loaded thread.
+    pub fn assign(&mut self, stream: TcpStream, slot: Arc<Slot>) {
+        let most = self.site.serving.get().map_or(1, |serving| serving.gateway_threads);
+        let may_add = self.running.len() < most && !self.has_failed;
+        if may_add
+            && self.running.iter().all(|thread| thread.connections() > 0)
+            && let Err(why) = self.add()
+        {
+            self.has_failed = true;
+            let running = self.running.len();
+            tracing::warn!(
+                "cannot start a gateway thread, so {running} of {most} serve HTTP: {why}"
+            );
+        }
+        let thread =
+            self.running.iter().min_by_key(|it| it.connections()).expect("one has started");
+        let accepted = Accepted { stream, slot, load: Arc::clone(&thread.load) };
+        assert!(thread.queue.try_send(accepted).is_ok(), "a gateway thread never ends");
+    }
+
+    fn add(&mut self) -> io::Result<()> {
+        let (site, make_front) = (Arc::clone(&self.site), Arc::clone(&self.make_front));
+        let ((queue, accepted), (report, started)) = (async_channel::unbounded(), mpsc::channel());
+        let run = move || match Builder::new_current_thread()
+            .enable_all()
+            .build_local(LocalOptions::default())
+        {
+            Ok(runtime) => {
+                drop(report);
+                runtime.block_on(serve(site, make_front, accepted));
+            }
+            Err(why) => report.send(why).expect("the starting thread waits"),
+        };
+        std::thread::Builder::new().name("tercet-gateway".into()).spawn(run)?;
+        if let Ok(why) = started.recv() {
+            return Err(why);
+        }
+        self.running.push(Thread { queue, load: Arc::default() });
+        Ok(())
+    }
+}
+
+impl Thread {
+    fn connections(&self) -> usize {
+        Arc::strong_count(&self.load) - 1
+    }
+}
+
+async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accepted>) {
+    let front = Rc::new(make_front(Arc::clone(&site)));
+    while let Ok(Accepted { stream, slot, load }) = accepted.recv().await {
+        let (site, front) = (Arc::clone(&site), Rc::clone(&front));
+        spawn(async move {
+            let _load = load;
+            match tokio::net::TcpStream::from_std(stream) {
+                Ok(stream) => converse(stream, &slot, &site, &front).await,
+                Err(why) => {
+                    tracing::debug!("cannot watch an HTTP connection, so it is closed: {why}")
+                }
+            }
+        });
+    }
+    std::future::pending().await
+}
+
+/// Whether this is a gateway thread. The only other thread that handles requests is the control thread.
+pub fn is_gateway_thread() -> bool {
+    Handle::try_current().is_ok()
+}
+
+/// Runs a task to its end on this thread.
+pub fn spawn(task: impl Future<Output = ()> + 'static) {
+    if is_gateway_thread() {
+        tokio::task::spawn_local(task);
+    } else {
+        executor::spawn(task).detach();
+    }
+}
+
+/// Waits for `duration` on this thread's timers.
+pub async fn sleep(duration: Duration) {
+    if is_gateway_thread() {
+        // The box keeps the futures of requests small. Few of them ever sleep.
+        Box::pin(tokio::time::sleep(duration)).await;
+    } else {
+        executor::sleep(duration).await;
+    }
+}
