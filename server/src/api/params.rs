@@ -70,14 +70,22 @@ impl Params<'_> {
             }
         }
         let at = |place| fields.iter().filter(move |field| Place::of(field, self.path) == place);
-        for field in at(Place::Header) {
+        // Few of an operation's headers are ever present, so the cheapest test comes first.
+        let is_sent = |field: &&&str| {
+            self.head.headers.keys().any(|name| name.as_str().eq_ignore_ascii_case(field))
+        };
+        let headers = fields.iter().filter(is_sent);
+        for field in headers.filter(|field| Place::of(field, self.path) == Place::Header) {
             let values = self.head.headers.get_all(*field).iter().map(|it| it.as_bytes());
             let values: Vec<_> = values.collect();
             found.extend((!values.is_empty()).then(|| Param(field, values.join(&b","[..]))));
         }
         for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let Some(field) = at(Place::Query).find(|field| **field == name) else {
+            let Some(field) = fields
+                .iter()
+                .find(|field| **field == name && Place::of(field, self.path) == Place::Query)
+            else {
                 let known = at(Place::Query).copied().collect::<Vec<_>>().join(", ");
                 return Err(Error::custom(format!(
                     "unknown query parameter {name:?}. This operation accepts [{known}]"
