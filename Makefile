@@ -97,6 +97,10 @@ pair-io: bench-programs ## Compare the epoll backend (after) with io_uring (befo
 pair-library: bench-programs ## Compare the Rust library with the load generator, in turns: ratios (ARGS="--rounds 3 --rows get-one")
 	$(BENCH) library $(ARGS)
 
+.PHONY: pair-http
+pair-http: bench-programs ## Compare HTTP with the load generator, in turns: ratios (needs wrk; ARGS=--soak sustains locks and keyed writes for 10 minutes)
+	$(BENCH) http $(ARGS)
+
 .PHONY: compare
 compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 6 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; KEEP=1; needs protoc)
 	$(CARGO) run --release $(COMPARE_CRATE) -- --tercetd "$(PACKED)/tercetd" --data-dir "$(TARGET)" --out "$(REPORTS)" \

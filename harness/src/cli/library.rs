@@ -65,21 +65,21 @@ struct Comparison {
     goal: Goal,
 }
 
-/// A bound on the ratio library / generator.
+/// A bound on the ratio to the generator.
 #[derive(Clone, Copy)]
-enum Goal {
+pub(super) enum Goal {
     LatencyAtMost(f64),
     RateAtLeast(f64),
 }
 
 /// One measurement of one side.
 #[derive(Clone, Copy, Default)]
-struct Sample {
+pub(super) struct Sample {
     /// The p50 in microseconds, or operations a second, as the row's goal demands.
-    figure: f64,
-    /// The CPU time of this process per operation, in microseconds.
-    cpu_us: f64,
-    violations: u64,
+    pub figure: f64,
+    /// The CPU time per operation, in microseconds.
+    pub cpu_us: f64,
+    pub violations: u64,
 }
 
 const SIDES: [Via; 2] = [Via::Wire, Via::Library];
@@ -112,6 +112,7 @@ pub(super) fn library(arguments: &LibraryArguments) -> Result<u64, Failure> {
     let threads = is_wanted(Row::Threads).then(|| threads_added(&access));
     let threads = threads.transpose().map_err(failed)?;
     write_keys(&access, arguments.keys, PAYLOAD_BYTES).map_err(failed)?;
+    let own_cpu = || Weight::of(std::process::id()).cpu_seconds;
     let mut samples = vec![Vec::new(); rows.len()];
     for round in 0..arguments.rounds as usize {
         for (row, samples) in rows.iter().zip(&mut samples) {
@@ -119,14 +120,14 @@ pub(super) fn library(arguments: &LibraryArguments) -> Result<u64, Failure> {
             for side in [round % 2, 1 - round % 2] {
                 let config = load_config(arguments, row.scenario, row.shapes[side]);
                 let access = Access { via: SIDES[side], ..access };
-                pair[side] = measure(&config, &access, row.goal, &interrupted)?;
+                pair[side] = measure(&config, &access, row.goal, &own_cpu, &interrupted)?;
             }
             samples.push(pair);
         }
         eprintln!("round {} of {}", round + 1, arguments.rounds);
     }
     print_line(["", "generator", "library", "ratio", "range", "CPU us/call", "goal"]);
-    rows.iter().zip(&samples).for_each(|(row, samples)| print_row(row, samples));
+    rows.iter().zip(&samples).for_each(|(row, samples)| print_row(row.label, row.goal, samples));
     if let Some(threads) = threads {
         let ClusterArguments { nodes, cores, .. } = arguments.cluster;
         let label = format!("threads, {nodes} x {cores} engines");
@@ -146,17 +147,19 @@ fn load_config(
     LoadConfig { measure, warmup: measure / 3, keys, ..LoadConfig::new(scenario, shape) }
 }
 
-fn measure(
+/// Runs one load. `cpu` returns the CPU seconds so far of the processes whose cost is reported.
+pub(super) fn measure(
     config: &LoadConfig,
     access: &Access<'_>,
     goal: Goal,
+    cpu: &dyn Fn() -> f64,
     interrupted: &AtomicBool,
 ) -> Result<Sample, Failure> {
     let (mut cpu_seconds, mut was_measuring) = (Vec::new(), false);
     let mut listener = |progress: Progress| {
         if (progress.phase == "measuring") != was_measuring {
             was_measuring = !was_measuring;
-            cpu_seconds.push(Weight::of(std::process::id()).cpu_seconds);
+            cpu_seconds.push(cpu());
         }
         if interrupted.load(Ordering::Relaxed) { Go::Stop } else { Go::On }
     };
@@ -177,13 +180,13 @@ fn measure(
     Ok(Sample { figure, cpu_us, violations: loaded.violations.total })
 }
 
-fn print_row(row: &Comparison, samples: &[[Sample; 2]]) {
+pub(super) fn print_row(label: &str, goal: Goal, samples: &[[Sample; 2]]) {
     let medians = |part: fn(&Sample) -> f64| {
         [0, 1].map(|side| Spread::of(samples.iter().map(|pair| part(&pair[side]))).median)
     };
     let ratio = Spread::of(samples.iter().map(|[wire, library]| library.figure / wire.figure));
     let figures = medians(|sample| sample.figure);
-    let ([wire, library], goal) = match row.goal {
+    let ([wire, library], goal) = match goal {
         Goal::LatencyAtMost(most) => (
             figures.map(|us| format!("{us:.1} us")),
             format!("<= {most} {}", verdict(ratio.median <= most)),
@@ -195,13 +198,13 @@ fn print_row(row: &Comparison, samples: &[[Sample; 2]]) {
     let [wire_cpu, library_cpu] = medians(|sample| sample.cpu_us);
     let cpu = format!("{wire_cpu:.2}, {library_cpu:.2}");
     let range = format!("{:.2} to {:.2}", ratio.low, ratio.high);
-    print_line([row.label, &wire, &library, &format!("{:.2}", ratio.median), &range, &cpu, &goal]);
+    print_line([label, &wire, &library, &format!("{:.2}", ratio.median), &range, &cpu, &goal]);
 }
 
-fn print_line([label, wire, library, ratio, range, cpu, goal]: [&str; 7]) {
+pub(super) fn print_line([label, wire, library, ratio, range, cpu, goal]: [&str; 7]) {
     println!("{label:<24} {wire:>10} {library:>10} {ratio:>6} {range:>13} {cpu:>14}  {goal}");
 }
 
-fn verdict(is_met: bool) -> &'static str {
+pub(super) fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "missed" }
 }

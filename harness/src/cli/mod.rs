@@ -4,6 +4,7 @@ mod backlog;
 mod bench;
 mod chaos;
 mod existing;
+mod http;
 mod library;
 mod near;
 mod nodes;
@@ -21,6 +22,7 @@ use crate::cluster::launch::{LAUNCH, become_program};
 use crate::cluster::place::Pin;
 use crate::cluster::{ClusterError, Keep};
 use crate::crowds::CrowdError;
+use crate::load::wrk::WrkError;
 use crate::load::{LoadError, Via};
 use crate::scenario::{CONTENDED_NAMES, Scenario};
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -136,6 +138,8 @@ enum Command {
     Pair(PairArguments),
     /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
     Library(library::LibraryArguments),
+    /// Compare HTTP, loaded by wrk, with the load generator; or soak locks and keyed writes.
+    Http(http::HttpArguments),
     /// Compare throughput and failover with and without near caches, measured in turns.
     Near(near::NearArguments),
     /// Have very many wait for a lock, hold locks, or fall silent at one moment.
@@ -390,6 +394,9 @@ enum Failure {
     /// What this machine does not allow.
     #[error("NOT RUN on this machine (see above; --faults leaves faults out): {0}")]
     NotRun(String),
+    /// A load by `wrk`.
+    #[error(transparent)]
+    Wrk(#[from] WrkError),
     /// The existing cluster was not found.
     #[error("--servers: {0}")]
     Servers(String),
@@ -444,6 +451,7 @@ pub fn main() -> ExitCode {
         Command::Suite(suite) => suite::suite(suite, words),
         Command::Pair(pair) => pair::pair(pair),
         Command::Library(arguments) => library::library(arguments),
+        Command::Http(arguments) => http::http(arguments),
         Command::Near(arguments) => near::near(arguments),
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),

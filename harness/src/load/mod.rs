@@ -50,6 +50,7 @@ pub mod record;
 mod replies;
 pub mod router;
 pub mod slot;
+pub mod wrk;
 #[cfg(test)]
 mod tests;
 
