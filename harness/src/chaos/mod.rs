@@ -13,6 +13,7 @@
 //! - [`near`]: near caches that are read all the time, in processes that are stopped or killed now and then ([`agent`]).
 //!   They also own lines ([`owner`]).
 //! - [`topic`]: producers and consumers of a topic that grows, with a backlog beyond memory, and consumers that die.
+//! - [`http`]: HTTP workers behind a round robin: locks, keyed increments and a queue.
 //! - [`healing`]: how long after the last fault's end the first write to each shard takes.
 //! - [`run`]: nodes, three loads (`mixed`, `locks-contended` for the exclusion, `deadlock`), the end.
 //! - [`play`]: the faults at their times, and what is watched meanwhile.
@@ -45,6 +46,7 @@ pub mod fenced;
 pub mod fill;
 pub mod healing;
 pub mod holder;
+pub mod http;
 pub mod kills;
 pub mod namespaces;
 pub mod near;

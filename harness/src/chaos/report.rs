@@ -2,6 +2,7 @@
 
 use super::fenced::FencedReport;
 use super::fill::Filled;
+use super::http::HttpReport;
 use super::near::NearReport;
 use super::run::{LOADS, RunConfig};
 use super::schedule::Fault;
@@ -70,6 +71,8 @@ pub struct RunReport {
     pub near: NearReport,
     /// What the producers and consumers of a topic saw.
     pub topic: TopicReport,
+    /// The results of the HTTP workers.
+    pub http: HttpReport,
     /// Broken promises, all together. Anything but 0 fails the run.
     pub violations_total: u64,
     /// What else went wrong. Anything fails the run.
@@ -178,6 +181,7 @@ impl RunReport {
             fenced: FencedReport::default(),
             near: NearReport::default(),
             topic: TopicReport::default(),
+            http: HttpReport::default(),
             violations_total: 0,
             failures: Vec::new(),
         }
@@ -202,6 +206,13 @@ impl RunReport {
         self.violations_total += topic.violations_total;
         self.failures.extend(topic.failures.iter().map(|it| format!("topic: {it}")));
         self.topic = topic;
+    }
+
+    /// Adds the results of the HTTP workers.
+    pub fn take_http(&mut self, http: HttpReport) {
+        self.violations_total += http.violations_total;
+        self.failures.extend(http.failures.iter().map(|it| format!("http: {it}")));
+        self.http = http;
     }
 
     /// Holds each load to have done something after everything was healed.
@@ -249,8 +260,10 @@ impl RunReport {
             self.healed_ms / 1e3,
             self.ended_full
         );
-        text +=
-            &format!("\n{}\n{}\n{}", self.fenced.lines(), self.near.lines(), self.topic.lines());
+        for lines in [self.fenced.lines(), self.near.lines(), self.topic.lines(), self.http.lines()]
+        {
+            text += &format!("\n{lines}");
+        }
         for load in self.loads.iter().filter(|load| load.circles > 0) {
             text += &format!(
                 "\n{}: {} circles were closed, {} victims refused",

@@ -5,6 +5,7 @@ use super::disks::{self, Disks, Kind};
 use super::faults::Hands;
 use super::fenced::Holders;
 use super::fill::NODE_FILES_MAX;
+use super::http::Workers;
 use super::namespaces::Network;
 use super::near::NearCaches;
 use super::play::{self, LOOK_EVERY, Play};
@@ -186,6 +187,8 @@ fn stage(
     let holders = Holders::start(&addresses, &config.data_dir)?;
     let near = NearCaches::start(&addresses, &config.data_dir)?;
     let traffic = Traffic::start(&addresses, &config.data_dir, config.length)?;
+    let http_ports: Vec<_> = cluster.nodes().iter().map(|node| node.http).collect();
+    let http = Workers::start(&http_ports, config.seed);
     let shared = Shared {
         interrupted,
         stop: AtomicBool::new(false),
@@ -229,6 +232,7 @@ fn stage(
     drop(holders);
     report.take_near(near.end());
     report.take_topic(traffic.end());
+    report.take_http(http.end());
     report.served_after_healing(shared.ops.iter().map(|ops| ops.load(Ordering::Relaxed)));
     stop(cluster, &mut report)?;
     Ok(report)

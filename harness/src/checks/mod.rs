@@ -19,6 +19,8 @@
 //! - [`SeenCheck`]: the first of these, for many threads at a time.
 //! - [`ChangeCheck`]: a watcher is told every change once, in order.
 //! - [`RisingCheck`]: the same for lines that many processes read, too often to tell one of them of each read.
+//! - [`CounterCheck`], [`PushCheck`]: a write that is retried with an idempotency key is applied once.
+//! - [`lists_its_grant`]: a session can find the token of each lock that it holds.
 //!
 //! # Left out
 //!
@@ -32,6 +34,7 @@ mod fences;
 mod groups;
 mod locks;
 mod queue;
+mod retries;
 mod seen;
 mod rising;
 #[cfg(test)]
@@ -44,6 +47,7 @@ pub use fences::{FenceCheck, Says, Writer, Written};
 pub use groups::{GroupCheck, Handed, Outcome};
 pub use locks::{Grant, LockCheck, PERMITS};
 pub use queue::QueueCheck;
+pub use retries::{CounterCheck, PushCheck, lists_its_grant};
 pub use rising::{RisingCheck, UNASKED};
 pub use seen::SeenCheck;
 

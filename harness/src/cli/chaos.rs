@@ -40,6 +40,11 @@ A TOPIC:
   and die; midway the topic gets more partitions. The run fails for an acknowledged message that is lost, a wrong byte, a
   delivery that no timeout, nack or session's end allows, a group out of order, or one in two hands.
 
+HTTP:
+  Workers send each request to the next node, and retry there. They hold locks with and without a session, increment
+  counters and use a queue, with idempotency keys. The run fails for two holders of a lock, a falling fence, a write that
+  is lost or applied twice, a lock whose session has no token for it, or a kind of work that never succeeded.
+
 FAULTS:
   kill-leader     the leader of a shard ends with SIGKILL, and starts again later
   kill-follower   another node does

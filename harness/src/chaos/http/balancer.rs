@@ -1,0 +1,27 @@
+//! A round robin over the nodes' HTTP ports, without health checks.
+
+use crate::cluster::http::{Answer, Http};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// The limit for one attempt. It exceeds the workers' waits, but not a long pause of a node, which therefore gets stale requests.
+const ATTEMPT_MAX: Duration = Duration::from_millis(1_500);
+
+pub struct Balancer {
+    nodes: Vec<SocketAddr>,
+    next: AtomicUsize,
+}
+
+impl Balancer {
+    pub fn new(nodes: &[SocketAddr]) -> Balancer {
+        Balancer { nodes: nodes.to_vec(), next: AtomicUsize::new(0) }
+    }
+
+    /// Sends a request to the next node. Returns `None` if the outcome is unknown or the request should be retried.
+    pub fn attempt(&self, line: &str, body: &[u8]) -> Option<Answer> {
+        let node = self.nodes[self.next.fetch_add(1, Ordering::Relaxed) % self.nodes.len()];
+        let answer = Http::connect(node, ATTEMPT_MAX).ok()?.ask(line, body).ok()?;
+        (![408, 429, 503, 504].contains(&answer.status)).then_some(answer)
+    }
+}

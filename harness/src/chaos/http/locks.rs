@@ -1,0 +1,224 @@
+//! Workers that wait for locks, renew them, and write to a fenced resource.
+//!
+//! A holder counts its TTL from the send of its last successful acquire or renewal. If the resource refuses its write within that
+//! time, there were two holders or a fencing token fell. Some holders stall beyond their TTL, and some discard a grant, so
+//! every run has late writers and grants whose token never arrived.
+
+use super::shared::{Book, FINISH_MAX, Phase, Reply, Worker};
+use crate::checks::{Says, Violation, Writer, Written, lists_its_grant};
+use serde_json::Value;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The number of locks.
+pub const NAMES: u32 = 2;
+const TTL: Duration = Duration::from_secs(3);
+/// The part of a TTL that a holder leaves for clock drift.
+const MARGIN: Duration = Duration::from_millis(150);
+const RENEWALS_MAX: u64 = 3;
+/// One holder in this many stalls beyond its TTL.
+const STALLS_ONE_IN: u64 = 60;
+/// One grant in this many is treated as if its answer had been lost.
+const DROPPED_ONE_IN: u64 = 8;
+
+/// A grant, as its holder knows it.
+struct Held {
+    name: u32,
+    fence: u64,
+    writer: Writer,
+    token: String,
+    until: Instant,
+}
+
+impl Held {
+    fn new(name: u32, reply: &Reply, writer: Writer, until: Instant) -> Held {
+        let fence = reply.answer.text("/fence").parse().unwrap_or_default();
+        Held { name, fence, writer, token: reply.answer.text("/token"), until }
+    }
+
+    fn write(&self, book: &mut Book) -> Result<(), Violation> {
+        if book.fences.write(self.name, self.fence, self.writer)? == Written::Taken {
+            return Ok(());
+        }
+        let says = if Instant::now() + MARGIN < self.until { Says::Held } else { Says::Lost };
+        book.fences.explains(self.name, self.fence, says)
+    }
+
+    /// Writes before and after each renewal, and then releases the lock.
+    fn work(mut self, worker: &mut Worker) {
+        let (lock, token) = (path(self.name), self.token.clone());
+        worker.judge(|book| self.write(book));
+        if worker.one_in(STALLS_ONE_IN) {
+            sleep(TTL * 2);
+        }
+        for _ in 0..worker.random.u64(1..=RENEWALS_MAX) {
+            worker.pause();
+            worker.judge(|book| self.write(book));
+            let renewal = worker.succeeds(&format!("POST {lock}/renew?token={token}"), "");
+            let Some(renewal) = renewal else { break };
+            self.until = renewal.sent + TTL;
+            worker.book().counts.renewals += 1;
+            worker.judge(|book| self.write(book));
+        }
+        release(worker, self.name, &token);
+    }
+}
+
+fn path(name: u32) -> String {
+    format!("/v1/locks/chaos-http-lock-{name}")
+}
+
+fn release(worker: &mut Worker, name: u32, token: &str) {
+    worker.call(&format!("POST {}/release?token={token}", path(name)), "");
+}
+
+/// Waits for a random lock in up to 3 polls. Of the acquires with a key, half keep their place between the polls, and some are
+/// sent again after the grant.
+fn acquire(worker: &mut Worker, owner: &str, is_keyed: bool) -> Option<(u32, Reply)> {
+    let name = worker.random.u32(0..NAMES);
+    let mut line = format!("POST {}?wait=700ms&{owner}", path(name));
+    if is_keyed {
+        line += if worker.random.bool() { "&keep_place=2s" } else { "" };
+        line = worker.keyed(&line);
+    }
+    let mut polls = std::iter::from_fn(|| worker.call(&line, "")).take(3);
+    let reply = polls.find(|it| it.answer.text("/title") != "lock-timeout");
+    let reply = reply.filter(|it| it.answer.status == 200)?;
+    if is_keyed && worker.one_in(DROPPED_ONE_IN) {
+        return Some((name, worker.succeeds(&line, "")?));
+    }
+    Some((name, reply))
+}
+
+pub fn without_session(mut worker: Worker) {
+    let mut writer = Writer { holder: worker.id, grant: 0 };
+    while worker.is(Phase::Running) {
+        worker.pause();
+        let (ttl, is_keyed) = (format!("ttl={}s", TTL.as_secs()), worker.random.bool());
+        let Some((name, reply)) = acquire(&mut worker, &ttl, is_keyed) else { continue };
+        worker.book().counts.grants_without_session += 1;
+        writer.grant += 1;
+        let held_for = reply.answer.json()["held_for_ms"].as_u64().unwrap_or_default();
+        let until = reply.sent + Duration::from_millis(held_for);
+        Held::new(name, &reply, writer, until).work(&mut worker);
+    }
+}
+
+pub fn in_session(mut worker: Worker) {
+    let (mut session, mut writer) = (Session::default(), Writer { holder: worker.id, grant: 0 });
+    while worker.is(Phase::Running) {
+        worker.pause();
+        let Some(until) = session.renew(&mut worker) else { continue };
+        let owner = format!("session={}&note={}", session.id, session.note);
+        match acquire(&mut worker, &owner, true) {
+            Some((name, reply)) if !worker.one_in(DROPPED_ONE_IN) => {
+                worker.book().counts.grants_in_session += 1;
+                writer.grant += 1;
+                Held::new(name, &reply, writer, until).work(&mut worker);
+            }
+            _ => {}
+        }
+        session.release_listed(&mut worker);
+    }
+    // The session stays open, so a grant that it cannot release would stay held.
+    let deadline = Instant::now() + FINISH_MAX;
+    while let Some(name) = (0..NAMES).find(|name| !is_free(&mut worker, *name)) {
+        if !worker.is(Phase::Finishing) || Instant::now() > deadline {
+            let what = format!("{} is not free {FINISH_MAX:?} after the last acquire", path(name));
+            return worker.judge(|_| Err(Violation { rule: "lock-stays-held", what }));
+        }
+        worker.pause();
+        session.renew(&mut worker);
+        session.release_listed(&mut worker);
+    }
+}
+
+fn show(worker: &mut Worker, name: u32) -> Option<Value> {
+    Some(worker.succeeds(&format!("GET {}", path(name)), "")?.answer.json())
+}
+
+fn is_free(worker: &mut Worker, name: u32) -> bool {
+    show(worker, name).is_some_and(|lock| lock["holders"] == 0 && lock["waiters"] == 0)
+}
+
+fn fence_of(grant: &Value) -> Option<u64> {
+    grant["fence"].as_str()?.parse().ok()
+}
+
+/// A worker's session. Its id is empty while none is open.
+#[derive(Default)]
+struct Session {
+    id: String,
+    /// The note on its grants, by which a look at a lock recognises them.
+    note: String,
+}
+
+impl Session {
+    /// Renews the session, or replaces one that has ended. Returns the time until which it is open.
+    fn renew(&mut self, worker: &mut Worker) -> Option<Instant> {
+        if self.id.is_empty() {
+            let line = worker.keyed(&format!("POST /v1/sessions?ttl={}s", TTL.as_secs()));
+            self.id = worker.succeeds(&line, "")?.answer.text("/session");
+            self.note = format!("{:016x}", worker.random.draw());
+        }
+        let reply = worker.call(&format!("POST /v1/sessions/{}/renew", self.id), "")?;
+        if reply.answer.status >= 300 {
+            self.id.clear();
+            return None;
+        }
+        Some(reply.sent + TTL)
+    }
+
+    /// Returns the fencing token of the session's grant of a lock, according to the lock.
+    fn holds(&self, worker: &mut Worker, name: u32) -> Option<u64> {
+        let holder = show(worker, name)?["held"][0].take();
+        fence_of(&holder)
+            .filter(|_| holder["note"].as_str().is_some_and(|it| it.ends_with(&self.note)))
+    }
+
+    /// Lists the session's locks, checks the list against the locks' own state, and releases them.
+    fn release_listed(&self, worker: &mut Worker) -> Option<()> {
+        if self.id.is_empty() {
+            return None;
+        }
+        let before: Vec<_> = (0..NAMES).map(|name| self.holds(worker, name)).collect();
+        let reply = worker.succeeds(&format!("GET /v1/sessions/{}/locks", self.id), "")?;
+        let document = reply.answer.json();
+        for (name, before) in (0..NAMES).zip(before) {
+            let is_this = |it: &&Value| it["name"].as_str() == path(name).rsplit('/').next();
+            let grants: Vec<_> =
+                document["locks"].as_array().into_iter().flatten().filter(is_this).collect();
+            let listed: Vec<_> = grants.iter().copied().filter_map(fence_of).collect();
+            let after = before.and_then(|_| self.holds(worker, name));
+            worker.judge(|_| lists_its_grant(before, &listed, after));
+            for grant in grants {
+                worker.book().counts.recovered_grants += 1;
+                release(worker, name, grant["token"].as_str().unwrap_or_default());
+            }
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(book: &mut Book, holder: u32, fence: u64, left: Duration) -> Result<(), &'static str> {
+        let (writer, until) = (Writer { holder, grant: 1 }, Instant::now() + left);
+        Held { name: 0, fence, writer, token: String::new(), until }
+            .write(book)
+            .map_err(|it| it.rule)
+    }
+
+    #[test]
+    fn two_holders_and_a_falling_fence_are_caught_but_an_expired_holder_is_only_refused() {
+        let (mut book, long) = (Book::new(NAMES), Duration::from_secs(3_600));
+        assert_eq!(write(&mut book, 1, 5, long), Ok(()));
+        assert_eq!(write(&mut book, 2, 7, long), Ok(()));
+        assert_eq!(write(&mut book, 1, 5, Duration::ZERO), Ok(()));
+        assert_eq!(write(&mut book, 1, 5, long), Err("late-holder"));
+        assert_eq!(write(&mut book, 3, 6, long), Err("late-holder"));
+        assert_eq!(write(&mut book, 3, 7, long), Err("fence-twice"));
+    }
+}

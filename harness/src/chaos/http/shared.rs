@@ -1,0 +1,170 @@
+//! The state that the workers share, and a worker's way to send requests.
+
+use super::balancer::Balancer;
+use super::report::HttpReport;
+use crate::checks::{FenceCheck, PushCheck, VIOLATIONS_KEPT_MAX, Violation, Violations};
+use crate::cluster::http::Answer;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use wire::random::Random;
+
+/// The time after which a worker gives up on a request. It is shorter than the longest faults, so some outcomes stay unknown.
+const RETRY_FOR: Duration = Duration::from_secs(10);
+/// The limit for a final check.
+pub const FINISH_MAX: Duration = Duration::from_secs(45);
+/// The longest pause between two requests, in milliseconds.
+const PAUSE_MS_MAX: u64 = 80;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    Running,
+    Finishing,
+    Aborted,
+}
+
+pub struct Shared {
+    balancer: Balancer,
+    book: Mutex<Book>,
+}
+
+/// The shared checkers and the counts.
+pub struct Book {
+    pub phase: Phase,
+    pub fences: FenceCheck,
+    pub pushes: PushCheck,
+    /// Set once the producer has sent its last request.
+    pub is_produced: bool,
+    pub violations: Violations,
+    pub counts: HttpReport,
+}
+
+impl Shared {
+    pub fn new(nodes: &[SocketAddr], locks: u32) -> Shared {
+        Shared { balancer: Balancer::new(nodes), book: Mutex::new(Book::new(locks)) }
+    }
+
+    pub fn book(&self) -> MutexGuard<'_, Book> {
+        // A worker's panic is raised again when it is joined.
+        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Book {
+    pub fn new(locks: u32) -> Book {
+        Book {
+            phase: Phase::Running,
+            fences: FenceCheck::new(locks as usize),
+            pushes: PushCheck::default(),
+            is_produced: false,
+            violations: Violations::default(),
+            counts: HttpReport::default(),
+        }
+    }
+
+    /// Records a problem that fails the run but violates no guarantee.
+    pub fn fail(&mut self, what: String) {
+        if self.counts.failures.len() < VIOLATIONS_KEPT_MAX {
+            self.counts.failures.push(what);
+        }
+    }
+
+    pub fn report(&self) -> HttpReport {
+        let mut report = HttpReport {
+            writes: self.fences.writes(),
+            late_writes: self.fences.late(),
+            violations_total: self.violations.total,
+            violations: self.violations.first.iter().map(ToString::to_string).collect(),
+            ..self.counts.clone()
+        };
+        report.failures.extend(report.missing());
+        report
+    }
+}
+
+/// One worker's view of the run.
+pub struct Worker {
+    pub id: u32,
+    pub random: Random,
+    shared: Arc<Shared>,
+}
+
+/// A definite answer.
+pub struct Reply {
+    pub answer: Answer,
+    /// The time just before the answered attempt was sent.
+    pub sent: Instant,
+}
+
+impl Worker {
+    pub fn new(id: u32, seed: u64, shared: Arc<Shared>) -> Worker {
+        Worker { id, random: Random::new(seed.rotate_left(8) ^ u64::from(id)), shared }
+    }
+
+    pub fn book(&self) -> MutexGuard<'_, Book> {
+        self.shared.book()
+    }
+
+    pub fn is(&self, phase: Phase) -> bool {
+        self.book().phase == phase
+    }
+
+    pub fn judge(&self, check: impl FnOnce(&mut Book) -> Result<(), Violation>) {
+        let mut book = self.book();
+        let verdict = check(&mut book);
+        book.violations.take(verdict);
+    }
+
+    pub fn pause(&mut self) {
+        sleep(Duration::from_millis(self.random.u64(0..=PAUSE_MS_MAX)));
+    }
+
+    pub fn one_in(&mut self, count: u64) -> bool {
+        self.random.below(count) == 0
+    }
+
+    /// Adds a new idempotency key to a request line.
+    pub fn keyed(&mut self, line: &str) -> String {
+        format!("{line}\nIdempotency-Key: {}-{:x}", self.id, self.random.draw())
+    }
+
+    /// Sends a request to one node after another until one gives a definite answer. `None` means that the outcome is unknown.
+    pub fn call(&mut self, line: &str, body: &str) -> Option<Reply> {
+        let deadline = Instant::now() + RETRY_FOR;
+        while Instant::now() < deadline && !self.is(Phase::Aborted) {
+            let sent = Instant::now();
+            if let Some(answer) = self.shared.balancer.attempt(line, body.as_bytes()) {
+                if answer.status >= 300 && ![404, 409].contains(&answer.status) {
+                    let (status, detail) = (answer.status, answer.text("/detail"));
+                    self.book().fail(format!("{line:?} was answered with {status}: {detail}"));
+                }
+                return Some(Reply { answer, sent });
+            }
+            self.book().counts.retries += 1;
+            self.pause();
+        }
+        self.book().counts.unknown += 1;
+        None
+    }
+
+    /// As [`Worker::call`], but a refusal is `None` too.
+    pub fn succeeds(&mut self, line: &str, body: &str) -> Option<Reply> {
+        self.call(line, body).filter(|it| it.answer.status < 300)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_of_work_that_never_happened_is_a_failure() {
+        let mut book = Book::new(1);
+        let has_failure =
+            |book: &Book| book.report().failures.contains(&"there were no acks".into());
+        assert!(has_failure(&book));
+        book.counts.acks = 1;
+        assert!(!has_failure(&book));
+    }
+}
