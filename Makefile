@@ -9,7 +9,7 @@ SHELL := bash
 MAKEFLAGS += --no-print-directory
 
 # $(call need,PROGRAMS) stops make if any is missing, and names the Debian packages. It expands to nothing.
-need = $(call lack,$(strip $(foreach it,$(1),$(if $(shell command -v $(it)),,$(it)))))
+need = $(call lack,$(strip $(foreach it,$(1),$(if $(shell PATH="$$PATH:/usr/sbin"; command -v $(it)),,$(it)))))
 lack = $(if $(1),$(error `make $(MAKECMDGOALS)` needs $(1). Install $(sort $(foreach it,$(1),$(or $(package.$(it)),$(it))))))
 package.cargo := rustup
 package.cc := gcc
@@ -183,8 +183,8 @@ bench-programs:
 # ---- Prove ----
 
 # The tests that run outside programs, and those programs. The full disk also needs root or user namespaces.
-EXTERNAL_TESTS := full_disk:: monitoring:: raw_client:: readme::
-EXTERNAL_TOOLS := curl jq mount nsenter prometheus promtool python3 unshare
+EXTERNAL_TESTS := full_disk:: monitoring:: proxies:: raw_client:: readme::
+EXTERNAL_TOOLS := curl haproxy jq mount nginx nsenter prometheus promtool python3 unshare
 
 .PHONY: test
 test: pure ## Run the tests that need only Rust, make and a C compiler, and check that the core builds without std
@@ -193,7 +193,7 @@ test: pure ## Run the tests that need only Rust, make and a C compiler, and chec
 
 # These two choose the same packages and features as `make test`, so they use its build.
 .PHONY: test-external
-test-external: ## Run the other tests, and make compat (needs curl, jq, prometheus, python3, and root or user namespaces)
+test-external: ## Run the other tests, and make compat (needs curl, haproxy, jq, nginx, prometheus, python3, and root or user namespaces)
 	$(call need,$(EXTERNAL_TOOLS))
 	$(CARGO) test --workspace --all-features --tests -- $(EXTERNAL_TESTS)
 	$(MAKE) compat

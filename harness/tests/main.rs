@@ -21,6 +21,7 @@ mod nodes;
 mod outages;
 mod pages;
 mod processes;
+mod proxies;
 mod queue_tool;
 mod queues;
 mod raw_client;

@@ -1,0 +1,127 @@
+//! Runs a proxy with its file from `deploy/proxy`. Only the addresses are replaced.
+
+use super::{ROOT, TIMEOUT};
+use crate::common::program;
+use harness::cluster::http::Http;
+use harness::cluster::launch::Launch;
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::Child;
+use std::time::{Duration, Instant};
+
+/// The addresses in the files: the proxy's, then the nodes'.
+const ADDRESSES: [&str; 4] =
+    ["127.0.0.1:8480", "127.0.0.1:7480", "127.0.0.1:7481", "127.0.0.1:7482"];
+
+/// Takes the place of `/etc/nginx/nginx.conf`: one process that keeps its user and writes only to its own directory.
+const NGINX_MAIN: &str = "daemon off; master_process off; pid nginx.pid; events {}
+http {
+    access_log off;
+    client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp;
+    uwsgi_temp_path temp; scgi_temp_path temp;
+    include tercet.conf;
+}";
+
+#[derive(Clone, Copy, Debug)]
+pub enum Kind {
+    Nginx,
+    Haproxy,
+}
+
+impl Kind {
+    pub fn program(self) -> &'static str {
+        match self {
+            Kind::Nginx => "nginx",
+            Kind::Haproxy => "haproxy",
+        }
+    }
+
+    /// Debian installs both in `/usr/sbin`, which an ordinary user's `PATH` lacks.
+    fn path(self) -> PathBuf {
+        let dirs = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
+        let mut paths = std::env::split_paths(&dirs).map(|dir| dir.join(self.program()));
+        paths.find(|it| it.is_file()).unwrap_or_else(|| panic!("install {}", self.program()))
+    }
+}
+
+/// A running proxy. Dropping it ends the process.
+pub struct Proxy {
+    pub address: SocketAddr,
+    child: Child,
+    dir: PathBuf,
+    _reserved: OwnedFd,
+}
+
+impl Proxy {
+    pub fn start(kind: Kind, test: &str, nodes: &[SocketAddr]) -> Proxy {
+        let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
+        // It exists only after a run that was killed.
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir_all(&dir).expect("the directory is made");
+        let write = |name: &str, text: &str| {
+            fs::write(dir.join(name), text).expect("the file is written");
+            dir.join(name).display().to_string()
+        };
+        let (reserved, address) = reserve_port();
+        let addresses = [&[address], nodes].concat();
+        let arguments = match kind {
+            Kind::Nginx => {
+                write("tercet.conf", &configuration("nginx.conf", &addresses));
+                let (main, prefix) = (write("nginx.conf", NGINX_MAIN), dir.display().to_string());
+                ["-e", "stderr", "-p", &prefix, "-c", &main].map(String::from).to_vec()
+            }
+            Kind::Haproxy => {
+                let file = write("haproxy.cfg", &configuration("haproxy.cfg", &addresses));
+                ["-db", "-n", "200", "-f", &file].map(String::from).to_vec()
+            }
+        };
+        let launch =
+            Launch { program: kind.path(), arguments, log: dir.join("log"), cpus: Vec::new() };
+        let child = launch.start(Some(&program("tercet-bench"))).expect("the proxy starts");
+        let mut proxy = Proxy { address, child, dir, _reserved: reserved };
+        let deadline = Instant::now() + TIMEOUT;
+        while TcpStream::connect(address).is_err() {
+            let ended = proxy.child.try_wait().expect("it is our child");
+            assert!(ended.is_none() && Instant::now() < deadline, "{kind:?} does not listen");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        proxy
+    }
+
+    pub fn connect(&self) -> Http {
+        Http::connect(self.address, TIMEOUT).expect("the proxy listens")
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        // The test runner shows this only if the test fails.
+        println!("{}", fs::read_to_string(self.dir.join("log")).unwrap_or_default());
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+fn configuration(file: &str, addresses: &[SocketAddr]) -> String {
+    assert_eq!(addresses.len(), ADDRESSES.len());
+    let text = fs::read_to_string(format!("{ROOT}/deploy/proxy/{file}")).expect("it exists");
+    ADDRESSES.iter().zip(addresses).fold(text, |text, (old, new)| {
+        assert_eq!(text.matches(old).count(), 1, "{old} in {file}");
+        text.replace(old, &new.to_string())
+    })
+}
+
+/// Binds a port without listening. The proxy can listen there, but no other test is given the port.
+fn reserve_port() -> (OwnedFd, SocketAddr) {
+    let socket =
+        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None);
+    let socket = socket.expect("a socket is made");
+    net::sockopt::set_socket_reuseaddr(&socket, true).expect("the option exists");
+    net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port is free");
+    let address = net::getsockname(&socket).expect("it is bound");
+    (socket, address.try_into().expect("it is an IP address"))
+}
