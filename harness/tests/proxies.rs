@@ -28,7 +28,10 @@ fn the_recipes_work_through_haproxy_while_a_node_dies() {
 
 fn serves_three_nodes(kind: Kind) {
     let name = format!("proxy-{}", kind.program());
-    let config = ClusterConfig { shards: Some(3), ..three_nodes(&name) };
+    // With the default timeouts, a loaded machine causes constant elections.
+    let flags = ["--election-timeout-min-ms=600", "--election-timeout-max-ms=1200"];
+    let flags = flags.map(String::from).into();
+    let config = ClusterConfig { shards: Some(3), flags, ..three_nodes(&name) };
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let nodes: Vec<_> = cluster.nodes().iter().map(|it| it.http).collect();
     let proxy = Proxy::start(kind, &format!("{name}-files"), &nodes);

@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, suppress
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException
-from urllib.parse import unquote
 
 from lock import Lock, hold
 from retry import RETRIED, Api, Refused, escape
@@ -30,7 +29,7 @@ class Leader:
 
 
 def campaign(api: Api, name: str, identity: str, ttl: float = 10) -> AbstractContextManager[Lock]:
-    """Waits to be elected, and resigns after the block. `identity` has at most 96 bytes."""
+    """Waits to be elected, and resigns after the block. `identity` is up to 45 bytes without spaces or `%`."""
     return hold(api, name, ttl, note=identity)
 
 
@@ -61,5 +60,5 @@ def _watch(api: Api, name: str) -> Iterator[Leader | None]:
                 event = line[6:].strip()
             elif line.startswith(b"data:") and line.endswith(b"\n") and event == b"lock":
                 held = json.loads(line[5:])["held"]
-                # A node prefixes the notes of HTTP callers.
-                yield Leader(unquote(held[0]["note"]).removeprefix("http "), int(held[0]["fence"])) if held else None
+                # A node puts its own words before the caller's note.
+                yield Leader(held[0]["note"].split()[-1], int(held[0]["fence"])) if held else None
