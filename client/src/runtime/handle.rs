@@ -19,7 +19,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use wire::message::QueueSend;
+use wire::message::{QueueSend, QueueSendKeyed};
 
 /// What users hold, in one way or another. The last one to go ends the client.
 pub(crate) struct Handle {
@@ -298,7 +298,9 @@ fn check(op: &Op) -> Result<(), Error> {
     // The cheap bound comes first: nearly every request is far smaller.
     let payload = if op.bytes() > VALUE_BYTES_MAX { op.value_bytes() } else { 0 };
     // Drafts are measured where they are made: the largest payload fits with all that is said of it.
-    if payload > VALUE_BYTES_MAX && op.facts().kind() != QueueSend::KIND {
+    if payload > VALUE_BYTES_MAX
+        && !matches!(op.facts().kind(), QueueSend::KIND | QueueSendKeyed::KIND)
+    {
         return invalid(format!(
             "the value must have at most {VALUE_BYTES_MAX} bytes; got {payload}. Store it elsewhere and keep a reference"
         ));

@@ -41,9 +41,9 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/queues/{topic}/pop",
             "pop",
-            "Receives messages. They are hidden from other consumers until an ack, a nack, a \
-             reject or their visibility timeout. With Accept: application/octet-stream, the \
-             response is one raw payload.",
+            "Receives the most urgent messages of all partitions, up to 1 MiB. They are hidden \
+             from other consumers until an ack, a nack, a reject or their visibility timeout. \
+             With Accept: application/octet-stream, the response is one raw payload.",
             pop,
         )
         .leads_to(
@@ -249,13 +249,12 @@ async fn push(ask: Ask, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Probl
         );
         return Err(Problem::of(wire::Code::TooLarge, why));
     }
-    let messages = (0u32..).zip(drafts).map(|(place, (payload, mut draft))| {
-        let of_key =
-            ask.fingerprint.map(|print| Label::of(&[&print[..], &place.to_be_bytes()].concat()));
-        draft.dedup = draft.dedup.filter(|id| !id.0.is_empty()).or(of_key);
-        push.outgoing(payload, draft)
-    });
-    let results = ask.gateway.topic(&push.topic.0).await?.send_all(messages).await?;
+    let messages = drafts.into_iter().map(|(payload, draft)| push.outgoing(payload, draft));
+    let topic = ask.gateway.topic(&push.topic.0).await?;
+    let results = match ask.fingerprint {
+        Some(key) => topic.send_all_once(key, messages).await?,
+        None => topic.send_all(messages).await?,
+    };
     let queued = results.iter().map(|result| {
         let sent = result.as_ref().ok()?;
         Some(Queued { id: MessageId(sent.id), duplicate: sent.fate != Fate::Queued })

@@ -189,7 +189,8 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
         0x39 QueueShow<'a> "show queue": level 12, reads -> QueueRows {
             /// The cursor returned with the previous page of consumers, groups, schedules or transitions; 0 = start at the
             /// beginning. Add up a consumer's tallies across pages. A tally of 0 messages means that the leader has changed:
-            /// discard the tallies before it.
+            /// discard the tallies before it. For priorities, a cursor above 0 counts only the messages that can be delivered now,
+            /// up to that many per priority. Release 3e211d3 ignores that.
             cursor: u64 = 0,
             /// The report: 0 = the queue's `QueueState`, 1 = a `Tally` per priority, 2 = a `Tally` per consumer, 3 = a `Tally` per
             /// group, 4 = each `Schedule`, 5 = each `Transition`, 6 = the namespace's `Quota`.
@@ -273,6 +274,24 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             namespace: bytes in (0..=NAME_BYTES_MAX) = b"billing",
             /// A `Quota` row; empty = remove the quota.
             quota: bytes = b"",
+        }
+
+        /// Like [`QueueSend`], but keeps a batch of deduplicated messages in one partition. A message without a group whose
+        /// deduplication id starts with `prefix` is routed by `key` instead of that id. If `key` is a remembered deduplication id,
+        /// such a message is never queued: it is a duplicate, or else reported as moved, to be sent with [`QueueSend`].
+        0x3f QueueSendKeyed<'a> "send keyed batch to queue": level 15 -> QueueRows {
+            /// The identity of this call, which makes retries safe.
+            call: call = call(41, 40),
+            /// The version of the topic policy that was used to choose the partition; 0 = do not check.
+            version: u64 = 70,
+            /// The name of the queue or partition.
+            name: name = b"mail",
+            /// The common prefix of the deduplication ids of the messages that stay together.
+            prefix: bytes in (0..=LABEL_BYTES_MAX) = b"order-7/",
+            /// The routing key, which must not be empty: the deduplication id of the first of those messages.
+            key: bytes in (0..=LABEL_BYTES_MAX) = b"order-7/0",
+            /// The messages, as one `Draft` row each.
+            drafts: bytes = &rows::example_draft(),
         }
     }
 

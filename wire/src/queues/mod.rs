@@ -241,7 +241,7 @@ row::rows! {
         number: u64,
         /// The number of messages.
         messages: u64,
-        /// The age of a consumer's oldest message, or of a group's first waiting message, in milliseconds.
+        /// The age of a consumer's oldest message, or of the next deliverable one of a priority or first waiting one of a group, in milliseconds.
         oldest_ms: u64,
         /// The recent dwell time of a group's messages, in microseconds.
         dwell_us: u64,
@@ -309,6 +309,11 @@ impl<'a> Draft<'a> {
     /// used.
     pub fn key(&self) -> &'a [u8] {
         if self.group.is_empty() { self.dedup } else { self.group }
+    }
+
+    /// Returns whether the message is routed by the key of a keyed batch whose deduplication ids have this prefix.
+    pub fn follows_batch_key(&self, prefix: &[u8]) -> bool {
+        self.group.is_empty() && !self.dedup.is_empty() && self.dedup.starts_with(prefix)
     }
 
     /// Returns the immutable part of the message, with `first` as its original id.

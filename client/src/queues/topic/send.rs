@@ -9,9 +9,10 @@ use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use wire::limits::{SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
-use wire::message::QueueSend;
-use wire::queues::{Receipt, Row, partition};
+use wire::message::{QueueSend, QueueSendKeyed};
+use wire::queues::{Draft, Receipt, Row, partition};
 use wire::{Call, Code};
 
 const SEND: &str = "send to queue";
@@ -31,6 +32,16 @@ struct Sending {
     messages: Vec<Outgoing>,
     /// By each message's place. None: no partition took it yet.
     results: Vec<Option<Result<Sent, Error>>>,
+    /// None: each message is routed by its own key.
+    batch: Option<BatchKey>,
+}
+
+/// The routing key that the ungrouped messages of [`Topic::send_all_once`] share.
+struct BatchKey {
+    /// The prefix of their deduplication ids.
+    prefix: Vec<u8>,
+    /// The deduplication id of the first one, which therefore goes where it would go alone.
+    key: Vec<u8>,
 }
 
 /// For some partitions, the places of the messages that go there.
@@ -63,11 +74,45 @@ impl Topic {
         &self,
         messages: impl IntoIterator<Item = M>,
     ) -> Operation<Vec<Result<Sent, Error>>> {
-        let messages: Vec<Outgoing> = messages.into_iter().map(Into::into).collect();
+        self.send_batch(messages.into_iter().map(Into::into).collect(), None)
+    }
+
+    /// Like `send_all`, but a repetition with the same `key` and messages queues nothing within the
+    /// policy's `dedup_ms`, and returns the same ids. The key has at most 124 bytes.
+    ///
+    /// Each message without a deduplication id gets one from the key and its position. From feature
+    /// level 15 on, those that also have no group go to one partition and keep their order.
+    pub fn send_all_once<M: Into<Outgoing>>(
+        &self,
+        key: impl Into<Vec<u8>>,
+        messages: impl IntoIterator<Item = M>,
+    ) -> Operation<Vec<Result<Sent, Error>>> {
+        let prefix = key.into();
+        let identify = |(position, message): (u32, M)| {
+            let message: Outgoing = message.into();
+            match message.draft().dedup {
+                [] => message.dedup([&prefix[..], &position.to_be_bytes()].concat()),
+                _ => message,
+            }
+        };
+        let messages: Vec<_> = (0..).zip(messages).map(identify).collect();
+        let mut together =
+            messages.iter().map(Outgoing::draft).filter(|it| it.follows_batch_key(&prefix));
+        // A single message needs no shared key.
+        let key = together.next().zip(together.next()).map(|(first, _)| first.dedup.to_vec());
+        self.send_batch(messages, key.map(|key| BatchKey { prefix, key }))
+    }
+
+    fn send_batch(
+        &self,
+        messages: Vec<Outgoing>,
+        batch: Option<BatchKey>,
+    ) -> Operation<Vec<Result<Sent, Error>>> {
         let steps = self.steps(|topic| async move {
             topic.vet(&messages)?;
             let known = topic.known().await?;
-            let mut sending = Sending { topic, results: vec![None; messages.len()], messages };
+            let mut sending =
+                Sending { topic, results: vec![None; messages.len()], messages, batch };
             let stopped = sending.run(known).await.err();
             let results =
                 sending.results.into_iter().map(|it| it.or_else(|| stopped.clone().map(Err)));
@@ -107,7 +152,7 @@ impl Sending {
         for tried in 0..POLICY_CHANGES_MAX {
             let (mut round, mut behind) = (Round::new(), Vec::new());
             for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
-                round.entry(self.messages[at].first(&known.policy, turn)).or_default().push(at);
+                round.entry(self.first(at, &known, turn)).or_default().push(at);
             }
             while !round.is_empty() {
                 round = self.round(round, &known, &mut behind).await;
@@ -124,6 +169,35 @@ impl Sending {
         Err(self.topic.refused(SEND, 0, Code::TopicChanged))
     }
 
+    /// The batch's key, if the message at this position is routed by it.
+    fn batch_of(&self, at: usize) -> Option<&BatchKey> {
+        self.batch.as_ref().filter(|it| self.messages[at].draft().follows_batch_key(&it.prefix))
+    }
+
+    /// The partition that a message is sent to first.
+    fn first(&self, at: usize, known: &Known, turn: u64) -> u32 {
+        match self.batch_of(at) {
+            Some(batch) => partition::first(&batch.key, &known.policy),
+            None => self.messages[at].first(&known.policy, turn),
+        }
+    }
+
+    /// Whether a reply means that the batch's messages must be routed by their own ids: the shard is below feature level 15, or
+    /// it has the first of them from an earlier attempt, which may have been made below that level.
+    fn must_spread(&self, places: &[usize], receipts: &Result<Vec<Receipt>, Error>) -> bool {
+        let Some(row) = places.iter().position(|at| self.batch_of(*at).is_some()) else {
+            return false;
+        };
+        let is_first = |draft: Draft<'_>| self.batch.iter().any(|it| it.key == draft.dedup);
+        match receipts {
+            Ok(all) => {
+                all[row].fate() == Some(SendStatus::Duplicate)
+                    && is_first(self.messages[places[row]].draft())
+            }
+            Err(error) => matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind)),
+        }
+    }
+
     /// Sends to some partitions at once. Gives where the messages go that have moved, and notes who lacks the policy.
     async fn round(&mut self, round: Round, known: &Known, behind: &mut Vec<u32>) -> Round {
         let calls: Vec<_> =
@@ -135,11 +209,21 @@ impl Sending {
                 behind.push(partition);
                 continue;
             }
+            let spreads = self.must_spread(&places, &receipts);
             for (row, at) in places.into_iter().enumerate() {
-                self.results[at] = match receipts.as_ref().map(|all| (all[row].id, all[row].fate()))
-                {
+                let receipt = receipts.as_ref().map(|all| (all[row].id, all[row].fate()));
+                let (own_key, batch) = (self.messages[at].draft().key(), self.batch_of(at));
+                self.results[at] = match receipt {
+                    Ok((_, Some(SendStatus::Moved))) | Err(_) if spreads && batch.is_some() => {
+                        moved.entry(partition::first(own_key, &known.policy)).or_default().push(at);
+                        None
+                    }
+                    Err(_) if spreads => {
+                        moved.entry(partition).or_default().push(at);
+                        None
+                    }
                     Ok((_, Some(SendStatus::Moved))) => {
-                        let key = self.messages[at].draft().key();
+                        let key = batch.map_or(own_key, |it| &it.key);
                         if let Some(next) = partition::next(key, &known.policy, partition) {
                             moved.entry(next).or_default().push(at);
                         }
@@ -155,6 +239,9 @@ impl Sending {
                     Err(error) => Some(Err(error.clone())),
                 };
             }
+            if spreads {
+                self.batch = None;
+            }
         }
         moved
     }
@@ -162,12 +249,14 @@ impl Sending {
     fn call(&self, partition: u32, places: &[usize], known: &Known) -> Pending<Page> {
         let (name, mut drafts) = (&self.topic.partition(partition), Vec::new());
         places.iter().for_each(|at| self.messages[*at].draft().write(&mut drafts));
-        self.topic.ask(QueueSend {
-            call: Call::NONE,
-            version: known.version,
-            name,
-            drafts: &drafts,
-        })
+        let (call, version, drafts) = (Call::NONE, known.version, &drafts);
+        let Some(BatchKey { prefix, key }) = places.iter().find_map(|at| self.batch_of(*at)) else {
+            return self.topic.ask(QueueSend { call, version, name, drafts });
+        };
+        let op = Op::new(QueueSendKeyed { call, version, name, prefix, key, drafts });
+        self.topic
+            .handle
+            .call(op.at_present_level(), Duration::ZERO, None, |_, it| it.map(Page::of))
     }
 }
 

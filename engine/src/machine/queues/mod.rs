@@ -322,7 +322,8 @@ impl Queues {
                     turn,
                 );
             }
-            QueueRequest::QueueSend(it) => self.send(ledger, it, turn),
+            QueueRequest::QueueSend(it) => self.send(ledger, it, None, turn),
+            QueueRequest::QueueSendKeyed(it) => self.send_keyed(ledger, it, turn),
             QueueRequest::QueueSettle(it) => self.settle(ledger, asked.session, it, turn),
             QueueRequest::QueueChange(it) => self.change(ledger, it, turn),
             QueueRequest::QueueConfigure(it) => self.configure(ledger, it, turn).map(done),

@@ -13,8 +13,17 @@ use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use wire::Code;
 use wire::limits::SEND_MESSAGES_MAX;
-use wire::message::{QueuePush, QueueSend};
+use wire::message::{QueuePush, QueueSend, QueueSendKeyed};
 use wire::queues::{Draft, Event, Fate, Receipt, Row, Side, Unique};
+
+/// The routing of a keyed batch.
+pub(super) struct BatchKey<'a> {
+    prefix: &'a [u8],
+    key: &'a [u8],
+    /// The partition accepted the batch's first message before this request. If it lacks one of the others, that attempt was made
+    /// below level 15, and routed each message by its own id.
+    is_retry: bool,
+}
 
 impl Queues {
     /// Appends a message that says nothing but its priority. Gives its id.
@@ -51,21 +60,39 @@ impl Queues {
         self.vet_room(push.name, queue, pushed)
     }
 
+    /// Appends several messages, of which some share a routing key.
+    pub(super) fn send_keyed(
+        &mut self,
+        ledger: &mut Ledger,
+        send: &QueueSendKeyed<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Result<Outcome, Code> {
+        let &QueueSendKeyed { call, version, name, prefix, key, drafts } = send;
+        if key.is_empty() {
+            return Err(Code::BadMessage);
+        }
+        let recall = |queue| self.recall(ledger.clock(), queue, MemoKind::Dedup, key);
+        let is_retry = self.queues.find(name).and_then(recall).is_some() && recognises_retries();
+        let batch = Some(&BatchKey { prefix, key, is_retry });
+        self.send(ledger, &QueueSend { call, version, name, drafts }, batch, turn)
+    }
+
     /// Appends several messages.
     pub(super) fn send(
         &mut self,
         ledger: &mut Ledger,
         send: &QueueSend<'_>,
+        batch: Option<&BatchKey<'_>>,
         turn: &mut Turn<'_>,
     ) -> Result<Outcome, Code> {
         warm_rows(send.drafts);
         let found = self.find_called(send.name, Side::Live).ok();
-        let count = self.vet_send(ledger, send, found, &mut Pushed::default());
+        let count = self.vet_send(ledger, send, batch, found, &mut Pushed::default());
         let count = count.inspect_err(|code| self.forget_refused(ledger, send, found, *code))?;
         let queue = found.unwrap_or_else(|| self.queue(send.name, Side::Live));
         let receipts = self.gather(|queues, receipts| {
             for draft in Draft::each(send.drafts).flatten() {
-                let (fate, id) = queues.admit(ledger, queue, &draft);
+                let (fate, id) = queues.admit(ledger, queue, &draft, batch);
                 receipts.push(Receipt { id, number: fate.number().into() });
             }
         });
@@ -79,6 +106,7 @@ impl Queues {
         &self,
         ledger: &Ledger,
         send: &QueueSend<'_>,
+        batch: Option<&BatchKey<'_>>,
         queue: Option<u32>,
         pushed: &mut Pushed,
     ) -> Result<usize, Code> {
@@ -105,16 +133,20 @@ impl Queues {
         self.vet_room(send.name, queue, pushed).map(|()| count).or_else(|full| {
             // What is not queued needs no room: a producer that asks again learns that it was taken.
             let (queue, mut needed) = (queue.ok_or(full)?, before);
-            let drafts = Draft::each(send.drafts).flatten();
-            drafts
-                .filter(|it| self.fate(ledger, queue, it).0 == Fate::Queued)
-                .for_each(|it| needed.add(&it));
-            let needs = needed.count > before.count;
-            if needs {
-                self.vet_room(send.name, Some(queue), &needed).map(|()| count)
-            } else {
-                Ok(count)
+            let mut remembers = false;
+            for draft in Draft::each(send.drafts).flatten() {
+                match self.fate(ledger, queue, &draft, batch).0 {
+                    Fate::Queued => needed.add(&draft),
+                    Fate::Coalesced => remembers |= remembers_coalesced(ledger, &draft),
+                    Fate::Duplicate | Fate::Moved | Fate::Refused => {}
+                }
             }
+            if needed.count > before.count {
+                self.vet_room(send.name, Some(queue), &needed)?;
+            } else if remembers && !self.is_batch {
+                self.vet_memory(Some(queue))?;
+            }
+            Ok(count)
         })
     }
 
@@ -126,10 +158,10 @@ impl Queues {
         pushed: &mut Pushed,
     ) -> Result<(), Code> {
         let queue = self.queues.find(send.name);
-        self.vet_send(ledger, send, queue, pushed)?;
+        self.vet_send(ledger, send, None, queue, pushed)?;
         let Some(queue) = queue else { return Ok(()) };
         Draft::each(send.drafts).flatten().try_for_each(|it| {
-            match self.fate(ledger, queue, &it).0 {
+            match self.fate(ledger, queue, &it, None).0 {
                 Fate::Moved => Err(Code::TopicChanged),
                 Fate::Refused => Err(Code::NotUnique),
                 Fate::Queued | Fate::Duplicate | Fate::Coalesced => Ok(()),
@@ -139,14 +171,24 @@ impl Queues {
 
     /// What would become of a message, and the id of the one that it meets, or 0.
     #[inline]
-    fn fate(&self, ledger: &Ledger, queue: u32, draft: &Draft<'_>) -> (Fate, u64) {
+    fn fate(
+        &self,
+        ledger: &Ledger,
+        queue: u32,
+        draft: &Draft<'_>,
+        batch: Option<&BatchKey<'_>>,
+    ) -> (Fate, u64) {
         if draft.key().is_empty() {
             return (Fate::Queued, 0);
         }
         if let Some(id) = self.recall(ledger.clock(), queue, MemoKind::Dedup, draft.dedup) {
             return (Fate::Duplicate, id);
         }
-        if !self.is_batch && self.is_stray(queue, draft.key()) && !self.holds(queue, draft.group) {
+        if batch.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
+            return (Fate::Moved, 0);
+        }
+        let key = routing_key(draft, batch);
+        if !self.is_batch && self.is_stray(queue, key) && !self.holds(queue, draft.group) {
             return (Fate::Moved, 0);
         }
         match (draft.unique, self.queued_beside(queue, draft)) {
@@ -176,9 +218,19 @@ impl Queues {
         self.dossiers.find(&last).is_none_or(|it| self.dossiers[it].delivery == 0).then_some(last)
     }
 
-    fn admit(&mut self, ledger: &mut Ledger, queue: u32, draft: &Draft<'_>) -> (Fate, u64) {
-        let (fate, met) = self.fate(ledger, queue, draft);
+    fn admit(
+        &mut self,
+        ledger: &mut Ledger,
+        queue: u32,
+        draft: &Draft<'_>,
+        batch: Option<&BatchKey<'_>>,
+    ) -> (Fate, u64) {
+        let (fate, met) = self.fate(ledger, queue, draft, batch);
         if fate != Fate::Queued {
+            if fate == Fate::Coalesced && remembers_coalesced(ledger, draft) {
+                self.remember_push(ledger, queue, draft.dedup, met);
+                self.note_key(ledger, queue, draft.key());
+            }
             self.total(queue, |it| it.duplicates += u64::from(fate == Fate::Duplicate));
             return (fate, met);
         }
@@ -188,7 +240,7 @@ impl Queues {
         }
         if !draft.key().is_empty() {
             self.remember_push(ledger, queue, draft.dedup, id);
-            self.note_key(ledger, queue, draft.key());
+            self.note_key(ledger, queue, routing_key(draft, batch));
         }
         (fate, id)
     }
@@ -240,6 +292,25 @@ impl Rare {
     pub(super) fn of_inline(inline: Box<[u8]>) -> Box<Rare> {
         Box::new(Rare { inline, ..Rare::default() })
     }
+}
+
+/// The key that decides whether a message belongs to a partition.
+#[inline]
+fn routing_key<'a>(draft: &Draft<'a>, batch: Option<&BatchKey<'a>>) -> &'a [u8] {
+    let batch = batch.filter(|it| draft.follows_batch_key(it.prefix));
+    batch.filter(|_| !mutant::on(Mutant::KeyedBatchSplits)).map_or(draft.key(), |it| it.key)
+}
+
+/// A keyed batch that an earlier attempt spread over the partitions is not queued again.
+fn recognises_retries() -> bool {
+    !mutant::on(Mutant::SpreadBatchQueuedAgain)
+}
+
+/// A coalesced message's deduplication id stands for the message that it met, so a retry queues nothing after that one is gone.
+fn remembers_coalesced(ledger: &Ledger, draft: &Draft<'_>) -> bool {
+    ledger.level() >= Level::GATEWAYS
+        && !draft.dedup.is_empty()
+        && !mutant::on(Mutant::CoalescedForgotten)
 }
 
 /// A deduplication id is remembered only with its message.

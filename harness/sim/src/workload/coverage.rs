@@ -118,6 +118,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("send to queue", &["Queued", "Duplicate", "Coalesced", "Refused", "Moved"]),
     ("send to queue", &["queue-full", "namespace-full", "topic-behind"]),
     ("send to queue", &["queue-memory", "queue-disk"]),
+    ("send keyed batch to queue", &["Queued", "Duplicate", "Moved"]),
     ("receive from queue", &["none", "one", "several", "queue-empty"]),
     ("ack or nack in queue", &["done", "not-consumer", "stale-delivery", "message-unknown"]),
     ("modify messages in queue", &["done"]),

@@ -15,7 +15,7 @@ use crate::time::Time;
 use deliveries::Deliveries;
 use lost_pages::Inquiry;
 use schedules::QueueDuties;
-use wire::message::{CacheBatch, CacheRequest, LockGuarded, QueuePush, QueueRequest, QueueSend};
+use wire::message::{CacheBatch, CacheRequest, LockGuarded, QueuePush, QueueRequest, QueueSend, QueueSendKeyed};
 use wire::peer::PageMissing;
 use wire::{Code, Kind, Request};
 
@@ -43,10 +43,18 @@ impl Queues {
         if let Request::Queue(QueueRequest::QueueSchedule(it)) = request {
             return schedules::refuses_schedule(replica, step, proposal.caller, it);
         }
+        let kind = match request {
+            Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
+            _ => proposal.kind,
+        };
         let may_push = matches!(
-            proposal.kind,
-            QueuePush::KIND | QueueSend::KIND | CacheBatch::KIND | LockGuarded::KIND
-        ) || matches!(request, Request::Cache(CacheRequest::CacheOnce(it)) if matches!(Kind(it.kind), CacheBatch::KIND | LockGuarded::KIND));
+            kind,
+            QueuePush::KIND
+                | QueueSend::KIND
+                | QueueSendKeyed::KIND
+                | CacheBatch::KIND
+                | LockGuarded::KIND
+        );
         let refuses = may_push && replica.is_swamped(step.shared.queue_share.pages_bytes);
         if refuses {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));

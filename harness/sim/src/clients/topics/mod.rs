@@ -5,6 +5,7 @@
 pub(crate) mod driver;
 mod encoded;
 mod generator;
+mod keyed;
 mod roles;
 
 use crate::Options;

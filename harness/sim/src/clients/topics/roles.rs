@@ -3,6 +3,7 @@
 use super::driver::TopicClient;
 use super::encoded::Encoded;
 use super::generator::{self, GROUPS};
+use super::keyed::KeyedBatch;
 use crate::model::topics::partition::Partition;
 use crate::workload::topics::{Place, READER, TICKS, TOPICS, receipt, rows};
 use client::core::{Ask, Finished, Outcome, Reply};
@@ -44,9 +45,11 @@ pub(crate) struct Mind {
     /// How many payloads it made.
     pub made: u64,
     /// The version and the policy of each topic, as it was told last.
-    known: [Option<(u64, Policy)>; TOPICS.len()],
+    pub known: [Option<(u64, Policy)>; TOPICS.len()],
     /// Drafts with a deduplication id, whatever came of them.
     sent: [Vec<Vec<u8>>; TOPICS.len()],
+    /// The last keyed batch of each topic, whatever came of it.
+    pub batches: [Option<KeyedBatch>; TOPICS.len()],
     /// Deliveries, and when they are settled. They outlive its session.
     held: Vec<(Time, Place, Vec<Receipt>)>,
     /// Partitions that had no strays, under which version.
@@ -69,6 +72,9 @@ impl TopicClient {
         };
         let place = Place(topic, self.chance.u32(..known.1.partitions));
         match (self.role, self.now.0 / 1_000_000 / self.habits.tide_millis % 4) {
+            (Role::Producer, 0..=2) if self.chance.u32(..12) == 0 => {
+                self.produce_keyed(topic, known)
+            }
             (Role::Producer, 0..=2) if self.chance.bool() => self.produce(place, known),
             (Role::Consumer, 1..) => self.consume(place),
             (Role::Operator, _) if self.chance.u32(..30) == 0 => self.set_quota(shards),
@@ -259,7 +265,7 @@ impl TopicClient {
         self.ask_in(shard, QueueQuota { call: CALL, namespace: b"topic", quota });
     }
 
-    fn show(&mut self, place: Place) {
+    pub fn show(&mut self, place: Place) {
         self.ask(QueueShow { cursor: 0, shown: QueueReport::Standing, name: &place.name() });
     }
 
@@ -356,6 +362,7 @@ impl TopicClient {
         };
         match request {
             QueueRequest::QueueSend(it) => self.follow_moved(place, &it, rows),
+            QueueRequest::QueueSendKeyed(it) => self.follow_moved_batch(place, &it, rows),
             QueueRequest::QueueShow(_) => {
                 Standing::each(rows).flatten().for_each(|it| self.on_standing(place, &it))
             }

@@ -110,7 +110,7 @@ impl TopicModel {
             }
         }
         for (place, it) in &mut self.partitions {
-            it.room = Room::of(&self.shadow, &place.name());
+            (it.room, it.level) = (Room::of(&self.shadow, &place.name()), self.shadow.level());
             // A deletion takes them along.
             if matches!(entry.header.kind, QueueConfigure::KIND | kind::MAIL) {
                 read_transitions(&self.shadow, it);

@@ -3,6 +3,7 @@
 use super::capacity::Room;
 use crate::model::Id;
 use crate::workload::topics::Place;
+use engine::level::Level;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::message::QueueReceive;
@@ -80,6 +81,7 @@ pub(crate) type Receive = ((Id, u64), QueueReceive<'static>);
 pub(crate) struct Partition {
     pub place: Place,
     pub now: u64,
+    pub level: Level,
     pub incarnation: u64,
     pub version: u64,
     /// It takes no message until a change of its topic has ended.
@@ -139,6 +141,7 @@ impl Partition {
         Partition {
             place,
             now: 0,
+            level: Level::OLDEST,
             incarnation: 0,
             version: 0,
             is_held: false,

@@ -128,7 +128,9 @@ fn is_of_the_way(code: Code) -> bool {
 
 fn describe(request: &QueueRequest<'_>, receipt: Receipt) -> String {
     match (request, receipt.send_status(), Code::from_number(receipt.number as u16)) {
-        (QueueRequest::QueueSend(_), Some(fate), _) => format!("{fate:?}"),
+        (QueueRequest::QueueSend(_) | QueueRequest::QueueSendKeyed(_), Some(fate), _) => {
+            format!("{fate:?}")
+        }
         (QueueRequest::QueueSettle(_), _, Some(code)) => code.slug().into(),
         _ => "done".into(),
     }

@@ -4,10 +4,11 @@ use super::capacity::Room;
 use super::partition::{Message, NEVER, Partition, Schedule, State, millis};
 use super::transitions::Claims;
 use crate::workload::topics::TICKS;
+use engine::level::Level;
 use engine::machine::{Outcome, Strike};
 use wire::Code;
 use wire::message::{
-    QueueChange, QueueConfigure, QueueRequest, QueueSchedule, QueueSend, QueueSettle,
+    QueueChange, QueueConfigure, QueueRequest, QueueSchedule, QueueSendKeyed, QueueSettle,
 };
 use wire::queues::{
     Action, Draft, Event, MessageState, Policy, PolicyAction, Receipt, Row, SendStatus, Settlement,
@@ -18,26 +19,28 @@ use wire::queues::{
 const POSITION_SLACK_MS: u32 = 1_000;
 const DONE: Outcome = Outcome::Done { token: 0 };
 
+/// A message that is sent, and the key that decides its partition.
+struct Routed<'a> {
+    draft: Draft<'a>,
+    /// None: an earlier attempt of its keyed batch sent it by its own id, so it must be sent that way again.
+    key: Option<&'a [u8]>,
+}
+
+impl Routed<'_> {
+    fn each(drafts: &[u8]) -> Vec<Routed<'_>> {
+        Draft::each(drafts)
+            .flatten()
+            .map(|draft| Routed { draft, key: Some(draft.key()) })
+            .collect()
+    }
+}
+
 impl Partition {
     /// Why a request must be refused.
     pub fn refusal(&self, request: &QueueRequest<'_>) -> Option<Code> {
         match request {
-            QueueRequest::QueueSend(it)
-                if it.version > self.version || self.is_newer_than(it.version) =>
-            {
-                Some(Code::TopicBehind)
-            }
-            QueueRequest::QueueSend(it) => {
-                let drafts: Vec<_> = Draft::each(it.drafts)
-                    .flatten()
-                    .filter(|it| self.send_status(it).0 == SendStatus::Queued)
-                    .collect();
-                if self.is_held && !drafts.is_empty() {
-                    return Some(Code::Busy);
-                }
-                let waits = self.policy.when_full == WhenFull::Wait;
-                self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
-            }
+            QueueRequest::QueueSend(it) => self.send_refusal(it.version, &Routed::each(it.drafts)),
+            QueueRequest::QueueSendKeyed(it) => self.send_refusal(it.version, &self.keyed(it)),
             QueueRequest::QueueAck(it) => self.in_flight(it.id, it.delivery).err(),
             QueueRequest::QueueReceive(it) if it.wait_ms == 0 && !self.serves(it) => {
                 Some(Code::QueueEmpty)
@@ -98,7 +101,12 @@ impl Partition {
         claims: &mut Claims<'_>,
     ) -> Result<Option<Outcome>, String> {
         Ok(Some(match request {
-            QueueRequest::QueueSend(it) => Outcome::Receipts(self.send(it, claims)?[..].into()),
+            QueueRequest::QueueSend(it) => {
+                Outcome::Receipts(self.send(&Routed::each(it.drafts), claims)?[..].into())
+            }
+            QueueRequest::QueueSendKeyed(it) => {
+                Outcome::Receipts(self.send(&self.keyed(it), claims)?[..].into())
+            }
             QueueRequest::QueueSettle(it) => Outcome::Receipts(self.settle(it, claims)?[..].into()),
             QueueRequest::QueueChange(it) => {
                 Outcome::Receipts([self.change(it, claims)?][..].into())
@@ -142,15 +150,42 @@ impl Partition {
         }
     }
 
+    fn keyed<'a>(&self, send: &QueueSendKeyed<'a>) -> Vec<Routed<'a>> {
+        let mut all = Routed::each(send.drafts);
+        for it in &mut all {
+            if it.draft.group.is_empty() && it.draft.dedup.starts_with(send.prefix) {
+                it.key = Some(send.key).filter(|key| !self.seen.contains_key(*key));
+            }
+        }
+        all
+    }
+
+    fn send_refusal(&self, version: u64, all: &[Routed<'_>]) -> Option<Code> {
+        if version > self.version || self.is_newer_than(version) {
+            return Some(Code::TopicBehind);
+        }
+        let with = |status| all.iter().filter(move |it| self.send_status(it).0 == status);
+        let drafts: Vec<_> = with(SendStatus::Queued).map(|it| it.draft).collect();
+        if drafts.is_empty() {
+            let remembers = with(SendStatus::Coalesced).any(|it| !it.draft.dedup.is_empty());
+            return self.room.refuses_rows().filter(|_| remembers && self.level >= Level::GATEWAYS);
+        }
+        if self.is_held {
+            return Some(Code::Busy);
+        }
+        let waits = self.policy.when_full == WhenFull::Wait;
+        self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
+    }
+
     /// What becomes of a message, and the one that it meets.
-    fn send_status(&self, draft: &Draft<'_>) -> (SendStatus, Option<u64>) {
+    fn send_status(&self, Routed { draft, key }: &Routed<'_>) -> (SendStatus, Option<u64>) {
         let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
         let queued = last
             .filter(|it| it.delivery == 0 && it.id > self.groups[draft.group].doomed)
             .map(|it| it.id);
         match (self.seen.get(draft.dedup), draft.unique) {
             (Some((id, ..)), _) => (SendStatus::Duplicate, Some(*id)),
-            _ if self.has_moved(draft.key()) => (SendStatus::Moved, None),
+            _ if key.is_none_or(|key| self.has_moved(key)) => (SendStatus::Moved, None),
             (_, Unique::No) => (SendStatus::Queued, None),
             (_, Unique::Refuse) if queued.is_some() => (SendStatus::Refused, queued),
             (_, Unique::Coalesce) if queued.is_some() => (SendStatus::Coalesced, queued),
@@ -160,16 +195,22 @@ impl Partition {
 
     fn send(
         &mut self,
-        send: &QueueSend<'_>,
+        all: &[Routed<'_>],
         claims: &mut Claims<'_>,
     ) -> Result<Vec<Receipt>, String> {
-        let each = Draft::each(send.drafts).flatten().map(|draft| {
-            let (fate, met) = self.send_status(&draft);
+        let each = all.iter().map(|it| {
+            let (fate, met) = self.send_status(it);
             let id = if fate == SendStatus::Queued {
-                self.push(&draft, claims)?
+                self.push(&it.draft, claims)?
             } else {
                 met.unwrap_or(0)
             };
+            let is_remembered = fate == SendStatus::Queued
+                || (fate == SendStatus::Coalesced && self.level >= Level::GATEWAYS);
+            if let Some(key) = it.key.filter(|_| is_remembered && !it.draft.dedup.is_empty()) {
+                let until = self.now + millis(self.policy.dedup_ms);
+                self.seen.insert(it.draft.dedup.into(), (id, key.into(), until));
+            }
             if fate == SendStatus::Queued && met.is_some() {
                 let replaced = claims.take(Event::Removed, met)?;
                 self.messages.retain(|it| it.id != replaced.id);
@@ -201,12 +242,6 @@ impl Partition {
             (group.last, group.weight, group.is_unique) =
                 (id, draft.weight, draft.unique != Unique::No);
             group.flights = if group.is_unique { 1 } else { self.policy.group_flights };
-        }
-        if !draft.dedup.is_empty() {
-            self.seen.insert(
-                draft.dedup.into(),
-                (id, draft.key().into(), came + millis(self.policy.dedup_ms)),
-            );
         }
         Ok(id)
     }
