@@ -6,6 +6,7 @@ mod conditions;
 mod locks;
 mod messages;
 mod owners;
+mod partitions;
 mod queues;
 mod schema;
 mod threads;
@@ -121,6 +122,7 @@ fn any_node_answers_for_any_name() {
         scope.spawn(|| owners::keep_their_promises(&any));
         scope.spawn(|| queues::keep_their_promises(&any));
         scope.spawn(|| messages::are_managed(&any));
+        scope.spawn(|| partitions::are_one_queue(&any));
         scope.spawn(|| cache::keeps_its_promises(&any));
         scope.spawn(|| conditions::follow_rfc_9110(&any));
         scope.spawn(|| bad::requests_harm_nobody(&any));

@@ -1,7 +1,8 @@
 //! Consumers, which receive from all partitions of a topic.
 
-use super::lanes::{Lanes, Wish};
-use super::{Fill, Received, SubQueue, Topic};
+use super::lanes::Lanes;
+use super::receive::Wish;
+use super::{Fill, Received, SubQueue, Topic, pop};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
@@ -65,13 +66,23 @@ impl Topic {
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
-    /// Like `pop`, but receives up to `most` messages. It waits only for the first.
+    /// Like `pop`, but receives up to `most` messages or 1 MiB. It waits only for the first.
+    ///
+    /// With the default `side`, `fill` and `overflow`, it takes the most urgent messages of all
+    /// partitions. Otherwise the batch comes from one partition.
     pub fn pop_batch(
         &self,
         how: ConsumerOptions,
         most: usize,
         wait: Duration,
     ) -> Operation<Vec<Received>> {
+        if how.side == SubQueue::Live && how.fill == Fill::Spread && !how.overflow {
+            let wish = Wish { most, until: Moment::now() + wait };
+            return self.steps(|topic| async move {
+                topic.vet_receive(&how, most)?;
+                pop::run(topic, how, wish).await
+            });
+        }
         let mut consumer = self.consumer(ConsumerOptions { prefetch: 0, ..how });
         Operation::new(async move {
             let batch = consumer.next_batch(most, wait).await?;

@@ -11,29 +11,18 @@
 //! - A taken message is handed out alone or given back, so a suspect never shares a batch.
 //! - A lane pauses after a failure. No lane waits for another for longer than [`TAKE_TIMEOUT`].
 
-use super::{AckKind, ConsumerOptions, Fill, NewMessage, Page, Received, SubQueue, Topic};
+use super::receive::{Stock, Wish};
+use super::{AckKind, ConsumerOptions, Fill, Received, Topic};
 use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
-use crate::runtime::call::Op;
-use crate::runtime::clock::{Moment, millis};
+use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 
-use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use wire::limits::{LEASE_MS_MAX, RECEIVE_MESSAGES_MAX};
-use wire::message::QueueReceive;
-use wire::{Call, Code};
-
-/// What the application waits for.
-#[derive(Clone, Copy)]
-pub(super) struct Wish {
-    pub most: usize,
-    pub until: Moment,
-}
+use wire::Code;
 
 pub(super) struct Lanes {
     topic: Topic,
@@ -69,12 +58,6 @@ enum Asked {
     Take { most: usize, until: Moment },
 }
 
-/// What an answer brought. What is left of it when it is dropped goes back.
-struct Stock {
-    messages: VecDeque<Received>,
-    fresh_until: Moment,
-}
-
 impl Lanes {
     pub fn new(topic: Topic, how: ConsumerOptions) -> Lanes {
         let turn = usize::from(topic.handle.draw() as u16);
@@ -96,7 +79,7 @@ impl Lanes {
         context: &mut Context<'_>,
         wish: Wish,
     ) -> Poll<Result<Vec<Received>, Error>> {
-        self.vet(wish)?;
+        self.topic.vet_receive(&self.how, wish.most)?;
         loop {
             let now = Moment::now();
             self.tend(now, context)?;
@@ -148,18 +131,6 @@ impl Lanes {
         })
     }
 
-    fn vet(&self, wish: Wish) -> Result<(), Error> {
-        let what = match millis(self.how.visibility) {
-            _ if wish.most == 0 => "request at least 1 message",
-            _ if self.how.side == SubQueue::Kept => {
-                "retained messages cannot be consumed. Read them with a replay"
-            }
-            1..=LEASE_MS_MAX => return Ok(()),
-            _ => "the visibility timeout must be 1 ms to 12 hours",
-        };
-        Err(self.topic.invalid("receive from queue", what))
-    }
-
     /// Looks after the policy, and has a lane for each partition.
     fn tend(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
         let (is_first, done) = (self.lanes.is_empty(), self.tended);
@@ -186,14 +157,10 @@ impl Lanes {
 
     /// Goes on from a failure that passes.
     fn bear(&mut self, error: Error) -> Result<(), Error> {
-        match error {
-            Error::SessionLost { .. } if self.topic.handle.is_guest() => return Err(error),
-            Error::Deadline { .. }
-            | Error::OutcomeUnknown { .. }
-            | Error::SessionLost { .. }
-            | Error::Refused { code: Code::QueueMemory, .. } => self.trouble = Some(error),
-            _ => return Err(error),
+        if !self.topic.is_transient(&error) {
+            return Err(error);
         }
+        self.trouble = Some(error);
         Ok(())
     }
 
@@ -243,39 +210,11 @@ impl Lanes {
         // What the lane has goes back first.
         self.lanes[at] = Lane::Rung;
         let (most, ahead) = match asked {
-            Asked::Take { most, .. } => (most, 0),
-            Asked::Look | Asked::Stand => (self.share(), u8::from(self.share() > 0)),
+            Asked::Take { most, .. } => (most, false),
+            Asked::Look | Asked::Stand => (self.share(), self.share() > 0),
         };
         let wait = if asked == Asked::Stand { RECEIVE_WAIT } else { Duration::ZERO };
-        let ConsumerOptions { visibility, fill, overflow, side, .. } = self.how;
-        let (topic, partition) = (self.topic.clone(), at as u32);
-        let op = Op::new(QueueReceive {
-            call: Call::NONE,
-            wait_ms: millis(wait),
-            visibility_ms: millis(visibility),
-            most: most.min(RECEIVE_MESSAGES_MAX as usize) as u32,
-            side,
-            fill,
-            ahead,
-            overflow: overflow.into(),
-            name: &topic.partition(partition),
-        });
-        let call = self.topic.handle.call(op, wait, None, move |_, outcome| {
-            let answer = outcome?;
-            let (came_at, tenure) =
-                (answer.came_at, answer.tenure.clone().expect("a grant is stamped"));
-            let letters = NewMessage::all_of(&Page::of(answer), partition)?;
-            // An answer that was repeated has less left than was asked for.
-            let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
-            // With a very short visibility nothing would ever be handed out.
-            let left = if ahead == 0 && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
-            let messages = letters.into_iter().map(|letter| Received {
-                topic: topic.clone(),
-                letter,
-                tenure: Arc::clone(&tenure),
-            });
-            Ok(Stock { messages: messages.collect(), fresh_until: came_at + left / 2 })
-        });
+        let call = self.topic.receive(at as u32, &self.how, most, ahead, wait);
         self.lanes[at] = Lane::Asking(asked, call);
     }
 
@@ -350,20 +289,5 @@ impl Lanes {
         self.alarm.take_if(|(at, _)| *at > due);
         let (_, alarm) = self.alarm.get_or_insert_with(|| (due, self.topic.handle.sleep(due)));
         Pin::new(alarm).poll(context).map(|_| self.alarm = None)
-    }
-}
-
-impl Stock {
-    fn is_fresh(&self, now: Moment) -> bool {
-        now < self.fresh_until
-            && self.messages.front().is_none_or(|it| it.tenure.lost(now).is_none())
-    }
-}
-
-impl Drop for Stock {
-    fn drop(&mut self) {
-        if !self.messages.is_empty() {
-            drop(Received::ack_all_with(self.messages.make_contiguous(), AckKind::GiveBack));
-        }
     }
 }

@@ -37,6 +37,9 @@ pub(super) struct Memory {
     reading: Option<Pending<Page>>,
     /// Counts the sends: messages without a key go round.
     pub turn: u64,
+    /// Counts the pops, whose partitions take turns. A counter shared with sends would make a
+    /// caller that alternates between them skip every other partition.
+    pub pops: u64,
 }
 
 impl Known {
@@ -51,7 +54,7 @@ impl Known {
 
 impl Memory {
     pub fn new(turn: u64) -> Memory {
-        Memory { known: None, read_at: Moment(0), reading: None, turn }
+        Memory { known: None, read_at: Moment(0), reading: None, turn, pops: turn }
     }
 }
 

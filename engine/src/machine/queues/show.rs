@@ -15,7 +15,7 @@ use crate::time::{Elapsed, millis};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Request;
-use wire::limits::VALUE_BYTES_MAX;
+use wire::limits::{RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
 use wire::message::{QueueList, QueuePeek, QueueRequest, QueueRows, QueueShow};
 use wire::queues::{Body, Draft, Label, Row, Shown, Side, Standing, Tally};
 
@@ -163,6 +163,10 @@ impl Queues {
                 .write(&mut out);
             }
             (_, None) => {}
+            (Shown::Priorities, Some(queue)) if show.cursor > 0 => {
+                let most = show.cursor.min(RECEIVE_MESSAGES_MAX.into());
+                self.deliverable(queue, most, now).for_each(|it| it.write(&mut out));
+            }
             (Shown::Priorities, Some(queue)) => {
                 for (priority, messages) in BTreeMap::from_iter(self.queues[queue].depths.clone()) {
                     Tally { number: priority.into(), messages, ..Tally::NONE }.write(&mut out);

@@ -17,7 +17,7 @@ use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::queues::{Event, Fill, Halt, Receipt, Stage};
+use wire::queues::{Event, Fill, Halt, Receipt, Stage, Tally};
 
 /// What a message's label takes in an answer at most, in bytes.
 const LABEL_ROW_BYTES_MAX: usize = 320;
@@ -196,6 +196,31 @@ impl Queues {
             Some(order) => Some(self.message(queue, order % (1 << ID_BITS))),
             None => self.group_head(*group?.1),
         }
+    }
+
+    /// Counts up to `most` deliverable messages of each priority, in no order. A group that can deliver counts as its in-flight
+    /// limit, so the count is an estimate, but a priority is listed only if it has a deliverable message.
+    pub(super) fn deliverable(
+        &self,
+        queue: u32,
+        most: u64,
+        now: Elapsed,
+    ) -> impl Iterator<Item = Tally<'static>> {
+        let row = &self.queues[queue];
+        let depths = if self.halt(row) == Halt::No { &row.depths[..] } else { &[] };
+        depths.iter().filter_map(move |&(priority, ready)| {
+            let head = self.head_from(queue, priority)?.handle;
+            let (number, mut messages) = (u64::from(priority), ready.min(most));
+            if row.groups > 0 {
+                let loose = row.loose.from(number << ID_BITS).take(messages as usize);
+                let loose = loose.take_while(|order| order >> ID_BITS == number).count() as u64;
+                let turns = row.turns.range((priority, 0)..=(priority, u64::MAX));
+                let groups = turns.take(messages as usize).count() as u64;
+                messages = messages.min(loose + groups * u64::from(row.policy().group_flights));
+            }
+            let oldest_ms = head.age_us(now) / 1_000;
+            (messages > 0).then_some(Tally { number, messages, oldest_ms, ..Tally::NONE })
+        })
     }
 
     fn is_expired(&self, ledger: &Ledger, message: &QueueMessage) -> bool {

@@ -1,0 +1,335 @@
+//! A pop: one batch of the most urgent messages of all partitions, without a consumer's state.
+//!
+//! # How it works
+//! A pop reads the policy and each partition's deliverable messages by priority, and then takes what
+//! [`plan`] selects. A queue with one partition needs no such reads. If there is nothing, the pop
+//! waits in every partition, and takes from the first one that reports a message.
+//!
+//! # Invariants
+//! - A receive that waits takes nothing.
+//! - An empty result is based on a policy that was read during the pop, and on a reply from each of
+//!   its partitions.
+//! - A receive that can deliver a suspect is the only one of its batch.
+//! - Messages that are taken but not returned are given back, also if the pop is dropped.
+
+use super::pop_plan::{Backlog, Take, plan};
+use super::receive::{Stock, Wish};
+use super::{ConsumerOptions, Policy, Received, Topic};
+use crate::limits::{BACKOFF_MAX, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Operation;
+use crate::runtime::pending::Pending;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use wire::Code;
+use wire::limits::VALUE_BYTES_MAX;
+use wire::queues::QueueReport;
+
+struct Pop {
+    topic: Topic,
+    how: ConsumerOptions,
+    wish: Wish,
+    batch: Stock,
+    /// The size of the messages that were taken, including any that did not fit in the batch.
+    bytes: usize,
+    /// The last transient error.
+    trouble: Option<Error>,
+}
+
+/// The end of one of the calls that a pop waits for.
+enum Wake {
+    /// A partition has a message, or the wait for one has ended without it.
+    Partition(u32, Result<(), Error>),
+    /// The result of [`Topic::tend`].
+    Policy(Result<u64, Error>),
+}
+
+/// A time limit that several calls share.
+enum Timeout {
+    Never,
+    At(Pending<()>),
+    Passed,
+}
+
+pub(super) async fn run(
+    topic: Topic,
+    how: ConsumerOptions,
+    wish: Wish,
+) -> Result<Vec<Received>, Error> {
+    let batch = Stock { messages: VecDeque::new(), fresh_until: Moment::MAX };
+    let mut pop = Pop { topic, how, wish, batch, bytes: 0, trouble: None };
+    let result = pop.receive().await;
+    if pop.is_empty() {
+        result?;
+        return pop.trouble.map_or(Ok(Vec::new()), Err);
+    }
+    Ok(by_priority(std::mem::take(&mut pop.batch.messages)))
+}
+
+impl Pop {
+    async fn receive(&mut self) -> Result<(), Error> {
+        if Moment::now() < self.wish.until {
+            self.take_ready(Some(TAKE_TIMEOUT)).await?;
+            self.wait().await?;
+            self.trouble = None;
+        }
+        // A slow partition delays only a pop that would otherwise be empty.
+        if self.is_empty() && !self.take_ready(Some(TAKE_TIMEOUT)).await? && self.is_empty() {
+            self.take_ready(None).await?;
+        }
+        Ok(())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.batch.messages.is_empty()
+    }
+
+    fn cached_policy(&self) -> Policy {
+        self.topic.memory().known.map_or(Policy::PLAIN, |known| known.policy)
+    }
+
+    fn timeout(&self, at: Moment) -> Timeout {
+        Timeout::At(self.topic.handle.sleep(at))
+    }
+
+    /// Returns `None` for an empty partition or a transient error, which it records.
+    fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Ok(it) => return Ok(Some(it)),
+            Err(Error::Refused { code: Code::QueueEmpty, .. }) => {}
+            Err(error) if self.topic.is_transient(&error) => self.trouble = Some(error),
+            Err(error) => return Err(error),
+        }
+        Ok(None)
+    }
+
+    /// Takes the messages that are ready. Returns false if a read took longer than `limit`.
+    async fn take_ready(&mut self, limit: Option<Duration>) -> Result<bool, Error> {
+        let known = self.topic.known().await;
+        let Some(known) = self.tolerate(known)? else { return Ok(true) };
+        if known.policy.partitions == 1 {
+            self.take_only(0, self.wish.most).await?;
+            if !self.is_empty() || self.trouble.is_some() {
+                return Ok(true);
+            }
+            let known = self.topic.read().await;
+            if self.tolerate(known)?.is_none_or(|known| known.policy.partitions == 1) {
+                return Ok(true);
+            }
+        }
+        let mut timeout = limit.map_or(Timeout::Never, |it| self.timeout(Moment::now() + it));
+        let backlogs = self.read_backlogs(&mut timeout).await?;
+        self.take_most_urgent(backlogs).await?;
+        Ok(!matches!(timeout, Timeout::Passed))
+    }
+
+    /// Reads the current policy, and the backlog of each of its partitions. A partition that does
+    /// not reply counts as empty.
+    async fn read_backlogs(&mut self, timeout: &mut Timeout) -> Result<Vec<Backlog>, Error> {
+        let (topic, most) = (self.topic.clone(), self.wish.most as u64);
+        let read = |partition| topic.show(partition, QueueReport::Priorities, most);
+        let mut reads: Vec<_> = (0..self.cached_policy().partitions).map(read).collect();
+        if let Some(policy) = timeout.race(topic.policy()).await {
+            self.tolerate(policy)?;
+        }
+        let Policy { partitions, ageing_ms, .. } = self.cached_policy();
+        reads.truncate(partitions as usize);
+        reads.extend((reads.len() as u32..partitions).map(read));
+        let mut backlogs = vec![Backlog::default(); reads.len()];
+        for (backlog, read) in backlogs.iter_mut().zip(reads) {
+            if let Some(page) = timeout.race(read).await
+                && let Some(page) = self.tolerate(page)?
+            {
+                *backlog = Backlog::of(&page.rows()?, ageing_ms);
+            }
+        }
+        Ok(backlogs)
+    }
+
+    /// Fills the batch. Each round takes a message or drops a partition, so it ends.
+    async fn take_most_urgent(&mut self, mut backlogs: Vec<Backlog>) -> Result<(), Error> {
+        let turn = {
+            let mut memory = self.topic.memory();
+            memory.pops = memory.pops.wrapping_add(1);
+            memory.pops
+        };
+        // The first take is made alone. It may find a suspect, and it shows the size of messages.
+        while self.is_empty() {
+            let Some(&Take { partition, most }) = plan(&backlogs, self.wish.most, turn).first()
+            else {
+                return Ok(());
+            };
+            let mut sole_take = Some(self.wish.most);
+            if self.wish.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1 {
+                let reply = self.take(partition, most, true).await;
+                let is_suspect = reply.as_ref().is_ok_and(|it| it.messages.is_empty());
+                self.keep(reply, &mut backlogs[partition as usize])?;
+                sole_take = is_suspect.then_some(1);
+            }
+            if let Some(most) = sole_take {
+                self.take_only(partition, most).await?;
+                if !self.is_empty() {
+                    return Ok(());
+                }
+                backlogs[partition as usize] = Backlog::default();
+            }
+        }
+        self.take_more(backlogs, turn).await
+    }
+
+    /// Adds to a batch, for as long as most of its visibility timeout remains.
+    async fn take_more(&mut self, mut backlogs: Vec<Backlog>, turn: u64) -> Result<(), Error> {
+        let until = Moment::now() + TAKE_TIMEOUT.max(self.how.visibility / 4);
+        loop {
+            let takes = plan(&backlogs, self.room(), turn).into_iter();
+            let calls: Vec<_> =
+                takes.map(|it| (it, self.take(it.partition, it.most, true))).collect();
+            if calls.is_empty() {
+                return Ok(());
+            }
+            let mut timeout = self.timeout(until);
+            for (take, call) in calls {
+                if let Some(reply) = timeout.race(call).await {
+                    self.keep(reply, &mut backlogs[take.partition as usize])?;
+                }
+            }
+            if Moment::now() >= until {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The number of further messages that fit in the batch, if they have its average size.
+    fn room(&self) -> usize {
+        let count = self.batch.messages.len();
+        let fitting = VALUE_BYTES_MAX.saturating_sub(self.bytes) * count / self.bytes.max(1);
+        fitting.min(self.wish.most - count)
+    }
+
+    fn take(&self, partition: u32, most: usize, ahead: bool) -> Pending<Stock> {
+        self.topic.receive(partition, &self.how, most, ahead, Duration::ZERO)
+    }
+
+    /// Takes the whole batch from one partition.
+    async fn take_only(&mut self, partition: u32, most: usize) -> Result<(), Error> {
+        let reply = self.take(partition, most, false).await;
+        self.keep(reply, &mut Backlog::default())
+    }
+
+    /// Adds the messages of a reply to the batch, and gives back those that exceed its size.
+    fn keep(&mut self, reply: Result<Stock, Error>, backlog: &mut Backlog) -> Result<(), Error> {
+        let Some(mut stock) = self.tolerate(reply)?.filter(|it| !it.messages.is_empty()) else {
+            *backlog = Backlog::default();
+            return Ok(());
+        };
+        backlog.remove(stock.messages.len());
+        while let Some(message) = stock.messages.front() {
+            let headers = message.headers.iter().map(|(name, value)| name.len() + value.len());
+            self.bytes += message.payload.len() + headers.sum::<usize>();
+            if self.bytes > VALUE_BYTES_MAX && !self.is_empty() {
+                break;
+            }
+            self.batch.messages.extend(stock.messages.pop_front());
+        }
+        Ok(())
+    }
+
+    /// Waits until the batch has a message or the wait is over.
+    async fn wait(&mut self) -> Result<(), Error> {
+        if !self.is_empty() {
+            return Ok(());
+        }
+        let mut timeout = self.timeout(self.wish.until);
+        let (mut calls, mut partitions, mut tended) = (Vec::new(), 0, 0);
+        while self.is_empty() && Moment::now() < self.wish.until {
+            let current = self.cached_policy().partitions;
+            if partitions != current {
+                partitions = current;
+                calls = (0..partitions).map(|it| self.watch(it, false)).collect();
+                calls.push(self.tend(tended));
+            }
+            let next = poll_fn(|context| poll_any(&mut calls, context));
+            let Some(wake) = timeout.race(next).await else { break };
+            self.trouble = None;
+            calls.push(match wake? {
+                Wake::Partition(partition, ready) => {
+                    if self.tolerate(ready)?.is_some() {
+                        self.take_only(partition, self.wish.most).await?;
+                    }
+                    self.watch(partition, self.trouble.is_some())
+                }
+                Wake::Policy(done) => {
+                    tended = self.tolerate(done)?.unwrap_or(tended);
+                    self.tend(tended)
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Waits for a partition to have a message. Nothing is sent until the result is polled.
+    fn watch(&self, partition: u32, backs_off: bool) -> Operation<Wake> {
+        let how = self.how;
+        self.topic.steps(|topic| async move {
+            if backs_off {
+                topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
+            }
+            let ready = topic.receive(partition, &how, 0, false, RECEIVE_WAIT).await;
+            Ok(Wake::Partition(partition, ready.map(drop)))
+        })
+    }
+
+    /// Reads the policy again after a while.
+    fn tend(&self, done: u64) -> Operation<Wake> {
+        self.topic.steps(|topic| async move {
+            topic.handle.sleep(Moment::now() + POLICY_READ_EVERY).await?;
+            Ok(Wake::Policy(topic.tend(done).await))
+        })
+    }
+}
+
+impl Timeout {
+    /// Returns the call's result, or `None` if the limit passes first.
+    async fn race<F: Future + Unpin>(&mut self, mut call: F) -> Option<F::Output> {
+        poll_fn(|context| {
+            if let Poll::Ready(result) = Pin::new(&mut call).poll(context) {
+                return Poll::Ready(Some(result));
+            }
+            if let Timeout::At(alarm) = self
+                && Pin::new(alarm).poll(context).is_ready()
+            {
+                *self = Timeout::Passed;
+            }
+            if matches!(self, Timeout::Passed) { Poll::Ready(None) } else { Poll::Pending }
+        })
+        .await
+    }
+}
+
+/// Removes the first call that is ready, and returns its result.
+fn poll_any<F: Future + Unpin>(calls: &mut Vec<F>, context: &mut Context<'_>) -> Poll<F::Output> {
+    for at in 0..calls.len() {
+        if let Poll::Ready(result) = Pin::new(&mut calls[at]).poll(context) {
+            calls.remove(at);
+            return Poll::Ready(result);
+        }
+    }
+    Poll::Pending
+}
+
+/// Sorts a batch by priority, but keeps each partition's order, because it is also that of its groups.
+fn by_priority(batch: VecDeque<Received>) -> Vec<Received> {
+    let mut least_urgent = BTreeMap::<u32, u8>::new();
+    let rank = |message: Received| {
+        let rank = least_urgent.entry(message.id.partition).or_default();
+        *rank = message.priority.max(*rank);
+        (*rank, message)
+    };
+    let mut ranked: Vec<_> = batch.into_iter().map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, message)| message).collect()
+}

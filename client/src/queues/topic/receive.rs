@@ -1,0 +1,109 @@
+//! One receive from one partition, which consumers and pops are built from.
+
+use super::{AckKind, ConsumerOptions, NewMessage, Page, Received, SubQueue, Topic};
+use crate::limits::TAKE_TIMEOUT;
+use crate::runtime::call::Op;
+use crate::runtime::clock::{Moment, millis};
+use crate::runtime::error::Error;
+use crate::runtime::pending::Pending;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::limits::{LEASE_MS_MAX, RECEIVE_MESSAGES_MAX};
+use wire::message::QueueReceive;
+use wire::{Call, Code};
+
+/// The number of messages that the application waits for, and its deadline.
+#[derive(Clone, Copy)]
+pub(super) struct Wish {
+    pub most: usize,
+    pub until: Moment,
+}
+
+/// The messages of one reply. Dropping it gives back those that remain.
+pub(super) struct Stock {
+    pub messages: VecDeque<Received>,
+    /// The time at which half of their visibility timeout has passed.
+    pub fresh_until: Moment,
+}
+
+impl Topic {
+    pub(super) fn vet_receive(&self, how: &ConsumerOptions, most: usize) -> Result<(), Error> {
+        let what = match millis(how.visibility) {
+            _ if most == 0 => "request at least 1 message",
+            _ if how.side == SubQueue::Kept => {
+                "retained messages cannot be consumed. Read them with a replay"
+            }
+            1..=LEASE_MS_MAX => return Ok(()),
+            _ => "the visibility timeout must be 1 ms to 12 hours",
+        };
+        Err(self.invalid("receive from queue", what))
+    }
+
+    /// Whether a later receive may succeed after this error.
+    pub(super) fn is_transient(&self, error: &Error) -> bool {
+        match error {
+            Error::SessionLost { .. } => !self.handle.is_guest(),
+            Error::Deadline { .. }
+            | Error::OutcomeUnknown { .. }
+            | Error::Refused { code: Code::QueueMemory, .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Receives up to `most` messages. With `ahead`, it gets no suspect: a message that must be
+    /// delivered alone. A reply without messages means that one is ready.
+    pub(super) fn receive(
+        &self,
+        partition: u32,
+        how: &ConsumerOptions,
+        most: usize,
+        ahead: bool,
+        wait: Duration,
+    ) -> Pending<Stock> {
+        let ConsumerOptions { visibility, fill, overflow, side, .. } = *how;
+        let topic = self.clone();
+        let op = Op::new(QueueReceive {
+            call: Call::NONE,
+            wait_ms: millis(wait),
+            visibility_ms: millis(visibility),
+            most: most.min(RECEIVE_MESSAGES_MAX as usize) as u32,
+            side,
+            fill,
+            ahead: ahead.into(),
+            overflow: overflow.into(),
+            name: &topic.partition(partition),
+        });
+        self.handle.call(op, wait, None, move |_, outcome| {
+            let answer = outcome?;
+            let (came_at, tenure) =
+                (answer.came_at, answer.tenure.clone().expect("a grant is stamped"));
+            let letters = NewMessage::all_of(&Page::of(answer), partition)?;
+            // An answer that was repeated has less left than was asked for.
+            let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
+            // With a very short visibility nothing would ever be handed out.
+            let left = if !ahead && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
+            let messages = letters.into_iter().map(|letter| Received {
+                topic: topic.clone(),
+                letter,
+                tenure: Arc::clone(&tenure),
+            });
+            Ok(Stock { messages: messages.collect(), fresh_until: came_at + left / 2 })
+        })
+    }
+}
+
+impl Stock {
+    pub fn is_fresh(&self, now: Moment) -> bool {
+        now < self.fresh_until
+            && self.messages.front().is_none_or(|it| it.tenure.lost(now).is_none())
+    }
+}
+
+impl Drop for Stock {
+    fn drop(&mut self) {
+        if !self.messages.is_empty() {
+            drop(Received::ack_all_with(self.messages.make_contiguous(), AckKind::GiveBack));
+        }
+    }
+}
