@@ -18,6 +18,7 @@ pub fn keep_their_promises(any: &Balancer) {
     a_json_job_is_queued_as_its_refusal_advises(any);
     a_plain_queue_that_gains_a_policy_stays_in_order(any);
     a_list_of_queues_continues_at_its_cursor(any);
+    a_list_of_schedules_continues_at_its_cursor(any);
 }
 
 pub fn a_new_topic_takes_the_policy_of_its_namespace(cluster: &Cluster, any: &Balancer) {
@@ -77,6 +78,17 @@ fn a_list_of_queues_continues_at_its_cursor(any: &Balancer) {
     let last = any.is(200, &line, "").json();
     assert_eq!(last["queues"][0]["name"], "listed%251000");
     assert_eq!((last["queues"].as_array().map(Vec::len), last["next"].is_null()), (Some(3), true));
+}
+
+fn a_list_of_schedules_continues_at_its_cursor(any: &Balancer) {
+    let at = "/v1/queues/yearly/schedules";
+    for label in ["c", "a", "b"] {
+        any.is(204, &format!("PUT {at}/{label}"), r#"{"when": "0 0 1 1 *", "payload": ""}"#);
+    }
+    let first = any.is(200, &format!("GET {at}?max=2"), "");
+    assert_eq!(first.text("/schedules/1/label"), "b");
+    let last = any.is(200, &format!("GET {at}?max=2&cursor={}", first.text("/next")), "");
+    assert_eq!((&*last.text("/schedules/0/label"), last.json()["next"].is_null()), ("c", true));
 }
 
 fn a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any: &Balancer) {
@@ -149,6 +161,8 @@ fn a_message_that_fails_too_often_is_a_dead_letter_and_is_redriven(any: &Balance
         r#"{"partitions": 4, "deliveries_max": 2, "backoff": "1ms"}"#,
     );
     assert_eq!((policy.json()["partitions"].as_u64(), &*policy.text("/dedup")), (Some(4), "5m"));
+    let shrunk = any.fails(422, "policy-unfit", "PUT /v1/queues/jobs", r#"{"partitions": 3}"#);
+    assert!(shrunk.text("/detail").starts_with("partitions must be 4 to 256"));
     any.is(200, "POST /v1/queues/jobs/push?group=eve", "poison");
     for how in ["", "&delay=0"] {
         let receipt =

@@ -321,7 +321,13 @@ fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err("the request body must be a JSON object".into());
     }
-    serde_json::from_slice(body).map_err(|why| format!("invalid JSON request body: {why}"))
+    serde_json::from_slice(body).map_err(|why| {
+        // Only a failed request pays for tracking the path of the member.
+        let again = &mut serde_json::Deserializer::from_slice(body);
+        let named = serde_path_to_error::deserialize::<_, T>(again).err();
+        let why = named.map_or_else(|| why.to_string(), |it| it.to_string());
+        format!("invalid JSON request body: {why}")
+    })
 }
 
 impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {

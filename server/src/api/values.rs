@@ -174,7 +174,9 @@ pub type Priority = Within<0, 255>;
 impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         // In JSON 7.0 is a whole number.
-        let number = f64::deserialize(from)?;
+        let number = f64::deserialize(from).map_err(|why| {
+            de::Error::custom(format!("expected an integer from {MIN} to {MAX}: {why}"))
+        })?;
         match number.fract() == 0.0 && (f64::from(MIN)..=f64::from(MAX)).contains(&number) {
             true => Ok(Within(number as u32)),
             false => {

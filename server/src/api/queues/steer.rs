@@ -15,7 +15,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 use wire::Code;
-use wire::limits::{LABEL_BYTES_MAX, NAME_BYTES_MAX, PARTITIONS_MAX};
+use wire::limits::{DELAY_MS_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, PARTITIONS_MAX};
 
 pub fn routes() -> impl Iterator<Item = Route> {
     of_topics().into_iter().chain(of_schedules())
@@ -71,7 +71,7 @@ fn of_schedules() -> [Route; 3] {
         Route::new(
             "GET /v1/queues/{topic}/schedules",
             "list_schedules",
-            "Lists a queue's schedules.",
+            "Lists a queue's schedules by label.",
             schedules,
         ),
         Route::new(
@@ -159,6 +159,34 @@ policy! {
 }
 
 impl Document for Policy {}
+
+impl Policy {
+    /// Refuses a member that is out of range. A shard would too, but without naming it.
+    fn validate(self) -> Result<(), Problem> {
+        let mut it = topic::Policy::DEFAULT;
+        self.apply(&mut it);
+        let days = u64::from(DELAY_MS_MAX);
+        let ranges: [(&str, u64, _, &str); 11] = [
+            ("backoff", it.backoff_ms.into(), 0..=days, "0 to 30d"),
+            ("backoff_max", it.backoff_ms_max.into(), 0..=days, "0 to 30d"),
+            ("ageing", it.ageing_ms.into(), 0..=days, "0 to 30d"),
+            ("dedup", it.dedup_ms.into(), 0..=days, "0 to 30d"),
+            ("ttl", it.ttl_ms.into(), 0..=days, "0 to 30d"),
+            ("retain", it.retain_ms.into(), 0..=days, "0 to 30d"),
+            ("breaker_window", it.breaker_window_ms.into(), 1..=days, "1ms to 30d"),
+            ("breaker_pause", it.breaker_pause_ms.into(), 1..=days, "1ms to 30d"),
+            ("breaker_percent", it.breaker_percent.into(), 0..=99, "0 to 99"),
+            ("group_flights", it.group_flights.into(), 1..=u64::MAX, "at least 1"),
+            ("dead_max", it.dead_max, 1..=u64::MAX, "at least 1"),
+        ];
+        match ranges.iter().find(|(_, value, range, _)| !range.contains(value)) {
+            Some((member, .., range)) => {
+                Err(Problem::of(Code::PolicyUnfit, format!("{member} must be {range}")))
+            }
+            None => Ok(()),
+        }
+    }
+}
 
 fn number<const MIN: u32, const MAX: u32>(it: Within<MIN, MAX>) -> u32 {
     it.0
@@ -248,7 +276,7 @@ impl From<&topic::Stats> for Queue {
     }
 }
 
-/// The cursor of a list of queues: the last name of the previous page, in hexadecimal.
+/// The cursor of a list of queues or schedules: the last name of the previous page, in hexadecimal.
 struct After(Vec<u8>);
 textual!(After, { "pattern": format!("^([0-9a-f]{{2}}){{1,{NAME_BYTES_MAX}}}$") });
 
@@ -329,8 +357,18 @@ async fn find(ask: &Ask, name: &Name) -> Result<Queue, Problem> {
 }
 
 async fn configure(ask: Ask, it: Which, Json(change): Json<Policy>) -> Result<Policy, Problem> {
+    change.validate()?;
     let client = ask.gateway.client().await?;
     let topic = client.topic(&it.topic.0).without_creating();
+    if let Some(Within(asked)) = change.partitions
+        && let Some(topic::Policy { partitions, .. }) = topic.policy().await?
+        && asked < partitions
+    {
+        let why = format!(
+            "partitions must be {partitions} to {PARTITIONS_MAX}, because a topic cannot shrink; got {asked}"
+        );
+        return Err(Problem::of(Code::PolicyUnfit, why));
+    }
     let configure = || topic.configure(move |policy| change.apply(policy));
     let create = async |policy| match topic.create(policy).await {
         // Another caller has just created the topic.
@@ -409,11 +447,24 @@ struct Schedule {
 #[derive(Serialize, JsonSchema)]
 struct Schedules {
     schedules: Vec<Schedule>,
+    /// The cursor of the next page; null on the last page.
+    next: Option<After>,
 }
 
 impl Document for Schedules {}
 
-async fn schedules(ask: Ask, it: Which, (): ()) -> Result<Schedules, Problem> {
+#[derive(Deserialize, JsonSchema)]
+struct ListSchedules {
+    /// The name of a queue or a topic.
+    #[schemars(example = &"mail")]
+    topic: Name,
+    /// The maximum number of schedules. By default all are listed.
+    max: Option<Within<1, { PAGE_ROWS as u32 }>>,
+    /// The `next` value of the previous page.
+    cursor: Option<After>,
+}
+
+async fn schedules(ask: Ask, it: ListSchedules, (): ()) -> Result<Schedules, Problem> {
     let shown = |topic::Scheduled { label, schedule, next, pushed, skipped }| {
         let topic::Schedule { when, zone, missed, priority, payload } = schedule;
         let (label, (payload, encoding)) = (Bytes(label), Encoding::write(&payload));
@@ -431,11 +482,15 @@ async fn schedules(ask: Ask, it: Which, (): ()) -> Result<Schedules, Problem> {
             skipped,
         }
     };
-    let all = ask.gateway.topic(&it.topic.0).await?.schedules().await?;
+    let mut all = ask.gateway.topic(&it.topic.0).await?.schedules().await?;
     if all.is_empty() {
         find(&ask, &it.topic).await?;
     }
-    Ok(Schedules { schedules: all.into_iter().map(shown).collect() })
+    all.retain(|one| it.cursor.as_ref().is_none_or(|after| one.label > after.0));
+    all.sort_by(|a, b| a.label.cmp(&b.label));
+    let most = it.max.map_or(usize::MAX, |max| max.0 as usize);
+    let next = (all.len() > most).then(|| After(all[most - 1].label.clone()));
+    Ok(Schedules { schedules: all.into_iter().take(most).map(shown).collect(), next })
 }
 
 async fn schedule(

@@ -15,7 +15,9 @@ use crate::time::Time;
 use deliveries::Deliveries;
 use lost_pages::Inquiry;
 use schedules::QueueDuties;
-use wire::message::{CacheBatch, CacheRequest, LockGuarded, QueuePush, QueueRequest, QueueSend, QueueSendKeyed};
+use wire::message::{
+    CacheBatch, CacheRequest, LockGuarded, QueuePush, QueueRequest, QueueSend, QueueSendKeyed,
+};
 use wire::peer::PageMissing;
 use wire::{Code, Kind, Request};
 
