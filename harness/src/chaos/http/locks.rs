@@ -171,7 +171,7 @@ impl Session {
 
     /// Returns the fencing token of the session's grant of a lock, according to the lock.
     fn holds(&self, worker: &mut Worker, name: u32) -> Option<u64> {
-        let holder = show(worker, name)?["held"][0].take();
+        let holder = show(worker, name)?["held"].get(0)?.clone();
         fence_of(&holder)
             .filter(|_| holder["note"].as_str().is_some_and(|it| it.ends_with(&self.note)))
     }
