@@ -172,6 +172,7 @@ MESSAGES = {
     "QueueSchedule": (0x3C, CALL + "priority:u8 missed:u8 name:bytes label:bytes when:bytes zone:bytes payload:bytes"),
     "QueueMark": (0x3D, CALL + "id:u64 name:bytes reader:bytes"),
     "QueueQuota": (0x3E, CALL + "namespace:bytes quota:bytes"),
+    "QueueSendKeyed": (0x3F, CALL + "version:u64 name:bytes prefix:bytes key:bytes drafts:bytes"),
     "CacheGet": (0x40, "key:bytes"),
     "CachePut": (0x41, CALL + "version:u64 ttl_ms:u32 expect:u8 key:bytes value:bytes"),
     "CacheDelete": (0x42, CALL + "version:u64 expect:u8 key:bytes"),

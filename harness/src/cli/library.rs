@@ -152,7 +152,7 @@ pub(super) fn measure(
     config: &LoadConfig,
     access: &Access<'_>,
     goal: Goal,
-    cpu: &dyn Fn() -> f64,
+    cpu: &(dyn Fn() -> f64 + Sync),
     interrupted: &AtomicBool,
 ) -> Result<Sample, Failure> {
     let (mut cpu_seconds, mut was_measuring) = (Vec::new(), false);

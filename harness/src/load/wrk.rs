@@ -2,11 +2,11 @@
 
 use crate::scenario::PAYLOAD_BYTES;
 use serde::Deserialize;
-use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The prefix of all keys.
 pub const PREFIX: &str = "http/";
@@ -59,7 +59,7 @@ pub struct Wrk {
     ports: Vec<SocketAddr>,
     keys: usize,
     /// The number of runs so far, which keeps their lock names and idempotency keys apart.
-    runs: Cell<u64>,
+    runs: AtomicU64,
 }
 
 impl Workload {
@@ -89,7 +89,7 @@ impl Wrk {
     pub fn new(dir: &Path, ports: Vec<SocketAddr>, keys: usize) -> Result<Wrk, WrkError> {
         let script = dir.join("wrk.lua");
         std::fs::write(&script, include_str!("wrk.lua"))?;
-        Ok(Wrk { script, ports, keys, runs: Cell::new(0) })
+        Ok(Wrk { script, ports, keys, runs: AtomicU64::new(0) })
     }
 
     /// Runs a workload with one thread per node. The connections are rounded down to the same number for each node.
@@ -103,7 +103,7 @@ impl Wrk {
         seconds: u64,
     ) -> Result<Measured, WrkError> {
         let (threads, run) =
-            (self.ports.len().min(connections), self.runs.replace(self.runs.get() + 1));
+            (self.ports.len().min(connections), self.runs.fetch_add(1, Ordering::Relaxed));
         let output = Command::new("wrk")
             .args([format!("-t{threads}"), format!("-c{connections}"), format!("-d{seconds}s")])
             .args(["--timeout", "10s", "--script"])

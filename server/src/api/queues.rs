@@ -400,6 +400,10 @@ async fn pop(ask: Ask, pop: Pop, (): ()) -> Result<Popped, Problem> {
         values::wait(pop.wait, pop.prefer),
     );
     let received = ask.gateway.unless_stopping(async { Ok(received.await?) }).await?;
+    // Only taking a message names the session in a shard. An idle worker must learn of its end too.
+    if let Some(session) = pop.session.filter(|_| received.is_empty()) {
+        session.renew(&ask).await?;
+    }
     let receipt = |it: &topic::Received| Receipt {
         session: SessionId(it.session()),
         id: MessageId(it.id),
