@@ -285,12 +285,12 @@ upgrade: ## Roll a live cluster from an older version to this one under load (OL
 	.ci/upgrade "$(TARGET)" "$(OLDER)"
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1)
-	$(CARGO) run --release -p simulator --bin tercet-sim -- --seed $(SEED)
+sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --seed $(SEED) $(if $(GATEWAYS),--gateways)
 
 .PHONY: sims
-sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics)
-	$(CARGO) run --release -p simulator --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics)
+sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics; GATEWAYS=1: with gateways)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics) $(if $(GATEWAYS),--gateways)
 
 .PHONY: sim-speed
 sim-speed: ## How much faster than real time three simulated nodes run, at about 100 calls a second

@@ -51,6 +51,11 @@ impl Machine {
         self.queues.has(name)
     }
 
+    /// The number of leases.
+    pub fn leases(&self) -> usize {
+        self.ledger.leases()
+    }
+
     /// Looks at every row, for whether the invariants hold. Slow: for tests and for the simulator.
     ///
     /// # Panics

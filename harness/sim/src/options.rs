@@ -24,6 +24,8 @@ pub enum Shape {
     Drawn,
     /// A fixed cluster of 3 nodes with about 100 calls per second, which `--speed` measures.
     Steady,
+    /// Drawn from the seed, with gateways and their callers in place of the clients.
+    Gateways,
 }
 
 impl Options {
@@ -31,6 +33,11 @@ impl Options {
     pub fn small(seed: u64) -> Options {
         let (faulty, calm) = (Duration::from_secs(8), Duration::from_secs(30));
         Options { seed, faulty, calm, shape: Shape::Drawn, clocks_off_millionths: None }
+    }
+
+    /// The same times, with gateways.
+    pub fn gateways(seed: u64) -> Options {
+        Options { shape: Shape::Gateways, ..Options::small(seed) }
     }
 
     /// The options of `make sim-speed`: 60 s of faults.

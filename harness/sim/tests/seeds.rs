@@ -1,6 +1,6 @@
 //! The seeds that `make test` runs.
 
-use simulator::{self as sim, Options};
+use simulator::{self as sim, Coverage, Options, Shape};
 
 #[test]
 fn two_hundred_seeds_run_clean() {
@@ -13,6 +13,16 @@ fn two_hundred_seeds_run_clean() {
 }
 
 #[test]
+fn seeds_with_gateways_run_clean_and_reach_every_cell() {
+    let mut cells = Coverage::default();
+    for seed in 0..60 {
+        let report = sim::run(Options::gateways(seed));
+        cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
+    }
+    assert_eq!(cells.missing(Shape::Gateways), [""; 0]);
+}
+
+#[test]
 fn seeds_that_failed_once_run_clean() {
     let small = [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798];
     for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027]) {
@@ -22,9 +32,9 @@ fn seeds_that_failed_once_run_clean() {
 
 #[test]
 fn one_seed_gives_one_trace() {
-    for seed in [3, 17, 42] {
-        let trace = |_| sim::run(Options::small(seed)).map(|r| (r.trace, r.events)).ok();
-        assert_eq!(trace(1), trace(2), "seed {seed}");
-        assert!(trace(1).is_some(), "seed {seed} passes");
+    for options in [3, 17, 42].map(Options::small).into_iter().chain([Options::gateways(3)]) {
+        let trace = |_| sim::run(options).map(|r| (r.trace, r.events)).ok();
+        assert_eq!(trace(1), trace(2), "{options:?}");
+        assert!(trace(1).is_some(), "{options:?} passes");
     }
 }

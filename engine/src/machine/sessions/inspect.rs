@@ -89,6 +89,10 @@ impl Ledger {
         assert_eq!(timers, self.timers.len(), "every timer belongs to something");
     }
 
+    pub(in crate::machine) fn leases(&self) -> usize {
+        self.sessions.leases
+    }
+
     /// Checks a waiter that a session lists under a ticket. False if the session is only its gateway.
     fn verify_waiter(&self, session: u32, ticket: u64, waiter: u32) -> bool {
         let row = &self.waiters.rows[waiter];

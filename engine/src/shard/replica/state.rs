@@ -427,6 +427,14 @@ impl State {
         }
     }
 
+    /// Checks a data shard's invariants, as [`Machine::verify`] does.
+    #[cfg(any(test, feature = "simulator"))]
+    pub fn verify(&self) {
+        if let State::Data(machine) = self {
+            machine.verify();
+        }
+    }
+
     /// The mail that was taken since this was asked last.
     #[cfg(any(test, feature = "simulator"))]
     pub fn drain_took(&mut self) -> Vec<machine::Took> {

@@ -1,7 +1,7 @@
 //! `tercet-sim`: runs simulated clusters by seed. See `--help`.
 
 use clap::Parser;
-use simulator::{self as sim, Coverage, Failure, Options, Report};
+use simulator::{self as sim, Coverage, Failure, Options, Report, Shape};
 use std::cell::Cell;
 use std::io::Write;
 use std::num::NonZeroUsize;
@@ -45,6 +45,9 @@ struct Args {
     /// Run and count only the seeds that use topics (1 in 5).
     #[arg(long, conflicts_with_all = ["seed", "speed"])]
     topics: bool,
+    /// Simulate gateways and their callers in place of the ordinary clients.
+    #[arg(long, conflicts_with_all = ["topics", "speed"])]
+    gateways: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -125,11 +128,13 @@ fn main() -> ExitCode {
         simulated / began.elapsed().as_secs_f64(),
         simulated / on_cpu.as_secs_f64()
     );
+    let shape = if args.gateways { Shape::Gateways } else { Shape::Drawn };
     if args.cells {
-        cells.table().iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
+        cells.table(shape).iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
     }
     let is_full = args.seed.is_none() && !args.speed && !args.topics && !stops;
-    let missing = if is_full && args.count >= CELLS_AFTER { cells.missing() } else { Vec::new() };
+    let missing =
+        if is_full && args.count >= CELLS_AFTER { cells.missing(shape) } else { Vec::new() };
     missing.iter().for_each(|cell| println!("coverage gap: {cell}"));
     if !failed.is_empty() {
         failed.sort_unstable();
@@ -145,7 +150,11 @@ fn run(args: &Args, stops: bool) -> Totals {
     let seeds = (first..)
         .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
         .take(count as usize);
-    let options = if args.speed { Options::steady } else { Options::small };
+    let options = match (args.speed, args.gateways) {
+        (true, _) => Options::steady,
+        (_, true) => Options::gateways,
+        _ => Options::small,
+    };
     let shared = Mutex::new((seeds, Totals::default()));
     let lock = || shared.lock().expect("a panic ends the process");
     let next = || {
@@ -247,6 +256,25 @@ mod mutants {
     const ELSEWHERE: &[Mutant] =
         &[Mutant::ChangeBeforeOwnCommit, Mutant::ChangesOverlap, Mutant::AnyIncarnationVotes];
 
+    /// Bugs that only a run with gateways reaches.
+    const OF_GATEWAYS: &[Mutant] = &[
+        Mutant::WaitOutlivesGateway,
+        Mutant::TicketLosesPlace,
+        Mutant::TicketNeverExpires,
+        Mutant::RetryCountsAgain,
+        Mutant::WaitedGrantUnrecorded,
+        Mutant::KeyForgottenEarly,
+        Mutant::KeysNotRestored,
+        Mutant::EndedLeaseReturns,
+        Mutant::LeaseExpiresInLine,
+        Mutant::CallDoesNotRenewOwner,
+        Mutant::AbandonedKeyedGrantReleased,
+        Mutant::AbandonedGrantKept,
+        Mutant::RetryQueuesAnew,
+        Mutant::HoldCountedFromAnswer,
+        Mutant::WaitInLongSession,
+    ];
+
     /// Runs all of them, one on each core, and says which were not caught.
     pub fn all(from: u64, count: u64) -> ExitCode {
         println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
@@ -258,8 +286,8 @@ mod mutants {
         thread::scope(|scope| {
             for tell in vec![tell; super::cores()] {
                 scope.spawn(move || {
-                    while let Some((_, name, what)) = next() {
-                        tell.send(hunt(name, what, from, count)).expect("all rows are read");
+                    while let Some(bug) = next() {
+                        tell.send(hunt(bug, from, count)).expect("all rows are read");
                     }
                 });
             }
@@ -273,11 +301,12 @@ mod mutants {
     }
 
     /// Runs seeds with one bug planted. Gives its row, and whether it was caught.
-    fn hunt(name: &str, what: &str, from: u64, count: u64) -> (String, bool) {
+    fn hunt(&(bug, name, what): &(Mutant, &str, &str), from: u64, count: u64) -> (String, bool) {
         let program = std::env::current_exe().expect("this program has a path");
         let (from, count) = (from.to_string(), count.to_string());
         let run = Command::new(program)
             .args(["--mutant", name, "--from", &from, "--count", &count, "--jobs", "1"])
+            .args(OF_GATEWAYS.contains(&bug).then_some("--gateways"))
             .output()
             .expect("this program starts again");
         let seeds = String::from_utf8_lossy(&run.stdout);

@@ -12,6 +12,7 @@
 //! The checks are cheap, because they inspect only what changed in the iteration.
 
 use super::deadlocks::Deadlocks;
+use super::gateways::GatewayChecker;
 use super::heartbeats::Heartbeats;
 use super::outbox::{Letter, Mail};
 use crate::clock::Clock;
@@ -24,7 +25,9 @@ use engine::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use engine::raft::Configuration;
 use engine::shard::Shard;
 use engine::time::{Duration, Elapsed, Time};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use wire::peer::{Vote, VoteReply};
 
 /// States are compared at every so manieth index at which a turn ends; at fewer, the more rows there are.
@@ -88,6 +91,8 @@ pub(crate) struct Invariants {
     pub(crate) mail: Mail,
     /// Transactions that wait for each other over several shards.
     pub(crate) circles: Deadlocks,
+    /// In a run with gateways, it gets the committed entries in place of the models.
+    pub(crate) gateways: Option<Rc<RefCell<GatewayChecker>>>,
     scratch: Vec<u8>,
 }
 
@@ -125,6 +130,7 @@ impl Invariants {
             signs: Heartbeats::default(),
             mail: Mail::default(),
             circles: Deadlocks::default(),
+            gateways: None,
             scratch: Vec::new(),
         }
     }
@@ -250,7 +256,7 @@ impl Invariants {
             }
             self.on_watches(at, node, shard)?;
             self.signs.on_turn(node, shard)?;
-            if now.applied > before.applied && is_compared(shard) {
+            if now.applied > before.applied && is_compared(shard, self.gateways.is_some()) {
                 self.on_state(at, shard)?;
             }
         }
@@ -427,11 +433,16 @@ impl Invariants {
     fn on_entries(&mut self, at: GroupId, shard: &Shard, time: Time) -> Result<(), String> {
         let Some(number) = at.shard() else { return Ok(()) };
         let (log, model) = (shard.raft().log(), &mut self.models[number as usize]);
-        while model.index < shard.raft().commit() {
-            let next = model.index.next();
+        let mut gateways = self.gateways.as_ref().map(|it| it.borrow_mut());
+        let applied = gateways.as_ref().map_or(model.index, |it| it.index(number));
+        for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-            model.step(time, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
+            let stepped = match &mut gateways {
+                Some(gateways) => gateways.on_entry(time, number, &entry),
+                None => model.step(time, &entry),
+            };
+            stepped.map_err(|why| format!("group {at}, {next}: {why}"))?;
             self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
         }
         crate::model::topics::control::topics_are_whole(&self.models)
@@ -454,6 +465,9 @@ impl Invariants {
         shard.state().snapshot(&mut self.scratch);
         if let Some(number) = at.shard() {
             self.models[number as usize].compare_shadow(shard, &self.scratch[state_at..])?;
+        }
+        if let Some(gateways) = &self.gateways {
+            gateways.borrow().compare(shard, &self.scratch[state_at..])?;
         }
         let (index, hash) = (shard.applied(), crc32c(&self.scratch));
         if *self.states.entry((at, index)).or_insert(hash) != hash {
@@ -492,9 +506,10 @@ impl Invariants {
 }
 
 /// Whether states are compared here. Equal states say the same.
-fn is_compared(shard: &Shard) -> bool {
+fn is_compared(shard: &Shard, has_gateways: bool) -> bool {
     let holds = shard.state().status();
     let rows = holds.messages_ready + holds.messages_in_flight + holds.messages_delayed;
     let every = STATES_EVERY * (1 + rows / ROWS_HALVE).next_power_of_two();
-    shard.applied().0.is_multiple_of(every)
+    // Idempotency records and the gateways' reply windows make a state large.
+    shard.applied().0.is_multiple_of(if has_gateways { 2 * every } else { every })
 }

@@ -2,9 +2,10 @@
 //!
 //! [`invariants`] runs after each loop iteration of an engine, and feeds the reference model and the [`deadlocks`], [`heartbeats`]
 //! and [`outbox`] checkers. [`staging`] and [`timings`] also run during the simulation. [`history`] runs at its end, and uses
-//! [`linearizability`] with [`specs`].
+//! [`linearizability`] with [`specs`]. In a run with gateways, [`gateways`] replaces the reference model.
 
 pub(crate) mod deadlocks;
+pub(crate) mod gateways;
 pub(crate) mod heartbeats;
 pub(crate) mod history;
 pub(crate) mod invariants;

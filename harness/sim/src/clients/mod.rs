@@ -1,11 +1,13 @@
 //! The simulated clients. Each has a session and a few concurrent calls, and records what it observes.
 //!
 //! This file runs the set of clients, [`driver`] is one client, and [`generator`] chooses its calls. Most other files add one
-//! feature to a client. [`topics`] has the separate clients of the topic workload.
+//! feature to a client. [`topics`] and [`gateways`] have the separate clients of those workloads.
 
 pub(crate) mod cancellation;
 pub(crate) mod connections;
 pub(crate) mod driver;
+pub(crate) mod encoded;
+pub(crate) mod gateways;
 pub(crate) mod generator;
 pub(crate) mod handoff;
 pub(crate) mod inspection;
@@ -150,7 +152,7 @@ impl Clients {
     }
 
     pub fn are_finished(&self) -> bool {
-        self.phase == Phase::Rest
+        self.phase == Phase::Rest || self.clients.is_empty()
     }
 
     fn are_idle(&self) -> bool {

@@ -463,6 +463,8 @@ impl Model {
             {
                 Answer::Done(None)
             }
+            // Only the fuzzer sends these here. It names no owner that exists, and encloses no valid request.
+            _ if workload::gateways::KINDS.contains(&request.facts().kind()) => Answer::Done(None),
             Request::Lock(LockRequest::LockAcquire(m)) => {
                 let LockAcquire { call, wait_ms, lease_ms, mode, name } = m;
                 let (transaction, begun_ms, ahead_max) = (0, 0, u32::MAX);

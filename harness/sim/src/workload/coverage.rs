@@ -3,6 +3,7 @@
 //! A cell that no seed reaches is a gap in what the simulator verifies, and fails a long run.
 
 use super::calls::{Claim, Did, Expect, Left, Saw, Second};
+use crate::Shape;
 use std::collections::BTreeMap;
 use wire::Code;
 use wire::message::{FACTS, HistoryReport, WriteBackAction};
@@ -142,6 +143,35 @@ const ALL: &[(&str, &[&str])] = &[
     ("ran out", &["a line's stay in the common budget"]),
 ];
 
+/// The same for a run with gateways.
+const GATEWAYS: &[(&str, &[&str])] = &[
+    ("gateway", &["dies alone", "dies with its node", "is paused"]),
+    ("wait session", &["lost with waits"]),
+    ("acquisition", &["waits", "renews a late grant"]),
+    ("acquire with lease", &["done", "lost", "lock-held", "lock-timeout"]),
+    ("keyed acquire with lease", &["done", "done on retry", "lock-held", "lock-timeout"]),
+    ("acquire in session", &["done", "lost", "lock-held", "lock-timeout"]),
+    ("keyed acquire in session", &["done", "done on retry", "lock-held", "lock-timeout"]),
+    ("acquire in transaction", &["done", "lost", "deadlock"]),
+    ("keyed acquire in transaction", &["done", "done on retry", "deadlock"]),
+    ("cross-shard deadlock", &["broken"]),
+    ("poll", &["done", "done on retry", "lock-timeout"]),
+    ("wait", &["given up", "ended with its gateway", "no longer polled"]),
+    ("repeated acquire", &["same grant"]),
+    ("acquire after release", &["key-used"]),
+    ("grant", &["left to expire", "found by listing"]),
+    ("upgrade", &["done", "lost", "lock-timeout", "deadlock"]),
+    ("release", &["done", "not-holder", "owner-unknown"]),
+    ("renew lease", &["done", "owner-unknown"]),
+    ("renew session", &["done", "owner-unknown"]),
+    ("close session", &["done"]),
+    ("keyed increment", &["done", "lost", "repeated"]),
+    ("keyed batch", &["done", "lost", "repeated"]),
+    ("receive with lease", &["done", "lost", "queue-empty", "acked after its gateway's death"]),
+    ("receive in session", &["done", "lost", "queue-empty", "acked after its gateway's death"]),
+    ("settle", &["done", "failed"]),
+];
+
 impl Coverage {
     /// Counts an answer.
     pub fn count(&mut self, did: &Did, saw: Saw, left: Left) {
@@ -212,12 +242,14 @@ impl Coverage {
         }
     }
 
-    /// How often each cell was reached, those that never were too.
-    pub fn table(&self) -> Vec<(String, u64)> {
-        let all = ALL.iter().flat_map(|(asked, outcomes)| {
+    /// How often each cell was reached, including those that runs of this shape should have reached.
+    pub fn table(&self, shape: Shape) -> Vec<(String, u64)> {
+        let (all, fuzzed) =
+            if shape == Shape::Gateways { (GATEWAYS, &[][..]) } else { (ALL, &FACTS[..]) };
+        let all = all.iter().flat_map(|(asked, outcomes)| {
             outcomes.iter().map(move |outcome| format!("{asked} -> {outcome}"))
         });
-        let drawn = FACTS.iter().flat_map(|facts| {
+        let drawn = fuzzed.iter().flat_map(|facts| {
             ["right", "wrong"].map(|how| format!("drawn {} -> {how}", facts.message.name))
         });
         let mut table: BTreeMap<String, u64> = all.chain(drawn).map(|cell| (cell, 0)).collect();
@@ -226,8 +258,12 @@ impl Coverage {
     }
 
     /// The cells that were never reached.
-    pub fn missing(&self) -> Vec<String> {
-        self.table().into_iter().filter(|(_, times)| *times == 0).map(|(cell, _)| cell).collect()
+    pub fn missing(&self, shape: Shape) -> Vec<String> {
+        self.table(shape)
+            .into_iter()
+            .filter(|(_, times)| *times == 0)
+            .map(|(cell, _)| cell)
+            .collect()
     }
 }
 

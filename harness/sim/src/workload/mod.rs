@@ -2,4 +2,5 @@
 
 pub(crate) mod calls;
 pub(crate) mod coverage;
+pub(crate) mod gateways;
 pub(crate) mod topics;

@@ -3,6 +3,7 @@
 use super::World;
 use super::events::{Event, Incoming};
 use crate::clients::driver::{Send, Sent};
+use crate::clients::gateways::FIRST_GATEWAY;
 use crate::clients::topics::FIRST_TOPIC_CLIENT;
 use crate::layout::EngineId;
 use engine::time::Duration;
@@ -10,7 +11,11 @@ use engine::time::Duration;
 impl World {
     /// The generation of a client's connection to an engine, while it stands.
     pub(super) fn connected(&self, client: u32, to: EngineId) -> Option<u32> {
-        self.clients.connected(client, to).or_else(|| self.band.connected(client, to))
+        let of_gateway = || self.gateways.as_ref()?.get(client)?.lines.connected(to);
+        self.clients
+            .connected(client, to)
+            .or_else(|| self.band.connected(client, to))
+            .or_else(of_gateway)
     }
 
     pub(super) fn on_reply(
@@ -19,6 +24,10 @@ impl World {
         generation: u32,
         bytes: &[u8],
     ) -> Result<(), String> {
+        if client >= FIRST_GATEWAY {
+            self.on_gateway_bytes(client, generation, bytes);
+            return Ok(());
+        }
         if client >= FIRST_TOPIC_CLIENT {
             return self.on_band_bytes(client, generation, bytes);
         }
@@ -31,6 +40,7 @@ impl World {
     pub(super) fn disconnect_clients(&mut self, node: u32) {
         self.clients.forget_connections(self.now, node);
         self.disconnect_band(node);
+        self.disconnect_gateways(node);
         let soon = self.now + Duration::from_micros(1);
         for (client, at) in (0u32..).zip(&mut self.client_at) {
             *at = soon.max(self.clients.wake_at(client)).min(*at);

@@ -21,6 +21,7 @@ impl World {
     pub(super) fn is_settled(&self) -> bool {
         self.clients.are_finished()
             && self.band.calls() == 0
+            && self.gateway_work_left().is_none()
             && self.page_left().is_none()
             && !self.reader_waits()
             && self.stranger_waits().is_none()
@@ -111,6 +112,7 @@ impl World {
         text.push_str(&self.watch.mail.undelivered());
         text.push_str(&self.undrained());
         text.extend(self.page_left());
+        text.extend(self.gateway_work_left().map(|what| format!("\n  {what}")));
         for group in self.groups() {
             text.push_str(&format!("\n  group {group}: {:?}", self.watch.members(group)));
         }
@@ -192,6 +194,7 @@ impl World {
         if calm {
             self.watch.circles.on_calm(passed).map_err(Failure::Liveness)?;
         }
+        self.check_gateway_waits()?;
         self.none_is_late()
     }
 

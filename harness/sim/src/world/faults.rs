@@ -121,6 +121,7 @@ impl Temper {
             },
             Shape::Drawn if options.seed % BUSY_ONE_IN == BUSY_ONE_IN - 1 => drawn.busy(),
             Shape::Drawn => drawn,
+            Shape::Gateways => drawn.with_gateways(seeds),
             // So that clients find an able cluster most of the time, and as many calls are made as are promised.
             Shape::Steady => Temper {
                 sync_micros_max: drawn.sync_micros_max.min(5_000),
@@ -150,6 +151,25 @@ impl Temper {
                     owns: false,
                 },
                 ..drawn
+            },
+        }
+    }
+
+    /// There are no ordinary clients, members seldom change, and the cache evicts nothing. Long waits and polls need some calm, which 2 seeds of 3 have.
+    fn with_gateways(self, seeds: &mut Random) -> Temper {
+        let load = Load { clients: 0, ..self.load };
+        let members_change = self.members_change && seeds.u32(..4) == 0;
+        let temper = Temper { load, members_change, lines_bytes_max: ROOM_ENOUGH, ..self };
+        match seeds.u32(..3) {
+            0 => temper,
+            1 => Temper { fault_every_millis_max: 3_000, aims: false, ..temper },
+            _ => Temper {
+                sync_micros_max: 400,
+                late_micros_max: 2_000,
+                slow_node: None,
+                fault_every_millis_max: 3_000,
+                aims: false,
+                ..temper
             },
         }
     }

@@ -13,6 +13,7 @@ mod disk;
 mod engines;
 mod events;
 mod faults;
+mod gateways;
 mod nodes;
 mod outages;
 mod page_damage;
@@ -29,6 +30,7 @@ use crate::Options;
 use crate::checkers::invariants::Invariants;
 use crate::checkers::staging::Staging;
 use crate::clients::Clients;
+use crate::clients::gateways::Gateways;
 use crate::clients::topics::TopicClients;
 use crate::clock::Clock;
 use crate::layout::{FOUNDERS, Layout, NODES_MAX, SHARDS_MAX};
@@ -121,6 +123,9 @@ struct World {
     misdirected: Misdirected,
     stages: Staging,
     band: TopicClients,
+    gateways: Option<Gateways>,
+    /// The time at which the gateways next have work.
+    gateways_at: Time,
     paging: pages::Paging,
     outages: outages::Outages,
     /// Decides who writes mail to whom.
@@ -165,7 +170,7 @@ impl World {
             full_until: Time(0),
             roster: Vec::new(),
             founder: id < FOUNDERS,
-            build: Build::first(options.seed),
+            build: Build::first(&options),
         });
         let nodes = nodes.collect();
         let lines_bytes_max = temper.lines_bytes_max;
@@ -213,6 +218,8 @@ impl World {
             misdirected: Misdirected::new(options.seed),
             stages: Staging::default(),
             band: TopicClients::new(&options),
+            gateways: None,
+            gateways_at: Time::MAX,
             paging: pages::Paging::new(&options),
             outages: outages::Outages::new(options.seed),
             letters: World::letters_of(options.seed),

@@ -46,15 +46,19 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.fuzzer.answered.iter().for_each(|(kind, how)| cells.drawn(kind, how));
     let judges = world.watch.models.iter().filter_map(|model| model.judge.as_ref());
     judges.flat_map(|judge| &judge.cells).for_each(|(what, how)| cells.add(what, how));
+    let requests = world.judge_gateways(&mut cells)?;
     world.compare_states()?;
     world.check_empty()?;
-    world.check_memory()?;
-    world.check_outage()?;
+    // These take long, and gateways have no part in them.
+    if options.shape != Shape::Gateways {
+        world.check_memory()?;
+        world.check_outage()?;
+    }
     world.drill_pages(&mut cells)?;
     Ok(Report {
         trace: world.trace.0,
         events: world.happened,
-        operations: world.clients.history.records.len() as u64,
+        operations: world.clients.history.records.len() as u64 + requests,
         crashes: world.crashes,
         stopped: world.stopped,
         snapshots: world.snapshots,
@@ -83,6 +87,9 @@ impl World {
         let Options { seed, shape, .. } = self.options;
         if self.temper.members_change {
             self.plan(Duration::from_millis(500), Event::Move);
+        }
+        if shape == Shape::Gateways {
+            self.plan_gateways();
         }
         let has_topics = topics::are_used(&self.options);
         if has_topics {

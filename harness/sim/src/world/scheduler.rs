@@ -6,6 +6,7 @@ use super::World;
 use super::events::{Event, Incoming};
 use super::trace::{LOOK, TURN, number_of};
 use crate::Failure;
+use crate::clients::gateways::FIRST_GATEWAY;
 use crate::clients::topics::FIRST_TOPIC_CLIENT;
 use engine::time::{Duration, Time};
 use std::cmp::Reverse;
@@ -27,7 +28,7 @@ impl World {
             let event = self.events.peek().map_or(Time::MAX, |Reverse((at, ..))| *at);
             let (turn, seat) = self.next_turn();
             let (look, client) = earliest(self.client_at.iter().copied());
-            let at = event.min(turn).min(look);
+            let at = event.min(turn).min(look).min(self.gateways_at);
             if at >= end {
                 break;
             }
@@ -45,6 +46,9 @@ impl World {
             } else if at == turn {
                 self.trace.add(at, TURN, u64::from(number_of(seat)));
                 self.turn(seat)?;
+            } else if at == self.gateways_at {
+                self.trace.add(at, LOOK, FIRST_GATEWAY.into());
+                self.step_gateways()?;
             } else {
                 self.trace.add(at, LOOK, u64::from(client));
                 self.client_at[client as usize] = Time::MAX;

@@ -11,7 +11,7 @@
 
 use super::World;
 use super::events::Event;
-use crate::Failure;
+use crate::{Failure, Options, Shape};
 use engine::level::{Kinds, Level};
 use engine::time::Duration;
 use wire::message::CacheDelete;
@@ -29,8 +29,8 @@ pub(super) struct Build {
 
 impl Build {
     /// What a node of this seed begins with.
-    pub(super) fn first(seed: u64) -> Build {
-        let older = is_upgraded(seed);
+    pub(super) fn first(options: &Options) -> Build {
+        let older = is_upgraded(options);
         let level = if older { Level::OLDEST } else { Level::NEWEST };
         Build { level, newest: level }
     }
@@ -40,15 +40,17 @@ impl Build {
     }
 }
 
-fn is_upgraded(seed: u64) -> bool {
+fn is_upgraded(&Options { seed, shape, .. }: &Options) -> bool {
     // Where members change, one that comes late may be left behind rightly.
-    seed % UPGRADED_ONE_IN == 2 && seed % super::faults::MEMBERS_CHANGE_ONE_IN != 1
+    let is_drawn = seed % UPGRADED_ONE_IN == 2 && seed % super::faults::MEMBERS_CHANGE_ONE_IN != 1;
+    // Gateways need the newest level.
+    is_drawn && shape != Shape::Gateways
 }
 
 impl World {
     /// A node is about to start: perhaps with another build.
     pub(super) fn choose_build(&mut self, id: u32) {
-        if !is_upgraded(self.options.seed) || !self.is_faulty() {
+        if !is_upgraded(&self.options) || !self.is_faulty() {
             return;
         }
         let build = &mut self.nodes[id as usize].build;
@@ -61,7 +63,7 @@ impl World {
 
     /// What a node's build knows of requests and entries.
     pub(super) fn kinds(&self, id: u32) -> Kinds {
-        if !is_upgraded(self.options.seed) {
+        if !is_upgraded(&self.options) {
             return Kinds::REAL;
         }
         Kinds::of_build(self.nodes[id as usize].build.level, CacheDelete::KIND, Level::NEWEST)

@@ -1,11 +1,11 @@
 //! One topic client. It drives the real client core, and passes each reply to its shard's topic model. [`super::roles`] chooses
 //! its calls.
 
-use super::encoded::Encoded;
 use super::generator::Habits;
 use super::roles::{Mind, Role};
 use crate::clients::connections::Connections;
 use crate::clients::driver::{SESSION, Send, Sent, WELCOME_MAX, moment};
+use crate::clients::encoded::Encoded;
 use crate::layout::{EngineId, FOUNDERS, seat_at};
 use crate::model::Model;
 use crate::workload::topics::is_topic_workload;

@@ -3,7 +3,6 @@
 //! They have their own sessions, names and random streams. Once the faults stop, they drain the topics and go idle.
 
 pub(crate) mod driver;
-mod encoded;
 mod generator;
 mod keyed;
 mod roles;

@@ -1,9 +1,9 @@
 //! The calls that producers, consumers and the operator make, and their handling of the replies.
 
 use super::driver::TopicClient;
-use super::encoded::Encoded;
 use super::generator::{self, GROUPS};
 use super::keyed::KeyedBatch;
+use crate::clients::encoded::Encoded;
 use crate::model::topics::partition::Partition;
 use crate::workload::topics::{Place, READER, TICKS, TOPICS, receipt, rows};
 use client::core::{Ask, Finished, Outcome, Reply};

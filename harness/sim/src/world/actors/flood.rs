@@ -80,7 +80,7 @@ impl Flood {
 impl World {
     /// Floods begin some time.
     pub(in crate::world) fn plan_floods(&mut self) {
-        let calm = self.options.shape == Shape::Steady;
+        let calm = self.options.shape != Shape::Drawn;
         if calm || self.options.seed % FLOODS_ONE_IN != FLOODS_ONE_IN - 2 {
             return;
         }

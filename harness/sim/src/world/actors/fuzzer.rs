@@ -5,7 +5,7 @@
 //! the log without affecting other clients.
 
 use crate::layout::EngineId;
-use crate::workload::topics;
+use crate::workload::{gateways, topics};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use engine::ids::ConnId;
@@ -34,6 +34,8 @@ const MOVES_ONE_IN: u32 = 12;
 const REPEATS_ONE_IN: u32 = 8;
 /// How many sessions it uses.
 const SESSIONS: u8 = 3;
+/// The byte that its first session's id repeats.
+const FIRST_SESSION: u8 = 0xe0;
 /// What is no node, no engine and no group of the cluster begins here.
 const NOWHERE: u64 = 50;
 /// The longest time that it asks for, beyond the shortest, in milliseconds.
@@ -105,7 +107,7 @@ impl Fuzzer {
     fn draw(&mut self, shards: u32) -> (Header, Vec<u8>, Asked) {
         let kind = FACTS[self.chance.usize(..FACTS.len())].kind();
         self.sequence += 1;
-        let session = [0xe0 + self.chance.u8(..SESSIONS); 16];
+        let session = [FIRST_SESSION + self.chance.u8(..SESSIONS); 16];
         let call = Call { session, sequence: self.sequence, answered_below: self.sequence };
         let mut whim = Whim { chance: &mut self.chance, kind, call, shards };
         let request = Request::draw(kind, &mut whim).expect("the kind is a request's");
@@ -255,6 +257,10 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
     let of_calls = facts.is_call && matches!(code, SessionUnknown | SequenceStale | StateFull);
     let led = matches!(code, NotLeader | Unavailable | Busy | LevelTooLow);
     match facts.family {
+        // It names no owner that exists, and encloses no valid request.
+        _ if gateways::KINDS.contains(&facts.kind()) => {
+            led || of_calls || matches!(code, OwnerUnknown | BadMessage | UnknownKind)
+        }
         // It subscribed to nothing.
         Family::Connection => facts.kind() == PushesRead::KIND && code == BadMessage,
         Family::Session => led || matches!(code, SessionUnknown | StateFull),
@@ -340,6 +346,7 @@ impl<'a> Draw<'a> for Whim<'_> {
         match field {
             "session" if self.chance.u32(..16) > 0 => self.call.session,
             "session" => [0; 16],
+            "owner" => [self.chance.u8(..FIRST_SESSION); 16],
             _ => [self.chance.u8(..); 16],
         }
     }

@@ -38,7 +38,7 @@ impl World {
     pub(super) fn drill_pages(&mut self, cells: &mut Coverage) -> Result<(), Failure> {
         let mut chance = Random::new(self.options.seed ^ 0x6472_696c_6c73_0000);
         let done = match self.options.seed % DRILL_ONE_IN {
-            _ if self.options.shape == Shape::Steady => Ok(()),
+            _ if self.options.shape != Shape::Drawn => Ok(()),
             1 => {
                 let nodes = [1, 2, 3, 3, 3][chance.usize(..5)];
                 Rig::start(self.drill_configs(nodes), chance).and_then(|rig| rot(rig, cells))

@@ -1,7 +1,7 @@
-//! A topic client's call, in the form that the client core stores: the encoded request.
+//! A call of a topic client or a gateway, in the form that the client core stores: the encoded request.
 
 use crate::workload::topics::{receipt, rows};
-use client::core::{Ask, Reply, SessionId};
+use client::core::{Ask, Reply, SessionId, gateway};
 use wire::message::{CallCancel, QueueReceive, QueueRequest, QueueSettle, SessionClose};
 use wire::queues::{Envelope, Row, Settlement};
 use wire::request::Facts;
@@ -41,13 +41,13 @@ impl Ask for Encoded {
     }
 
     fn wait_ms(&self) -> u32 {
-        self.receive().map_or(0, |it| it.wait_ms)
+        self.request().wait_ms()
     }
 
     fn set_wait_ms(&mut self, wait_ms: u32) {
-        if let Some(it) = self.receive() {
-            *self = Encoded::of(QueueReceive { wait_ms, ..it });
-        }
+        let mut request = self.request();
+        request.set_wait_ms(wait_ms);
+        *self = Encoded::of(request);
     }
 
     fn bytes(&self) -> usize {
@@ -61,8 +61,9 @@ impl Ask for Encoded {
     }
 
     fn undo(&self, reply: &Reply<'_>) -> Option<Encoded> {
-        let (QueueReceive { call, name, .. }, Reply::Queue(got)) = (self.receive()?, reply) else {
-            return None;
+        let (Some(QueueReceive { call, name, .. }), Reply::Queue(got)) = (self.receive(), reply)
+        else {
+            return gateway::undo(&self.request(), reply, &mut Vec::new()).map(Encoded::of);
         };
         let receipts = &rows(Envelope::each(got.rows).flatten().map(receipt));
         let back = QueueSettle { call, time_ms: 0, how: Settlement::GiveBack, name, receipts };

@@ -1,0 +1,335 @@
+//! Checks the locks that callers take through gateways.
+//!
+//! A *claim* is one acquire with all its retries, and an *attempt* is one request for it at one gateway. A claim's number is the
+//! note of its requests, which identifies its wait and its grant in the shadow state machine.
+//!
+//! - Callers never hold a lock in conflicting modes at once, fencing tokens rise, and a grant lasts as long as promised.
+//! - Retries count as one acquire, and one release ends the grant.
+//! - A wait ends with its last attempt, plus the time for which it keeps its place. It keeps that place while it is polled.
+//! - A live gateway releases an unkeyed grant whose caller has hung up.
+
+use crate::workload::coverage::Coverage;
+use crate::workload::gateways::{PERMITS, lock_names};
+use engine::machine::{Machine, View};
+use engine::time::{Duration, Time};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::locks::{Party, read_parties};
+use wire::message::{LockMode, LockShow, LockState};
+
+/// The time after a gateway's death within which its waits end, while their shard has a leader.
+const AFTER_DEATH: Duration = Duration::from_secs(3);
+/// The time without any fault within which a live gateway cleans up after a caller.
+const AFTER_HANG_UP: Duration = Duration::from_secs(1);
+
+/// The number of a claim.
+pub(crate) type ClaimId = usize;
+
+pub(crate) struct LockChecker {
+    locks: Vec<Lock>,
+    claims: Vec<Claim>,
+    /// The claims of the attempts that are still a live gateway's to finish, by gateway and exchange.
+    unfinished: BTreeMap<(u32, u64), ClaimId>,
+    holds: Vec<Hold>,
+    /// For each shard, the total time for which it could commit nothing.
+    unable: Vec<Duration>,
+    /// The last time at which a shard, a node or a gateway was held up.
+    disturbed_at: Time,
+    /// The allowance for this run's slow disks and late messages.
+    grace: Duration,
+}
+
+/// A lock as the shadow last showed it.
+struct Lock {
+    name: Vec<u8>,
+    shard: u32,
+    /// False if the shadow had work due, and so showed nothing after the last entry.
+    is_current: bool,
+    /// By fencing token.
+    grants: BTreeMap<u64, ClaimId>,
+    /// By ticket.
+    waits: BTreeMap<u64, ClaimId>,
+    /// The end of each past grant.
+    ended: BTreeMap<u64, Time>,
+}
+
+struct Claim {
+    lock: usize,
+    /// By exchange.
+    attempts: BTreeMap<u64, Attempt>,
+    was_granted: bool,
+    /// The end of the time for which its wait certainly keeps its place.
+    keeps_place_until: Time,
+}
+
+/// One request for a claim at one gateway.
+#[derive(Debug)]
+struct Attempt {
+    keep: Duration,
+    /// Whether the gateway must release a grant that the caller no longer waits for.
+    is_undone: bool,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Open,
+    /// The gateway gave its call up at this time, because the caller hung up or the deadline passed.
+    Dropped(Time),
+    /// The call has ended by `at`, plus the time for which the shard's `unable` grows from then on.
+    Over {
+        at: Time,
+        unable: Duration,
+    },
+}
+
+/// A time in which a caller relied on a lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hold {
+    pub(crate) lock: usize,
+    pub(crate) fence: u64,
+    pub(crate) mode: LockMode,
+    pub(crate) weight: u32,
+    /// The start of the first attempt.
+    pub(crate) asked: Time,
+    pub(crate) from: Time,
+    /// The end of the promised time, or the moment at which the caller gave the grant up.
+    pub(crate) until: Time,
+}
+
+impl LockChecker {
+    pub(crate) fn new(shards: u32, grace: Duration) -> LockChecker {
+        let lock = |name: Vec<u8>| {
+            let (shard, (grants, waits, ended)) =
+                (wire::name::shard(&name, shards), Default::default());
+            Lock { name, shard, is_current: true, grants, waits, ended }
+        };
+        LockChecker {
+            locks: lock_names(shards).into_iter().map(lock).collect(),
+            claims: Vec::new(),
+            unfinished: BTreeMap::new(),
+            holds: Vec::new(),
+            unable: vec![Duration::ZERO; shards as usize],
+            disturbed_at: Time(0),
+            grace,
+        }
+    }
+
+    // ---- What callers report ----
+
+    pub(crate) fn new_claim(&mut self, lock: usize) -> ClaimId {
+        let attempts = BTreeMap::new();
+        self.claims.push(Claim { lock, attempts, was_granted: false, keeps_place_until: Time(0) });
+        self.claims.len() - 1
+    }
+
+    pub(crate) fn on_hold(&mut self, hold: Hold) {
+        self.holds.push(hold);
+    }
+
+    /// A release was confirmed.
+    pub(crate) fn on_released(&self, lock: usize, fence: u64) -> Result<(), String> {
+        let it = &self.locks[lock];
+        let is_held = it.is_current && it.grants.contains_key(&fence);
+        hold!(!is_held, "lock {lock} is still held under {fence} after its release");
+        Ok(())
+    }
+
+    /// A poll has timed out, and its wait must stay in line until the given time.
+    pub(crate) fn on_polled(&mut self, now: Time, id: ClaimId, until: Time) -> Result<(), String> {
+        let claim = &mut self.claims[id];
+        let lock = &self.locks[claim.lock];
+        if lock.is_current && !claim.was_granted && now < until {
+            hold!(
+                lock.waits.values().any(|it| *it == id),
+                "claim {id} lost its place after a poll"
+            );
+            claim.keeps_place_until = until;
+        }
+        Ok(())
+    }
+
+    /// The caller polls no more, and may close the session that waits.
+    pub(crate) fn give_up_place(&mut self, id: ClaimId) {
+        self.claims[id].keeps_place_until = Time(0);
+    }
+
+    // ---- What gateways report ----
+
+    pub(crate) fn on_attempt(
+        &mut self,
+        at: (u32, u64),
+        id: ClaimId,
+        keep_ms: u32,
+        is_undone: bool,
+    ) {
+        let keep = Duration::from_millis(keep_ms.into());
+        self.claims[id].attempts.insert(at.1, Attempt { keep, is_undone, state: State::Open });
+        self.unfinished.insert(at, id);
+    }
+
+    /// The gateway has given up the call of an exchange. It is ignored unless it is an attempt.
+    pub(crate) fn on_dropped(&mut self, now: Time, at: (u32, u64)) {
+        if let Some(id) = self.unfinished.get(&at) {
+            self.claims[*id].attempt(at.1).state = State::Dropped(now);
+        }
+    }
+
+    /// The shard has answered an attempt's last lock request.
+    pub(crate) fn on_answered(&mut self, now: Time, at: (u32, u64)) {
+        self.end_attempt(now, at);
+    }
+
+    pub(crate) fn on_death(&mut self, now: Time, gateway: u32) {
+        let attempts = self.unfinished.range((gateway, 0)..=(gateway, u64::MAX));
+        for at in attempts.map(|(at, _)| *at).collect::<Vec<_>>() {
+            self.end_attempt(now + AFTER_DEATH, at);
+        }
+    }
+
+    fn end_attempt(&mut self, at: Time, attempt: (u32, u64)) {
+        if let Some(id) = self.unfinished.remove(&attempt) {
+            let claim = &mut self.claims[id];
+            let unable = self.unable[self.locks[claim.lock].shard as usize];
+            claim.attempt(attempt.1).state = State::Over { at, unable };
+        }
+    }
+
+    // ---- What really happens ----
+
+    /// Reads a shard's locks after an entry.
+    pub(super) fn on_state(
+        &mut self,
+        now: Time,
+        shard: u32,
+        machine: &Machine,
+        cells: &mut Coverage,
+    ) -> Result<(), String> {
+        for lock in self.locks.iter_mut().filter(|lock| lock.shard == shard) {
+            let mut body = Vec::new();
+            LockShow { name: &lock.name }.encode(&mut body);
+            lock.is_current = false;
+            let View::Answer { body, .. } = machine.ask(LockShow::KIND, &body) else { continue };
+            let state = LockState::decode(&body).map_err(|why| why.to_string())?;
+            let [held, line] = [state.held, state.line]
+                .map(|rows| read_parties(rows).expect("a machine wrote them"));
+            if let Some(party) = held.iter().find(|party| party.acquires != 1) {
+                return Err(format!(
+                    "claim {} counts as {} acquires",
+                    claim_of(party),
+                    party.acquires
+                ));
+            }
+            let numbered = |party: &Party<'_>| (party.number, claim_of(party));
+            let (grants, waits): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                (held.iter().map(numbered).collect(), line.iter().map(numbered).collect());
+            grants.values().for_each(|id| self.claims[*id].was_granted = true);
+            let ended = lock.grants.keys().filter(|fence| !grants.contains_key(fence));
+            lock.ended.extend(ended.map(|fence| (*fence, now)));
+            for (_, id) in lock.waits.iter().filter(|(ticket, _)| !waits.contains_key(ticket)) {
+                let claim = &self.claims[*id];
+                if !claim.was_granted {
+                    hold!(
+                        now >= claim.keeps_place_until,
+                        "claim {id} lost its place between polls"
+                    );
+                    cells.add("wait", claim.ending(now));
+                }
+            }
+            (lock.grants, lock.waits, lock.is_current) = (grants, waits, true);
+        }
+        Ok(())
+    }
+
+    /// Checks that no wait or abandoned grant has lasted too long. `unable` is each shard's total time without a working leader.
+    pub(crate) fn check_overdue(
+        &mut self,
+        now: Time,
+        unable: Vec<Duration>,
+        is_disturbed: bool,
+    ) -> Result<(), String> {
+        self.unable = unable;
+        if is_disturbed {
+            self.disturbed_at = now;
+        }
+        for lock in self.locks.iter().filter(|lock| lock.is_current) {
+            // The shard's clock, which counts `keep`, may be 5 % slow.
+            let is_overdue = |it: &Attempt| match it.state {
+                State::Open => false,
+                State::Dropped(at) => {
+                    now > at.max(self.disturbed_at) + AFTER_HANG_UP + it.keep * 20 / 19 + self.grace
+                }
+                State::Over { at, unable } => {
+                    let unable = self.unable[lock.shard as usize] - unable;
+                    now > at + unable + it.keep * 20 / 19 + self.grace
+                }
+            };
+            for id in lock.waits.values() {
+                let attempts = &self.claims[*id].attempts;
+                let is_late = attempts.values().all(is_overdue);
+                hold!(
+                    !is_late,
+                    "the wait of claim {id} outlasts its attempts at {now:?}: {attempts:?}"
+                );
+            }
+            for id in lock.grants.values() {
+                let is_owed = |it: &&Attempt| it.is_undone && matches!(it.state, State::Dropped(_));
+                let is_late = self.claims[*id].attempts.values().filter(is_owed).any(is_overdue);
+                hold!(
+                    !is_late,
+                    "the grant of claim {id} is kept at {now:?}, although its caller hung up"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks all holds, once every grant has ended.
+    pub(super) fn judge(&self) -> Result<(), String> {
+        for hold in &self.holds {
+            let ended = self.locks[hold.lock].ended.get(&hold.fence);
+            hold!(
+                ended.is_none_or(|at| *at >= hold.until),
+                "a grant ended early, at {ended:?}: {hold:?}"
+            );
+            let others = || self.holds.iter().filter(|other| other.lock == hold.lock);
+            if let Some(earlier) =
+                others().find(|it| it.from < hold.asked && it.fence >= hold.fence)
+            {
+                return Err(format!("fencing tokens do not rise: {earlier:?}, then {hold:?}"));
+            }
+            let holders: Vec<_> =
+                others().filter(|it| (it.from..it.until).contains(&hold.from)).collect();
+            let fences: BTreeSet<_> = holders.iter().map(|it| it.fence).collect();
+            let is_shared = holders.iter().all(|it| it.mode != LockMode::Exclusive);
+            let permits: u32 = holders.iter().map(|it| it.weight).sum();
+            let is_valid = fences.len() == holders.len() && permits <= PERMITS;
+            hold!(
+                is_valid && (is_shared || holders.len() == 1),
+                "conflicting holders: {holders:?}"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Claim {
+    fn attempt(&mut self, exchange: u64) -> &mut Attempt {
+        self.attempts.get_mut(&exchange).expect("an unfinished attempt has begun")
+    }
+
+    /// Why its wait has just ended without a grant, for the coverage table.
+    fn ending(&self, now: Time) -> &'static str {
+        let last = self.attempts.values().next_back().expect("a wait has an attempt");
+        match last.state {
+            State::Open => "refused",
+            _ if !last.keep.is_zero() => "no longer polled",
+            State::Over { at, .. } if at > now => "ended with its gateway",
+            State::Dropped(_) | State::Over { .. } => "given up",
+        }
+    }
+}
+
+fn claim_of(party: &Party<'_>) -> ClaimId {
+    let note = str::from_utf8(party.note).ok();
+    note.and_then(|note| note.parse().ok()).expect("each note is a claim's number")
+}

@@ -1,0 +1,169 @@
+//! Checks a run with gateways, in true time.
+//!
+//! The reference model does not know a gateway's requests. In its place, a *shadow* state machine for each shard applies every
+//! committed entry. Replicas must equal it, and it shows which waits and grants really exist. [`locks`] compares those with what
+//! callers and gateways saw. This file checks keyed writes and deliveries, and that nothing is left at the end.
+
+pub(crate) mod locks;
+
+use crate::workload::coverage::Coverage;
+use engine::entry::{Entry, kind};
+use engine::ids::Index;
+use engine::machine::{Machine, MachineConfig, View};
+use engine::shard::Shard;
+use engine::time::Time;
+use locks::LockChecker;
+use std::collections::BTreeMap;
+use wire::queues::Receipt;
+
+/// The number of entries between two snapshot round trips of a shadow.
+const ROUND_TRIP_EVERY: u64 = 64;
+
+/// Everything that gateways and their callers have reported, and the shadows.
+pub(crate) struct GatewayChecker {
+    config: MachineConfig,
+    shadows: Vec<Shadow>,
+    pub(crate) locks: LockChecker,
+    /// The first answer to each keyed write, by the counters that it increments.
+    writes: BTreeMap<Vec<u8>, Option<u64>>,
+    /// By shard, message and delivery number.
+    deliveries: BTreeMap<(u32, u64, u32), Delivery>,
+    pub(crate) cells: Coverage,
+}
+
+struct Shadow {
+    machine: Machine,
+    index: Index,
+}
+
+/// A delivery that a caller received.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Delivery {
+    pub(crate) received: Time,
+    /// The end of the time for which the message was certainly hidden.
+    pub(crate) hidden_until: Time,
+    /// Whether the caller's ack was confirmed.
+    pub(crate) is_acked: bool,
+}
+
+impl GatewayChecker {
+    pub(crate) fn new(config: MachineConfig, shards: u32, locks: LockChecker) -> GatewayChecker {
+        let shadow = |_| Shadow { machine: Machine::new(config), index: Index::ZERO };
+        let (writes, deliveries, cells) = Default::default();
+        let shadows = (0..shards).map(shadow).collect();
+        GatewayChecker { config, shadows, locks, writes, deliveries, cells }
+    }
+
+    /// The index of the last entry that a shard's shadow has applied.
+    pub(crate) fn index(&self, shard: u32) -> Index {
+        self.shadows[shard as usize].index
+    }
+
+    /// Applies a shard's next committed entry.
+    pub(crate) fn on_entry(
+        &mut self,
+        now: Time,
+        shard: u32,
+        entry: &Entry<'_>,
+    ) -> Result<(), String> {
+        let Shadow { machine, index } = &mut self.shadows[shard as usize];
+        let mut wakes = Vec::new();
+        machine.apply(entry.header.time, entry.header.kind, entry.payload, &mut wakes);
+        *index = entry.header.index;
+        if entry.header.kind == kind::DEADLOCK && !wakes.is_empty() {
+            self.cells.add("cross-shard deadlock", "broken");
+        }
+        if index.0.is_multiple_of(ROUND_TRIP_EVERY) {
+            machine.verify();
+            let bytes = snapshot(machine);
+            let restored = Machine::restore(self.config, &bytes).map_err(|why| why.to_string())?;
+            restored.verify();
+            hold!(snapshot(&restored) == bytes, "a restored snapshot has another state");
+        }
+        self.locks.on_state(now, shard, machine, &mut self.cells)
+    }
+
+    /// Compares a replica, whose snapshot is `state`, with the shadow if both are at the same index.
+    pub(crate) fn compare(&self, replica: &Shard, state: &[u8]) -> Result<(), String> {
+        let (group, index) = (replica.group(), replica.applied());
+        replica.state().verify();
+        let shadow = group.shard().map(|shard| &self.shadows[shard as usize]);
+        let shadow = shadow.filter(|shadow| shadow.index == index);
+        let is_equal = shadow.is_none_or(|shadow| snapshot(&shadow.machine) == state);
+        hold!(is_equal, "group {group}: a state at {index} differs from the log's");
+        Ok(())
+    }
+
+    /// Notes an attempt at a keyed write that increments a counter which nothing else writes, and its answer if it got one.
+    pub(crate) fn on_write(&mut self, counter: &[u8], answer: Option<u64>) -> Result<(), String> {
+        let first = self.writes.entry(counter.to_vec()).or_default();
+        if let (Some(first), Some(answer)) = (*first, answer) {
+            let counter = counter.escape_ascii();
+            hold!(first == answer, "a keyed write to {counter} got {first}, and then {answer}");
+        }
+        *first = first.or(answer);
+        Ok(())
+    }
+
+    pub(crate) fn on_delivery(
+        &mut self,
+        shard: u32,
+        Receipt { id, number }: Receipt,
+        delivery: Delivery,
+    ) -> Result<(), String> {
+        let earlier = self.deliveries.insert((shard, id, number), delivery);
+        hold!(earlier.is_none(), "two callers got delivery {number} of message {id}");
+        Ok(())
+    }
+
+    /// The number of messages in all queues.
+    pub(crate) fn messages(&self) -> u64 {
+        let all = self.shadows.iter().map(|shadow| shadow.machine.status());
+        all.map(|it| it.messages_ready + it.messages_in_flight + it.messages_delayed).sum()
+    }
+
+    /// Describes what a shard still has of leases, locks, waiters and messages, if anything.
+    pub(crate) fn leftovers(&self) -> Option<String> {
+        self.shadows.iter().enumerate().find_map(|(shard, Shadow { machine, .. })| {
+            let (it, leases) = (machine.status(), machine.leases() as u64);
+            let left =
+                [leases, it.locks, it.lock_waiters, it.messages_ready + it.messages_in_flight];
+            (left != [0; 4])
+                .then(|| format!("shard {shard} has leases, locks, waiters and messages: {left:?}"))
+        })
+    }
+
+    /// Runs the checks that need the whole history.
+    pub(crate) fn judge(&self) -> Result<(), String> {
+        self.locks.judge()?;
+        for (counter, answer) in &self.writes {
+            let shard = wire::name::shard(counter, self.shadows.len() as u32);
+            let machine = &self.shadows[shard as usize].machine;
+            let times = match machine.get(counter, machine.clock()) {
+                View::Line { value, .. } => value,
+                _ => b"0",
+            };
+            hold!(
+                times == b"1" || (times == b"0" && answer.is_none()),
+                "a keyed write to {} was applied {} times, and answered with {answer:?}",
+                counter.escape_ascii(),
+                times.escape_ascii()
+            );
+        }
+        let pairs = self.deliveries.iter().zip(self.deliveries.iter().skip(1));
+        for ((&(shard, id, _), first), (_, next)) in
+            pairs.filter(|((a, _), (b, _))| (a.0, a.1) == (b.0, b.1))
+        {
+            let what = format_args!("shard {shard}: message {id} was delivered again");
+            hold!(!first.is_acked, "{what} after its ack");
+            hold!(next.received >= first.hidden_until, "{what} while hidden: {first:?}, {next:?}");
+        }
+        Ok(())
+    }
+}
+
+fn snapshot(machine: &Machine) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    machine.snapshot(&mut bytes);
+    bytes
+}

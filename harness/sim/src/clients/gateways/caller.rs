@@ -1,0 +1,201 @@
+//! What all callers can do: send a request, sleep, and keep a session open. A caller is a future that runs in simulated time.
+
+use super::front::{Answer, Front, Order};
+use crate::checkers::gateways::GatewayChecker;
+use crate::clients::encoded::Encoded;
+use client::core::gateway::Behalf;
+use engine::time::{Duration, Time};
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::ops::Range;
+use std::rc::Rc;
+use std::task::Poll;
+use wire::message::{OwnerRenew, SessionClose, SessionOpen};
+use wire::{Call, Code, Request};
+
+/// While faults last, a caller hangs up early on 1 request in this many.
+const IMPATIENT_ONE_IN: u32 = 6;
+/// The time that a patient caller allows beyond a request's wait, in milliseconds.
+const PATIENCE_MS: u32 = 1_500;
+
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) id: usize,
+    pub(super) shards: u32,
+    pub(super) front: Rc<RefCell<Front>>,
+    /// Its open session, which a second caller renews.
+    pub(super) session: Rc<Cell<Option<Session>>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Session {
+    pub(super) id: [u8; 16],
+    ttl_ms: u32,
+    /// The time until which it certainly lasts.
+    until: Time,
+}
+
+/// A finished request.
+pub(super) struct Response {
+    pub(super) sent: Time,
+    pub(super) gateway: Option<u32>,
+    pub(super) answer: Answer,
+}
+
+pub(super) fn millis(ms: u32) -> Duration {
+    Duration::from_millis(ms.into())
+}
+
+/// The least true time that a shard, whose clock may be 5 % fast, counts as this many milliseconds.
+pub(super) fn at_least(ms: u32) -> Duration {
+    millis(ms) * 20 / 21
+}
+
+impl Caller {
+    pub(super) fn now(&self) -> Time {
+        self.front.borrow().now
+    }
+
+    /// Whether it should begin another job.
+    pub(super) fn works(&self) -> bool {
+        self.front.borrow().is_faulty
+    }
+
+    pub(super) fn draw(&self, range: Range<u32>) -> u32 {
+        self.front.borrow_mut().chance.u32(range)
+    }
+
+    pub(super) fn one_in(&self, times: u32) -> bool {
+        self.draw(0..times) == 0
+    }
+
+    pub(super) fn new_id(&self) -> [u8; 16] {
+        self.front.borrow_mut().chance.id()
+    }
+
+    pub(super) fn report<T>(&self, to: impl FnOnce(&mut GatewayChecker) -> T) -> T {
+        to(&mut self.front.borrow().checker())
+    }
+
+    /// Counts a cell of the coverage table.
+    pub(super) fn count(&self, what: &str, outcome: &str) {
+        self.front.borrow().count(what, outcome);
+    }
+
+    pub(super) fn count_answer(&self, what: &str, answer: &Answer) {
+        match answer {
+            Answer::Refused(code) => self.count(what, code.slug()),
+            Answer::Lost => self.count(what, "lost"),
+            _ => self.count(what, "done"),
+        }
+    }
+
+    /// Sleeps for a random number of milliseconds.
+    pub(super) async fn sleep(&self, ms: Range<u32>) {
+        let until = self.now() + millis(self.draw(ms));
+        poll_fn(|_| {
+            let mut front = self.front.borrow_mut();
+            front.alarms[self.id] = until;
+            if front.now >= until { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Sends a request to any gateway, and hangs up if the answer takes too long.
+    pub(super) async fn send(&self, order: &Order) -> Response {
+        let (Order::Lock { ask, .. } | Order::Calls { ask, .. }) = order;
+        let mut patience = millis(ask.request().wait_ms() + PATIENCE_MS);
+        if self.works() && self.one_in(IMPATIENT_ONE_IN) {
+            patience /= 2 << self.draw(0..12);
+        }
+        let sent = self.now();
+        let (exchange, gateway) = self.front.borrow_mut().send(self.id, order.clone());
+        let answer = poll_fn(|_| {
+            let mut front = self.front.borrow_mut();
+            match front.receive(exchange) {
+                Ok(answer) => Poll::Ready(answer),
+                Err(_) if front.now >= sent + patience => {
+                    front.hang_up(exchange);
+                    Poll::Ready(Answer::Lost)
+                }
+                Err(at) => {
+                    front.alarms[self.id] = at.min(sent + patience);
+                    Poll::Pending
+                }
+            }
+        });
+        Response { sent, gateway, answer: answer.await }
+    }
+
+    /// Sends a request up to 4 times, until it has an answer. `sent` is that of the last attempt.
+    pub(super) async fn insist(&self, order: &Order) -> Response {
+        for _ in 1..4 {
+            let response = self.send(order).await;
+            if response.answer != Answer::Lost {
+                return response;
+            }
+            self.sleep(0..10).await;
+        }
+        self.send(order).await
+    }
+
+    /// An order for one call in the shard of `name`.
+    pub(super) fn call<'a>(
+        &self,
+        name: &[u8],
+        behalf: Option<Behalf>,
+        request: impl Into<Request<'a>>,
+    ) -> Order {
+        let shard = wire::name::shard(name, self.shards);
+        Order::Calls { ask: Encoded::of(request), behalf, shards: shard..shard + 1 }
+    }
+
+    fn in_all_shards<'a>(&self, request: impl Into<Request<'a>>) -> Order {
+        Order::Calls { ask: Encoded::of(request), behalf: None, shards: 0..self.shards }
+    }
+
+    // ---- Sessions ----
+
+    /// Returns the id of its session, which it opens if it has none.
+    pub(super) async fn open_session(&self) -> Option<[u8; 16]> {
+        if self.session.get().is_none_or(|it| it.until < self.now()) {
+            let (id, ttl_ms) = (self.new_id(), self.draw(1_000..3_000));
+            self.session.set(None);
+            let opened =
+                self.insist(&self.in_all_shards(SessionOpen { session: id, ttl_ms })).await;
+            if let Answer::Done(_) = opened.answer {
+                self.session.set(Some(Session { id, ttl_ms, until: opened.sent + millis(ttl_ms) }));
+            }
+        }
+        self.session.get().map(|it| it.id)
+    }
+
+    /// The time until which its session certainly lasts.
+    pub(super) fn session_until(&self) -> Time {
+        self.session.get().map_or(Time(0), |it| it.until)
+    }
+
+    pub(super) async fn close_session(&self) {
+        if let Some(Session { id, .. }) = self.session.take() {
+            let closed = self.send(&self.in_all_shards(SessionClose { session: id })).await;
+            self.count_answer("close session", &closed.answer);
+        }
+    }
+
+    /// Renews whichever session it has, forever.
+    pub(super) async fn renew_sessions(self) -> Result<(), String> {
+        loop {
+            self.sleep(100..400).await;
+            let Some(Session { id, ttl_ms, .. }) = self.session.get() else { continue };
+            let renew = self.in_all_shards(OwnerRenew { call: Call::NONE, owner: id });
+            let Response { sent, answer, .. } = self.send(&renew).await;
+            let Some(session) = self.session.get().filter(|it| it.id == id) else { continue };
+            self.count_answer("renew session", &answer);
+            if let Answer::Done(_) = answer {
+                self.session.set(Some(Session { until: sent + millis(ttl_ms), ..session }));
+            }
+            let is_ended = answer == Answer::Refused(Code::OwnerUnknown);
+            hold!(!is_ended || self.now() >= session.until, "a caller's session ended early");
+        }
+    }
+}

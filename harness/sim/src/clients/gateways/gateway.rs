@@ -1,0 +1,303 @@
+//! One gateway process: the real client core and the real gateway logic, on a clock of its own. It does for an [`Order`] what
+//! `client::gateway::Delegate` does for an HTTP request.
+
+use super::caller::millis;
+use super::front::{Answer, Front, Input, Order};
+use crate::clients::connections::Connections;
+use crate::clients::driver::{SESSION, WELCOME_MAX, moment};
+use crate::clients::encoded::Encoded;
+use crate::clock::Clock;
+use crate::layout::{FOUNDERS, seat_at};
+use client::core::gateway::{Acquisition, Progress};
+use client::core::{
+    CallId, Caller, ConnectionError, Core, Event, Finished, Moment, Outcome, Reply, Settings,
+    Submission,
+};
+use engine::time::{Duration, Time};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use wire::limits::{FRAME_BYTES_MAX, SESSION_TTL_MS_MAX};
+use wire::message::{LockRequest, OwnerRenew, Welcome};
+use wire::{Code, Request};
+
+/// The time that a call may take beyond its wait.
+const DEADLINE: Duration = Duration::from_secs(3);
+
+pub(crate) struct Gateway {
+    /// The index of its connections. A restarted gateway has another.
+    pub(crate) id: u32,
+    pub(crate) lines: Connections,
+    /// The arrival of its last frame. Later ones do not overtake it.
+    pub(crate) last_arrival: Time,
+    pub(super) paused_until: Time,
+    pub(super) is_alive: bool,
+    core: Core<Encoded>,
+    clock: Clock,
+    is_ready: bool,
+    /// Whether the core may have outputs that were not taken yet.
+    has_output: bool,
+    /// The frames that it has not read yet, each with the generation of its connection.
+    unread: Vec<(u32, Vec<u8>)>,
+    exchanges: BTreeMap<u64, Exchange>,
+    /// The exchange of each open call.
+    calls: BTreeMap<CallId, u64>,
+}
+
+/// A request in progress.
+enum Exchange {
+    /// An acquisition, and a time until which its wait certainly lasts, however fast the clocks are.
+    Lock(Acquisition, Time),
+    /// Parallel calls, and their combined answer so far.
+    Calls(Option<Answer>),
+}
+
+impl Gateway {
+    pub(super) fn start(id: u32, now: Time, clock: Clock, seed: [u8; 16]) -> Gateway {
+        let addresses = (1..=FOUNDERS).map(|node| Arc::from(format!("node{node}:7400"))).collect();
+        let settings = Settings {
+            addresses,
+            map: None,
+            session_ttl: Duration::from_millis(SESSION_TTL_MS_MAX.into()),
+            ready_within: Duration::MAX,
+            lanes: 1,
+            sessions: 1,
+            resume: None,
+            seed,
+        };
+        let mut core = Core::new(moment(clock.read(now)), settings);
+        core.use_wait_sessions(moment(clock.read(now)));
+        Gateway {
+            id,
+            lines: Connections::new(id),
+            last_arrival: now,
+            paused_until: now,
+            is_alive: true,
+            core,
+            clock,
+            is_ready: false,
+            has_output: true,
+            unread: Vec::new(),
+            exchanges: BTreeMap::new(),
+            calls: BTreeMap::new(),
+        }
+    }
+
+    fn local(&self, now: Time) -> Moment {
+        moment(self.clock.read(now))
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.core.calls() == 0
+    }
+
+    /// The true time at which it next has work.
+    pub(super) fn wake_at(&self, front: &Front) -> Time {
+        let input = if self.is_ready { front.next_input_at(self.id) } else { Time::MAX };
+        let frames = if self.unread.is_empty() && !self.has_output { Time::MAX } else { Time(0) };
+        let timers = self.clock.when(Time(self.core.wake_at().0)).min(self.lines.wake_at());
+        timers.min(input).min(frames).max(self.paused_until)
+    }
+
+    pub(crate) fn on_bytes(&mut self, generation: u32, bytes: &[u8]) {
+        if self.is_alive {
+            self.unread.push((generation, bytes.to_vec()));
+        }
+    }
+
+    /// A node has crashed or restarted, and its connections are gone.
+    pub(crate) fn forget(&mut self, now: Time, node: u32) {
+        for at in self.lines.all().into_iter().filter(|at| at.node == node) {
+            if let Some(link) = self.lines.forget(at).filter(|_| self.is_alive) {
+                self.core.on_closed(self.local(now), link, ConnectionError::io("the node is gone"));
+                self.has_output = true;
+            }
+        }
+    }
+
+    /// Does all the work that is due.
+    pub(super) fn run(&mut self, front: &mut Front) -> Result<(), String> {
+        let now = self.local(front.now);
+        self.settle(front)?;
+        while self.is_ready
+            && let Some((exchange, input)) = front.take_input(self.id)
+        {
+            match input {
+                Input::Request(order) => self.begin(exchange, order, front),
+                Input::HangUp => self.hang_up(exchange, front),
+            }
+            self.settle(front)?;
+        }
+        for (generation, bytes) in std::mem::take(&mut self.unread) {
+            self.read(generation, &bytes, front)?;
+        }
+        while let Some(link) = self.lines.take_unwelcome(front.now) {
+            self.core.on_closed(now, link, ConnectionError::io("no welcome"));
+        }
+        self.core.tick(now);
+        self.settle(front)?;
+        self.lines.send_unnoted(&mut self.core);
+        self.has_output = false;
+        Ok(())
+    }
+
+    fn read(&mut self, generation: u32, mut bytes: &[u8], front: &mut Front) -> Result<(), String> {
+        let now = self.local(front.now);
+        while let Some(frame) = wire::split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())? {
+            bytes = &bytes[frame.used..];
+            let Some(link) = self.lines.link(generation) else { break };
+            if frame.header.kind == Welcome::KIND {
+                let welcome = Welcome::decode(frame.body).map_err(|e| e.to_string())?;
+                self.lines.welcomed(generation);
+                self.core.on_connected(now, link, &welcome);
+            } else if let Some(finished) = self.core.on_frame(now, link, &frame.header, frame.body)
+            {
+                self.on_finished(&finished, front)?;
+            }
+            self.settle(front)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the core's outputs.
+    fn settle(&mut self, front: &mut Front) -> Result<(), String> {
+        while let Some(finished) = self.core.next_finished() {
+            self.on_finished(&finished, front)?;
+        }
+        while let Some(event) = self.core.next_event() {
+            match event {
+                Event::Connect { link, address, engine } => {
+                    self.lines.open(seat_at(&address, engine), link, front.now + WELCOME_MAX);
+                }
+                Event::Close { link } => self.lines.close_link(link),
+                Event::Ready => self.is_ready = true,
+                Event::Ended { session, .. } if self.core.is_wait_session(session) => {
+                    let has_waits = self.core.open_requests().any(|it| it.request().wait_ms() > 0);
+                    front
+                        .count("wait session", if has_waits { "lost with waits" } else { "ended" });
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, exchange: u64, order: Order, front: &mut Front) {
+        let state = match order {
+            Order::Lock { claim, order, ask } => {
+                let (now, random) = (self.local(front.now), self.core.new_id());
+                let (acquisition, is_undone) = match ask.request() {
+                    Request::Lock(LockRequest::LockAcquireFor(it)) => {
+                        (Acquisition::acquire(now, order, &it, random), order.key.is_none())
+                    }
+                    Request::Lock(LockRequest::LockConvert(it)) => {
+                        (Acquisition::convert(now, order, &it, random), false)
+                    }
+                    other => unreachable!("a lock order does not {other}"),
+                };
+                front.checker().locks.on_attempt(
+                    (self.id, exchange),
+                    claim,
+                    order.keep_ms,
+                    is_undone,
+                );
+                self.call_for(front.now, exchange, &acquisition);
+                Exchange::Lock(acquisition, front.now + millis(ask.request().wait_ms()) * 9 / 10)
+            }
+            Order::Calls { ask, behalf, shards } => {
+                let mut scratch = Vec::new();
+                let rewritten = behalf.and_then(|it| it.rewrite(&ask.request(), &mut scratch));
+                let ask = rewritten.map_or_else(|| ask.clone(), Encoded::of);
+                shards.for_each(|shard| self.call(front.now, exchange, ask.clone(), shard));
+                Exchange::Calls(None)
+            }
+        };
+        self.exchanges.insert(exchange, state);
+    }
+
+    fn call_for(&mut self, now: Time, exchange: u64, acquisition: &Acquisition) {
+        let shards = self.core.map().expect("it is ready").shards;
+        let shard = wire::name::shard(acquisition.name(), shards);
+        self.call(now, exchange, Encoded::of(acquisition.request()), shard);
+    }
+
+    fn call(&mut self, now: Time, exchange: u64, ask: Encoded, shard: u32) {
+        let limit = DEADLINE + millis(ask.request().wait_ms());
+        let (shard, caller) = (Some(shard), Caller::Waits);
+        let order = Submission { ask, session: SESSION, shard, limit, bound: None, caller };
+        self.calls.insert(self.core.submit(self.local(now), order), exchange);
+    }
+
+    fn hang_up(&mut self, exchange: u64, front: &mut Front) {
+        if self.exchanges.remove(&exchange).is_some() {
+            front.checker().locks.on_dropped(front.now, (self.id, exchange));
+            let now = self.local(front.now);
+            for (call, _) in self.calls.extract_if(.., |_, it| *it == exchange) {
+                self.core.abandon(now, call);
+            }
+        }
+    }
+
+    fn on_finished(&mut self, it: &Finished<'_, Encoded>, front: &mut Front) -> Result<(), String> {
+        let exchange = self.calls.remove(&it.call).ok_or("an abandoned call is reported")?;
+        let answer = match &it.outcome {
+            Outcome::Done { reply: Reply::Done { token, .. }, .. } => Answer::Done(*token),
+            Outcome::Done { reply: Reply::Queue(page), .. } => Answer::Rows(page.rows.to_vec()),
+            Outcome::Done { reply: Reply::Locks(page), .. } => Answer::Rows(page.rows.to_vec()),
+            Outcome::Done { .. } => Answer::Done(0),
+            Outcome::Refused { code, .. } => Answer::Refused(*code),
+            Outcome::Failed(_) => Answer::Lost,
+        };
+        match self.exchanges.remove(&exchange).expect("an open call has an exchange") {
+            Exchange::Lock(mut acquisition, waits_until) => {
+                let has_lease = matches!(it.ask.request(), Request::Lock(LockRequest::LockAcquireAs(it)) if it.ttl_ms > 0);
+                let is_ended = has_lease && answer == Answer::Refused(Code::OwnerUnknown);
+                hold!(!is_ended || front.now >= waits_until, "a lease ends while it waits");
+                if self.advance(exchange, &mut acquisition, answer, front) == Progress::Next {
+                    self.exchanges.insert(exchange, Exchange::Lock(acquisition, waits_until));
+                }
+            }
+            Exchange::Calls(earlier) => {
+                // As in the real gateway, the owner's end is reported before any other failure.
+                let is_ended = answer == Answer::Refused(Code::OwnerUnknown);
+                let failed = earlier.filter(|it| !is_ended && !matches!(it, Answer::Done(_)));
+                let answer = failed.unwrap_or(answer);
+                if self.calls.values().any(|other| *other == exchange) {
+                    self.exchanges.insert(exchange, Exchange::Calls(Some(answer)));
+                } else {
+                    front.answer(exchange, answer);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(
+        &mut self,
+        exchange: u64,
+        acquisition: &mut Acquisition,
+        answer: Answer,
+        front: &mut Front,
+    ) -> Progress {
+        let result = match answer {
+            Answer::Done(token) => Ok(token),
+            Answer::Refused(code) => Err(Some(code)),
+            _ => Err(None),
+        };
+        let progress = acquisition.on_answer(self.local(front.now), result);
+        let renews = acquisition.request().facts().kind() == OwnerRenew::KIND;
+        if result == Err(None) {
+            front.checker().locks.on_dropped(front.now, (self.id, exchange));
+        } else if renews || progress != Progress::Next {
+            front.checker().locks.on_answered(front.now, (self.id, exchange));
+        }
+        match progress {
+            Progress::Next => {
+                front.count("acquisition", if renews { "renews a late grant" } else { "waits" });
+                self.call_for(front.now, exchange, acquisition);
+            }
+            Progress::Granted(granted) => front.answer(exchange, Answer::Granted(granted)),
+            Progress::Failed => front.answer(exchange, answer),
+        }
+        progress
+    }
+}

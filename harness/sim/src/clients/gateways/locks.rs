@@ -1,0 +1,377 @@
+//! The callers that take locks: with a lease, in a session, or several in a transaction.
+
+use super::caller::{Caller, Response, at_least, millis};
+use super::front::{Answer, Order};
+use crate::checkers::gateways::locks::{ClaimId, Hold};
+use crate::clients::encoded::Encoded;
+use crate::workload::gateways::{PERMITS, SEMAPHORE, TRANSACTION_LOCKS, lock_names};
+use client::core::gateway::{Granted, LockOrder};
+use engine::time::Time;
+use wire::locks::read_rows;
+use wire::message::{
+    LockAcquireFor, LockConvert, LockListOwned, LockMode, LockReleaseAs, LockWatch, OwnerRenew,
+    ReleaseScope,
+};
+use wire::{Call, Code};
+
+/// A caller vanishes instead of releasing 1 lock in this many.
+const CRASHES_ONE_IN: u32 = 12;
+
+/// An acquire, which is the same in each retry.
+struct Want {
+    claim: ClaimId,
+    lock: usize,
+    name: Vec<u8>,
+    order: LockOrder,
+    /// The number and the start time of its transaction, or zeros.
+    transaction: (u64, u64),
+    mode: LockMode,
+    weight: u32,
+    wait_ms: u32,
+}
+
+/// A grant. For a lease, `hold.until` is the end of the promised time.
+struct Held {
+    want: Want,
+    hold: Hold,
+}
+
+impl Want {
+    fn request(&self) -> Order {
+        let (note, (transaction, begun_ms)) = (self.claim.to_string(), self.transaction);
+        let ask = Encoded::of(LockAcquireFor {
+            call: Call::NONE,
+            transaction,
+            begun_ms,
+            wait_ms: self.wait_ms,
+            lease_ms: 0,
+            hold_min_ms: 0,
+            ahead_max: u32::MAX,
+            permits: if self.weight > 0 { PERMITS } else { 0 },
+            weight: self.weight,
+            mode: self.mode,
+            name: &self.name,
+            note: note.as_bytes(),
+        });
+        Order::Lock { claim: self.claim, order: self.order, ask }
+    }
+
+    fn is_lease(&self) -> bool {
+        self.order.ttl_ms > 0
+    }
+
+    fn is_single(&self) -> bool {
+        self.transaction.1 == 0
+    }
+
+    /// Its row in the coverage table.
+    fn kind(&self) -> &'static str {
+        match (self.is_lease(), self.is_single(), self.order.key.is_some()) {
+            _ if self.order.keep_ms > 0 => "poll",
+            (true, _, false) => "acquire with lease",
+            (true, _, true) => "keyed acquire with lease",
+            (false, true, false) => "acquire in session",
+            (false, true, true) => "keyed acquire in session",
+            (false, false, false) => "acquire in transaction",
+            (false, false, true) => "keyed acquire in transaction",
+        }
+    }
+}
+
+impl Caller {
+    pub(super) async fn lock_with_leases(self) -> Result<(), String> {
+        while self.works() {
+            let ttl_ms = if self.one_in(4) { 3_000 } else { 1_000 };
+            self.use_lock(self.new_id(), ttl_ms).await?;
+            self.sleep(1..100).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn lock_in_sessions(self, has_transactions: bool) -> Result<(), String> {
+        while self.works() {
+            match self.open_session().await {
+                Some(owner) if has_transactions => self.use_transaction(owner).await?,
+                Some(owner) => self.use_lock(owner, 0).await?,
+                None => {}
+            }
+            match self.draw(0..12) {
+                0 => self.close_session().await,
+                1..6 => self.release_lost_grants().await?,
+                _ => {}
+            }
+            self.sleep(1..100).await;
+        }
+        self.close_session().await;
+        Ok(())
+    }
+
+    /// Draws an acquire of a lock.
+    fn want(&self, lock: usize, owner: [u8; 16], ttl_ms: u32, transaction: (u64, u64)) -> Want {
+        let key = self.one_in(2).then(|| self.new_id());
+        let polls = key.is_some() && transaction.1 == 0 && self.one_in(2);
+        let keep_ms = if polls { self.draw(200..1_200) } else { 0 };
+        let wait_ms = match self.draw(0..4) {
+            _ if polls => self.draw(0..300),
+            0 => 0,
+            1 => self.draw(1..500),
+            _ => self.draw(500..8_000),
+        };
+        let (mode, weight) = match lock {
+            SEMAPHORE => (LockMode::Counted, self.draw(1..PERMITS)),
+            _ if lock < SEMAPHORE && self.one_in(2) => (LockMode::Shared, 0),
+            _ => (LockMode::Exclusive, 0),
+        };
+        let (claim, name) =
+            (self.report(|it| it.locks.new_claim(lock)), lock_names(self.shards).swap_remove(lock));
+        let order = LockOrder { owner, ttl_ms, key, keep_ms };
+        Want { claim, lock, name, order, transaction, mode, weight, wait_ms }
+    }
+
+    /// Acquires one lock, holds it, and usually releases it.
+    async fn use_lock(&self, owner: [u8; 16], ttl_ms: u32) -> Result<(), String> {
+        let lock = self.draw(0..SEMAPHORE as u32 + 1) as usize;
+        let want = self.want(lock, owner, ttl_ms, (0, 0));
+        let claim = want.claim;
+        let Some(mut held) = self.acquire(want).await? else {
+            self.report(|it| it.locks.give_up_place(claim));
+            return Ok(());
+        };
+        if self.one_in(CRASHES_ONE_IN) {
+            self.end_hold(&held, Time::MAX);
+            self.session.set(None);
+            self.count("grant", "left to expire");
+            return Ok(());
+        }
+        self.acquire_again(&held).await?;
+        for _ in 0..if self.one_in(10) { self.draw(4..16) } else { self.draw(0..2) } {
+            self.sleep(1..250).await;
+            self.renew(&mut held).await?;
+        }
+        if held.hold.mode == LockMode::Shared && self.one_in(2) {
+            self.upgrade(&mut held).await;
+        }
+        self.release(&held).await
+    }
+
+    /// Acquires several locks in any order, which may deadlock.
+    async fn use_transaction(&self, owner: [u8; 16]) -> Result<(), String> {
+        let transaction = (self.draw(1..u32::MAX).into(), 1 + self.now().0 / 1_000_000);
+        let (mut locks, mut all) = (Vec::from_iter(TRANSACTION_LOCKS), Vec::new());
+        self.front.borrow_mut().chance.shuffle(&mut locks);
+        for lock in locks.into_iter().take(2) {
+            let Some(held) = self.acquire(self.want(lock, owner, 0, transaction)).await? else {
+                break;
+            };
+            self.acquire_again(&held).await?;
+            all.push(held);
+            self.sleep(1..80).await;
+        }
+        for held in &all {
+            self.release(held).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends an acquire. With a key, it usually retries after a lost answer, and polls if the wait keeps its place.
+    async fn acquire(&self, want: Want) -> Result<Option<Held>, String> {
+        let (asked, request, keep_ms) = (self.now(), want.request(), want.order.keep_ms);
+        loop {
+            let Response { sent, answer, .. } = self.send(&request).await;
+            self.count_answer(want.kind(), &answer);
+            let now = self.now();
+            match answer {
+                Answer::Granted(Granted { fence, held_for }) => {
+                    hold!(held_for.is_some() == want.is_lease(), "only a lease has a hold time");
+                    if sent > asked {
+                        self.count(want.kind(), "done on retry");
+                    }
+                    let Want { lock, mode, weight, .. } = want;
+                    let until = sent + held_for.unwrap_or_default();
+                    let hold = Hold { lock, fence, mode, weight, asked, from: now, until };
+                    return Ok(Some(Held { want, hold }));
+                }
+                Answer::Refused(Code::LockTimeout) if keep_ms > 0 => {
+                    let until = sent + at_least(keep_ms);
+                    let until =
+                        if want.is_lease() { until } else { until.min(self.session_until()) };
+                    self.report(|it| it.locks.on_polled(now, want.claim, until))?;
+                    self.sleep(0..keep_ms / 2).await;
+                }
+                Answer::Refused(Code::OwnerUnknown) => {
+                    let lasts = sent + millis(want.order.ttl_ms);
+                    let until = if want.is_lease() { lasts } else { self.session_until() };
+                    hold!(now >= until, "the owner of claim {} ended early", want.claim);
+                    return Ok(None);
+                }
+                Answer::Lost if want.order.key.is_some() => self.sleep(0..5).await,
+                Answer::Lost
+                | Answer::Refused(
+                    Code::LockHeld
+                    | Code::LockTimeout
+                    | Code::Deadlock
+                    | Code::KeyUsed
+                    | Code::LevelTooLow,
+                ) => return Ok(None),
+                other => return Err(format!("claim {} is answered with {other:?}", want.claim)),
+            }
+            if !self.works() || self.one_in(8) {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Sometimes repeats a keyed acquire that has succeeded, which must give the same grant.
+    async fn acquire_again(&self, held: &Held) -> Result<(), String> {
+        if held.want.order.key.is_none() || !self.one_in(3) {
+            return Ok(());
+        }
+        let answer = self.send(&held.want.request()).await.answer;
+        if answer != Answer::Lost && self.now() < self.promised(held) {
+            let is_same = matches!(answer, Answer::Granted(it) if it.fence == held.hold.fence);
+            hold!(is_same, "a repeated acquire of {:?} gets {answer:?}", held.hold);
+            self.count("repeated acquire", "same grant");
+        }
+        Ok(())
+    }
+
+    /// The time until which a grant certainly lasts.
+    fn promised(&self, held: &Held) -> Time {
+        if held.want.is_lease() { held.hold.until } else { self.session_until() }
+    }
+
+    /// Reports that the caller relies on a grant until `end` at most.
+    fn end_hold(&self, held: &Held, end: Time) {
+        let until = self.promised(held).min(end);
+        self.report(|it| it.locks.on_hold(Hold { until, ..held.hold }));
+    }
+
+    /// Renews a lease and checks the grant, as the HTTP API does. A session's grant must instead be in the session's list.
+    async fn renew(&self, held: &mut Held) -> Result<(), String> {
+        let (LockOrder { owner, ttl_ms, .. }, name, fence) =
+            (held.want.order, &held.want.name, held.hold.fence);
+        if !held.want.is_lease() {
+            let listed = self.list(owner, wire::name::shard(name, self.shards)).await?;
+            let is_missing = listed.is_some_and(|all| !all.contains(&(held.want.lock, fence)));
+            hold!(
+                !is_missing || self.now() >= self.promised(held),
+                "{:?} is not listed",
+                held.hold
+            );
+            return Ok(());
+        }
+        let renewed =
+            self.insist(&self.call(name, None, OwnerRenew { call: Call::NONE, owner })).await;
+        self.count_answer("renew lease", &renewed.answer);
+        let look = LockWatch { session: owner, fence, waiters_min: u32::MAX, wait_ms: 0, name };
+        if let Answer::Done(_) = renewed.answer
+            && let Answer::Done(_) = self.insist(&self.call(name, None, look)).await.answer
+        {
+            held.hold.until = held.hold.until.max(renewed.sent + millis(ttl_ms));
+        }
+        Ok(())
+    }
+
+    /// Tries to make a shared grant exclusive. Only a keyed upgrade is retried.
+    async fn upgrade(&self, held: &mut Held) {
+        let Held { want: Want { claim, order, ref name, .. }, hold } = *held;
+        let order = LockOrder {
+            ttl_ms: 0,
+            key: self.one_in(2).then(|| self.new_id()),
+            keep_ms: 0,
+            ..order
+        };
+        let (mode, wait_ms, asked) = (LockMode::Exclusive, self.draw(0..1_500), self.now());
+        let ask =
+            Encoded::of(LockConvert { call: Call::NONE, fence: hold.fence, wait_ms, mode, name });
+        let request = Order::Lock { claim, order, ask };
+        let response = match order.key {
+            Some(_) => self.insist(&request).await,
+            None => self.send(&request).await,
+        };
+        self.count_answer("upgrade", &response.answer);
+        match response.answer {
+            Answer::Granted(Granted { fence, .. }) => {
+                self.end_hold(held, asked);
+                held.hold = Hold { fence, mode, asked, from: self.now(), ..hold };
+            }
+            // The grant is unchanged only if the one attempt was refused. Otherwise it may have another token by now.
+            Answer::Refused(_) if response.sent == asked => {}
+            _ => {
+                self.end_hold(held, asked);
+                held.hold.fence = 0;
+            }
+        }
+    }
+
+    async fn release(&self, held: &Held) -> Result<(), String> {
+        let Held { want, hold: Hold { lock, fence, .. } } = held;
+        if *fence == 0 {
+            return Ok(());
+        }
+        let (asked, promised) = (self.now(), self.promised(held));
+        self.end_hold(held, asked);
+        let scope = match want.order.key {
+            _ if want.is_lease() => ReleaseScope::Owner,
+            Some(_) if want.is_single() => ReleaseScope::Grant,
+            _ => ReleaseScope::Acquire,
+        };
+        let response = self.release_grant(want.order.owner, (*lock, *fence), scope).await?;
+        if let Answer::Refused(code) = response.answer {
+            let is_excused = response.sent > asked || self.now() >= promised;
+            hold!(is_excused, "the release of {:?} is refused: {}", held.hold, code.slug());
+        }
+        // Only these keys leave a record. A session's single lock would be granted again.
+        let is_recorded = want.order.key.is_some() && (want.is_lease() || !want.is_single());
+        if is_recorded && response.answer == Answer::Done(0) && self.one_in(2) {
+            let answer = self.send(&want.request()).await.answer;
+            self.count_answer("acquire after release", &answer);
+            let is_refused = matches!(
+                answer,
+                Answer::Lost | Answer::Refused(Code::KeyUsed | Code::OwnerUnknown)
+            );
+            hold!(is_refused, "claim {} gets {answer:?} after its release", want.claim);
+        }
+        Ok(())
+    }
+
+    async fn release_grant(
+        &self,
+        owner: [u8; 16],
+        (lock, fence): (usize, u64),
+        scope: ReleaseScope,
+    ) -> Result<Response, String> {
+        let name = &lock_names(self.shards)[lock];
+        let release =
+            LockReleaseAs { call: Call::NONE, owner, fence, scope, stores: 0, name, value: &[] };
+        let response = self.insist(&self.call(name, None, release)).await;
+        self.count_answer("release", &response.answer);
+        if let Answer::Done(_) = response.answer {
+            self.report(|it| it.locks.on_released(lock, fence))?;
+        }
+        Ok(response)
+    }
+
+    /// Lists an owner's grants in a shard, as locks and fencing tokens.
+    async fn list(&self, owner: [u8; 16], shard: u32) -> Result<Option<Vec<(usize, u64)>>, String> {
+        let ask = Encoded::of(LockListOwned { owner, cursor: 0 });
+        let list = Order::Calls { ask, behalf: None, shards: shard..shard + 1 };
+        let Answer::Rows(rows) = self.send(&list).await.answer else { return Ok(None) };
+        let (rows, names) =
+            (read_rows(&rows).map_err(|why| why.to_string())?, lock_names(self.shards));
+        let lock = |name| names.iter().position(|it| it == name).expect("there are no other locks");
+        Ok(Some(rows.iter().map(|row| (lock(row.name), row.party.number)).collect()))
+    }
+
+    /// Releases the session's grants whose answers were lost. The caller knows of none at this point.
+    async fn release_lost_grants(&self) -> Result<(), String> {
+        let Some(session) = self.session.get() else { return Ok(()) };
+        for shard in 0..2 {
+            for grant in self.list(session.id, shard).await?.unwrap_or_default() {
+                self.count("grant", "found by listing");
+                self.release_grant(session.id, grant, ReleaseScope::Grant).await?;
+            }
+        }
+        Ok(())
+    }
+}

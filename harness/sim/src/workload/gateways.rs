@@ -1,0 +1,38 @@
+//! The names and constants of the gateway workload, shared by its callers and its checker.
+
+use std::ops::Range;
+use wire::Kind;
+use wire::message::{
+    CacheOnce, LockAcquireAs, LockConvertAs, LockListOwned, LockReleaseAs, OwnerRenew,
+    QueueReceiveAs, QueueSettleAs,
+};
+
+/// The lock that is a semaphore. Those before it are shared or exclusive.
+pub(crate) const SEMAPHORE: usize = 2;
+/// The number of its permits.
+pub(crate) const PERMITS: u32 = 3;
+/// The locks that transactions take.
+pub(crate) const TRANSACTION_LOCKS: Range<usize> = 3..6;
+pub(crate) const QUEUE: &[u8] = b"jobs";
+
+/// The requests that only a gateway sends.
+pub(crate) const KINDS: [Kind; 8] = [
+    OwnerRenew::KIND,
+    LockAcquireAs::KIND,
+    LockConvertAs::KIND,
+    LockReleaseAs::KIND,
+    LockListOwned::KIND,
+    QueueReceiveAs::KIND,
+    QueueSettleAs::KIND,
+    CacheOnce::KIND,
+];
+
+/// The names of all locks. They alternate between the first two shards, so transactions deadlock both within and across shards.
+pub(crate) fn lock_names(shards: u32) -> Vec<Vec<u8>> {
+    let name = |lock: usize| {
+        let mut names = (0..).map(|nth| format!("lock/{lock}/{nth}").into_bytes());
+        let is_placed = |name: &Vec<u8>| wire::name::shard(name, shards) as usize == lock % 2;
+        names.find(is_placed).expect("each shard has names")
+    };
+    (0..TRANSACTION_LOCKS.end).map(name).collect()
+}

@@ -1,0 +1,114 @@
+//! Runs the gateway workload: it connects the gateways to the network, and tells their checker about faults.
+
+use super::World;
+use super::events::{Event, Incoming};
+use crate::checkers::gateways::GatewayChecker;
+use crate::checkers::gateways::locks::LockChecker;
+use crate::clients::driver::{Send, Sent};
+use crate::clients::gateways::{FIRST_GATEWAY, Gateways};
+use crate::layout::CLUSTER;
+use crate::{Coverage, Failure};
+use engine::time::Duration;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// The longest time between two checks for overdue waits.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The longest allowance for slow disks and late messages.
+const GRACE_MAX: Duration = Duration::from_secs(1);
+
+impl World {
+    /// Adds the gateways, their callers and their checker.
+    pub(super) fn plan_gateways(&mut self) {
+        let slow = if self.temper.slow_node.is_some() { 20 } else { 1 };
+        let step =
+            Duration::from_micros(self.temper.sync_micros_max * slow + self.temper.late_micros_max);
+        let shards = self.layout.shards;
+        let locks = LockChecker::new(shards, (LOOK_EVERY + step * 8).min(GRACE_MAX));
+        let checker = GatewayChecker::new(self.rebirth(CLUSTER).machine(), shards, locks);
+        let checker = Rc::new(RefCell::new(checker));
+        self.gateways = Some(Gateways::new(self.options.seed, shards, Rc::clone(&checker)));
+        self.watch.gateways = Some(checker);
+        self.gateways_at = self.now;
+    }
+
+    /// Runs the gateways and callers that have work, and sends the gateways' frames.
+    pub(super) fn step_gateways(&mut self) -> Result<(), Failure> {
+        self.look_for_late()?;
+        let (now, is_faulty) = (self.now, self.is_faulty());
+        let mut gateways = self.gateways.take().expect("only a run with gateways schedules them");
+        gateways.run(now, is_faulty).map_err(Failure::Safety)?;
+        for gateway in &mut gateways.all {
+            for (to, conn) in gateway.lines.take_broken() {
+                self.deliver(to, Incoming::Closed(conn));
+            }
+            for Send { to, conn, what } in gateway.lines.take_sends() {
+                let Sent::Frame { frame, .. } = what else {
+                    self.deliver(to, Incoming::Opened(conn));
+                    continue;
+                };
+                gateway.last_arrival = gateway.last_arrival.max(now + self.delay());
+                let life = self.nodes[to.node as usize].life;
+                self.plan(
+                    gateway.last_arrival.since(now),
+                    Event::Request { to, conn, life, frame },
+                );
+            }
+        }
+        self.gateways_at =
+            gateways.wake_at().clamp(now + Duration::from_micros(1), now + LOOK_EVERY);
+        self.gateways = Some(gateways);
+        Ok(())
+    }
+
+    pub(super) fn on_gateway_bytes(&mut self, id: u32, generation: u32, bytes: &[u8]) {
+        let gateways = self.gateways.as_mut().expect("a gateway has connected");
+        gateways.all[(id - FIRST_GATEWAY) as usize].on_bytes(generation, bytes);
+        self.gateways_at = self.now;
+    }
+
+    /// A node has crashed or restarted.
+    pub(super) fn disconnect_gateways(&mut self, node: u32) {
+        let is_down = !self.is_up(node) && self.is_faulty();
+        let Some(gateways) = &mut self.gateways else { return };
+        gateways.all.iter_mut().for_each(|gateway| gateway.forget(self.now, node));
+        if is_down {
+            gateways.on_crash(self.now, node);
+        }
+        self.gateways_at = self.now;
+    }
+
+    /// Checks that no wait or abandoned grant is overdue.
+    pub(super) fn check_gateway_waits(&self) -> Result<(), Failure> {
+        let (Some(gateways), Some(checker)) = (&self.gateways, &self.watch.gateways) else {
+            return Ok(());
+        };
+        let mut engines = self.nodes.iter().flat_map(|node| &node.seats);
+        let is_disturbed = self.able[..self.layout.shards as usize].contains(&false)
+            || engines.any(|engine| self.now < engine.paused_until)
+            || self.flood.is_some()
+            || gateways.is_any_paused(self.now);
+        let unable = self.watch.models.iter().map(|model| model.unable).collect();
+        checker
+            .borrow_mut()
+            .locks
+            .check_overdue(self.now, unable, is_disturbed)
+            .map_err(Failure::Safety)
+    }
+
+    /// Describes what keeps a run with gateways from ending, if anything does.
+    pub(super) fn gateway_work_left(&self) -> Option<String> {
+        let busy = (!self.gateways.as_ref()?.are_finished())
+            .then(|| "callers or gateways are busy".into());
+        busy.or_else(|| self.watch.gateways.as_ref()?.borrow().leftovers())
+    }
+
+    /// Checks the callers' history, and adds their coverage. Returns the number of their requests.
+    pub(super) fn judge_gateways(&self, cells: &mut Coverage) -> Result<u64, Failure> {
+        if let Some(checker) = &self.watch.gateways {
+            checker.borrow().judge().map_err(Failure::Safety)?;
+            cells.join(&checker.borrow().cells);
+        }
+        Ok(self.gateways.as_ref().map_or(0, Gateways::requests))
+    }
+}
