@@ -7,7 +7,7 @@
 
 use super::Fingerprint;
 use crate::core::SessionId;
-use crate::core::base::time::{Moment, millis};
+use crate::core::base::time::{Moment, millis, surely};
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::message::{LockAcquireAs, LockAcquireFor, LockConvertAs, LockMode, OwnerRenew};
@@ -178,7 +178,8 @@ impl Acquisition {
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
         let renewed = if mutant::on(Mutant::HoldCountedFromAnswer) { now } else { self.sent };
-        let held_for = (!ttl.is_zero()).then(|| renewed.since(self.begun) + ttl);
+        // The lease lasts a quarter longer than its TTL, but after a long wait that does not cover a fast local clock.
+        let held_for = (!ttl.is_zero()).then(|| surely(renewed.since(self.begun)) + ttl);
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
             (Stage::Try | Stage::Wait, Ok(fence))
