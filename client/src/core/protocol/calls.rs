@@ -489,7 +489,8 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.wait_ms() == 0 || is_over {
             return;
         }
-        call.ask.set_wait_ms(0);
+        // A gateway's call may repeat a wait of a lost session, which it takes over and ends only if it still waits.
+        call.ask.set_wait_ms(self.waits.contains(call.session).into());
         let (session, shard) = (call.session, call.shard);
         let order = Submission {
             ask: A::cancel_call(sequence),
