@@ -16,8 +16,10 @@ const CONNECTIONS_DEFAULT: u32 = 10_000 + SLOTS_RESERVED as u32;
 const FILES_OF_NODE: u64 = 32;
 /// Descriptors of a gateway's event loop and of its client's poller.
 const FILES_OF_GATEWAY: u64 = 5;
-/// By default HTTP connections have one in so many descriptors. The gateway threads have at most as many.
+/// By default HTTP connections have one in so many descriptors.
 const HTTP_ONE_IN: u64 = 8;
+/// Beyond the first, gateway threads have at most one in so many descriptors.
+const GATEWAYS_ONE_IN: u64 = 32;
 /// Descriptors that a thread needs: its rings and doorbells.
 const FILES_OF_THREAD: u64 = 24;
 /// Descriptors that an engine needs beside its segments: snapshots, directories, and links that are being made.
@@ -74,7 +76,8 @@ pub fn http_connections(files: u64) -> u32 {
 
 /// The number of gateway threads: one per data thread, unless the process may open too few `files`.
 pub fn gateway_threads(files: u64, needs: Needs) -> u32 {
-    let affordable = u32::try_from(files / HTTP_ONE_IN / needs.of_gateway()).unwrap_or(u32::MAX);
+    let affordable =
+        u32::try_from(files / GATEWAYS_ONE_IN / needs.of_gateway()).unwrap_or(u32::MAX);
     affordable.clamp(1, needs.threads)
 }
 
@@ -123,7 +126,7 @@ mod tests {
     fn a_low_file_limit_reduces_the_gateway_threads_instead_of_stopping_the_node() {
         let needs = Needs { engines: 64, threads: 64, segments_max: 12, peers: 2, http: 1_024 };
         assert_eq!(gateway_threads(1 << 19, needs), 64);
-        assert_eq!(gateway_threads(8_192, needs), 5);
+        assert_eq!(gateway_threads(65_536, needs), 10);
         assert!(seats(8_192, needs).is_ok());
         assert_eq!(gateway_threads(64, needs), 1);
     }

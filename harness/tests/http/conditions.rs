@@ -74,12 +74,13 @@ pub fn no_operation_ignores_a_false_condition(any: &Balancer) {
     let version = any.is(200, &format!("PUT /v1/cache/{NAME}"), "1").text("/version");
     any.is(200, &format!("PUT /v1/queues/{NAME}"), r#"{"partitions": 1}"#);
     let stale = format!("Tercet-Lock: {NAME}\nTercet-Fence: 1");
-    let document = any.is(200, "GET /openapi.json", "").json();
+    let (document, session) = (any.is(200, "GET /openapi.json", "").json(), any.session("10m"));
     for (path, methods) in document["paths"].as_object().expect("it has paths") {
         for (method, operation) in methods.as_object().expect("a path has operations") {
             let body = &operation["requestBody"]["content"]["application/json"]["schema"];
             let body = body["examples"].get(0).map(Value::to_string).unwrap_or_default();
-            let (method, target) = (method.to_uppercase(), target(path, operation));
+            let target = target(&path.replace("{session}", &session), operation);
+            let method = method.to_uppercase();
             for condition in ["If-Match: \"0\"", "If-None-Match: *", &stale] {
                 let line =
                     format!("{method} {target}\nContent-Type: application/json\n{condition}");

@@ -1,6 +1,6 @@
 //! Pops and keyed pushes on topics with several partitions.
 
-use super::{Balancer, PATIENCE, start};
+use super::{Balancer, PATIENCE, start_at_level};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -170,7 +170,7 @@ fn a_retry_of_a_coalesced_push_queues_nothing(any: &Balancer) {
 
 #[test]
 fn a_keyed_batch_from_below_level_15_is_recognised_above_it() {
-    let (mut cluster, any) = start("http-keyed-upgrade", &["--level-max", "14"]);
+    let (mut cluster, any) = start_at_level("http-keyed-upgrade", 14, &["--level-max", "14"]);
     let drafts = vec![json!({ "payload": "" }); 20];
     let push = |topic, key: u32| push(&any, topic, &format!("\nIdempotency-Key: {key}"), &drafts);
     ["old", "new"].into_iter().for_each(|topic| configure(&any, topic, 8));
