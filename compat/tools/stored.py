@@ -198,8 +198,11 @@ def fill_log(build: Build, data: Path) -> None:
     """Writes until the log has been reclaimed, so that each shard has a snapshot of all that was written so far."""
     filler = Session(build, "filler").open()
     keys = {filler.shard(f"filler-{n}".encode()): f"filler-{n}" for n in range(20)}.values()
+    # A new log is small, so there may be snapshots from before the last write.
+    earlier = set(data.rglob("*.snap"))
     for _ in range(100):
-        if len(list(data.rglob("*.snap"))) >= 1 + len(keys):
+        snapshots = set(data.rglob("*.snap"))
+        if len(snapshots) >= 1 + len(keys) and len(snapshots - earlier) >= len(keys) and len(snapshots & earlier) <= 1:
             break
         for key in keys:
             build.rows(f"cache put {key} -", stdin=bytes(1 << 20))

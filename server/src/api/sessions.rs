@@ -98,10 +98,11 @@ impl SessionId {
 
     /// Renews the session in all shards.
     pub async fn renew(self, ask: &Ask) -> Result<(), Problem> {
-        Ok(match ask.gateway.delegate_if_upgraded().await? {
-            Some(delegate) => delegate.renew(self.owner()?).await?,
-            None => self.borrowed(ask).await?.renew().await?,
-        })
+        let renewed = match ask.gateway.delegate_if_upgraded().await? {
+            Some(delegate) => delegate.renew(self.owner()?),
+            None => self.borrowed(ask).await?.renew(),
+        };
+        Ok(renewed.await?)
     }
 
     /// A topic whose deliveries belong to this session or lease.

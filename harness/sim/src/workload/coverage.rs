@@ -245,7 +245,7 @@ impl Coverage {
     /// How often each cell was reached, including those that runs of this shape should have reached.
     pub fn table(&self, shape: Shape) -> Vec<(String, u64)> {
         let (all, fuzzed) =
-            if shape == Shape::Gateways { (GATEWAYS, &[][..]) } else { (ALL, &FACTS[..]) };
+            if shape == Shape::Gateways { (GATEWAYS, &[][..]) } else { (ALL, FACTS) };
         let all = all.iter().flat_map(|(asked, outcomes)| {
             outcomes.iter().map(move |outcome| format!("{asked} -> {outcome}"))
         });

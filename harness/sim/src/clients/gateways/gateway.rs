@@ -231,7 +231,9 @@ impl Gateway {
         if self.exchanges.remove(&exchange).is_some() {
             front.checker().locks.on_dropped(front.now, (self.id, exchange));
             let now = self.local(front.now);
-            for (call, _) in self.calls.extract_if(.., |_, it| *it == exchange) {
+            let open = self.calls.iter().filter(|(_, it)| **it == exchange);
+            for call in open.map(|(call, _)| *call).collect::<Vec<_>>() {
+                self.calls.remove(&call);
                 self.core.abandon(now, call);
             }
         }

@@ -30,9 +30,11 @@ const CLOCKS_OFF_MAX: i32 = 50_000;
 /// A gateway dies with 1 crash of its node in this many. Its node's engines crash too often for it to get any work done otherwise.
 const DIES_WITH_NODE_ONE_IN: u32 = 2;
 
+type Work = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+
 struct Task {
     /// `None` once it has finished.
-    future: Option<Pin<Box<dyn Future<Output = Result<(), String>>>>>,
+    future: Option<Work>,
     /// Whether the run ends only after it has.
     is_awaited: bool,
 }
