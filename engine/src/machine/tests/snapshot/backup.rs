@@ -179,8 +179,7 @@ fn a_message_on_its_last_delivery_is_ready_again_and_has_not_failed() {
 
 #[test]
 fn a_lost_page_takes_its_messages_wherever_they_stand_and_its_count_outlives_a_snapshot() {
-    let mut kit = Kit::open_to(1);
-    kit.raise(Level::SALVAGE);
+    let mut kit = Kit::open_at(Level::SALVAGE, 1);
     kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 10_000, ..QueueRoom::UNSAID }.encode());
     kit.verify = Verify::Never;
     for n in 0..1_000 {
