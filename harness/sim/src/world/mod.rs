@@ -173,9 +173,8 @@ impl World {
             build: Build::first(&options),
         });
         let nodes = nodes.collect();
-        let lines_bytes_max = temper.lines_bytes_max;
         let mut ticks = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
-        let off = temper.clocks_off_millionths_max;
+        let (off, lines_bytes_max) = (temper.clocks_off_millionths_max, temper.lines_bytes_max);
         let (clocks, slowest) = Clock::draw(&mut ticks, count, off);
         World {
             options,
