@@ -169,4 +169,12 @@ codes! {
     91 NotUnique "not-unique" "a message with this key is already queued, so this one was refused. Wait until that one is delivered, or replace it",
     /// The queue has used its share of the disk.
     92 QueueDisk "queue-disk" "the queue has used its share of the disk budget for queues. Consume messages, or raise --queue-disk",
+    /// The request needs a credential, and has none.
+    100 CredentialMissing "credential-missing" "a credential is missing. Connect over TLS with a token, a client certificate or a JWT; tercet auth token create prints a connection string",
+    /// The credential has expired.
+    101 CredentialExpired "credential-expired" "the credential has expired. Get a new one",
+    /// The credential was revoked, or was never valid.
+    102 CredentialRevoked "credential-revoked" "the credential was revoked, or is not known to this cluster. Ask an administrator for a new one",
+    /// The principal lacks a permission, or does not own the session.
+    103 NotAllowed "not-allowed" "the principal is not allowed to do this, and nothing was done: it lacks a permission, or the session belongs to another principal. Check with tercet auth can",
 }

@@ -28,6 +28,7 @@
 
 extern crate alloc;
 
+pub mod auth;
 pub mod backup;
 pub mod batch;
 pub mod bytes;

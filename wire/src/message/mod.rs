@@ -9,6 +9,7 @@
 //! Kinds below 0x80 are requests, kinds from 0x80 are replies and notifications, and kinds from 0x100 are peer messages
 //! ([`crate::peer`]).
 
+mod admin;
 mod namespaces;
 mod notifications;
 mod older_codes;

@@ -290,4 +290,22 @@ messages! { REPLIES:
         /// The near cache mode of the entry's namespace.
         sharing: NearCacheMode = NearCacheMode::WriteThrough,
     }
+
+    /// The policy of principals and roles.
+    0xd4 AuthPolicy<'a> {
+        /// The policy, in the format of [`crate::auth::Policy`].
+        policy: bytes = b"\x01\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+    }
+
+    /// A connection's principal.
+    0xd6 AuthIdentity<'a> {
+        /// The principal's number: 0 = anonymous, 1 = the initial admin.
+        principal: u32 = 1,
+        /// The time at which the credential expires, in milliseconds since the Unix epoch; 0 = never.
+        expires_unix_ms: u64 = 0,
+        /// The principal's name, in UTF-8.
+        name: bytes = b"admin",
+        /// A policy with only this principal and its roles, and without tokens.
+        policy: bytes = b"\x01\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+    }
 }

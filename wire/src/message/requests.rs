@@ -3,6 +3,7 @@
 #[cfg(doc)]
 use super::TopologyPush;
 use super::replies::*;
+use crate::auth::POLICY_BYTES_MAX;
 use crate::choices::{
     Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, ReleaseScope,
     WriteBackAction,
@@ -24,8 +25,9 @@ use crate::schema::declare::requests;
 use crate::schema::layout::Field;
 use alloc::vec::Vec;
 
-// The queue requests are inserted between the two lists: see `message/queues.rs`.
-super::queues::requests_around! {[
+// The queue requests are inserted between the two lists, and the administration requests follow them: see `message/queues.rs`
+// and `message/admin.rs`.
+super::admin::requests_before! {[
     /// A request that concerns the connection itself.
     Connection ConnectionRequest<'a> {
         /// Starts a connection. It must be the first frame that the connecting side sends. Answered with [`Welcome`].
@@ -42,7 +44,7 @@ super::queues::requests_around! {[
             version_max: u8 = 2,
             /// The client's name: UTF-8, at most 64 bytes. `probe` and `admin` mark an operator's connection.
             name: bytes = b"worker-7",
-            /// Opaque credentials. They are not used, so leave the field empty.
+            /// A token or a JWT, in UTF-8; empty = none, or the connection's client certificate. Send them only over TLS.
             credentials: bytes = b"",
         }
 
@@ -115,6 +117,17 @@ super::queues::requests_around! {[
             call: call = call(41, 40),
             /// The id of the session or lease.
             owner: session = id(0x20),
+        }
+
+        /// The log entry that a leader writes for a [`SessionOpen`] from an authenticated client. A client that sends it gets
+        /// `bad-message`.
+        0x1a SessionOpenFor "open session": level 16 -> Done {
+            /// The session id.
+            session: session = id(0x40),
+            /// The session's TTL, as in [`SessionOpen`].
+            ttl_ms: u32 in (SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX) = 10_000,
+            /// The number of the principal that owns the session.
+            principal: u32 in (1..=u32::MAX) = 2,
         }
     }
 
@@ -721,76 +734,6 @@ super::queues::requests_around! {[
             name: name = b"visits/1",
             /// The encoded body of the write.
             request: bytes = b"",
-        }
-    }
-
-    /// A cluster administration request.
-    Admin AdminRequest<'a> {
-        /// Requests a node's status. Answered with [`StatusReply`].
-        0x04 Status "get status": level 1 -> StatusReply {
-            /// Reserved; must be 0.
-            reserved: u32 in (0..=0) = 0,
-        }
-
-        /// Adds a node to the cluster, or readmits a node id with a new data directory. Send it to the leader of the meta shard;
-        /// the header's shard is ignored. The request is idempotent. Answered with [`Done`].
-        0x50 NodeAdd<'a> "add node": level 1 -> Done {
-            /// The incarnation of the node's data directory.
-            incarnation: id = id(0x80),
-            /// The node's id.
-            node: u32 = 4,
-            /// The node's number of engines, which must be the same on all nodes of the cluster.
-            engines: u32 = 2,
-            /// The replacement flag: 0 = the id must be new, 1 = the node may replace one with the same id whose data directory
-            /// is lost.
-            replaces: u8 = 0,
-            /// The node's address, as UTF-8 "host:port".
-            address: bytes = b"10.0.0.4:7400",
-        }
-
-        /// Starts moving a node's replicas to other nodes, as far as others are available. Send it like [`NodeAdd`]. Answered
-        /// with [`Done`] immediately; each node's status shows where the replicas are.
-        0x51 NodeDrain "drain node": level 1 -> Done {
-            /// The node's id.
-            node: u32 = 4,
-        }
-
-        /// Removes a drained node from the cluster, after which no member communicates with it. Send it like [`NodeAdd`].
-        /// Answered with [`Done`].
-        0x52 NodeForget "forget node": level 1 -> Done {
-            /// The node's id.
-            node: u32 = 4,
-        }
-
-        /// Asks a shard's leader to transfer leadership. Leadership eventually returns to the replica that the placement prefers.
-        /// The request fails with `node-behind` if the target is unreachable or too far behind, and with `busy` within 1 s of the
-        /// leader's election or of the last transfer. Answered with [`Done`] once the transfer has started.
-        0x53 LeaderMove "transfer leadership": level 1 -> Done {
-            /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
-            group: u32 = 3,
-            /// The node id of the target replica.
-            node: u32 = 2,
-        }
-
-        /// Asks a shard's leader for a snapshot of everything committed so far, to be read in chunks. A repeated request for the
-        /// same backup, on any connection, refers to the same snapshot. Answered with [`BackupReady`] once the snapshot is
-        /// complete.
-        0x60 BackupBegin "begin backup": level 1 -> BackupReady {
-            /// The backup's id: 16 random bytes, the same for all shards of the backup.
-            backup: id = id(0xb0),
-            /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
-            group: u32 = 3,
-        }
-
-        /// Reads a chunk of a snapshot from the node that answered [`BackupBegin`]. The last chunk can be read only once, because
-        /// the node then discards the snapshot. Answered with [`BackupPiece`].
-        0x61 BackupRead "read backup": level 1 -> BackupPiece {
-            /// The backup's id.
-            backup: id = id(0xb0),
-            /// The Raft group, as in [`BackupBegin`].
-            group: u32 = 3,
-            /// The chunk's offset in the snapshot, in bytes.
-            offset: u64 = 262_144,
         }
     }
 ]}

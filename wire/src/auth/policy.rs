@@ -1,0 +1,328 @@
+//! The policy document: principals, their tokens and quotas, and roles.
+
+use super::{Permission, Rights, Verb};
+use crate::Code;
+use crate::text::Readable;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+/// The maximum size of an encoded policy, in bytes.
+pub const POLICY_BYTES_MAX: usize = 256 << 10;
+/// The maximum length of a principal's or a role's name, in bytes.
+pub const NAME_BYTES_MAX: usize = 128;
+/// The maximum number of permissions in all roles of one principal. It bounds the work of checking a request.
+pub const PERMISSIONS_MAX: usize = 256;
+/// The name of the built-in principal of the initial admin token.
+pub const ADMIN: &str = "admin";
+/// The name of the built-in principal of clients without a credential.
+pub const ANONYMOUS: &str = "anonymous";
+
+/// A principal's number. It is never reused, so a new principal cannot inherit the sessions of a removed one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub struct PrincipalId(pub u32);
+
+impl PrincipalId {
+    /// A client without a credential. As a session's principal, it means that anybody may use the session.
+    pub const ANONYMOUS: PrincipalId = PrincipalId(0);
+    /// The holder of the initial admin token.
+    pub const ADMIN: PrincipalId = PrincipalId(1);
+}
+
+/// The SHA-256 hash of a token. It is displayed as the token's id: its first 6 bytes, in hexadecimal.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TokenHash(pub [u8; 32]);
+
+impl fmt::Display for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0[..6].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// A token that identifies a principal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Token {
+    /// The token's hash.
+    pub hash: TokenHash,
+    /// The time at which it expires, in milliseconds since the Unix epoch; 0 = never.
+    pub expires_unix_ms: u64,
+}
+
+/// The limits of one principal; 0 = unlimited.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Quota {
+    /// Open connections to each engine, and to each node's HTTP port.
+    pub connections: u32,
+    /// Requests per second at each engine.
+    pub requests_per_second: u32,
+    /// Bytes of requests and replies per second at each engine.
+    pub bytes_per_second: u64,
+    /// Locks held or awaited in each shard.
+    pub locks: u32,
+    /// Waiting calls in each shard.
+    pub waiters: u32,
+}
+
+/// A user or an application.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Principal {
+    /// The number that its sessions store.
+    pub id: PrincipalId,
+    /// Its name, which a client certificate's common name or a JWT's subject must equal.
+    pub name: String,
+    /// The names of its roles.
+    pub roles: Vec<String>,
+    /// Its valid tokens.
+    pub tokens: Vec<Token>,
+    /// Its limits.
+    pub quota: Quota,
+}
+
+/// A named set of permissions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Role {
+    /// The role's name.
+    pub name: String,
+    /// Its permissions.
+    pub permissions: Vec<Permission>,
+}
+
+/// What a client has proved to a node. The node has already verified any signature.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Credential {
+    /// Nothing, on a node that does not require security.
+    Anonymous,
+    /// A token that the policy must list.
+    Token(TokenHash),
+    /// An initial admin token, which the node secret lists.
+    Initial(TokenHash),
+    /// A client certificate or a JWT.
+    Named {
+        /// The principal's name.
+        name: String,
+        /// The time at which it expires, in milliseconds since the Unix epoch.
+        expires_unix_ms: u64,
+    },
+    /// A gateway that has authenticated this principal, and acts for it.
+    Delegated(PrincipalId),
+}
+
+/// The principals and roles of a cluster. The default is the empty policy of a new cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Policy {
+    /// The number of changes so far. A write names the version that it replaces.
+    pub version: u64,
+    /// The highest principal number that was ever used.
+    pub last_id: PrincipalId,
+    /// The principals, except the two built-in ones.
+    pub principals: Vec<Principal>,
+    /// The roles.
+    pub roles: Vec<Role>,
+    /// The initial admin tokens that are revoked, even if a node secret still lists them.
+    pub revoked_initial: Vec<TokenHash>,
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy {
+            version: 0,
+            last_id: PrincipalId::ADMIN,
+            principals: Vec::new(),
+            roles: Vec::new(),
+            revoked_initial: Vec::new(),
+        }
+    }
+}
+
+impl Policy {
+    /// The principal with this number, unless it is built in.
+    pub fn principal(&self, id: PrincipalId) -> Option<&Principal> {
+        self.principals.iter().find(|it| it.id == id)
+    }
+
+    /// The principal with this name, unless it is built in.
+    pub fn named(&self, name: &str) -> Option<&Principal> {
+        self.principals.iter().find(|it| it.name == name)
+    }
+
+    /// The principal with this name, for changing it.
+    pub fn named_mut(&mut self, name: &str) -> Option<&mut Principal> {
+        self.principals.iter_mut().find(|it| it.name == name)
+    }
+
+    /// The role with this name.
+    pub fn role(&self, name: &str) -> Option<&Role> {
+        self.roles.iter().find(|it| it.name == name)
+    }
+
+    /// The name of a principal, including the built-in ones.
+    pub fn name_of(&self, id: PrincipalId) -> Option<&str> {
+        match id {
+            PrincipalId::ANONYMOUS => Some(ANONYMOUS),
+            PrincipalId::ADMIN => Some(ADMIN),
+            _ => self.principal(id).map(|it| it.name.as_str()),
+        }
+    }
+
+    /// Adds a principal without roles, tokens or limits.
+    ///
+    /// # Errors
+    /// If the name is invalid or taken.
+    pub fn add_principal(&mut self, name: &str) -> Result<&mut Principal, String> {
+        validate_name("principal", name)?;
+        if self.named(name).is_some() || [ADMIN, ANONYMOUS].contains(&name) {
+            return Err(format!("the principal \"{name}\" already exists"));
+        }
+        let id = PrincipalId(self.last_id.0.checked_add(1).ok_or("no principal number is left")?);
+        self.last_id = id;
+        let (name, roles, tokens) = (name.into(), Vec::new(), Vec::new());
+        self.principals.push(Principal { id, name, roles, tokens, quota: Quota::default() });
+        Ok(self.principals.last_mut().expect("it was just added"))
+    }
+
+    /// Creates a role, or replaces its permissions.
+    pub fn set_role(&mut self, name: &str, permissions: Vec<Permission>) {
+        match self.roles.iter_mut().find(|it| it.name == name) {
+            Some(role) => role.permissions = permissions,
+            None => self.roles.push(Role { name: name.into(), permissions }),
+        }
+    }
+
+    /// Returns a credential's principal, and the time at which the credential expires ([`u64::MAX`] = never).
+    ///
+    /// # Errors
+    /// [`Code::CredentialRevoked`] if the policy does not know the credential, or [`Code::CredentialExpired`].
+    pub fn authenticate(
+        &self,
+        credential: &Credential,
+        unix_ms: u64,
+    ) -> Result<(PrincipalId, u64), Code> {
+        let found = match credential {
+            Credential::Anonymous => Some((PrincipalId::ANONYMOUS, u64::MAX)),
+            Credential::Initial(hash) => {
+                (!self.revoked_initial.contains(hash)).then_some((PrincipalId::ADMIN, u64::MAX))
+            }
+            Credential::Token(hash) => self.principals.iter().find_map(|principal| {
+                let expires = principal.tokens.iter().find(|it| it.hash == *hash)?.expires_unix_ms;
+                Some((principal.id, if expires == 0 { u64::MAX } else { expires }))
+            }),
+            Credential::Named { name, expires_unix_ms } => {
+                self.named(name).map(|it| (it.id, *expires_unix_ms))
+            }
+            // A gateway calls for anonymous callers without a credential, so that a node can refuse them.
+            Credential::Delegated(PrincipalId::ANONYMOUS) => None,
+            Credential::Delegated(id) => self.name_of(*id).map(|_| (*id, u64::MAX)),
+        };
+        match found {
+            None => Err(Code::CredentialRevoked),
+            Some((_, expires)) if expires <= unix_ms => Err(Code::CredentialExpired),
+            Some(found) => Ok(found),
+        }
+    }
+
+    /// The rights of a principal. An unknown one has none.
+    pub fn rights(&self, id: PrincipalId) -> Rights {
+        match id {
+            PrincipalId::ANONYMOUS => Rights::anonymous(),
+            PrincipalId::ADMIN => Rights::of([&Permission::new(Verb::ClusterAdmin, "")]),
+            _ => Rights::of(
+                self.principal(id).into_iter().flat_map(|it| self.grants(it)).map(|it| it.1),
+            ),
+        }
+    }
+
+    /// The limits of a principal. The built-in ones have none.
+    pub fn quota(&self, id: PrincipalId) -> Quota {
+        self.principal(id).map(|it| it.quota).unwrap_or_default()
+    }
+
+    /// Each permission of a principal, with the role that gives it.
+    pub fn grants<'a>(
+        &'a self,
+        principal: &'a Principal,
+    ) -> impl Iterator<Item = (&'a Role, &'a Permission)> {
+        let roles = principal.roles.iter().filter_map(|name| self.role(name));
+        roles.flat_map(|role| role.permissions.iter().map(move |permission| (role, permission)))
+    }
+
+    /// The part of the policy that a principal may see: itself without its tokens, and its roles.
+    pub fn excerpt(&self, id: PrincipalId) -> Policy {
+        let own = self.principal(id).map(|it| Principal { tokens: Vec::new(), ..it.clone() });
+        let has = |role: &&Role| own.as_ref().is_some_and(|it| it.roles.contains(&role.name));
+        Policy {
+            version: self.version,
+            last_id: id.max(PrincipalId::ADMIN),
+            roles: self.roles.iter().filter(has).cloned().collect(),
+            principals: own.into_iter().collect(),
+            revoked_initial: Vec::new(),
+        }
+    }
+
+    /// Checks that the policy is consistent and within its limits.
+    ///
+    /// # Errors
+    /// A message that names the first problem.
+    pub fn validate(&self) -> Result<(), String> {
+        if self.to_bytes().len() > POLICY_BYTES_MAX {
+            let max = POLICY_BYTES_MAX >> 10;
+            return Err(format!(
+                "the policy exceeds {max} KiB. Remove unused tokens or principals"
+            ));
+        }
+        let mut roles = BTreeSet::new();
+        for Role { name, permissions } in &self.roles {
+            validate_name("role", name)?;
+            permissions.iter().try_for_each(Permission::validate)?;
+            if !roles.insert(name) {
+                return Err(format!("the role \"{name}\" is listed twice"));
+            }
+        }
+        let mut names = BTreeSet::from([ADMIN, ANONYMOUS]);
+        let mut ids = BTreeSet::from([PrincipalId::ADMIN, PrincipalId::ANONYMOUS]);
+        let mut tokens = BTreeSet::new();
+        for principal @ Principal { id, name, .. } in &self.principals {
+            validate_name("principal", name)?;
+            let wrong = |what: &str| Err(format!("the principal \"{name}\" {what}"));
+            if !names.insert(name) || !ids.insert(*id) || *id > self.last_id {
+                return wrong("needs a name and a number of its own");
+            }
+            if let Some(role) = principal.roles.iter().find(|role| !roles.contains(role)) {
+                let role = role.as_bytes().readable();
+                return wrong(&format!("has the role \"{role}\", which does not exist"));
+            }
+            if !principal.tokens.iter().all(|token| tokens.insert(token.hash)) {
+                return wrong("has a token that is listed twice");
+            }
+            if self.grants(principal).nth(PERMISSIONS_MAX).is_some() {
+                return wrong(&format!("has more than {PERMISSIONS_MAX} permissions"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether this policy may replace `old`: it reuses no principal number, and renames no principal.
+    pub fn may_follow(&self, old: &Policy) -> bool {
+        let is_kept = |new: &Principal| old.principal(new.id).is_some_and(|it| it.name == new.name);
+        self.last_id >= old.last_id
+            && self.principals.iter().all(|new| new.id > old.last_id || is_kept(new))
+    }
+}
+
+fn validate_name(what: &str, name: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\\' | ',');
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!(
+        "\"{}\" is not a valid {what} name. Use 1 to {NAME_BYTES_MAX} ASCII characters, without spaces, commas, quotes or backslashes",
+        name.as_bytes().readable()
+    ))
+}

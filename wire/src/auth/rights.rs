@@ -1,0 +1,136 @@
+//! A principal's permissions in the form that requests are checked against.
+
+use super::{Permission, Verbs};
+use crate::Code;
+use crate::text::Readable;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::fmt;
+
+/// The names that a request touches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope<'a> {
+    /// The whole cluster.
+    Cluster,
+    /// One name.
+    Name(&'a [u8]),
+    /// All names of a namespace.
+    Namespace(&'a [u8]),
+    /// At least one name with this prefix. The reply must be filtered.
+    Listing(&'a [u8]),
+}
+
+/// A requirement of a request: any one of the verbs, on the scope.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Need<'a> {
+    /// The alternatives.
+    pub verbs: Verbs,
+    /// The names.
+    pub scope: Scope<'a>,
+}
+
+/// The reason why a request is denied. It is displayed as a message for the caller.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Denial<'a> {
+    /// The principal lacks a permission.
+    Lacks(Need<'a>),
+    /// The request needs a credential, even where security is not required.
+    Anonymous,
+    /// Only nodes make this request, or it encloses a write that cannot be decoded.
+    Invalid,
+}
+
+impl Denial<'_> {
+    /// The error code to answer with.
+    pub fn code(&self) -> Code {
+        match self {
+            Denial::Lacks(_) => Code::NotAllowed,
+            Denial::Anonymous => Code::CredentialMissing,
+            Denial::Invalid => Code::BadMessage,
+        }
+    }
+}
+
+impl fmt::Display for Denial<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Denial::Lacks(Need { verbs, scope }) = self else {
+            return f.write_str(self.code().advice());
+        };
+        write!(f, "not allowed: the request needs the permission {verbs}")?;
+        match scope {
+            Scope::Cluster | Scope::Listing([]) => Ok(()),
+            Scope::Name(name) => write!(f, " on \"{}\"", name.readable()),
+            Scope::Namespace(name) => write!(f, " on the namespace \"{}\"", name.readable()),
+            Scope::Listing(prefix) => write!(f, " on a name under \"{}\"", prefix.readable()),
+        }
+    }
+}
+
+/// Everything that one principal may do. The default is nothing.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Rights {
+    /// The verbs that apply to all names, or to the cluster.
+    everywhere: Verbs,
+    prefixes: Vec<(Verbs, Box<[u8]>)>,
+    pub(super) is_anonymous: bool,
+}
+
+impl Rights {
+    /// The rights of a client without a credential: everything except access to the policy.
+    pub fn anonymous() -> Rights {
+        Rights { everywhere: Verbs::ALL, prefixes: Vec::new(), is_anonymous: true }
+    }
+
+    /// The rights that these permissions give.
+    pub fn of<'a>(permissions: impl IntoIterator<Item = &'a Permission>) -> Rights {
+        let mut rights = Rights::default();
+        for permission in permissions {
+            let (verbs, prefix) = (permission.verbs(), &permission.prefix[..]);
+            match rights.prefixes.iter_mut().find(|it| *it.1 == *prefix) {
+                _ if prefix.is_empty() => rights.everywhere = rights.everywhere.union(verbs),
+                Some((held, _)) => *held = held.union(verbs),
+                None => rights.prefixes.push((verbs, prefix.into())),
+            }
+        }
+        rights
+    }
+
+    /// Whether one of the verbs is allowed on all names, or on the cluster. A listing needs no filter then.
+    #[inline]
+    pub fn allows_all(&self, verbs: impl Into<Verbs>) -> bool {
+        self.everywhere.intersects(verbs.into())
+    }
+
+    /// Whether one of the verbs is allowed on this name.
+    #[inline]
+    pub fn allows(&self, verbs: impl Into<Verbs>, name: &[u8]) -> bool {
+        self.any(verbs.into(), |prefix| name.starts_with(prefix))
+    }
+
+    /// Whether a requirement is met.
+    #[inline]
+    pub fn meets(&self, Need { verbs, scope }: Need<'_>) -> bool {
+        match scope {
+            Scope::Cluster | Scope::Namespace([]) => self.allows_all(verbs),
+            Scope::Name(name) => self.allows(verbs, name),
+            Scope::Namespace(name) => self.any(verbs, |prefix| {
+                name.starts_with(prefix) || prefix.strip_suffix(b"/") == Some(name)
+            }),
+            Scope::Listing(asked) => {
+                self.any(verbs, |prefix| asked.starts_with(prefix) || prefix.starts_with(asked))
+            }
+        }
+    }
+
+    /// Whether these rights allow everything that `other` allows.
+    pub fn include(&self, other: &Rights) -> bool {
+        let covers = |verbs: Verbs, prefix| verbs.iter().all(|verb| self.allows(verb, prefix));
+        covers(other.everywhere, &[]) && other.prefixes.iter().all(|it| covers(it.0, &it.1))
+    }
+
+    #[inline]
+    fn any(&self, verbs: Verbs, matches: impl Fn(&[u8]) -> bool) -> bool {
+        self.everywhere.intersects(verbs)
+            || self.prefixes.iter().any(|(held, prefix)| held.intersects(verbs) && matches(prefix))
+    }
+}

@@ -1,0 +1,230 @@
+//! The permissions that each kind of request needs.
+//!
+//! The matches have no wildcard, so a new kind does not compile without a rule. The constants name the verbs that make a row of
+//! a listing visible. Session ownership and quotas need state, so the engine checks them.
+
+use super::{Denial, Need, Rights, Scope, Verb, Verbs};
+use crate::message::*;
+use crate::queues::PolicyAction;
+use crate::{Kind, batch, cache};
+
+const LOCK_USE: Verbs = Verbs::of(&[Verb::LockUse]);
+/// The verbs with which a lock appears in lists and in history.
+pub const LOCK_LISTED: Verbs = Verbs::of(&[Verb::LockInspect, Verb::LockForce]);
+/// The verbs with which a lock's state can be read by name, and its name appears in a deadlock error.
+pub const LOCK_VISIBLE: Verbs = LOCK_LISTED.union(LOCK_USE);
+const QUEUE_PUSH: Verbs = Verbs::of(&[Verb::QueuePush]);
+const QUEUE_POP: Verbs = Verbs::of(&[Verb::QueuePop]);
+const QUEUE_MANAGE: Verbs = Verbs::of(&[Verb::QueueManage]);
+const QUEUE_USED: Verbs = QUEUE_PUSH.union(QUEUE_POP).union(QUEUE_MANAGE);
+/// The verbs with which a queue appears in lists and metrics, and its state can be read.
+pub const QUEUE_VISIBLE: Verbs = QUEUE_USED.union(Verbs::of(&[Verb::QueueInspect]));
+/// The verb with which a cache entry appears in lists and watches.
+pub const CACHE_READ: Verbs = Verbs::of(&[Verb::CacheRead]);
+const CACHE_WRITE: Verbs = Verbs::of(&[Verb::CacheWrite]);
+const CACHE_MANAGE: Verbs = Verbs::of(&[Verb::CacheManage]);
+/// The verbs with which a cache namespace's policy is visible, if they apply to any name in it.
+pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
+
+/// The deepest valid nesting: a keyed batch of guarded writes.
+const DEPTH_MAX: u8 = 3;
+
+type Checked<'a> = Result<(), Denial<'a>>;
+
+impl Rights {
+    /// Checks a request, and each request that it encloses.
+    ///
+    /// # Errors
+    /// The first requirement that is not met.
+    #[inline]
+    pub fn check<'a>(&self, request: &Request<'a>) -> Checked<'a> {
+        Checker { rights: self, depth: 0 }.request(request)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Checker<'r> {
+    rights: &'r Rights,
+    depth: u8,
+}
+
+impl Checker<'_> {
+    #[inline]
+    fn need<'a>(self, verbs: impl Into<Verbs>, scope: Scope<'a>) -> Checked<'a> {
+        let need = Need { verbs: verbs.into(), scope };
+        if self.rights.meets(need) { Ok(()) } else { Err(Denial::Lacks(need)) }
+    }
+
+    #[inline(never)]
+    fn enclosed<'a>(self, kind: Kind, body: &'a [u8]) -> Checked<'a> {
+        match Request::read(kind, body) {
+            Ok(request) if self.depth < DEPTH_MAX => {
+                Checker { depth: self.depth + 1, ..self }.request(&request)
+            }
+            _ => Err(Denial::Invalid),
+        }
+    }
+
+    #[inline]
+    fn request<'a>(self, request: &Request<'a>) -> Checked<'a> {
+        use {ConnectionRequest as C, SessionRequest as S};
+        match request {
+            Request::Connection(
+                C::Hello(_) | C::Heartbeat(_) | C::Topology(_) | C::Watch(_) | C::PushesRead(_),
+            )
+            | Request::Session(
+                S::SessionOpen(_) | S::SessionClose(_) | S::CallCancel(_) | S::OwnerRenew(_),
+            ) => Ok(()),
+            Request::Session(S::SessionOpenFor(_)) => Err(Denial::Invalid),
+            Request::Lock(request) => self.lock(request),
+            Request::Queue(request) => self.queue(request),
+            Request::Cache(request) => self.cache(request),
+            Request::Admin(request) => self.admin(request),
+        }
+    }
+
+    #[inline]
+    fn lock<'a>(self, request: &LockRequest<'a>) -> Checked<'a> {
+        use {LockRequest as L, Scope::*};
+        match *request {
+            L::LockAcquire(LockAcquire { name, .. })
+            | L::LockAcquireIn(LockAcquireIn { name, .. })
+            | L::LockAcquireFor(LockAcquireFor { name, .. })
+            | L::LockConvert(LockConvert { name, .. })
+            | L::LockConvertAs(LockConvertAs { name, .. })
+            | L::LockRelease(LockRelease { name, .. })
+            | L::LockReleaseWith(LockReleaseWith { name, .. })
+            | L::LockReleaseAs(LockReleaseAs { name, .. })
+            | L::LockWatch(LockWatch { name, .. })
+            | L::LockResume(LockResume { name, .. })
+            | L::LockHandOver(LockHandOver { name, .. }) => self.need(LOCK_USE, Name(name)),
+            L::LockAcquireAs(LockAcquireAs { name, request, .. }) => {
+                self.need(LOCK_USE, Name(name))?;
+                self.enclosed(LockAcquireFor::KIND, request)
+            }
+            L::LockGuarded(LockGuarded { name, kind, request, .. }) => {
+                self.need(LOCK_USE, Name(name))?;
+                self.enclosed(Kind(kind), request)
+            }
+            L::LockValue(LockValue { name }) | L::LockShow(LockShow { name }) => {
+                self.need(LOCK_VISIBLE, Name(name))
+            }
+            L::LockList(LockList { prefix, .. }) => self.need(LOCK_LISTED, Listing(prefix)),
+            L::LockJournal(LockJournal { told: HistoryReport::Lock, lock }) => {
+                self.need(LOCK_LISTED, Name(lock))
+            }
+            L::LockJournal(_) => self.need(LOCK_LISTED, Listing(&[])),
+            L::LockListOwned(_) => self.need(LOCK_VISIBLE, Listing(&[])),
+            L::LockTake(LockTake { name, .. }) => self.need(Verb::LockForce, Name(name)),
+        }
+    }
+
+    #[inline]
+    fn queue<'a>(self, request: &QueueRequest<'a>) -> Checked<'a> {
+        use {QueueRequest as Q, Scope::*};
+        match *request {
+            Q::QueuePush(QueuePush { name, .. })
+            | Q::QueueSend(QueueSend { name, .. })
+            | Q::QueueSendKeyed(QueueSendKeyed { name, .. }) => self.need(QUEUE_PUSH, Name(name)),
+            Q::QueuePop(QueuePop { name, .. })
+            | Q::QueueAck(QueueAck { name, .. })
+            | Q::QueueNack(QueueNack { name, .. })
+            | Q::QueueReceive(QueueReceive { name, .. })
+            | Q::QueueSettle(QueueSettle { name, .. })
+            | Q::QueueMark(QueueMark { name, .. }) => self.need(QUEUE_POP, Name(name)),
+            Q::QueueReceiveAs(QueueReceiveAs { name, request, .. }) => {
+                self.need(QUEUE_POP, Name(name))?;
+                self.enclosed(QueueReceive::KIND, request)
+            }
+            Q::QueueSettleAs(QueueSettleAs { name, request, .. }) => {
+                self.need(QUEUE_POP, Name(name))?;
+                self.enclosed(QueueSettle::KIND, request)
+            }
+            Q::QueuePeek(QueuePeek { name, .. }) => {
+                self.need(QUEUE_POP.union(QUEUE_MANAGE), Name(name))
+            }
+            Q::QueueShow(QueueShow { name, .. }) => self.need(QUEUE_VISIBLE, Name(name)),
+            Q::QueueConfigure(QueueConfigure { name, how: PolicyAction::Open, .. }) => {
+                self.need(QUEUE_USED, Name(name))
+            }
+            Q::QueueConfigure(QueueConfigure { name, .. })
+            | Q::QueueChange(QueueChange { name, .. })
+            | Q::QueueSchedule(QueueSchedule { name, when: [], .. }) => {
+                self.need(QUEUE_MANAGE, Name(name))
+            }
+            Q::QueueSchedule(QueueSchedule { name, .. }) => {
+                self.need(QUEUE_MANAGE, Name(name))?;
+                self.need(QUEUE_PUSH, Name(name))
+            }
+            Q::QueueList(QueueList { prefix, .. }) => self.need(QUEUE_VISIBLE, Listing(prefix)),
+            Q::QueueQuota(QueueQuota { namespace, .. }) => {
+                self.need(QUEUE_MANAGE, Namespace(namespace))
+            }
+        }
+    }
+
+    #[inline]
+    fn cache<'a>(self, request: &CacheRequest<'a>) -> Checked<'a> {
+        use {CacheRequest as C, Scope::*};
+        match *request {
+            C::CacheGet(CacheGet { key })
+            | C::CacheFill(CacheFill { key, .. })
+            | C::CacheLookup(CacheLookup { key, .. }) => self.need(CACHE_READ, Name(key)),
+            C::CacheRead(CacheRead { key, more, .. }) => {
+                self.need(CACHE_READ, Name(key))?;
+                let more = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
+                more.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
+            }
+            C::CachePut(CachePut { key, .. })
+            | C::CacheDelete(CacheDelete { key, .. })
+            | C::CacheTouch(CacheTouch { key, .. })
+            | C::CacheIncrement(CacheIncrement { key, .. })
+            | C::CacheAppend(CacheAppend { key, .. })
+            | C::CacheOwn(CacheOwn { key, .. })
+            | C::CacheUpdate(CacheUpdate { key, .. })
+            | C::CacheWriteBack(CacheWriteBack { key, .. }) => self.need(CACHE_WRITE, Name(key)),
+            C::CacheCheck(CacheCheck { key, .. }) => {
+                self.need(CACHE_READ.union(CACHE_WRITE), Name(key))
+            }
+            C::CacheShow(CacheShow { key }) => self.need(CACHE_READ.union(CACHE_MANAGE), Name(key)),
+            C::CacheList(CacheList { prefix, .. }) | C::CacheWatch(CacheWatch { prefix, .. }) => {
+                self.need(CACHE_READ, Listing(prefix))
+            }
+            // A batch's own name only selects the shard.
+            C::CacheBatch(CacheBatch { writes, .. }) => {
+                batch::split(writes).try_for_each(|write| {
+                    let (kind, body) = write.map_err(|_| Denial::Invalid)?;
+                    self.enclosed(kind, body)
+                })
+            }
+            C::CacheOnce(CacheOnce { kind, request, .. }) => self.enclosed(Kind(kind), request),
+            C::CacheFollow(_)
+            | C::CacheAnnounce(_)
+            | C::CacheNamespaces(_)
+            | C::CacheNeverEvicting(_) => self.need(CACHE_VISIBLE, Listing(&[])),
+            C::CacheConfigure(CacheConfigure { namespace, .. })
+            | C::CacheSetPolicy(CacheSetPolicy { namespace, .. }) => {
+                self.need(CACHE_MANAGE, Namespace(namespace))
+            }
+        }
+    }
+
+    fn admin<'a>(self, request: &AdminRequest<'a>) -> Checked<'a> {
+        use AdminRequest as A;
+        let verbs: &[Verb] = match request {
+            A::AuthWho(_) => return Ok(()),
+            A::AuthRead(_) | A::AuthWrite(_) if self.rights.is_anonymous => {
+                return Err(Denial::Anonymous);
+            }
+            A::Status(_) => &[Verb::ClusterRead],
+            A::BackupBegin(_) | A::BackupRead(_) => &[Verb::ClusterBackup],
+            A::AuthRead(_)
+            | A::AuthWrite(_)
+            | A::NodeAdd(_)
+            | A::NodeDrain(_)
+            | A::NodeForget(_)
+            | A::LeaderMove(_) => &[Verb::ClusterAdmin],
+        };
+        self.need(Verbs::of(verbs), Scope::Cluster)
+    }
+}

@@ -1,0 +1,97 @@
+//! The cluster administration requests. All requests form a single declaration, to which the macro here appends this part.
+
+/// Declares all requests: the two lists around the queue family, then the administration family.
+macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::queues::requests_around! { [$($first)*] [
+    $($second)*
+
+    /// A cluster administration request.
+    Admin AdminRequest<'a> {
+        /// Requests a node's status. Answered with [`StatusReply`].
+        0x04 Status "get status": level 1 -> StatusReply {
+            /// Reserved; must be 0.
+            reserved: u32 in (0..=0) = 0,
+        }
+
+        /// Adds a node to the cluster, or readmits a node id with a new data directory. Send it to the leader of the meta shard;
+        /// the header's shard is ignored. The request is idempotent. Answered with [`Done`].
+        0x50 NodeAdd<'a> "add node": level 1 -> Done {
+            /// The incarnation of the node's data directory.
+            incarnation: id = id(0x80),
+            /// The node's id.
+            node: u32 = 4,
+            /// The node's number of engines, which must be the same on all nodes of the cluster.
+            engines: u32 = 2,
+            /// The replacement flag: 0 = the id must be new, 1 = the node may replace one with the same id whose data directory
+            /// is lost.
+            replaces: u8 = 0,
+            /// The node's address, as UTF-8 "host:port".
+            address: bytes = b"10.0.0.4:7400",
+        }
+
+        /// Starts moving a node's replicas to other nodes, as far as others are available. Send it like [`NodeAdd`]. Answered
+        /// with [`Done`] immediately; each node's status shows where the replicas are.
+        0x51 NodeDrain "drain node": level 1 -> Done {
+            /// The node's id.
+            node: u32 = 4,
+        }
+
+        /// Removes a drained node from the cluster, after which no member communicates with it. Send it like [`NodeAdd`].
+        /// Answered with [`Done`].
+        0x52 NodeForget "forget node": level 1 -> Done {
+            /// The node's id.
+            node: u32 = 4,
+        }
+
+        /// Asks a shard's leader to transfer leadership. Leadership eventually returns to the replica that the placement prefers.
+        /// The request fails with `node-behind` if the target is unreachable or too far behind, and with `busy` within 1 s of the
+        /// leader's election or of the last transfer. Answered with [`Done`] once the transfer has started.
+        0x53 LeaderMove "transfer leadership": level 1 -> Done {
+            /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
+            group: u32 = 3,
+            /// The node id of the target replica.
+            node: u32 = 2,
+        }
+
+        /// Asks a shard's leader for a snapshot of everything committed so far, to be read in chunks. A repeated request for the
+        /// same backup, on any connection, refers to the same snapshot. Answered with [`BackupReady`] once the snapshot is
+        /// complete.
+        0x60 BackupBegin "begin backup": level 1 -> BackupReady {
+            /// The backup's id: 16 random bytes, the same for all shards of the backup.
+            backup: id = id(0xb0),
+            /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
+            group: u32 = 3,
+        }
+
+        /// Reads a chunk of a snapshot from the node that answered [`BackupBegin`]. The last chunk can be read only once, because
+        /// the node then discards the snapshot. Answered with [`BackupPiece`].
+        0x61 BackupRead "read backup": level 1 -> BackupPiece {
+            /// The backup's id.
+            backup: id = id(0xb0),
+            /// The Raft group, as in [`BackupBegin`].
+            group: u32 = 3,
+            /// The chunk's offset in the snapshot, in bytes.
+            offset: u64 = 262_144,
+        }
+
+        /// Reads the policy of principals and roles. Send it to the leader of the meta shard; the header's shard is ignored.
+        /// Answered with [`AuthPolicy`].
+        0x54 AuthRead "read policy": level 1 -> AuthPolicy {
+            /// Reserved; must be 0.
+            reserved: u32 in (0..=0) = 0,
+        }
+
+        /// Replaces the policy if it still has the version in the document, and otherwise fails with `version-mismatch`. Send it
+        /// like [`AuthRead`]. Answered with [`Done`], whose token is the new version.
+        0x55 AuthWrite<'a> "change policy": level 16 -> Done {
+            /// The policy, in the format of [`crate::auth::Policy`].
+            policy: bytes in (0..=POLICY_BYTES_MAX) = b"\x01\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+        }
+
+        /// Asks which principal this connection is authenticated as. Answered with [`AuthIdentity`].
+        0x56 AuthWho "show principal": level 1 -> AuthIdentity {
+            /// Reserved; must be 0.
+            reserved: u32 in (0..=0) = 0,
+        }
+    }
+]}}}
+pub(super) use requests_before;
