@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`data_plane`] | one thread per core, which feeds its engines and performs their effects |
 //! | [`bootstrap`] | the driver that joins a cluster before any engine runs |
-//! | [`net`] | connections, framing and peer links |
+//! | [`net`] | connections, TLS, framing and peer links |
 //! | [`storage`] | the files of a data directory |
 //! | [`io`] | io_uring or epoll, and the control plane's executor |
 //! | [`host`] | clocks, resource limits and other facts of the host |
@@ -16,6 +16,7 @@
 //!
 //! - A data thread takes no lock, allocates nothing per request, and makes no blocking sync. It locks the peers' addresses
 //!   to connect to a peer and when the membership changes, and with epoll a channel's lock wakes a WAL writer thread.
+//!   With TLS, rustls allocates for each record.
 //! - Malformed input closes the connection that sent it, and affects nothing else.
 //! - A failed write or sync is fatal, and is never retried.
 

@@ -4,6 +4,7 @@
 //! a full mailbox returns the message. An eventfd, the doorbell, wakes the receiver. A data thread reads it through its
 //! ring, and the control plane through its executor.
 
+use crate::net::Socket;
 use crossbeam::queue::ArrayQueue;
 use engine::effects::{News, Note, PageJob, SnapshotPart};
 use engine::ids::{GroupId, Index};
@@ -126,6 +127,13 @@ pub enum ToControl {
         /// What.
         note: Note,
     },
+    /// An event for the audit log.
+    Audit {
+        /// The engine at which it happened.
+        engine: u32,
+        /// The event.
+        event: engine::audit::Event,
+    },
     /// An engine's clients want the node's state: answer [`ToCore::Report`].
     Report {
         /// Which engine.
@@ -134,7 +142,7 @@ pub enum ToControl {
     /// Somebody asks whom this node meets at an address: look, and answer.
     Reach {
         /// Its connection, of which the data plane knows no more.
-        asker: OwnedFd,
+        asker: Socket,
         /// What it asks.
         question: Question,
         /// Counts it among the questions of its thread that are on their way.
@@ -143,7 +151,7 @@ pub enum ToControl {
     /// A member of some cluster calls this node: decide, and answer.
     RollCall {
         /// The caller's connection, which the data plane has let go of.
-        caller: OwnedFd,
+        caller: Socket,
         /// The call.
         call: wire::peer::RollCall,
         /// Counts it among the questions of its thread that are on their way.
@@ -241,7 +249,7 @@ pub enum ToCore {
     /// A socket whose first frame names an engine of this thread, with the bytes read so far.
     Socket {
         /// The socket.
-        fd: OwnedFd,
+        socket: Socket,
         /// What was read from it.
         read: Vec<u8>,
     },

@@ -2,12 +2,18 @@
 //! operation.
 
 use super::Driver;
+use super::channel::Channel;
+use crate::host::clock;
+use crate::net::Socket;
+use crate::net::gate::{self, Cause, Refusal};
 use engine::cluster::bootstrap::{PeerAnswer, PeerQuestion};
 use engine::ids::ClusterId;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tls::{Remote, Security};
+use wire::auth::{Credential, PrincipalId};
 use wire::header::VERSION;
 use wire::limits::ERROR_TEXT_BYTES_MAX;
 use wire::message::{Error, Hello, Welcome};
@@ -42,8 +48,20 @@ pub enum Silence {
 }
 
 impl From<io::Error> for Silence {
-    fn from(e: io::Error) -> Silence {
-        Silence::Gone(e)
+    /// A failure of TLS counts as a refusal, so that a node that waits for a peer reports the cause.
+    fn from(error: io::Error) -> Silence {
+        match tls::Error::of(&error) {
+            Some(tls) => {
+                Silence::Refused { code: Code::NotAllowed.number(), text: tls.to_string() }
+            }
+            None => Silence::Gone(error),
+        }
+    }
+}
+
+impl From<Refusal> for Silence {
+    fn from(Refusal { code, text }: Refusal) -> Silence {
+        Silence::Refused { code: code.number(), text }
     }
 }
 
@@ -52,8 +70,9 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
     let PeerQuestion { address, hello, .. } = question;
     let has_cluster = hello.cluster != ClusterId::NONE.0;
     let time = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
+    let security = driver.security.as_deref();
     let greet = || {
-        let mut talk = Exchange::open(address, time)?;
+        let mut talk = Exchange::open(security, address, time)?;
         let answer = talk.hello(hello)?;
         if !has_cluster && answer.cluster != ClusterId::NONE.0 {
             talk.engines = answer.engines;
@@ -66,44 +85,62 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         Ok(hello) => PeerAnswer::Hello(hello),
         Err(Silence::Gone(_)) => return (PeerAnswer::Silent, None),
         Err(Silence::Refused { code, text }) => {
-            let welcome = (!has_cluster).then(|| ask_as_client(address, time).ok()).flatten();
+            let welcome =
+                (!has_cluster).then(|| ask_as_client(security, address, time).ok()).flatten();
             PeerAnswer::Refused { code, text, engines: welcome.map(|it| it.engines) }
         }
     };
-    (answer, question.call.and_then(|it| call(address, &it, time).ok()))
+    (answer, question.call.and_then(|it| call(security, address, &it, time).ok()))
 }
 
 /// Sends a roll call.
 pub fn call(
+    security: Option<&Security>,
     address: impl ToSocketAddrs,
     call: &RollCall,
     time: Duration,
 ) -> Result<RollCallReply, Silence> {
-    let mut talk = Exchange::open(address, time)?;
+    let mut talk = Exchange::open(security, address, time)?;
     talk.say(RollCall::KIND, |b| call.encode(b))?;
     RollCallReply::view(talk.hear_answer(RollCallReply::KIND)?).map_err(malformed)
 }
 
 /// Asks the node at `address` who it is, and waits for at most `time`.
-pub fn ask_within(address: &str, hello: &PeerHello, time: Duration) -> Result<PeerHello, Silence> {
-    Exchange::open(address, time)?.hello(hello)
+pub fn ask_within(
+    security: Option<&Security>,
+    address: &str,
+    hello: &PeerHello,
+    time: Duration,
+) -> Result<PeerHello, Silence> {
+    Exchange::open(security, address, time)?.hello(hello)
 }
 
 /// Asks the node at `address` who it is, and does not say who asks.
-pub fn who_is_at(address: &str, time: Duration) -> Result<PeerHello, Silence> {
+pub fn who_is_at(
+    security: Option<&Security>,
+    address: &str,
+    time: Duration,
+) -> Result<PeerHello, Silence> {
     let (zero, version) = ([0; 16], VERSION);
     let nobody =
         PeerHello { cluster: zero, incarnation: zero, node: 0, engine: 0, engines: 0, version };
-    match ask_within(address, &nobody, time) {
+    match ask_within(security, address, &nobody, time) {
         // A node of a cluster speaks with that cluster's nodes alone; to a client it says who it is.
         Err(Silence::Refused { .. }) => {}
         answer => return answer,
     }
-    let Welcome { cluster, node, engines, .. } = ask_as_client(address, time)?;
+    let Welcome { cluster, node, engines, .. } = ask_as_client(security, address, time)?;
     Ok(PeerHello { cluster, node, engines, ..nobody })
 }
 
-fn ask_as_client(address: &str, time: Duration) -> Result<Welcome, Silence> {
+/// Sends a client's hello. Over TLS the node certificate lets it act as the built-in administrator, whom every policy knows.
+fn ask_as_client(
+    security: Option<&Security>,
+    address: &str,
+    time: Duration,
+) -> Result<Welcome, Silence> {
+    let mut talk = Exchange::open(security, address, time)?;
+    let credentials = talk.channel.remote().map(|_| format!("principal:{}", PrincipalId::ADMIN.0));
     let hello = Hello {
         cluster: [0; 16],
         client: [0; 16],
@@ -111,18 +148,22 @@ fn ask_as_client(address: &str, time: Duration) -> Result<Welcome, Silence> {
         version_min: VERSION,
         version_max: VERSION,
         name: b"scout",
-        credentials: b"",
+        credentials: credentials.as_deref().unwrap_or_default().as_bytes(),
     };
-    let mut talk = Exchange::open(address, time)?;
     talk.say(Hello::KIND, |b| hello.encode(b))?;
     Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)
 }
 
 /// Sends an announcement, and returns once the node at `address` says that it belongs to the sender's cluster.
-pub fn announce(address: &str, hello: &PeerHello, frames: &[u8]) -> Result<(), Silence> {
-    let mut talk = Exchange::open(address, ANSWER_WITHIN)?;
+pub fn announce(
+    security: Option<&Security>,
+    address: &str,
+    hello: &PeerHello,
+    frames: &[u8],
+) -> Result<(), Silence> {
+    let mut talk = Exchange::open(security, address, ANSWER_WITHIN)?;
     talk.hello(hello)?;
-    talk.stream.write_all(frames)?;
+    talk.channel.write(frames)?;
     match talk.hear_hello()?.cluster == hello.cluster {
         true => Ok(()),
         false => Err(malformed("the node did not join the cluster")),
@@ -131,12 +172,13 @@ pub fn announce(address: &str, hello: &PeerHello, frames: &[u8]) -> Result<(), S
 
 /// Answers a connection that somebody opened.
 pub fn answer(driver: &Arc<Driver>, stream: TcpStream) {
-    let Ok(mut talk) = Exchange::over(stream, SPEAK_WITHIN) else { return };
-    for _ in 0..FRAMES_MAX {
-        // Whatever goes wrong with a connection ends that connection, and no more.
-        if !talk.answer_one(driver).unwrap_or(false) {
-            return;
-        }
+    let Ok(channel) = Channel::new(stream, None, SPEAK_WITHIN) else { return };
+    let mut talk = Exchange::new(channel);
+    // Whatever goes wrong with a connection ends that connection, and no more.
+    if let Err(error) = talk.answer_all(driver)
+        && let Some(error) = tls::Error::of(&error)
+    {
+        gate::log(Cause::Handshake, || talk.channel.address(), &error.to_string());
     }
 }
 
@@ -146,11 +188,10 @@ fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Silenc
 
 /// A conversation.
 pub struct Exchange {
-    stream: TcpStream,
+    channel: Channel,
     /// Bytes read; the first `used` belong to the frame that was heard last.
     bytes: Vec<u8>,
     used: usize,
-    until: Instant,
     /// The cluster's nodes, if they were heard: the last [`Nodes`].
     nodes: Vec<u8>,
     /// The engine count in the other side's greeting, or zero.
@@ -158,31 +199,21 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    fn open(address: impl ToSocketAddrs, time: Duration) -> io::Result<Exchange> {
-        let until = Instant::now() + time;
-        let mut last = io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
-        let addresses = Vec::from_iter(address.to_socket_addrs()?);
-        for (untried, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
-            // Each gets its share: one that swallows the attempt leaves time for the next.
-            let left = until.saturating_duration_since(Instant::now()) / untried;
-            if left.is_zero() {
-                break;
-            }
-            match TcpStream::connect_timeout(&address, left) {
-                Ok(stream) => return Exchange::over(stream, time),
-                Err(e) => last = e,
-            }
-        }
-        Err(last)
+    fn open(
+        security: Option<&Security>,
+        address: impl ToSocketAddrs,
+        time: Duration,
+    ) -> io::Result<Exchange> {
+        Channel::dial(security, address, time).map(Exchange::new)
     }
 
-    /// Over a connection that stands; all that is heard comes within `time`.
-    pub fn over(stream: TcpStream, time: Duration) -> io::Result<Exchange> {
-        stream.set_nodelay(true)?;
-        stream.set_nonblocking(false)?;
-        stream.set_write_timeout(Some(time))?;
-        let until = Instant::now() + time;
-        Ok(Exchange { stream, bytes: Vec::new(), used: 0, until, nodes: Vec::new(), engines: 0 })
+    /// Over a connection that a data thread has let go of; all that is heard comes within `time`.
+    pub fn over(socket: Socket, time: Duration) -> io::Result<Exchange> {
+        Channel::adopt(socket, time).map(Exchange::new)
+    }
+
+    fn new(channel: Channel) -> Exchange {
+        Exchange { channel, bytes: Vec::new(), used: 0, nodes: Vec::new(), engines: 0 }
     }
 
     fn hello(&mut self, hello: &PeerHello) -> Result<PeerHello, Silence> {
@@ -191,7 +222,10 @@ impl Exchange {
     }
 
     fn hear_hello(&mut self) -> Result<PeerHello, Silence> {
-        PeerHello::view(self.hear_answer(PeerHello::KIND)?).map_err(malformed)
+        let hello = PeerHello::view(self.hear_answer(PeerHello::KIND)?).map_err(malformed)?;
+        // `Channel::dial` has applied the mode already.
+        gate::check_node(gate::admit_peer(None, self.channel.remote())?, hello.node)?;
+        Ok(hello)
     }
 
     /// Waits for an answer of this kind, and gives its body.
@@ -244,6 +278,94 @@ impl Exchange {
         }
     }
 
+    /// Applies the security mode to an accepted connection, and answers its frames.
+    fn answer_all(&mut self, driver: &Arc<Driver>) -> io::Result<()> {
+        let refusal = match (self.channel.starts_tls()?, &driver.security) {
+            (true, Some(security)) => {
+                self.channel.secure(security.accept());
+                None
+            }
+            (true, None) => Some(Refusal::unwanted_tls()),
+            (false, Some(security)) if security.is_required() => Some(Refusal::plain_text()),
+            (false, _) => None,
+        };
+        if let Some(refusal) = refusal {
+            // Closing a socket with unread input would reset it, and lose the error frame.
+            self.channel.read(&mut Vec::new())?;
+            return self.deny(Cause::Mode, &refusal);
+        }
+        for _ in 0..FRAMES_MAX {
+            if !self.answer_one(driver)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn deny(&mut self, cause: Cause, refusal: &Refusal) -> io::Result<()> {
+        gate::log(cause, || self.channel.address(), &refusal.text);
+        self.refuse_with(0, refusal.code, &refusal.text)
+    }
+
+    /// Checks that the connection may send a frame: a peer frame needs a peer, which must name itself.
+    fn admit(&self, security: Option<&Security>, kind: Kind, body: &[u8]) -> Result<(), Refusal> {
+        if !matches!(kind, PeerHello::KIND | Nodes::KIND | Birth::KIND | RollCall::KIND) {
+            return Ok(());
+        }
+        let proved = gate::admit_peer(security, self.channel.remote())?;
+        match kind {
+            PeerHello::KIND => {
+                PeerHello::view(body).map_or(Ok(()), |it| gate::check_caller(proved, it.node))
+            }
+            RollCall::KIND => {
+                RollCall::view(body).map_or(Ok(()), |it| gate::check_node(proved, it.from))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Answers a client's first frame. `hello` is that frame, if it is a hello.
+    fn answer_client(
+        &mut self,
+        driver: &Arc<Driver>,
+        mut request: u64,
+        hello: Option<Hello<'_>>,
+    ) -> io::Result<()> {
+        let mut may_see_peers = true;
+        if let Some(security) = &driver.security {
+            let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
+            let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
+            let credential = match security.credential(remote, presented, clock::unix_ms()) {
+                Ok(credential) => credential,
+                Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
+            };
+            // Without a policy, the administrator is the only principal that can be recognised.
+            may_see_peers = !security.is_required()
+                || matches!(
+                    credential,
+                    Credential::Initial(_) | Credential::Delegated(PrincipalId::ADMIN)
+                );
+            if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
+                let Ok((question, _)) = self.hear()? else { return self.refuse(0, Code::BadFrame) };
+                request = question.request;
+                // `add-node` asks a node without a cluster for its id and incarnation. The node cannot check that
+                // administrator's token, and neither value is a secret. The question's body is not parsed.
+                if question.kind == PeerHello::KIND
+                    && let Some(own) = driver.feed(|it, _| it.hello())
+                    && own.cluster == ClusterId::NONE.0
+                {
+                    return self.answer_hello(request, &own);
+                }
+            }
+        }
+        let mut text = Code::NotReady.advice().to_owned();
+        let peers = driver.feed(|it, _| it.waiting_for().to_owned());
+        if let Some(peers) = peers.filter(|peers| may_see_peers && !peers.is_empty()) {
+            text = format!("{text}. It waits for {peers}");
+        }
+        self.refuse_with(request, Code::NotReady, &text)
+    }
+
     /// Hears a frame and answers it, unless an answer comes with the next. Says whether to go on.
     fn answer_one(&mut self, driver: &Arc<Driver>) -> io::Result<bool> {
         let (Header { kind, request, .. }, body) = match self.hear()? {
@@ -259,6 +381,10 @@ impl Exchange {
             }
             Ok((header, body)) => (header, body.to_vec()),
         };
+        let security = driver.security.as_deref();
+        if let Err(refusal) = self.admit(security, kind, &body) {
+            return self.deny(Cause::Identity, &refusal).map(|()| false);
+        }
         let hello = self.take_news(driver, kind, &body);
         match kind {
             Nodes::KIND => return Ok(true),
@@ -275,14 +401,8 @@ impl Exchange {
                     self.say(RollCallReply::KIND, |b| reply.encode(b))?;
                 }
             }
-            _ => {
-                let mut text = Code::NotReady.advice().to_owned();
-                let peers = driver.feed(|it, _| it.waiting_for().to_owned());
-                if let Some(peers) = peers.filter(|peers| !peers.is_empty()) {
-                    text = format!("{text}. It waits for {peers}");
-                }
-                self.refuse_with(request, Code::NotReady, &text)?;
-            }
+            Hello::KIND => self.answer_client(driver, request, Hello::view(&body).ok())?,
+            _ => self.answer_client(driver, request, None)?,
         }
         Ok(false)
     }
@@ -291,7 +411,7 @@ impl Exchange {
     pub fn answer_hello(&mut self, request: u64, hello: &PeerHello) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(PeerHello::KIND, request), |b| hello.encode(b));
-        self.stream.write_all(&out)
+        self.channel.write(&out)
     }
 
     /// Refuses a request, with the code's own advice.
@@ -305,14 +425,14 @@ impl Exchange {
         let error = Error { code: code.number(), retry_ms: 100, node: 0, engine: 0, text };
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(Error::KIND, request), |b| error.encode(b));
-        self.stream.write_all(&out)
+        self.channel.write(&out)
     }
 
     /// Sends a frame.
     pub fn say(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(kind, 0), body);
-        self.stream.write_all(&out)
+        self.channel.write(&out)
     }
 
     /// Waits for the next frame.
@@ -322,26 +442,11 @@ impl Exchange {
         let (header, used) = loop {
             match wire::split(&self.bytes, FRAME_BYTES_MAX) {
                 Ok(Some(frame)) => break (frame.header, frame.used),
-                Ok(None) => self.read_more()?,
+                Ok(None) => self.channel.read(&mut self.bytes)?,
                 Err(e) => return Ok(Err(e)),
             }
         };
         self.used = used;
         Ok(Ok((header, &self.bytes[wire::HEADER_BYTES..used])))
-    }
-
-    fn read_more(&mut self) -> io::Result<()> {
-        let left = self.until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(ErrorKind::TimedOut.into());
-        }
-        self.stream.set_read_timeout(Some(left))?;
-        let mut piece = [0; 4096];
-        let count = self.stream.read(&mut piece)?;
-        if count == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-        self.bytes.extend_from_slice(&piece[..count]);
-        Ok(())
     }
 }

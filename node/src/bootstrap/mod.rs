@@ -9,7 +9,9 @@
 //! - The state machine is fed and its state is saved under one lock, so no response reveals state that is not durable.
 //! - After a failed save the node sends no further responses.
 //! - A client that connects during bootstrap gets [`wire::Code::NotReady`] at once.
+//! - The rules of [`gate`](crate::net::gate) apply as in a running node.
 
+mod channel;
 mod roll_call;
 mod probe;
 mod exchange;
@@ -32,6 +34,7 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{Builder, JoinHandle};
+use tls::Security;
 use tracing::{info, warn};
 
 /// How long the accepting thread waits for a connection before it looks at the time.
@@ -78,6 +81,8 @@ pub struct JoinPlan<'a> {
     pub stop: &'a AtomicBool,
     /// Where it says for whom it waits.
     pub startup: Startup,
+    /// The node's certificates; `None` for an open node.
+    pub security: Option<Arc<Security>>,
 }
 
 /// Waits until the node belongs to a cluster, and gives its manifest with the founders' present
@@ -87,7 +92,7 @@ pub struct JoinPlan<'a> {
 /// [`JoinError`].
 pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let JoinPlan { listener, dir, manifest, peers, advertised, level_max, stop, .. } = plan;
-    let JoinPlan { cache_bytes_asked, engines_asked, startup, .. } = plan;
+    let JoinPlan { cache_bytes_asked, engines_asked, startup, security, .. } = plan;
     let config = BootstrapConfig {
         peers,
         advertised,
@@ -100,7 +105,12 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let bootstrap = Bootstrap::start(clock::now(), config, disk);
     let running = Running { bootstrap, dir, manifest };
     let state = State { running: Some(running), outcome: None, announcers: Vec::new() };
-    let driver = Arc::new(Driver { state: Mutex::new(state), startup, talks: AtomicUsize::new(0) });
+    let driver = Arc::new(Driver {
+        state: Mutex::new(state),
+        startup,
+        security,
+        talks: AtomicUsize::new(0),
+    });
     let outcome = driver.serve(listener, stop);
     let announcers = {
         let mut state = driver.lock();
@@ -118,6 +128,7 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
 struct Driver {
     state: Mutex<State>,
     startup: Startup,
+    security: Option<Arc<Security>>,
     /// The number of incoming conversations.
     talks: AtomicUsize,
 }
@@ -207,8 +218,9 @@ impl Driver {
                 })?;
             }
             BootstrapAction::Announce { address, hello, frames } => {
-                state.announcers.push(self.spawn(move |_| {
-                    if let Err(why) = exchange::announce(&address, &hello, &frames) {
+                state.announcers.push(self.spawn(move |driver| {
+                    let security = driver.security.as_deref();
+                    if let Err(why) = exchange::announce(security, &address, &hello, &frames) {
                         info!(
                             address,
                             "could not send the bootstrap announcement to a node ({why}); it will receive it later"

@@ -5,9 +5,10 @@
 
 use super::exchange::{self, Exchange};
 use crate::mailbox::Question;
-use std::net::TcpStream;
+use crate::net::Socket;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::Security;
 use wire::Code;
 
 /// Questions that are answered at a time.
@@ -16,15 +17,20 @@ const PROBES_MAX: usize = 4;
 const MET_WITHIN: Duration = Duration::from_secs(2);
 
 /// The threads that look.
-#[derive(Default)]
 pub struct Prober {
     /// Each of them holds it, and so is counted.
     out: Arc<()>,
+    security: Option<Arc<Security>>,
 }
 
 impl Prober {
+    /// A prober that connects with the node's certificate, if it has one.
+    pub fn new(security: Option<Arc<Security>>) -> Prober {
+        Prober { out: Arc::default(), security }
+    }
+
     /// Has the question answered, and does not wait for that.
-    pub fn send(&self, asker: TcpStream, question: Question) {
+    pub fn send(&self, asker: Socket, question: Question) {
         let Question { request, address } = question;
         // Whatever goes wrong with the asker's connection ends that connection, and no more.
         let Ok(mut asker) = Exchange::over(asker, MET_WITHIN) else { return };
@@ -32,9 +38,9 @@ impl Prober {
             let _ = asker.refuse(request, Code::Busy);
             return;
         }
-        let out = Arc::clone(&self.out);
+        let (out, security) = (Arc::clone(&self.out), self.security.clone());
         let look = move || {
-            let met = exchange::who_is_at(&address, MET_WITHIN);
+            let met = exchange::who_is_at(security.as_deref(), &address, MET_WITHIN);
             drop(out);
             let _ = match met {
                 Ok(hello) => asker.answer_hello(request, &hello),

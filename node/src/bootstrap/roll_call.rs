@@ -2,7 +2,8 @@
 //!
 //! A name server or a dead host can block a call for a long time, and must not delay the calls to other peers.
 
-use super::exchange::{self, Exchange};
+use super::exchange::{self, Exchange, Silence};
+use crate::net::Socket;
 use crate::storage::data_dir::{DataDir, Manifest};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use engine::cluster::Halt;
@@ -11,9 +12,12 @@ use engine::cluster::roll_call::{Attendance, CALL_EVERY, CALL_TIMEOUT};
 use engine::ids::{ClusterId, NodeId};
 use engine::machine::meta::Meta;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tls::Security;
 use tracing::warn;
+use wire::Code;
 use wire::peer::{RollCall, RollCallReply};
 
 /// How long a caller uses the result of a name lookup.
@@ -24,13 +28,19 @@ pub struct RollCalls {
     roll: Attendance,
     /// The threads, by the id and address that each calls. A thread ends when its sender is dropped.
     callers: BTreeMap<(u32, String), Sender<()>>,
+    security: Option<Arc<Security>>,
 }
 
 impl RollCalls {
     /// Starts to call every peer, until it is linked.
-    pub fn start(dir: &DataDir, manifest: &Manifest, peers: &PeerAddresses) -> RollCalls {
+    pub fn start(
+        dir: &DataDir,
+        manifest: &Manifest,
+        peers: &PeerAddresses,
+        security: Option<Arc<Security>>,
+    ) -> RollCalls {
         let roll = Attendance::new(manifest.record(), dir.origin(), peers.clone());
-        let mut calls = RollCalls { roll, callers: BTreeMap::new() };
+        let mut calls = RollCalls { roll, callers: BTreeMap::new(), security };
         calls.update_callers();
         calls
     }
@@ -51,7 +61,7 @@ impl RollCalls {
     ///
     /// # Errors
     /// The [`Halt`] with which the node must stop.
-    pub fn on_call(&self, caller: TcpStream, call: &RollCall) -> Result<(), Halt> {
+    pub fn on_call(&self, caller: Socket, call: &RollCall) -> Result<(), Halt> {
         let reply = self.roll.on_call(call)?;
         // A caller that gets no reply calls again.
         let _ = Exchange::over(caller, CALL_TIMEOUT)
@@ -63,17 +73,22 @@ impl RollCalls {
         let mut old = std::mem::take(&mut self.callers);
         for (address, call) in self.roll.calls() {
             let key = (call.to, address);
-            if let Some(caller) = old.remove(&key).or_else(|| start_caller(key.1.clone(), call)) {
+            let start = || start_caller(self.security.clone(), key.1.clone(), call);
+            if let Some(caller) = old.remove(&key).or_else(start) {
                 self.callers.insert(key, caller);
             }
         }
     }
 }
 
-fn start_caller(address: String, call: RollCall) -> Option<Sender<()>> {
+fn start_caller(
+    security: Option<Arc<Security>>,
+    address: String,
+    call: RollCall,
+) -> Option<Sender<()>> {
     let (sender, ended) = crossbeam::channel::bounded(0);
     let thread = std::thread::Builder::new().name("tercet-roll".into());
-    let started = thread.spawn(move || keep_calling(&address, &call, &ended));
+    let started = thread.spawn(move || keep_calling(security.as_deref(), &address, &call, &ended));
     if let Err(error) = &started {
         warn!(%error, node = call.to, "cannot start a thread to contact a disconnected peer");
     }
@@ -81,7 +96,7 @@ fn start_caller(address: String, call: RollCall) -> Option<Sender<()>> {
 }
 
 /// The first call comes after a pause, in which most links are up again.
-fn keep_calling(address: &str, call: &RollCall, ended: &Receiver<()>) {
+fn keep_calling(security: Option<&Security>, address: &str, call: &RollCall, ended: &Receiver<()>) {
     let mut resolved: Option<(Instant, Vec<SocketAddr>)> = None;
     let mut has_warned = false;
     let mut next = Instant::now() + CALL_EVERY;
@@ -92,7 +107,7 @@ fn keep_calling(address: &str, call: &RollCall, ended: &Receiver<()>) {
             let targets = address.to_socket_addrs().into_iter().flatten().collect();
             (Instant::now(), targets)
         });
-        if let Ok(reply) = exchange::call(&targets[..], call, CALL_TIMEOUT)
+        if let Ok(reply) = exchange::call(security, &targets[..], call, CALL_TIMEOUT)
             && reply.restored_from == call.cluster
             && !std::mem::replace(&mut has_warned, true)
         {
@@ -104,8 +119,17 @@ fn keep_calling(address: &str, call: &RollCall, ended: &Receiver<()>) {
     }
 }
 
-/// Whether a node of the manifest's cluster answers at `address`.
-pub fn is_there(manifest: &Manifest, address: &str, within: Duration) -> bool {
-    let answer = exchange::ask_within(address, &manifest.record().hello(), within);
-    answer.is_ok_and(|answer| answer.cluster == manifest.cluster.0)
+/// Whether a node of the manifest's cluster answers at `address`. A node that demands TLS from a caller without it may be
+/// one, so it counts.
+pub fn is_there(
+    manifest: &Manifest,
+    address: &str,
+    within: Duration,
+    security: Option<&Security>,
+) -> bool {
+    match exchange::ask_within(security, address, &manifest.record().hello(), within) {
+        Ok(answer) => answer.cluster == manifest.cluster.0,
+        Err(Silence::Refused { code, .. }) => code == Code::CredentialMissing.number(),
+        Err(Silence::Gone(_)) => false,
+    }
 }

@@ -110,6 +110,18 @@ pub struct Counters {
     pub connections_bad: Count,
     /// Connections that were closed because they read too slowly.
     pub connections_slow: Count,
+    /// TLS handshakes that completed, in either direction.
+    pub tls_handshakes: Count,
+    /// TLS handshakes that failed or timed out.
+    pub tls_handshakes_failed: Count,
+    /// TLS handshakes that wait for their share of the thread's time (a gauge).
+    pub tls_handshakes_waiting: Count,
+    /// Connections without TLS that were refused because it is required.
+    pub plain_text_refused: Count,
+    /// Connections that were refused for their credential or certificate before they reached an engine.
+    pub credentials_refused: Count,
+    /// Peer links without TLS (a gauge).
+    pub links_plain: Count,
     /// Peer links that stand (a gauge).
     pub links_up: Count,
     /// Bytes for peers that were dropped: no link, or one that is too slow.
@@ -131,6 +143,8 @@ pub struct Counters {
     pub snapshot_bytes_written: Count,
     /// Notes for the control plane that were dropped, because it did not keep up.
     pub notes_dropped: Count,
+    /// Audit events that were dropped, because the control plane did not keep up.
+    pub audit_dropped: Count,
     /// Requests that were slow.
     pub requests_slow: Count,
     /// Spans that were dropped, because the control plane did not keep up.

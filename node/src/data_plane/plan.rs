@@ -48,4 +48,6 @@ pub struct Plan {
     pub load_snapshot: Box<LoadSnapshot>,
     /// What begins a damaged engine anew; without it damage is refused.
     pub repair: Option<Arc<Repair>>,
+    /// The node's certificates; `None` for an open node.
+    pub security: Option<Arc<tls::Security>>,
 }

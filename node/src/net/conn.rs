@@ -1,11 +1,13 @@
 //! The state of one connection: its descriptor, its role and its pending output.
 
 use super::Received;
+use super::secure::Secured;
 use super::splitter::{FrameLimits, Splitter, Whole};
 use engine::ids::{ConnId, NodeId};
 use engine::time::Time;
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use wire::auth::TokenHash;
 
 /// A send buffer that grew past this is given back to the allocator once it was sent, in bytes.
 const CLIENT_KEPT_BYTES_MAX: usize = 256 << 10;
@@ -57,6 +59,10 @@ pub(super) struct Conn {
     pub generation: u32,
     pub role: Role,
     pub fd: Option<OwnedFd>,
+    /// `None` for plain text.
+    pub tls: Option<Box<Secured>>,
+    /// The initial admin token with which the client authenticated, if it did.
+    pub initial: Option<Box<TokenHash>>,
     pub splitter: Splitter,
     /// On its way out; not touched while `sending`.
     in_flight: Vec<u8>,
@@ -95,6 +101,8 @@ impl Conn {
             generation: 0,
             role: Role::Free,
             fd: None,
+            tls: None,
+            initial: None,
             splitter: Splitter::default(),
             in_flight: Vec::new(),
             sent: 0,
@@ -144,6 +152,11 @@ impl Conn {
     /// Whether it takes one of the clients' seats.
     pub fn is_client(&self) -> bool {
         matches!(self.role, Role::Client { .. })
+    }
+
+    /// Whether it is a peer link without TLS.
+    pub fn is_plain_peer(&self) -> bool {
+        matches!(self.role, Role::Peer { .. }) && self.tls.is_none()
     }
 
     /// Whether it is a socket that does not lead anywhere yet.

@@ -13,6 +13,8 @@
 //! **Connection limits.** A connection that has not sent its hello, or was refused, is a *newcomer*. Newcomers have a
 //! separate limit, at which the oldest is closed. A peer can therefore identify itself however many clients are connected.
 //!
+//! **TLS.** `secure` decrypts before the splitter and encrypts before the queue. [`gate`] has the rules of the security modes.
+//!
 //! **Sweeps.** [`Net::look`] periodically finds connections that are silent, have an unfinished frame, or do not read.
 //!
 //! # Invariants
@@ -24,16 +26,20 @@
 //! - Named limits bound the number of connections, the bytes queued for each, and the bytes queued in total.
 
 mod conn;
+pub mod gate;
 pub mod links;
 mod sweep;
 mod output;
+mod secure;
 mod sockets;
 pub mod splitter;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 pub use conn::Role;
 pub use output::{Overflow, code_of, write_error};
+pub use secure::Socket;
 pub use sweep::{Crowd, Overdue};
 
 use crate::io::ring::{BufferRing, Completion, Ring};
@@ -105,6 +111,10 @@ pub enum Received {
     Gone,
     /// Not a frame.
     Bad(WireError),
+    /// The connection's TLS has failed; its session has the error.
+    TlsFailed,
+    /// A TLS handshake, on a node that has no TLS.
+    UnwantedTls,
 }
 
 /// Which buffers a receive fills.
@@ -160,6 +170,8 @@ pub struct Net {
     owed: usize,
     /// Whether the engines were told that too much waits.
     crowded: bool,
+    tls: secure::Tls,
+    plain_peers: usize,
 }
 
 impl Net {
@@ -196,6 +208,8 @@ impl Net {
             carried: 0,
             owed: 0,
             crowded: false,
+            tls: secure::Tls::default(),
+            plain_peers: 0,
         })
     }
 
@@ -262,13 +276,20 @@ impl Net {
     }
 
     /// The newcomer that has to make room for another, if all their seats are taken: the oldest. A peer says hello
-    /// at once.
+    /// at once. One whose handshake has been answered goes to the back once, or a flood would let no handshake finish.
     pub fn displaced(&mut self) -> Option<u32> {
         if self.newcomers < self.seats.newcomers {
             return None;
         }
-        self.forget_arrived();
-        self.arrivals.pop_front().map(|oldest| oldest.index)
+        loop {
+            self.forget_arrived();
+            let oldest = self.arrivals.pop_front()?;
+            let conn = &mut self.conns[oldest.index as usize];
+            if conn.role != Role::Greeting || !conn.tls.as_mut().is_some_and(|it| it.spare()) {
+                return Some(oldest.index);
+            }
+            self.arrivals.push_back(oldest);
+        }
     }
 
     /// Forgets those that are newcomers no more, up to the first that is one.
@@ -309,7 +330,9 @@ impl Net {
         self.passing -= usize::from(conn.is_passing());
         self.newcomers -= usize::from(conn.is_newcomer());
         self.clients -= usize::from(conn.is_client());
+        self.plain_peers -= usize::from(conn.is_plain_peer());
         conn.role = role;
+        self.plain_peers += usize::from(conn.is_plain_peer());
         self.passing += usize::from(conn.is_passing());
         self.newcomers += usize::from(conn.is_newcomer());
         self.clients += usize::from(conn.is_client());
@@ -362,8 +385,14 @@ impl Net {
         let received = match buffers.filled(completion) {
             None if completion.result == -libc::ENOBUFS => Received::Exhausted,
             None | Some([]) => Received::Gone,
+            Some(bytes) if conn.tls.is_some() => self.tls.receive(now, (conn, index), bytes, each),
             Some(bytes) => match conn.role {
                 Role::Client { .. } | Role::Peer { .. } => conn.split(now, bytes, each),
+                Role::Greeting
+                    if bytes[0] == tls::HANDSHAKE_RECORD && conn.splitter.held().is_empty() =>
+                {
+                    self.tls.accept(conn, index, bytes)
+                }
                 Role::Greeting | Role::Dialed { .. } => {
                     conn.splitter.hold(bytes);
                     Received::Greeting
@@ -372,16 +401,19 @@ impl Net {
             },
         };
         buffers.give_back(completion);
+        if matches!(conn.role, Role::Dialed { .. }) {
+            self.flush_session(now, index);
+        }
         self.count_carried(index);
         received
     }
 
-    /// The first frame of a connection, when it is whole.
+    /// The frame at `offset` of what a connection has sent first, when it is whole.
     ///
     /// # Errors
     /// [`WireError`] when what arrived is no frame, or one too long for a greeting.
-    pub fn greeting(&self, index: u32) -> Result<Option<Frame<'_>>, WireError> {
-        wire::split(self.conns[index as usize].splitter.held(), HELLO_BYTES_MAX)
+    pub fn greeting(&self, index: u32, offset: usize) -> Result<Option<Frame<'_>>, WireError> {
+        wire::split(&self.conns[index as usize].splitter.held()[offset..], HELLO_BYTES_MAX)
     }
 
     /// Goes on behind a greeting of `used` bytes, now that the connection has its role.
@@ -401,15 +433,16 @@ impl Net {
 
     /// Takes a connection that has not been greeted out, with the bytes that it sent, for another
     /// thread. Its first receive has completed, so this ring knows nothing of it.
-    pub fn detach(&mut self, now: Time, index: u32) -> (OwnedFd, Vec<u8>) {
+    pub fn detach(&mut self, now: Time, index: u32) -> (Socket, Vec<u8>) {
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Greeting, "only a greeting connection is handed over");
         assert_eq!(conn.ops, 0, "nothing is armed on it");
         let fd = conn.fd.take().expect("a connection in use has a descriptor");
+        let tls = conn.tls.take().map(|secured| Box::new(secured.session));
         let read = conn.splitter.take();
         self.set_role(now, index, Role::Closing);
         self.release(index);
-        (fd, read)
+        (Socket { fd, tls }, read)
     }
 
     /// Bytes that were read before a connection was handed over to this thread.
@@ -456,6 +489,7 @@ impl Net {
         let low = u64::from(index);
         match conn.role {
             Role::Free | Role::Closing | Role::Dialing { .. } => return Ok(()),
+            Role::Greeting if conn.tls.as_ref().is_some_and(|it| it.is_waiting()) => return Ok(()),
             Role::Greeting => {
                 ring.recv_once(conn.raw(), &self.client_buffers, token(Op::Receive, low))?;
             }

@@ -37,6 +37,17 @@ impl Net {
         if conn.waiting() + bytes.len() > bytes_max {
             return Err(Overflow { bytes: bytes.len() });
         }
+        if let Some(secured) = &mut conn.tls {
+            secured.seal(bytes);
+        }
+        self.enqueue(now, index, bytes);
+        Ok(())
+    }
+
+    /// Queues bytes as they are to go on the socket.
+    #[inline]
+    pub(super) fn enqueue(&mut self, now: Time, index: u32, bytes: &mut Vec<u8>) {
+        let conn = &mut self.conns[index as usize];
         if conn.waiting() == 0 {
             conn.moved = now;
         }
@@ -46,7 +57,6 @@ impl Net {
         }
         conn.queue(bytes);
         list(&mut self.to_send, conn, index);
-        Ok(())
     }
 
     /// Ends a connection with an error frame about it.
@@ -66,6 +76,10 @@ impl Net {
         self.set_role(now, index, Role::Parting);
         let conn = &mut self.conns[index as usize];
         conn.splitter = Splitter::default();
+        if let Some(secured) = &mut conn.tls {
+            secured.session.close();
+            self.flush_session(now, index);
+        }
         self.count_carried(index);
         let conn = &mut self.conns[index as usize];
         if conn.waiting() == 0 {

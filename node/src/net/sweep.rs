@@ -28,6 +28,10 @@ pub enum Overdue {
     Crowding,
     /// A client reads nothing, and too much waits for all.
     Stuck,
+    /// The other side is a node whose CA has been retired since the handshake.
+    CaRetired,
+    /// A client's initial admin token is no longer in the node secret.
+    TokenReset,
 }
 
 impl Net {
@@ -67,6 +71,10 @@ impl Net {
                 {
                     Overdue::Stuck
                 }
+                Role::Client { .. } | Role::Peer { .. } => match self.tls.distrusts(conn) {
+                    Some(why) => why,
+                    None => continue,
+                },
                 _ => continue,
             };
             overdue.push((conn.id(index), why));

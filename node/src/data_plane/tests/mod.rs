@@ -2,9 +2,11 @@
 
 mod lost;
 mod refused;
+mod secured;
 
 use super::repair::Repair;
 use super::*;
+use crate::bootstrap::Prober;
 use crate::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl};
 use crate::net::ConnectionLimits;
 use crate::storage::wal::{Writer, segments};
@@ -76,12 +78,17 @@ impl Place {
     }
 
     fn start(&self, node: usize, threads: u32) -> Node {
+        self.start_with(node, threads, None)
+    }
+
+    fn start_with(&self, node: usize, threads: u32, security: Option<Arc<tls::Security>>) -> Node {
         let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX).unwrap();
-        let plan = self.plan(node, threads, post);
+        let prober = Prober::new(security.clone());
+        let plan = Plan { security, ..self.plan(node, threads, post) };
         let data_dir = plan.data_dir.clone();
         let plane = start(plan).unwrap();
         let posts = plane.common.posts.clone();
-        let control = std::thread::spawn(move || serve_control(&inbox, &posts, &data_dir));
+        let control = std::thread::spawn(move || serve_control(&inbox, &posts, &data_dir, &prober));
         Node { plane, control }
     }
 
@@ -130,6 +137,7 @@ impl Place {
             seats: self.seats,
             load_snapshot: Box::new(|_, _, _, _| Ok(false)),
             repair: None,
+            security: None,
         }
     }
 
@@ -139,7 +147,12 @@ impl Place {
 }
 
 /// What the control plane does for its engines, until they are gone.
-fn serve_control(inbox: &Inbox<ToControl>, posts: &[Post<ToCore>], data_dir: &std::path::Path) {
+fn serve_control(
+    inbox: &Inbox<ToControl>,
+    posts: &[Post<ToCore>],
+    data_dir: &std::path::Path,
+    prober: &Prober,
+) {
     let threads = u32::try_from(posts.len()).unwrap();
     let mut bell = std::fs::File::from(inbox.bell().try_clone_to_owned().unwrap());
     loop {
@@ -158,6 +171,7 @@ fn serve_control(inbox: &Inbox<ToControl>, posts: &[Post<ToCore>], data_dir: &st
                     let ready = ToCore::SegmentReady { engine, slot };
                     assert!(posts[thread_of(engine, threads)].send(ready).is_ok());
                 }
+                ToControl::Reach { asker, question, .. } => prober.send(asker, question),
                 ToControl::Status { ticket: u64::MAX, .. } => return,
                 _ => {}
             }

@@ -33,6 +33,9 @@ impl Worker {
             started.map_err(|fatal| (hosted.index, fatal))?;
             self.queue_peers(now, at);
             self.queue_clients(now, at).map_err(|error| self.ring_failed(error))?;
+            if !self.engines[at].effects.closes.is_empty() {
+                self.close_clients(now, at);
+            }
             if !self.engines[at].effects.timings.is_empty() {
                 self.hand_over_timings(at);
             }

@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 /// Messages for the control plane that are kept while it does not keep up; past it notes are dropped.
 const KEPT_NOTES_MAX: usize = 1024;
+/// The same for audit events, which outlast notes.
+const KEPT_AUDIT_MAX: usize = 8192;
 
 /// An engine and what belongs to it alone.
 pub(super) struct Hosted {
@@ -224,6 +226,11 @@ impl Hosted {
         if self.effects.report.take().is_some() {
             control.send(ToControl::Report { engine });
         }
+        if !self.effects.audit.is_empty() {
+            for event in self.effects.audit.drain(..) {
+                control.audit(engine, event, counters);
+            }
+        }
         for note in self.effects.notes.drain(..) {
             if let Some(news) = News::of(&note) {
                 learned(news);
@@ -306,6 +313,14 @@ impl Control {
             self.send(ToControl::Note { engine, note });
         } else {
             self.notes_dropped += 1;
+        }
+    }
+
+    fn audit(&mut self, engine: u32, event: engine::audit::Event, counters: &Counters) {
+        if self.kept.len() < KEPT_AUDIT_MAX {
+            self.send(ToControl::Audit { engine, event });
+        } else {
+            counters.audit_dropped.add(1);
         }
     }
 

@@ -5,7 +5,7 @@
 //! Each iteration of the loop:
 //!
 //! 1. drains the completions, and reads the clock;
-//! 2. feeds the inputs to the engines, and ends their batch;
+//! 2. gives waiting TLS handshakes a time slice, feeds the inputs to the engines, and ends their batch;
 //! 3. performs their effects, starting with the WAL write;
 //! 4. gives the engines a time slice for long-running work;
 //! 5. blocks in the ring until something completes or an engine's timer is due.
@@ -16,9 +16,10 @@
 //!
 //! - The clock is read after the inputs are drained, so no input gets a time earlier than its arrival.
 //! - Each engine has at most one write in flight, and its buffer is not touched until it completes.
-//! - A message that does not fit the control plane's mailbox is kept for the next iteration. Only notes may be dropped, and
-//!   they are counted.
+//! - A message that does not fit the control plane's mailbox is kept for the next iteration. Only notes and audit events
+//!   may be dropped, and they are counted.
 
+mod access;
 mod effects;
 mod peers;
 mod hosted;
@@ -122,8 +123,9 @@ impl Worker {
             // A sync's worker on another CPU than its loop costs a third of the throughput.
             ring.keep_workers_on(cpus[thread]).map_err(ring_failed)?;
         }
-        let net =
+        let mut net =
             Net::new(&mut ring, plan.listener.as_raw_fd(), plan.seats).map_err(ring_failed)?;
+        net.set_security(plan.security.clone());
         let mut core = Worker {
             ring,
             thread,
@@ -182,6 +184,7 @@ impl Worker {
         if self.rung {
             self.take_mail(now)?;
         }
+        self.shake_hands(now)?;
         self.tick(now)?;
         self.sweep(now)?;
         self.dial(now).map_err(|error| self.ring_failed(error))?;
@@ -258,8 +261,8 @@ impl Worker {
                         self.control.send(ToControl::Status { ticket, status });
                     }
                 }
-                ToCore::Socket { fd, read } => {
-                    let taken = self.on_socket(now, fd, &read);
+                ToCore::Socket { socket, read } => {
+                    let taken = self.on_socket(now, socket, &read);
                     taken.map_err(|error| self.ring_failed(error))?;
                 }
             }
@@ -311,6 +314,8 @@ impl Worker {
         self.counters.bytes_out.set(self.net.bytes_out());
         self.counters.connections.set(self.net.count() as u64);
         self.counters.links_up.set(self.links.up() as u64);
+        self.counters.links_plain.set(self.net.plain_peers() as u64);
+        self.counters.tls_handshakes.set(self.net.handshakes_completed());
         if self.frames > 0 {
             self.counters.batch_frames.record(std::mem::take(&mut self.frames));
         }

@@ -66,6 +66,7 @@ impl Worker {
             return self.lose(now, index);
         }
         self.net.set_role(now, index, Role::Dialed { link });
+        self.secure_dialed(index, link);
         let engine = self.links.get(link).engine;
         self.say(now, index, |identity, out| identity.write_hello(engine, out));
         Ok(())
@@ -167,7 +168,8 @@ impl Worker {
             }
         }
         self.net.set_role(now, index, Role::Peer { link, local, peer });
-        tracing::info!(node = %peer, engine, "link up");
+        let tls = self.security().map(|_| self.net.session(index).is_some());
+        tracing::info!(node = %peer, engine, tls, "link up");
         self.engines[local].on(now, Input::PeerUp { peer });
         Ok(())
     }

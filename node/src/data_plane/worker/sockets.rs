@@ -6,17 +6,21 @@ use crate::data_plane::common::thread_of;
 use crate::data_plane::counters::family;
 use crate::io::ring::Completion;
 use crate::mailbox::{Question, ToControl, ToCore};
+use crate::net::gate::{self, Cause, Refusal};
 use crate::net::splitter::Whole;
-use crate::net::{self, Group, Overdue, Received, Role};
+use crate::net::{self, Group, Overdue, Received, Role, Socket};
 use engine::engine::Input;
 use engine::ids::{ClusterId, ConnId};
 use engine::time::{Duration, Time};
 use std::io;
 use std::os::fd::OwnedFd;
+use tls::Security;
+use wire::auth::Credential;
+use wire::frames::Frame;
 use wire::header::{PROTOCOL_MAX, VERSION};
 use wire::message::Hello;
 use wire::peer::{PeerHello, Pulse, Reach, RollCall};
-use wire::{Code, Header, WireError};
+use wire::{Code, WireError};
 
 /// A want that was not felt for so long is over: the next one is logged again.
 const WANT_OVER_AFTER: Duration = Duration::from_secs(60);
@@ -31,6 +35,9 @@ const UNFINISHED: &str =
 /// Why a client is disconnected whose unfinished frame takes too much.
 const CROWDING: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
+/// Why a client is disconnected after `tercet init --reset-admin`.
+const TOKEN_RESET: &str =
+    "the initial admin token has been replaced in the node secret. Use the new one";
 
 /// A want of something, which is logged once however long it lasts.
 #[derive(Default)]
@@ -54,7 +61,12 @@ enum Greeting {
         version: u8,
         /// It asks for the node's status, or administers the cluster.
         is_operator: bool,
+        credential: Credential,
     },
+    /// A client of an engine on this other thread.
+    Elsewhere(usize),
+    /// A hello whose [`Reach`] has not arrived yet.
+    Incomplete,
     Peer(PeerHello),
     /// Somebody asks whom this node meets at an address.
     Reach(Question),
@@ -62,6 +74,8 @@ enum Greeting {
     /// The peer that we connected to does not want us.
     Unwanted(String),
     Refused(Code, String),
+    /// Refused by the rules of security.
+    Denied(Refusal),
 }
 
 impl Worker {
@@ -81,11 +95,14 @@ impl Worker {
     }
 
     /// A socket that was handed over, and what was read from it.
-    pub(super) fn on_socket(&mut self, now: Time, fd: OwnedFd, read: &[u8]) -> io::Result<()> {
+    pub(super) fn on_socket(&mut self, now: Time, socket: Socket, read: &[u8]) -> io::Result<()> {
         if self.stop_by.is_some() {
             return Ok(());
         }
-        let index = self.take_in(now, fd)?;
+        let index = self.take_in(now, socket.fd)?;
+        if let Some(session) = socket.tls {
+            self.net.secure(index, *session);
+        }
         self.net.hold(index, read);
         self.on_greeting(now, index)
     }
@@ -145,6 +162,11 @@ impl Worker {
                 self.on_bad(now, index, error);
                 Ok(())
             }
+            Received::TlsFailed => self.on_tls_failed(now, index),
+            Received::UnwantedTls => {
+                self.deny(now, index, Cause::Mode, &Refusal::unwanted_tls());
+                Ok(())
+            }
         }
     }
 
@@ -157,34 +179,37 @@ impl Worker {
     }
 
     fn on_greeting(&mut self, now: Time, index: u32) -> io::Result<()> {
-        let (greeting, used) = match self.net.greeting(index) {
+        if self.net.session(index).is_none() && self.security().is_some_and(Security::is_required) {
+            self.deny(now, index, Cause::Mode, &Refusal::plain_text());
+            return Ok(());
+        }
+        let (greeting, used) = match self.net.greeting(index, 0) {
             Ok(None) => return Ok(()),
-            Ok(Some(frame)) => (self.read_greeting(index, &frame.header, frame.body), frame.used),
+            Ok(Some(frame)) => {
+                (self.read_greeting(index, &frame).unwrap_or_else(Greeting::Denied), frame.used)
+            }
             Err(error) => {
                 self.on_bad(now, index, error);
                 return Ok(());
             }
         };
         match greeting {
-            Greeting::Client { engine, request, version, is_operator } => {
-                let thread = thread_of(engine, self.common.plan.threads);
-                if thread != self.thread {
-                    self.give_away(now, index, thread);
-                    return Ok(());
-                }
-                if self.net.is_full() && (!is_operator || self.net.is_full_for_operators()) {
-                    self.counters.connections_refused.add(1);
-                    if self.want_of_seats.begins(now) {
-                        tracing::warn!(thread, "{SEATS_TAKEN}");
-                    }
-                    self.net.refuse(now, index, Code::Busy, FULL);
+            Greeting::Client { engine, request, version, is_operator, credential } => {
+                if !self.find_seat(now, index, is_operator) {
                     return Ok(());
                 }
                 let local = self.local_index(engine);
-                self.net.set_role(now, index, Role::Client { local });
-                let conn = self.net.id(index);
-                self.engines[local].on(now, Input::Opened { conn, request, version });
+                self.open_client(now, (index, local), (request, version), &credential);
                 self.resume(now, index, used)
+            }
+            Greeting::Elsewhere(thread) => {
+                self.give_away(now, index, thread);
+                Ok(())
+            }
+            Greeting::Incomplete => Ok(()),
+            Greeting::Denied(refusal) => {
+                self.deny(now, index, Cause::Identity, &refusal);
+                Ok(())
             }
             Greeting::Peer(hello) => self.on_hello(now, index, &hello, used),
             Greeting::Reach(question) => {
@@ -219,47 +244,90 @@ impl Worker {
         }
     }
 
-    fn read_greeting(&self, index: u32, header: &Header, body: &[u8]) -> Greeting {
-        let malformed = |error: WireError| Greeting::Refused(Code::BadMessage, error.to_string());
-        let dialed = matches!(self.net.role(index), Role::Dialed { .. });
-        match header.kind {
-            Hello::KIND if !dialed => match Hello::view(body) {
-                Ok(hello) => self.vet(&hello, header.request),
-                Err(error) => malformed(error),
-            },
-            PeerHello::KIND => PeerHello::view(body).map_or_else(malformed, Greeting::Peer),
-            RollCall::KIND if !dialed => {
-                RollCall::view(body).map_or_else(malformed, Greeting::RollCall)
-            }
-            Reach::KIND if !dialed => Reach::view(body).map_or_else(malformed, |reach| {
-                let address = String::from_utf8_lossy(reach.address).into_owned();
-                Greeting::Reach(Question { request: header.request, address })
-            }),
-            wire::message::Error::KIND if dialed => match wire::message::Error::view(body) {
-                Ok(error) => Greeting::Unwanted(String::from_utf8_lossy(error.text).into_owned()),
-                Err(error) => malformed(error),
-            },
-            _ => Greeting::Refused(
-                Code::BadMessage,
-                "the first frame of a connection must be a Hello".to_owned(),
-            ),
+    /// Returns whether the thread has room for one more client, and refuses the client if not.
+    fn find_seat(&mut self, now: Time, index: u32, is_operator: bool) -> bool {
+        if !self.net.is_full() || (is_operator && !self.net.is_full_for_operators()) {
+            return true;
         }
+        self.counters.connections_refused.add(1);
+        if self.want_of_seats.begins(now) {
+            tracing::warn!(thread = self.thread, "{SEATS_TAKEN}");
+        }
+        self.net.refuse(now, index, Code::Busy, FULL);
+        false
     }
 
-    /// Checks a client's hello.
-    fn vet(&self, hello: &Hello<'_>, request: u64) -> Greeting {
+    /// Reads a connection's first frame. The body of a peer frame is parsed only if the connection may send one.
+    fn read_greeting(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, Refusal> {
+        let dialed = matches!(self.net.role(index), Role::Dialed { .. });
+        let admit_peer = || gate::admit_peer(self.security(), self.net.remote(index));
+        let greeting = match frame.header.kind {
+            Hello::KIND if !dialed => match Hello::view(frame.body) {
+                Ok(hello) if hello.name == gate::QUESTION_NAME && self.security().is_some() => {
+                    match self.net.greeting(index, frame.used) {
+                        Ok(Some(reach)) => Ok(self.read_reach(index, &reach, hello.credentials)?),
+                        other => other.map(|_| Greeting::Incomplete),
+                    }
+                }
+                Ok(hello) => Ok(self.vet(index, &hello, frame.header.request)?),
+                Err(error) => Err(error),
+            },
+            PeerHello::KIND => {
+                let (proved, hello) = (admit_peer()?, PeerHello::view(frame.body));
+                let check = if dialed { gate::check_node } else { gate::check_caller };
+                hello.iter().try_for_each(|hello| check(proved, hello.node))?;
+                hello.map(Greeting::Peer)
+            }
+            RollCall::KIND if !dialed => {
+                let (proved, call) = (admit_peer()?, RollCall::view(frame.body));
+                call.iter().try_for_each(|call| gate::check_node(proved, call.from))?;
+                call.map(Greeting::RollCall)
+            }
+            Reach::KIND if !dialed => Ok(self.read_reach(index, frame, b"")?),
+            wire::message::Error::KIND if dialed => wire::message::Error::view(frame.body)
+                .map(|error| Greeting::Unwanted(String::from_utf8_lossy(error.text).into_owned())),
+            _ => Ok(Greeting::Refused(
+                Code::BadMessage,
+                "the first frame of a connection must be a Hello".to_owned(),
+            )),
+        };
+        Ok(greeting.unwrap_or_else(|error| Greeting::Refused(Code::BadMessage, error.to_string())))
+    }
+
+    fn read_reach(
+        &self,
+        index: u32,
+        frame: &Frame<'_>,
+        presented: &[u8],
+    ) -> Result<Greeting, Refusal> {
+        self.admit_reach(index, presented)?;
+        if frame.header.kind != Reach::KIND {
+            let text = "a hello with the name `reach` must be followed by a Reach";
+            return Ok(Greeting::Refused(Code::BadMessage, text.to_owned()));
+        }
+        Ok(match Reach::view(frame.body) {
+            Ok(reach) => {
+                let address = String::from_utf8_lossy(reach.address).into_owned();
+                Greeting::Reach(Question { request: frame.header.request, address })
+            }
+            Err(error) => Greeting::Refused(Code::BadMessage, error.to_string()),
+        })
+    }
+
+    /// Checks a client's hello. Its credential is checked once, on the thread of its engine.
+    fn vet(&self, index: u32, hello: &Hello<'_>, request: u64) -> Result<Greeting, Refusal> {
         let version = hello.version_max.min(PROTOCOL_MAX);
         if version < hello.version_min.max(VERSION) {
             let text = format!(
                 "the client supports protocol versions {} to {}, but this node supports {VERSION} to {PROTOCOL_MAX}",
                 hello.version_min, hello.version_max
             );
-            return Greeting::Refused(Code::WrongVersion, text);
+            return Ok(Greeting::Refused(Code::WrongVersion, text));
         }
         let cluster = ClusterId(hello.cluster);
         if cluster != ClusterId::NONE && cluster != self.identity.cluster {
             let text = format!("this is cluster {}, not {cluster}", self.identity.cluster);
-            return Greeting::Refused(Code::WrongCluster, text);
+            return Ok(Greeting::Refused(Code::WrongCluster, text));
         }
         let engines = self.common.plan.engines;
         if hello.engine >= engines {
@@ -267,16 +335,21 @@ impl Worker {
                 "this node has {engines} engines, so engine {} does not exist",
                 hello.engine
             );
-            return Greeting::Refused(Code::BadMessage, text);
+            return Ok(Greeting::Refused(Code::BadMessage, text));
         }
+        let thread = thread_of(hello.engine, self.common.plan.threads);
+        if thread != self.thread {
+            return Ok(Greeting::Elsewhere(thread));
+        }
+        let credential = self.credential(index, hello.credentials)?;
         let is_operator = matches!(hello.name, b"probe" | b"admin");
-        Greeting::Client { engine: hello.engine, request, version, is_operator }
+        Ok(Greeting::Client { engine: hello.engine, request, version, is_operator, credential })
     }
 
     /// Hands a socket over to the thread that serves the engine it wants.
     pub(super) fn give_away(&mut self, now: Time, index: u32, thread: usize) {
-        let (fd, read) = self.net.detach(now, index);
-        if self.common.posts[thread].send(ToCore::Socket { fd, read }).is_err() {
+        let (socket, read) = self.net.detach(now, index);
+        if self.common.posts[thread].send(ToCore::Socket { socket, read }).is_err() {
             // The mailbox is full: the socket is closed, and the client tries again.
             self.counters.connections_refused.add(1);
         }
@@ -354,6 +427,15 @@ impl Worker {
                 self.net.refuse(now, index, code, text);
                 return Ok(());
             }
+            (Overdue::TokenReset, _) => {
+                self.leave(now, index);
+                self.net.refuse(now, index, Code::CredentialRevoked, TOKEN_RESET);
+                return Ok(());
+            }
+            (Overdue::CaRetired, Role::Peer { peer, .. }) => {
+                tracing::info!(node = %peer, "the peer link was authenticated by a retired CA; reconnecting");
+            }
+            (Overdue::Passing, _) => self.note_slow_handshake(index),
             (Overdue::Stuck, _) => self.counters.connections_slow.add(1),
             _ => {}
         }

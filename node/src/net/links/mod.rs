@@ -59,6 +59,8 @@ pub struct Link {
     /// The connection, from the attempt to connect on.
     conn: Option<ConnId>,
     is_up: bool,
+    /// Whether the next attempt goes without TLS, because the peer answered the last handshake in plain text.
+    falls_back: bool,
     backoff: Duration,
     retry_at: Time,
     /// Where the peer was looked for last.
@@ -161,6 +163,7 @@ impl Links {
             dials: self.node > peer,
             conn: None,
             is_up: false,
+            falls_back: false,
             backoff: BACKOFF_MIN,
             retry_at: Time::ZERO,
             tried: None,
@@ -248,6 +251,19 @@ impl Links {
         let link = &mut self.links[link];
         link.retry_at = now + pause;
         link.backoff = (link.backoff * 2).min(BACKOFF_MAX);
+    }
+
+    /// The peer answered a handshake in plain text: it is dialled again at once, without TLS.
+    pub fn fall_back(&mut self, now: Time, link: usize, conn: ConnId) {
+        let link = &mut self.links[link];
+        if link.conn == Some(conn) {
+            (link.conn, link.retry_at, link.falls_back) = (None, now, true);
+        }
+    }
+
+    /// Whether this attempt goes without TLS. The one after it tries TLS again.
+    pub fn take_fallback(&mut self, link: usize) -> bool {
+        std::mem::take(&mut self.links[link].falls_back)
     }
 
     /// Up to 256, by chance: nodes that lost a peer together do not come back to it together.

@@ -1,3 +1,7 @@
+//! Tests of joining a cluster, with real sockets and files.
+
+mod secured;
+
 use super::*;
 use crate::storage::data_dir::new_incarnation;
 use crate::storage::wal::Writer;
@@ -22,6 +26,7 @@ struct Machine {
     cache_bytes_asked: Option<u64>,
     engines: u32,
     engines_asked: Option<u32>,
+    security: Option<Arc<Security>>,
 }
 
 type Outcome = Result<Manifest, JoinError>;
@@ -36,6 +41,7 @@ impl Machine {
             cache_bytes_asked: None,
             engines: 2,
             engines_asked: None,
+            security: None,
         }
     }
 
@@ -76,6 +82,7 @@ impl Machine {
         let (listener, stop) = (Arc::clone(&self.listener), Arc::clone(&self.stop));
         let (peers, advertised) = (peers.clone(), self.address());
         let (cache_bytes_asked, engines_asked) = (self.cache_bytes_asked, self.engines_asked);
+        let security = self.security.clone();
         std::thread::spawn(move || {
             let (listener, stop) = (&*listener, &*stop);
             let plan = JoinPlan {
@@ -89,6 +96,7 @@ impl Machine {
                 level_max: Level::NEWEST,
                 stop,
                 startup: Startup::default(),
+                security,
             };
             join_cluster(plan)
         })
@@ -174,7 +182,7 @@ fn announcement(by: &Manifest, nodes: &[u8]) -> Vec<u8> {
 }
 
 fn announce(to: &Machine, by: &Manifest, nodes: &[u8]) -> Result<(), exchange::Silence> {
-    exchange::announce(&to.address(), &by.record().hello(), &announcement(by, nodes))
+    exchange::announce(None, &to.address(), &by.record().hello(), &announcement(by, nodes))
 }
 
 fn all(nodes: Vec<JoinHandle<Outcome>>) -> Vec<Manifest> {
@@ -309,7 +317,7 @@ fn nodes(born: &Manifest, others: &[(u32, Incarnation, String)]) -> Vec<u8> {
 /// Asks a node that waits who it is, as the operator's tool does.
 fn who(at: &Machine) -> PeerHello {
     let hello = PeerHello::decode(&[0; 45]).unwrap();
-    exchange::ask_within(&at.address(), &hello, Duration::from_secs(5)).unwrap()
+    exchange::ask_within(None, &at.address(), &hello, Duration::from_secs(5)).unwrap()
 }
 
 /// A node of the cluster, as one that joins sees it: it answers a hello with its own, and with what it knows.

@@ -1,0 +1,19 @@
+//! An encoded policy. One that decodes survives a round trip, and can be validated and queried.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use wire::auth::Policy;
+
+fuzz_target!(|bytes: &[u8]| {
+    let Ok(policy) = Policy::decode(bytes) else { return };
+    assert_eq!(Policy::decode(&policy.to_bytes()).as_ref(), Ok(&policy));
+    if policy.validate().is_err() {
+        return;
+    }
+    assert!(policy.may_follow(&policy));
+    for principal in &policy.principals {
+        let (all, own) =
+            (policy.rights(principal.id), policy.excerpt(principal.id).rights(principal.id));
+        assert!(all.include(&own) && own.include(&all));
+    }
+});

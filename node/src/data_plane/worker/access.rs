@@ -1,0 +1,163 @@
+//! A thread's security decisions: the time for handshakes, failures of TLS, and the credentials of clients.
+
+use super::{Broken, Worker};
+use crate::host::clock;
+use crate::net::Role;
+use crate::net::gate::{self, Cause, Refusal};
+use engine::engine::Input;
+use engine::time::{Duration, Time};
+use std::io;
+use tls::{ErrorKind, Remote, Security};
+use wire::Code;
+use wire::auth::{Credential, Verb};
+
+/// The time that one iteration may spend on handshakes. The step that crosses it is finished.
+const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
+/// The host name for dialling a peer. It is not checked: the node id in the certificate is.
+const PEER_HOST: &str = "tercet.internal";
+
+impl Worker {
+    pub(super) fn security(&self) -> Option<&Security> {
+        self.common.plan.security.as_deref()
+    }
+
+    /// Serves waiting handshakes within the budget. If any remain, the next iteration starts at once.
+    pub(super) fn shake_hands(&mut self, now: Time) -> Result<(), Broken> {
+        let waiting = self.net.handshakes_waiting();
+        if waiting == 0 {
+            return Ok(());
+        }
+        let until = clock::now() + HANDSHAKE_BUDGET;
+        for _ in 0..waiting {
+            let Some((index, received)) = self.net.advance_handshake(now) else { break };
+            self.after(now, index, received).map_err(|error| self.ring_failed(error))?;
+            if clock::now() >= until {
+                break;
+            }
+        }
+        let waiting = self.net.handshakes_waiting();
+        self.again |= waiting > 0;
+        self.counters.tls_handshakes_waiting.set(waiting as u64);
+        Ok(())
+    }
+
+    /// Starts TLS on a connection to a peer, unless the node is open or that peer has just answered in plain text.
+    pub(super) fn secure_dialed(&mut self, index: u32, link: usize) {
+        if let Some(security) = &self.common.plan.security
+            && !self.links.take_fallback(link)
+        {
+            let session = security.peer_connector().connect(PEER_HOST);
+            self.net.secure(index, session.expect("the node's own configuration is valid"));
+        }
+    }
+
+    /// Ends a connection whose TLS has failed, after sending its alert.
+    pub(super) fn on_tls_failed(&mut self, now: Time, index: u32) -> io::Result<()> {
+        let error = self.net.session(index).and_then(|session| session.error().cloned());
+        let error = error.expect("the session has just failed");
+        let may_fall_back = !self.security().is_some_and(Security::is_required);
+        match self.net.role(index) {
+            Role::Dialed { link } if error.kind() == ErrorKind::PlainText && may_fall_back => {
+                self.links.fall_back(now, link, self.net.id(index));
+                return self.net.close(now, &mut self.ring, index);
+            }
+            Role::Dialed { link } => {
+                self.counters.tls_handshakes_failed.add(1);
+                self.note_refusal(link, &error.to_string());
+            }
+            role => {
+                self.counters.tls_handshakes_failed.add(u64::from(role == Role::Greeting));
+                self.counters.connections_bad.add(1);
+                gate::log(Cause::Handshake, || self.net.address(index), &error.to_string());
+            }
+        }
+        self.leave(now, index);
+        self.net.part(now, index);
+        Ok(())
+    }
+
+    /// Reports a connection that reached its deadline, if it was in a handshake.
+    pub(super) fn note_slow_handshake(&mut self, index: u32) {
+        if !self.net.session(index).is_some_and(tls::Session::is_handshaking) {
+            return;
+        }
+        let text = "the TLS handshake did not complete in time. Check the network, and the load of both sides";
+        match self.net.role(index) {
+            Role::Greeting => gate::log(Cause::Handshake, || self.net.address(index), text),
+            Role::Dialed { link } => self.note_refusal(link, text),
+            _ => return,
+        }
+        self.counters.tls_handshakes_failed.add(1);
+    }
+
+    /// Ends a connection with an error frame, and reports that.
+    pub(super) fn deny(&mut self, now: Time, index: u32, cause: Cause, refusal: &Refusal) {
+        match (cause, refusal.code) {
+            (Cause::Mode, Code::CredentialMissing) => self.counters.plain_text_refused.add(1),
+            (Cause::Identity, _) => self.counters.credentials_refused.add(1),
+            _ => self.counters.connections_bad.add(1),
+        }
+        match self.net.role(index) {
+            Role::Dialed { link } => self.note_refusal(link, &refusal.text),
+            _ => gate::log(cause, || self.net.address(index), &refusal.text),
+        }
+        self.leave(now, index);
+        self.net.refuse(now, index, refusal.code, &refusal.text);
+    }
+
+    /// The credential of a connection whose hello has `presented`. An open node ignores what is presented.
+    pub(super) fn credential(&self, index: u32, presented: &[u8]) -> Result<Credential, Refusal> {
+        let Some(security) = self.security() else { return Ok(Credential::Anonymous) };
+        let remote = self.net.remote(index).unwrap_or(&Remote::Unknown);
+        let credential = security.credential(remote, presented, clock::unix_ms());
+        credential.map_err(|(code, text)| Refusal { code, text })
+    }
+
+    /// Gives a client to the engine at a local index.
+    pub(super) fn open_client(
+        &mut self,
+        now: Time,
+        (index, local): (u32, usize),
+        (request, version): (u64, u8),
+        credential: &Credential,
+    ) {
+        self.net.set_role(now, index, Role::Client { local });
+        if let Credential::Initial(hash) = credential {
+            self.net.set_initial(index, *hash);
+        }
+        let conn = self.net.id(index);
+        let input = match credential {
+            Credential::Anonymous => Input::Opened { conn, request, version },
+            credential => Input::OpenedAs { conn, request, version, credential },
+        };
+        self.engines[local].on(now, input);
+    }
+
+    /// Checks that a connection may make this node connect to an address: it is a node's, or an administrator's.
+    pub(super) fn admit_reach(&self, index: u32, presented: &[u8]) -> Result<(), Refusal> {
+        if presented.is_empty() && matches!(self.net.remote(index), Some(Remote::Node(_))) {
+            return Ok(());
+        }
+        let (credential, policy) =
+            (self.credential(index, presented)?, self.identity.nodes.policy());
+        let (principal, _) = policy
+            .authenticate(&credential, clock::unix_ms())
+            .map_err(|code| Refusal { code, text: code.advice().to_owned() })?;
+        if policy.rights(principal).allows_all(Verb::ClusterAdmin) {
+            return Ok(());
+        }
+        let text = "probing an address needs the right to administer the cluster".to_owned();
+        Err(Refusal { code: Code::NotAllowed, text })
+    }
+
+    /// Closes the connections that the engine at a local index is done with. Their last replies are queued already.
+    pub(super) fn close_clients(&mut self, now: Time, local: usize) {
+        for conn in std::mem::take(&mut self.engines[local].effects.closes) {
+            if self.net.is(conn) && self.net.role(conn.index) == (Role::Client { local }) {
+                self.leave(now, conn.index);
+                self.net.part(now, conn.index);
+                self.again = true;
+            }
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! TLS on a thread's connections.
+//!
+//! A connection is secured if its first byte starts a TLS handshake. Its ciphertext is decrypted into one buffer of the thread,
+//! where the frames are split. Its output is encrypted when it is queued, so the limits on queued bytes count ciphertext.
+//!
+//! **Handshakes.** Until its first frame has arrived, an accepted connection's ciphertext is not processed on arrival. It waits
+//! in a queue, which the thread serves for a bounded time in each iteration. No receive is armed meanwhile, so a connection
+//! has at most one buffer's worth waiting. Peers and handshakes that are half done have a queue of their own, and the two
+//! queues take turns.
+
+use super::conn::Conn;
+use super::splitter::Whole;
+use super::{Net, Overdue, Received, Role};
+use engine::ids::ConnId;
+use engine::time::Time;
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use tls::{Remote, Security, Session};
+use wire::auth::TokenHash;
+
+/// A connection on its way to another thread.
+pub struct Socket {
+    /// The descriptor.
+    pub fd: OwnedFd,
+    /// Its TLS state, unless it carries plain text.
+    pub tls: Option<Box<Session>>,
+}
+
+/// The TLS state of a connection.
+pub(super) struct Secured {
+    pub session: Session,
+    /// Ciphertext that waits for its turn. The connection is in a queue exactly while there is some.
+    waiting: Vec<u8>,
+    /// Whether the thread has answered its ClientHello.
+    is_answered: bool,
+    /// Whether it has been passed over once as the oldest newcomer.
+    was_spared: bool,
+}
+
+impl Secured {
+    pub fn new(session: Session) -> Box<Secured> {
+        Box::new(Secured { session, waiting: Vec::new(), is_answered: false, was_spared: false })
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether to pass this newcomer over when one must be closed: once, if work has been spent on its handshake.
+    pub fn spare(&mut self) -> bool {
+        self.is_answered && !std::mem::replace(&mut self.was_spared, true)
+    }
+
+    /// Replaces `bytes` with their ciphertext, after any other output of the session.
+    pub fn seal(&mut self, bytes: &mut Vec<u8>) {
+        self.session.send(bytes);
+        bytes.clear();
+        self.session.take_output(bytes);
+    }
+}
+
+/// The TLS state of a thread.
+#[derive(Default)]
+pub(super) struct Tls {
+    security: Option<Arc<Security>>,
+    /// The plaintext of the receive that is being processed.
+    plaintext: Vec<u8>,
+    /// Peers, and handshakes that are half done.
+    urgent: VecDeque<ConnId>,
+    /// New clients.
+    fresh: VecDeque<ConnId>,
+    served_urgent: bool,
+    completed: u64,
+}
+
+impl Tls {
+    /// Takes the first bytes of a connection, which start a handshake.
+    pub fn accept(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> Received {
+        let Some(security) = &self.security else { return Received::UnwantedTls };
+        conn.tls = Some(Secured::new(security.accept()));
+        self.enqueue(conn, index, bytes)
+    }
+
+    fn enqueue(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> Received {
+        let id = conn.id(index);
+        let secured = conn.tls.as_mut().expect("the connection is secured");
+        let is_urgent = secured.is_answered || tls::claims_peer(bytes);
+        secured.waiting.extend_from_slice(bytes);
+        if is_urgent { &mut self.urgent } else { &mut self.fresh }.push_back(id);
+        Received::Nothing
+    }
+
+    /// Takes the ciphertext of a secured connection.
+    pub fn receive(
+        &mut self,
+        now: Time,
+        (conn, index): (&mut Conn, u32),
+        bytes: &[u8],
+        each: impl FnMut(Whole<'_>),
+    ) -> Received {
+        match conn.role {
+            Role::Greeting => self.enqueue(conn, index, bytes),
+            Role::Dialed { .. } => self.greet(conn, bytes),
+            Role::Client { .. } | Role::Peer { .. } => {
+                let Ok(is_closed) = self.decrypt(conn, bytes) else { return Received::TlsFailed };
+                match conn.split(now, &self.plaintext, each) {
+                    Received::Bytes if is_closed => Received::Gone,
+                    received => received,
+                }
+            }
+            _ => Received::Nothing,
+        }
+    }
+
+    /// Advances a connection that has not sent its first frame.
+    fn greet(&mut self, conn: &mut Conn, bytes: &[u8]) -> Received {
+        match self.decrypt(conn, bytes) {
+            Err(_) => Received::TlsFailed,
+            Ok(true) if self.plaintext.is_empty() => Received::Gone,
+            Ok(_) => {
+                conn.splitter.hold(&self.plaintext);
+                Received::Greeting
+            }
+        }
+    }
+
+    /// Fills `plaintext`. Returns whether the other side has closed the session.
+    fn decrypt(&mut self, conn: &mut Conn, bytes: &[u8]) -> Result<bool, tls::Error> {
+        let session = &mut conn.tls.as_mut().expect("the connection is secured").session;
+        let was_handshaking = session.is_handshaking();
+        self.plaintext.clear();
+        session.receive(bytes, &mut self.plaintext)?;
+        self.completed += u64::from(was_handshaking && !session.is_handshaking());
+        Ok(session.is_closed())
+    }
+
+    /// The reason to close a connection whose identity the node secret no longer backs.
+    pub fn distrusts(&self, conn: &Conn) -> Option<Overdue> {
+        let security = self.security.as_ref()?;
+        if conn.initial.as_ref().is_some_and(|hash| !security.is_initial(hash)) {
+            return Some(Overdue::TokenReset);
+        }
+        security.is_retired(&conn.tls.as_ref()?.session).then_some(Overdue::CaRetired)
+    }
+}
+
+impl Net {
+    /// Lets clients and peers use TLS from now on.
+    pub fn set_security(&mut self, security: Option<Arc<Security>>) {
+        self.tls.security = security;
+    }
+
+    /// Runs a connection over `session`: one that was just dialled, or handed over.
+    pub fn secure(&mut self, index: u32, session: Session) {
+        self.conns[index as usize].tls = Some(Secured::new(session));
+    }
+
+    /// The TLS session of a connection, unless it carries plain text.
+    pub fn session(&self, index: u32) -> Option<&Session> {
+        self.conns[index as usize].tls.as_ref().map(|secured| &secured.session)
+    }
+
+    /// The identity that a connection's certificate proves; `None` without TLS.
+    pub fn remote(&self, index: u32) -> Option<&Remote> {
+        self.session(index).map(Session::remote)
+    }
+
+    /// The other side's address, for the log.
+    pub fn address(&self, index: u32) -> Option<SocketAddr> {
+        rustix::net::getpeername(self.conns[index as usize].fd.as_ref()?).ok()??.try_into().ok()
+    }
+
+    /// Notes that a client used an initial admin token, so that it is closed when the node secret drops that token.
+    pub fn set_initial(&mut self, index: u32, hash: TokenHash) {
+        self.conns[index as usize].initial = Some(Box::new(hash));
+    }
+
+    /// The number of handshakes that have completed.
+    pub fn handshakes_completed(&self) -> u64 {
+        self.tls.completed
+    }
+
+    /// The number of entries in the handshake queues. Some may be of connections that are gone.
+    pub fn handshakes_waiting(&self) -> usize {
+        self.tls.urgent.len() + self.tls.fresh.len()
+    }
+
+    /// The number of peer links without TLS.
+    pub fn plain_peers(&self) -> usize {
+        self.plain_peers
+    }
+
+    /// Processes the waiting ciphertext of one connection. Returns `None` if no connection waits.
+    pub fn advance_handshake(&mut self, now: Time) -> Option<(u32, Received)> {
+        let Tls { urgent, fresh, served_urgent, .. } = &mut self.tls;
+        *served_urgent = fresh.is_empty() || (!*served_urgent && !urgent.is_empty());
+        let id = if *served_urgent { urgent } else { fresh }.pop_front()?;
+        let index = id.index;
+        if !self.is(id) || self.role(index) != Role::Greeting {
+            return Some((index, Received::Nothing));
+        }
+        let conn = &mut self.conns[index as usize];
+        let is_sending = conn.waiting() > 0;
+        let secured = conn.tls.as_mut().expect("only a secured connection waits");
+        // The first frame may move the connection to another thread, so this ring must be done with its last send.
+        if is_sending {
+            self.tls.urgent.push_back(id);
+            return Some((index, Received::Nothing));
+        }
+        let bytes = std::mem::take(&mut secured.waiting);
+        let mut received = self.tls.greet(conn, &bytes);
+        let secured = conn.tls.as_mut().expect("it still is");
+        // Output after the handshake stays in the session, and travels with it.
+        if secured.session.is_handshaking() && received == Received::Greeting {
+            secured.is_answered |= secured.session.wants_write();
+            self.flush_session(now, index);
+            received = Received::Nothing;
+        }
+        self.to_arm.push(index);
+        self.count_carried(index);
+        Some((index, received))
+    }
+
+    /// Queues the output that a connection's session has of its own: handshake messages and alerts.
+    pub(super) fn flush_session(&mut self, now: Time, index: u32) {
+        let conn = &mut self.conns[index as usize];
+        let Some(secured) = conn.tls.as_mut().filter(|it| it.session.wants_write()) else { return };
+        let mut output = Vec::new();
+        secured.session.take_output(&mut output);
+        if conn.is_open() && !conn.shut {
+            self.enqueue(now, index, &mut output);
+        }
+    }
+}

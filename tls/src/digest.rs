@@ -1,0 +1,70 @@
+//! SHA-256, and the two values that are built on it: tokens and CA fingerprints.
+
+use crate::error::Error;
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use std::fmt;
+use std::str::FromStr;
+
+/// The start of every token. It lets secret scanners recognise one.
+pub const TOKEN_PREFIX: &str = "tercet_";
+
+/// The SHA-256 hash of `bytes`.
+pub fn sha256(bytes: &[u8]) -> [u8; 32] {
+    digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// A new token: [`TOKEN_PREFIX`] and 256 random bits, safe in a URL. A cluster stores only its [`sha256`].
+pub fn new_token() -> String {
+    format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()))
+}
+
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).expect("the operating system provides random bytes");
+    bytes
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The SHA-256 hash of a CA certificate in DER. It prints as lower-case hex, and parses with colons and upper case too.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    pub(crate) fn of(certificate: &[u8]) -> Fingerprint {
+        Fingerprint(sha256(certificate))
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex(&self.0))
+    }
+}
+
+impl fmt::Debug for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Fingerprint({self})")
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Fingerprint, Error> {
+        let digits = text.trim().chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
+        match digits.collect::<Option<Vec<u32>>>() {
+            Some(digits) if digits.len() == 64 => Ok(Fingerprint(std::array::from_fn(|at| {
+                (digits[2 * at] << 4 | digits[2 * at + 1]) as u8
+            }))),
+            // The text is not quoted: it may be a token in the wrong place.
+            _ => Err(Error::config(
+                "a CA fingerprint is a SHA-256 hash of 64 hexadecimal digits, as `tercet init` prints it",
+            )),
+        }
+    }
+}

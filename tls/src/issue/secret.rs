@@ -1,0 +1,150 @@
+//! The node secret: the one file that every node of a cluster is given.
+//!
+//! It is PEM: each CA's certificate followed by its key, and then the hashes of the initial admin tokens. The hashes are one
+//! section at the very end, so a file that was cut anywhere does not parse.
+
+use super::authority::Authority;
+use crate::digest::{Fingerprint, new_token, sha256};
+use crate::error::Error;
+use crate::pem;
+use std::fmt;
+
+const ADMIN_HASHES: &str = "TERCET ADMIN TOKEN HASHES";
+const PREAMBLE: &str = "Tercet node secret. Whoever reads this file can act as a node of the cluster.\n\
+    Keep it out of data directories and backups. The first CA issues certificates; all are trusted.\n";
+
+/// The cluster's CAs with their keys, and the hashes of its initial admin tokens. The first CA issues; all are trusted.
+///
+/// A CA is rotated in three steps, each of which must reach every node before the next: [`NodeSecret::add_ca`],
+/// [`NodeSecret::promote_ca`] and [`NodeSecret::retire_ca`].
+#[derive(Clone)]
+pub struct NodeSecret {
+    /// Never empty.
+    pub(crate) cas: Vec<Authority>,
+    admin_hashes: Vec<[u8; 32]>,
+}
+
+impl NodeSecret {
+    /// A secret for a new cluster, and its admin token.
+    pub fn generate() -> (NodeSecret, String) {
+        let mut secret = NodeSecret { cas: vec![Authority::generate()], admin_hashes: Vec::new() };
+        let token = secret.reset_admin();
+        (secret, token)
+    }
+
+    /// Reads the text of a file.
+    ///
+    /// # Errors
+    /// When it is incomplete, damaged, or another kind of file.
+    pub fn parse(text: &str) -> Result<NodeSecret, Error> {
+        NodeSecret::from_bytes(text.as_bytes())
+    }
+
+    /// Reads a file in any encoding: one that is not UTF-8 gets an error that says so.
+    ///
+    /// # Errors
+    /// As [`NodeSecret::parse`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<NodeSecret, Error> {
+        let sections = pem::sections(bytes)?;
+        let Some((hashes, pairs)) = sections.split_last().filter(|it| it.0.label == ADMIN_HASHES)
+        else {
+            return Err(Error::config(format!(
+                "the last section is not {ADMIN_HASHES}, so the file is truncated or is not a node secret. Use the node-secret.pem that `tercet init` wrote"
+            )));
+        };
+        let (admin_hashes, []) = hashes.bytes.as_chunks::<32>() else {
+            return Err(Error::config(format!("the section {ADMIN_HASHES} is damaged")));
+        };
+        let mut cas = Vec::new();
+        for (number, pair) in (1..).zip(pairs.chunks(2)) {
+            let ca = match (&pair[0], pair.get(1).and_then(pem::Section::key)) {
+                (first, Some(key)) if first.label == pem::CERTIFICATE => {
+                    Authority::new(first.bytes.clone().into(), key)
+                }
+                _ => Err(Error::config("expected a certificate followed by its private key")),
+            };
+            cas.push(ca.map_err(|error| error.about(format_args!("CA {number}")))?);
+        }
+        if cas.is_empty() {
+            return Err(Error::config("the node secret contains no CA"));
+        }
+        Ok(NodeSecret { cas, admin_hashes: admin_hashes.to_vec() })
+    }
+
+    /// The text of the file. It contains private keys.
+    pub fn to_pem(&self) -> String {
+        let mut text = PREAMBLE.to_owned();
+        for ca in &self.cas {
+            pem::write(&mut text, pem::CERTIFICATE, &ca.certificate);
+            pem::write_key(&mut text, &ca.key);
+        }
+        pem::write(&mut text, ADMIN_HASHES, self.admin_hashes.as_flattened());
+        text
+    }
+
+    /// The fingerprints of the CAs, starting with the one that issues.
+    pub fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.cas.iter().map(Authority::fingerprint).collect()
+    }
+
+    /// The certificates of the CAs, without keys: the file for `curl --cacert`.
+    pub fn ca_pem(&self) -> String {
+        let mut text = String::new();
+        self.cas.iter().for_each(|ca| pem::write(&mut text, pem::CERTIFICATE, &ca.certificate));
+        text
+    }
+
+    /// The SHA-256 hashes of the initial admin tokens.
+    pub fn admin_hashes(&self) -> &[[u8; 32]] {
+        &self.admin_hashes
+    }
+
+    /// Adds a new CA, which is trusted but does not issue yet. Returns its fingerprint.
+    pub fn add_ca(&mut self) -> Fingerprint {
+        let ca = Authority::generate();
+        let fingerprint = ca.fingerprint();
+        self.cas.push(ca);
+        fingerprint
+    }
+
+    /// Makes the last CA the one that issues. Returns its fingerprint. With two CAs, a second call undoes the first.
+    ///
+    /// # Errors
+    /// When there is only one CA.
+    pub fn promote_ca(&mut self) -> Result<Fingerprint, Error> {
+        self.require_two("promote")?;
+        self.cas.rotate_right(1);
+        Ok(self.cas[0].fingerprint())
+    }
+
+    /// Removes every CA except the one that issues. Returns their fingerprints.
+    ///
+    /// # Errors
+    /// When there is only one CA.
+    pub fn retire_ca(&mut self) -> Result<Vec<Fingerprint>, Error> {
+        self.require_two("retire")?;
+        Ok(self.cas.drain(1..).map(|ca| ca.fingerprint()).collect())
+    }
+
+    fn require_two(&self, verb: &str) -> Result<(), Error> {
+        if self.cas.len() > 1 {
+            return Ok(());
+        }
+        Err(Error::config(format!(
+            "the node secret has only one CA, so there is none to {verb}. Start a rotation with `tercet init --add-ca`"
+        )))
+    }
+
+    /// Replaces the initial admin tokens with a new one, and returns it.
+    pub fn reset_admin(&mut self) -> String {
+        let token = new_token();
+        self.admin_hashes = vec![sha256(token.as_bytes())];
+        token
+    }
+}
+
+impl fmt::Debug for NodeSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeSecret").field("cas", &self.fingerprints()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,61 @@
+//! Turns what a client presents into a [`Credential`]. Whether the policy knows it is the engine's question.
+
+use super::state::State;
+use crate::digest::sha256;
+use crate::session::Remote;
+use wire::Code;
+use wire::auth::{Credential, PrincipalId, TokenHash};
+
+/// The prefix with which a gateway names the principal that it acts for.
+const DELEGATION: &[u8] = b"principal:";
+/// The start of a JSON object in base64, and so of every JWT.
+const JWT_START: &[u8] = b"ey";
+const MISSING: &str = "this node requires a credential. Use a connection string with a token, or a client certificate";
+
+pub fn identify(
+    state: &State,
+    is_required: bool,
+    remote: &Remote,
+    presented: &[u8],
+    unix_ms: u64,
+) -> Result<Credential, (Code, String)> {
+    // A token that was read from a file may bring a byte order mark and a line ending.
+    let presented = presented.strip_prefix("\u{feff}".as_bytes()).unwrap_or(presented).trim_ascii();
+    if presented.is_empty() {
+        return match remote {
+            Remote::Client { expires_unix_ms, .. } if *expires_unix_ms <= unix_ms => Err((
+                Code::CredentialExpired,
+                "the client certificate has expired. Renew it".into(),
+            )),
+            Remote::Client { name, expires_unix_ms } => {
+                Ok(Credential::Named { name: name.clone(), expires_unix_ms: *expires_unix_ms })
+            }
+            _ if is_required => Err((Code::CredentialMissing, MISSING.into())),
+            _ => Ok(Credential::Anonymous),
+        };
+    }
+    if let Some(number) = presented.strip_prefix(DELEGATION) {
+        return delegated(remote, number);
+    }
+    if presented.starts_with(JWT_START) && presented.contains(&b'.') {
+        let Some(jwt) = &state.jwt else {
+            let text = "this node accepts no JWTs. Use a token, or start the node with --jwt-keys";
+            return Err((Code::CredentialRevoked, text.into()));
+        };
+        return jwt.verify(presented, unix_ms);
+    }
+    // Hashes are compared, so the time of a comparison reveals nothing about a token.
+    let hash = TokenHash(sha256(presented));
+    let is_initial = state.admin_hashes.contains(&hash.0);
+    Ok(if is_initial { Credential::Initial(hash) } else { Credential::Token(hash) })
+}
+
+fn delegated(remote: &Remote, number: &[u8]) -> Result<Credential, (Code, String)> {
+    if !matches!(remote, Remote::Node(_)) {
+        return Err((Code::NotAllowed, "only a node may act for another principal".into()));
+    }
+    match str::from_utf8(number).ok().and_then(|number| number.parse().ok()) {
+        Some(number) => Ok(Credential::Delegated(PrincipalId(number))),
+        None => Err((Code::BadMessage, "`principal:` must be followed by a number".into())),
+    }
+}

@@ -1,0 +1,150 @@
+//! The last good content of each file that a node's security depends on.
+
+use super::Settings;
+use super::jwt::Verifier;
+use crate::digest::sha256;
+use crate::error::Error;
+use crate::issue::NodeSecret;
+use crate::issue::authority::parse;
+use crate::pem;
+use rustls::pki_types::CertificateDer;
+use rustls::sign::CertifiedKey;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The largest file that is read, in bytes. A bundle of all public CAs fits.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A value that was parsed from files, and the hashes of those files.
+pub struct Parsed<T> {
+    pub value: T,
+    hashes: Vec<[u8; 32]>,
+}
+
+impl<T> Parsed<T> {
+    /// Reads the files that these flags name, and parses them unless they are those of `old`.
+    fn read<const N: usize>(
+        files: [(&str, &Path); N],
+        old: Option<&Parsed<T>>,
+        parse: impl FnOnce(&[Vec<u8>]) -> Result<T, Error>,
+    ) -> Result<Option<Parsed<T>>, Error> {
+        let names = files.map(|(flag, path)| format!("{flag} {}", path.display()));
+        let contents = files.iter().zip(&names);
+        let contents = contents.map(|((_, path), name)| read(path).map_err(|it| it.about(name)));
+        let contents = contents.collect::<Result<Vec<_>, _>>()?;
+        let hashes: Vec<_> = contents.iter().map(|bytes| sha256(bytes)).collect();
+        if old.is_some_and(|old| old.hashes == hashes) {
+            return Ok(None);
+        }
+        let value = parse(&contents).map_err(|error| error.about(names.join(" and ")))?;
+        Ok(Some(Parsed { value, hashes }))
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    match read {
+        Ok(count) if count as u64 <= FILE_BYTES_MAX => Ok(bytes),
+        Ok(_) => Err(Error::config("the file is larger than 1 MiB. Check the path")),
+        Err(error) => Err(Error::config(format!(
+            "cannot read the file: {error}. Check the path, and that the node's user may read it"
+        ))),
+    }
+}
+
+pub struct Files {
+    pub secret: Parsed<NodeSecret>,
+    pub certificate: Option<Parsed<Arc<CertifiedKey>>>,
+    pub client_cas: Option<Parsed<Vec<CertificateDer<'static>>>>,
+    pub jwt: Option<Parsed<Arc<Verifier>>>,
+    /// The number of changes so far.
+    pub version: u64,
+}
+
+impl Files {
+    pub fn load(settings: &Settings) -> Result<Files, Error> {
+        let secret = read_secret(settings, None, &[])?.expect("there is nothing to equal");
+        let mut files =
+            Files { secret, certificate: None, client_cas: None, jwt: None, version: 0 };
+        files.refresh(settings)?;
+        Ok(files)
+    }
+
+    /// Takes over each file that has changed and is usable. Returns the error of the first that is not usable.
+    pub fn refresh(&mut self, settings: &Settings) -> Result<(), Error> {
+        let client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
+        let secret = read_secret(settings, Some(&self.secret), client_cas).map(|new| {
+            if let Some(new) = new {
+                self.secret = new;
+                self.version += 1;
+            }
+        });
+        let certificate = settings.certificate.as_ref().map_or(Ok(None), |(chain, key)| {
+            let files = [("--tls-cert", chain.as_path()), ("--tls-key", key)];
+            Parsed::read(files, self.certificate.as_ref(), |it| {
+                let pair = pem::pair(&it[0], &it[1])?;
+                pair.cert.iter().try_for_each(|certificate| parse(certificate).map(drop))?;
+                Ok(Arc::new(pair))
+            })
+        });
+        let client_cas = settings.client_ca.as_ref().map_or(Ok(None), |path| {
+            Parsed::read([("--client-ca", path)], self.client_cas.as_ref(), |it| {
+                let cas = pem::certificates(&it[0])?;
+                pem::roots(&cas)?;
+                require_distinct(&self.secret.value, &cas).map(|()| cas)
+            })
+        });
+        let jwt = settings.jwt.as_ref().map_or(Ok(None), |jwt| {
+            let parse = |it: &[Vec<u8>]| Verifier::new(&it[0], jwt).map(Arc::new);
+            Parsed::read([("--jwt-keys", &jwt.keys)], self.jwt.as_ref(), parse)
+        });
+        let results = [
+            secret,
+            adopt(certificate, &mut self.certificate, &mut self.version),
+            adopt(client_cas, &mut self.client_cas, &mut self.version),
+            adopt(jwt, &mut self.jwt, &mut self.version),
+        ];
+        results.into_iter().collect()
+    }
+}
+
+fn adopt<T>(
+    new: Result<Option<T>, Error>,
+    old: &mut Option<T>,
+    version: &mut u64,
+) -> Result<(), Error> {
+    if let Some(new) = new? {
+        *old = Some(new);
+        *version += 1;
+    }
+    Ok(())
+}
+
+fn read_secret(
+    settings: &Settings,
+    old: Option<&Parsed<NodeSecret>>,
+    client_cas: &[CertificateDer<'_>],
+) -> Result<Option<Parsed<NodeSecret>>, Error> {
+    Parsed::read([("--node-secret", &settings.node_secret)], old, |it| {
+        let secret = NodeSecret::from_bytes(&it[0])?;
+        require_distinct(&secret, client_cas).map(|()| secret)
+    })
+}
+
+/// Refuses a client CA that has the key of a node CA.
+fn require_distinct(secret: &NodeSecret, client_cas: &[CertificateDer<'_>]) -> Result<(), Error> {
+    for client_ca in client_cas {
+        let client_ca = parse(client_ca)?;
+        for node_ca in &secret.cas {
+            if parse(&node_ca.certificate)?.public_key().raw == client_ca.public_key().raw {
+                return Err(Error::config(
+                    "a CA is in both --node-secret and --client-ca, but a node CA never authenticates clients. Use a separate CA for them",
+                ));
+            }
+        }
+    }
+    Ok(())
+}

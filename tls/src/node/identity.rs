@@ -1,0 +1,55 @@
+//! The identity in a certificate that rustls has verified.
+
+use crate::error::{Error, ErrorKind};
+use crate::issue::authority::parse;
+use crate::session::Remote;
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+
+/// The DNS name that carries a node's id.
+pub fn node_name(node: u32) -> String {
+    format!("node-{node}.tercet.internal")
+}
+
+fn node_id(certificate: &X509Certificate<'_>) -> Option<u32> {
+    let names = certificate.subject_alternative_name().ok()??;
+    names.value.general_names.iter().find_map(|name| {
+        let GeneralName::DNSName(name) = name else { return None };
+        name.strip_prefix("node-")?.strip_suffix(".tercet.internal")?.parse().ok()
+    })
+}
+
+pub fn expires_unix_ms(certificate: &X509Certificate<'_>) -> u64 {
+    u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000)
+}
+
+/// Identifies a node. A node CA must have signed its certificate directly. Otherwise the holder of an old CA's key could put
+/// an intermediate with the new CA's name in between, and keep its connections after the old CA is retired.
+pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
+    let refused = || untrusted("is not a node's. Let each node issue its own from --node-secret");
+    let [certificate] = chain else { return Err(refused()) };
+    let certificate = parse(certificate).map_err(|_| refused())?;
+    let id = node_id(&certificate).ok_or_else(refused)?;
+    Ok((Remote::Node(id), certificate.issuer().as_raw().to_vec()))
+}
+
+/// Identifies a client by the common name of its certificate.
+pub fn client(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
+    let Some(certificate) = chain.first() else { return Ok((Remote::Unknown, Vec::new())) };
+    let certificate = parse(certificate).map_err(|_| untrusted("is malformed"))?;
+    // A client CA may be the parent of a node CA.
+    if node_id(&certificate).is_some() {
+        return Err(untrusted("is a node's, which never identifies a client"));
+    }
+    let mut names = certificate.subject().iter_common_name().map(|name| name.as_str());
+    let (Some(Ok(name)), None) = (names.next(), names.next()) else {
+        return Err(untrusted("needs exactly one common name (CN): the name of its principal"));
+    };
+    let expires_unix_ms = expires_unix_ms(&certificate);
+    Ok((Remote::Client { name: name.to_owned(), expires_unix_ms }, Vec::new()))
+}
+
+fn untrusted(cause: &str) -> Error {
+    Error::new(ErrorKind::Untrusted, format!("the other side's certificate {cause}"))
+}

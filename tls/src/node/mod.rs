@@ -1,0 +1,173 @@
+//! A node's side of security: its files, its certificates, and the credentials that its clients present.
+//!
+//! [`Security`] keeps the last good content of each file, and builds an immutable [`State`] from them. A reload swaps the
+//! state; a connection keeps the one that it started with.
+
+mod credential;
+mod files;
+mod identity;
+mod jwt;
+mod state;
+
+use crate::connector::Connector;
+use crate::digest::Fingerprint;
+use crate::error::Error;
+use crate::issue::authority::unix_ms;
+use crate::session::{Remote, Session};
+use arc_swap::ArcSwap;
+use files::Files;
+use state::{Http, State};
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use wire::Code;
+use wire::auth::{Credential, TokenHash};
+
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use state::CERTIFICATE_LIFE_MS;
+
+/// The security settings of a node that is not open.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Whether plain text and anonymous clients are refused.
+    pub required: bool,
+    /// The file that `tercet init` wrote.
+    pub node_secret: PathBuf,
+    /// Further DNS names and IP addresses for the node's certificate. It always has `localhost`, `127.0.0.1` and `::1`.
+    pub names: Vec<String>,
+    /// The operator's certificate chain and its key, which clients get instead of the node's certificate.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+    /// The CAs of client certificates.
+    pub client_ca: Option<PathBuf>,
+    /// The source of JWTs.
+    pub jwt: Option<JwtSettings>,
+}
+
+/// The JWTs that a node accepts.
+#[derive(Clone, Debug)]
+pub struct JwtSettings {
+    /// A JWKS file with the issuer's public keys.
+    pub keys: PathBuf,
+    /// The required `iss`.
+    pub issuer: String,
+    /// The required `aud`.
+    pub audience: String,
+}
+
+/// The end of the validity of a certificate that a node uses.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Expiry {
+    /// `node`, `node-ca`, `server` (the operator's chain) or `client-ca`.
+    pub kind: &'static str,
+    /// A name that is unique within the kind: the node's DNS name, or the certificate's fingerprint.
+    pub name: String,
+    /// The time, in milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+}
+
+/// The certificates and keys of a node, shared by all its threads. Only [`Security::reload`] takes a lock.
+pub struct Security {
+    settings: Settings,
+    node: u32,
+    files: Mutex<Files>,
+    state: Arc<ArcSwap<State>>,
+}
+
+impl Security {
+    /// Reads the files, and issues a certificate for the node with the id `node`.
+    ///
+    /// # Errors
+    /// When a file is unreadable or unusable, or a name is invalid.
+    pub fn load(settings: Settings, node: u32) -> Result<Security, Error> {
+        Security::load_at(settings, node, unix_ms())
+    }
+
+    pub(crate) fn load_at(settings: Settings, node: u32, unix_ms: u64) -> Result<Security, Error> {
+        let files = Files::load(&settings)?;
+        let state = Arc::new(ArcSwap::from_pointee(State::new(&settings, node, &files, unix_ms)?));
+        Ok(Security { settings, node, files: Mutex::new(files), state })
+    }
+
+    /// Reads the files again, and renews the node's certificate at half its life. Returns whether anything changed.
+    ///
+    /// # Errors
+    /// The first file that is unusable, at every call until it is repaired. Its last good content stays in use. The other
+    /// files are still reloaded, and the certificate is still renewed.
+    pub fn reload(&self) -> Result<bool, Error> {
+        self.reload_at(unix_ms())
+    }
+
+    pub(crate) fn reload_at(&self, unix_ms: u64) -> Result<bool, Error> {
+        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let refreshed = files.refresh(&self.settings);
+        let is_due = self.state.load().is_outdated(&files, unix_ms);
+        if is_due {
+            self.state.store(Arc::new(State::new(&self.settings, self.node, &files, unix_ms)?));
+        }
+        refreshed.map(|()| is_due)
+    }
+
+    /// Whether plain text and anonymous clients are refused.
+    pub fn is_required(&self) -> bool {
+        self.settings.required
+    }
+
+    /// Starts the server side of a connection to the wire port, from a client or a node.
+    pub fn accept(&self) -> Session {
+        Session::server(self.state.load_full())
+    }
+
+    /// Starts the server side of a connection to the HTTP port. It never identifies a node.
+    pub fn accept_http(&self) -> Session {
+        Session::server(Arc::new(Http(self.state.load_full())))
+    }
+
+    /// A connector that presents the node's certificate and accepts only nodes. It follows reloads. The caller compares
+    /// [`Session::remote`] with the node that it expects.
+    pub fn peer_connector(&self) -> Connector {
+        let state = Arc::clone(&self.state);
+        let config = Arc::new(move || Arc::clone(&state.load().dialing));
+        Connector { config, checks_host: false, identify: Some(identity::node) }
+    }
+
+    /// The credential of a client. `presented` is the credential of its hello or its HTTP bearer value, and takes
+    /// precedence over its certificate: a token, a JWT, or from a node `principal:NUMBER`.
+    ///
+    /// # Errors
+    /// The code and the text with which to refuse the client. The text never quotes `presented`.
+    pub fn credential(
+        &self,
+        remote: &Remote,
+        presented: &[u8],
+        unix_ms: u64,
+    ) -> Result<Credential, (Code, String)> {
+        credential::identify(&self.state.load(), self.is_required(), remote, presented, unix_ms)
+    }
+
+    /// Whether a session is a node's whose CA has been retired since the handshake. It must then be closed.
+    pub fn is_retired(&self, session: &Session) -> bool {
+        matches!(session.remote(), Remote::Node(_))
+            && !self.state.load().ca_names.iter().any(|name| name == session.issuer())
+    }
+
+    /// Whether the node secret lists this initial admin token now.
+    pub fn is_initial(&self, hash: &TokenHash) -> bool {
+        self.state.load().admin_hashes.contains(&hash.0)
+    }
+
+    /// The expiry of every certificate in use.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.state.load().expiries.clone()
+    }
+
+    /// The fingerprints of the node CAs, starting with the one that issues.
+    pub fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.state.load().fingerprints.clone()
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Security").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}

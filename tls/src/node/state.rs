@@ -1,0 +1,186 @@
+//! The rustls configurations of a node at one moment, built from its files and a new certificate of its own.
+
+use super::files::Files;
+use super::jwt::Verifier;
+use super::{Expiry, Settings, identity};
+use crate::connector::{client_config, pinned_protocol};
+use crate::digest::Fingerprint;
+use crate::error::Error;
+use crate::issue::authority::{Authority, BACKDATED_MS, DAY_MS, parameters, parse};
+use crate::pem;
+use crate::session::{Choose, Identify, PEER_PROTOCOL};
+use crate::verifier::{ByCa, provider};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
+use std::sync::Arc;
+
+/// The life of a node's certificate.
+pub const CERTIFICATE_LIFE_MS: u64 = 90 * DAY_MS;
+
+pub struct State {
+    /// For nodes that connect to this one.
+    peers: Arc<ServerConfig>,
+    /// For clients that pin a node CA: it presents the node's certificate.
+    pinning_clients: Arc<ServerConfig>,
+    /// For other clients: it presents the operator's certificate, if there is one.
+    clients: Arc<ServerConfig>,
+    /// For connecting to other nodes.
+    pub dialing: Arc<ClientConfig>,
+    pub jwt: Option<Arc<Verifier>>,
+    pub admin_hashes: Vec<[u8; 32]>,
+    pub fingerprints: Vec<Fingerprint>,
+    /// The subjects of the node CAs, in DER.
+    pub ca_names: Vec<Vec<u8>>,
+    pub expiries: Vec<Expiry>,
+    /// The ALPN name of the issuing CA.
+    pinned_protocol: Vec<u8>,
+    files_version: u64,
+    issued_ms: u64,
+}
+
+impl State {
+    pub fn new(
+        settings: &Settings,
+        node: u32,
+        files: &Files,
+        unix_ms: u64,
+    ) -> Result<State, Error> {
+        let secret = &files.secret.value;
+        let cas: Vec<_> = secret.cas.iter().map(|ca| ca.certificate.clone()).collect();
+        let roots = pem::roots(&cas)?;
+        // Nodes know the CAs. A client may know only a fingerprint, so it is sent the CA too.
+        let own = issue(&secret.cas[0], node, &settings.names, unix_ms)?;
+        let with_ca = CertifiedKey::new(vec![own.cert[0].clone(), cas[0].clone()], own.key.clone());
+
+        let client_cas = files.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
+        let by_client_ca = if client_cas.is_empty() {
+            WebPkiClientVerifier::no_client_auth()
+        } else {
+            let roots = pem::roots(client_cas)?.into();
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
+            verifier.allow_unauthenticated().build().expect("there is at least one CA")
+        };
+        let by_node_ca =
+            WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider());
+        let by_node_ca = by_node_ca.build().expect("a node secret has at least one CA");
+        let operators = files.certificate.as_ref().map(|pair| &pair.value);
+        let pinning_clients = server_config(with_ca.into(), by_client_ca.clone(), None);
+        let clients = match operators {
+            Some(pair) => server_config(Arc::clone(pair), by_client_ca, None),
+            None => Arc::clone(&pinning_clients),
+        };
+
+        let name = identity::node_name(node);
+        let expires = identity::expires_unix_ms(&parse(&own.cert[0])?);
+        let mut expiries = vec![Expiry { kind: "node", name, unix_ms: expires }];
+        let chain = operators.map_or(&[][..], |pair| &pair.cert);
+        for (kind, all) in [("node-ca", &cas[..]), ("server", chain), ("client-ca", client_cas)] {
+            add_expiries(&mut expiries, kind, all)?;
+        }
+        let ca_names = cas.iter().map(|ca| Ok(parse(ca)?.subject().as_raw().to_vec()));
+        let by_ca = Arc::new(ByCa { known: roots, pinned: Vec::new() });
+        Ok(State {
+            peers: server_config(own.clone().into(), by_node_ca, Some(PEER_PROTOCOL)),
+            pinning_clients,
+            clients,
+            dialing: client_config(by_ca, Some(own), vec![PEER_PROTOCOL.to_vec()]),
+            jwt: files.jwt.as_ref().map(|jwt| Arc::clone(&jwt.value)),
+            admin_hashes: secret.admin_hashes().to_vec(),
+            fingerprints: secret.fingerprints(),
+            ca_names: ca_names.collect::<Result<_, Error>>()?,
+            expiries,
+            pinned_protocol: pinned_protocol(&secret.cas[0].fingerprint()),
+            files_version: files.version,
+            issued_ms: unix_ms,
+        })
+    }
+
+    /// Whether the files have changed, or the certificate is due: at half its life, or because the clock was set back.
+    pub fn is_outdated(&self, files: &Files, unix_ms: u64) -> bool {
+        let from = self.issued_ms.saturating_sub(BACKDATED_MS / 2);
+        let until = self.issued_ms + CERTIFICATE_LIFE_MS / 2;
+        files.version != self.files_version || !(from..until).contains(&unix_ms)
+    }
+
+    fn for_client(&self, hello: &ClientHello<'_>) -> (Arc<ServerConfig>, Identify) {
+        let pins = offers(hello, &self.pinned_protocol);
+        (Arc::clone(if pins { &self.pinning_clients } else { &self.clients }), identity::client)
+    }
+}
+
+impl Choose for State {
+    fn choose(&self, hello: &ClientHello<'_>) -> (Arc<ServerConfig>, Identify) {
+        if offers(hello, PEER_PROTOCOL) {
+            return (Arc::clone(&self.peers), identity::node);
+        }
+        self.for_client(hello)
+    }
+}
+
+/// The choice for the HTTP port, which has no peers.
+pub struct Http(pub Arc<State>);
+
+impl Choose for Http {
+    fn choose(&self, hello: &ClientHello<'_>) -> (Arc<ServerConfig>, Identify) {
+        self.0.for_client(hello)
+    }
+}
+
+fn offers(hello: &ClientHello<'_>, protocol: &[u8]) -> bool {
+    hello.alpn().is_some_and(|mut offered| offered.any(|it| it == protocol))
+}
+
+/// Issues a node's certificate. The name with its id comes first, because the first such name counts.
+fn issue(ca: &Authority, node: u32, more: &[String], unix_ms: u64) -> Result<CertifiedKey, Error> {
+    let mut names = vec![identity::node_name(node)];
+    for name in more.iter().map(String::as_str).chain(["localhost", "127.0.0.1", "::1"]) {
+        let name = name.trim().trim_start_matches('[').trim_end_matches([']', '.']);
+        if ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_err() {
+            return Err(Error::config(format!(
+                "`{name}` cannot be a name of the node's certificate. Give --tls-names DNS names or IP addresses, without a port"
+            )));
+        }
+        if !names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
+            names.push(name.to_owned());
+        }
+    }
+    let params = parameters(&names[0], unix_ms, unix_ms + CERTIFICATE_LIFE_MS);
+    let (certificate, key) = ca.issue(params, &names)?;
+    pem::certified(vec![certificate], &key)
+}
+
+fn add_expiries(
+    expiries: &mut Vec<Expiry>,
+    kind: &'static str,
+    certificates: &[CertificateDer<'_>],
+) -> Result<(), Error> {
+    for certificate in certificates {
+        let name = Fingerprint::of(certificate).to_string();
+        let expiry =
+            Expiry { kind, name, unix_ms: identity::expires_unix_ms(&parse(certificate)?) };
+        if !expiries.contains(&expiry) {
+            expiries.push(expiry);
+        }
+    }
+    Ok(())
+}
+
+/// A configuration without a `protocol` ignores ALPN, so an HTTP client falls back to HTTP/1.1.
+fn server_config(
+    pair: Arc<CertifiedKey>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    protocol: Option<&[u8]>,
+) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("the provider supports TLS 1.3")
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
+    Arc::new(config)
+}

@@ -1,0 +1,284 @@
+//! One TLS connection without I/O: ciphertext in and plaintext out, and the reverse.
+
+use crate::error::{Error, ErrorKind};
+use rustls::pki_types::CertificateDer;
+use rustls::server::{Acceptor, ClientHello};
+use rustls::{ClientConnection, Connection, ServerConfig};
+use std::fmt;
+use std::io::{BufRead, Write};
+use std::sync::Arc;
+
+/// The first byte of every TLS connection. No Tercet frame and no HTTP request starts with it.
+pub const HANDSHAKE_RECORD: u8 = 0x16;
+/// The first byte of an alert, with which a server may answer.
+const ALERT_RECORD: u8 = 0x15;
+/// The most that the other side may send during a handshake, in bytes.
+pub const HANDSHAKE_BYTES_MAX: usize = 32 << 10;
+/// The ALPN name with which a node connects to a node.
+pub(crate) const PEER_PROTOCOL: &[u8] = b"tercet-peer";
+
+/// Whether the first bytes of a connection ask for a peer's handshake. Anybody can claim that, so it is a hint for scheduling only.
+pub fn claims_peer(hello: &[u8]) -> bool {
+    hello.windows(PEER_PROTOCOL.len()).any(|window| window == PEER_PROTOCOL)
+}
+
+/// The identity that the other side's certificate proves.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Remote {
+    /// None: it sent no certificate, or the handshake is not complete. A client sees every server so.
+    Unknown,
+    /// The node with this id, by a node CA.
+    Node(u32),
+    /// A client, by a client CA.
+    Client {
+        /// The certificate's common name.
+        name: String,
+        /// The end of the certificate's validity.
+        expires_unix_ms: u64,
+    },
+}
+
+/// Reads a verified certificate chain. Returns the identity, and the name of the CA that signed it.
+pub(crate) type Identify = fn(&[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error>;
+
+/// The server side's choice of a configuration.
+pub(crate) trait Choose: Send + Sync {
+    fn choose(&self, hello: &ClientHello<'_>) -> (Arc<ServerConfig>, Identify);
+}
+
+enum State {
+    /// A server that waits for the ClientHello, and the plaintext that it was given meanwhile.
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node accepts"))]
+    Accepting {
+        acceptor: Box<Acceptor>,
+        chooser: Arc<dyn Choose>,
+        unsent: Vec<u8>,
+    },
+    Running(Box<Connection>),
+    /// The error, and the alert that reports it to the other side.
+    Failed {
+        error: Error,
+        alert: Vec<u8>,
+    },
+}
+
+/// One side of a TLS connection. It buffers without limit, so the caller bounds what it sends.
+///
+/// After each [`Session::receive`], [`Session::send`] or [`Session::close`] there may be output, also after an error.
+pub struct Session {
+    state: State,
+    identify: Option<Identify>,
+    remote: Remote,
+    /// The name of the CA that signed the other side's certificate, in DER.
+    issuer: Vec<u8>,
+    handshake_bytes: usize,
+    is_established: bool,
+    received_close: bool,
+    sent_close: bool,
+}
+
+impl Session {
+    pub(crate) fn client(connection: ClientConnection, identify: Option<Identify>) -> Session {
+        Session::new(running(connection.into()), identify)
+    }
+
+    #[cfg(feature = "node")]
+    pub(crate) fn server(chooser: Arc<dyn Choose>) -> Session {
+        let acceptor = Box::default();
+        Session::new(State::Accepting { acceptor, chooser, unsent: Vec::new() }, None)
+    }
+
+    fn new(state: State, identify: Option<Identify>) -> Session {
+        Session {
+            state,
+            identify,
+            remote: Remote::Unknown,
+            issuer: Vec::new(),
+            handshake_bytes: 0,
+            is_established: false,
+            received_close: false,
+            sent_close: false,
+        }
+    }
+
+    /// Consumes all of `ciphertext`, and appends what it decrypts to `plaintext`.
+    ///
+    /// # Errors
+    /// When the handshake or a record fails. The session is then over, and returns the same error again.
+    pub fn receive(&mut self, mut ciphertext: &[u8], plaintext: &mut Vec<u8>) -> Result<(), Error> {
+        if let State::Failed { error, .. } = &self.state {
+            return Err(error.clone());
+        }
+        let mut alert = Vec::new();
+        while !ciphertext.is_empty() && !self.received_close {
+            if let Err(error) = self.advance(&mut ciphertext, plaintext, &mut alert) {
+                self.take_output(&mut alert);
+                self.state = State::Failed { error: error.clone(), alert };
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Processes as much of `ciphertext` as rustls reads at a time.
+    fn advance(
+        &mut self,
+        ciphertext: &mut &[u8],
+        plaintext: &mut Vec<u8>,
+        alert: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        if self.handshake_bytes == 0 && !matches!(ciphertext[0], HANDSHAKE_RECORD | ALERT_RECORD) {
+            return Err(self.plain_text());
+        }
+        let read = match &mut self.state {
+            State::Accepting { acceptor, .. } => acceptor.read_tls(ciphertext),
+            State::Running(connection) => connection.read_tls(ciphertext),
+            State::Failed { error, .. } => return Err(error.clone()),
+        };
+        let read = read.map_err(|_| oversized())?;
+        self.accept(alert)?;
+        if let State::Running(connection) = &mut self.state {
+            let state = connection.process_new_packets().map_err(Error::from_rustls)?;
+            self.received_close = state.peer_has_closed();
+            if !self.is_established && !connection.is_handshaking() {
+                if let Some((identify, chain)) = self.identify.zip(connection.peer_certificates()) {
+                    (self.remote, self.issuer) = identify(chain)?;
+                }
+                self.is_established = true;
+                self.handshake_bytes += read;
+            }
+            let mut reader = connection.reader();
+            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+                let length = chunk.len();
+                plaintext.extend_from_slice(chunk);
+                reader.consume(length);
+            }
+        }
+        if !self.is_established {
+            self.handshake_bytes += read;
+            if self.handshake_bytes > HANDSHAKE_BYTES_MAX {
+                return Err(oversized());
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses the server's configuration, once the ClientHello is complete.
+    fn accept(&mut self, alert: &mut Vec<u8>) -> Result<(), Error> {
+        let State::Accepting { acceptor, chooser, unsent } = &mut self.state else { return Ok(()) };
+        let mut refuse = |(error, mut refusal): (_, rustls::server::AcceptedAlert)| {
+            refusal.write_all(alert).expect("a Vec takes every byte");
+            Error::from_rustls(error)
+        };
+        let Some(accepted) = acceptor.accept().map_err(&mut refuse)? else { return Ok(()) };
+        let (config, identify) = chooser.choose(&accepted.client_hello());
+        let connection = accepted.into_connection(config).map_err(&mut refuse)?;
+        let unsent = std::mem::take(unsent);
+        (self.state, self.identify) = (running(connection.into()), Some(identify));
+        self.send(&unsent);
+        Ok(())
+    }
+
+    fn plain_text(&self) -> Error {
+        let text = match self.state {
+            State::Accepting { .. } => {
+                "the client sent plain text to a TLS port. Connect with tercets:// or https://"
+            }
+            _ => {
+                "the server answered in plain text, so it does not use TLS. Start it with --node-secret, or connect without TLS"
+            }
+        };
+        Error::new(ErrorKind::PlainText, text)
+    }
+
+    /// Encrypts `plaintext`. During the handshake it is kept, and leaves only after the other side is verified.
+    pub fn send(&mut self, plaintext: &[u8]) {
+        match &mut self.state {
+            _ if self.sent_close || plaintext.is_empty() => {}
+            State::Accepting { unsent, .. } => unsent.extend_from_slice(plaintext),
+            State::Running(connection) => {
+                // Without a buffer limit, a write fails only on a connection that has ended.
+                let _ = connection.writer().write_all(plaintext);
+            }
+            State::Failed { .. } => {}
+        }
+    }
+
+    /// Appends the bytes that are to be written to the socket.
+    pub fn take_output(&mut self, out: &mut Vec<u8>) {
+        match &mut self.state {
+            State::Accepting { .. } => {}
+            State::Running(connection) => {
+                while connection.wants_write() {
+                    connection.write_tls(out).expect("a Vec takes every byte");
+                }
+            }
+            State::Failed { alert, .. } => out.append(alert),
+        }
+    }
+
+    /// Whether [`Session::take_output`] has anything.
+    pub fn wants_write(&self) -> bool {
+        match &self.state {
+            State::Accepting { .. } => false,
+            State::Running(connection) => connection.wants_write(),
+            State::Failed { alert, .. } => !alert.is_empty(),
+        }
+    }
+
+    /// Whether the handshake has not completed. That stays so if it failed.
+    pub fn is_handshaking(&self) -> bool {
+        !self.is_established
+    }
+
+    /// Whether no more plaintext can arrive: the other side has closed the session, or it has failed.
+    pub fn is_closed(&self) -> bool {
+        self.received_close || matches!(self.state, State::Failed { .. })
+    }
+
+    /// The error that ended the session, if one did.
+    pub fn error(&self) -> Option<&Error> {
+        match &self.state {
+            State::Failed { error, .. } => Some(error),
+            _ => None,
+        }
+    }
+
+    /// Tells the other side that nothing more is sent. Later plaintext is dropped.
+    pub fn close(&mut self) {
+        if let State::Running(connection) = &mut self.state
+            && !std::mem::replace(&mut self.sent_close, true)
+        {
+            connection.send_close_notify();
+        }
+    }
+
+    /// The other side's identity, once the handshake is complete.
+    pub fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    #[cfg(feature = "node")]
+    pub(crate) fn issuer(&self) -> &[u8] {
+        &self.issuer
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").field("remote", &self.remote).finish_non_exhaustive()
+    }
+}
+
+fn running(mut connection: Connection) -> State {
+    connection.set_buffer_limit(None);
+    State::Running(Box::new(connection))
+}
+
+fn oversized() -> Error {
+    let text = format!(
+        "the other side's TLS handshake is larger than {} KiB. Shorten its certificate chain",
+        HANDSHAKE_BYTES_MAX >> 10
+    );
+    Error::new(ErrorKind::Protocol, text)
+}
