@@ -4,7 +4,8 @@
 //! fields, and hands back the same value, emptied. Whatever must wait for a sync is kept by the
 //! engine itself: nothing in here may leave too early.
 
-use crate::ids::{GroupId, Index, NodeId, Term};
+use crate::audit;
+use crate::ids::{ConnId, GroupId, Index, NodeId, Term};
 use crate::level::Level;
 use crate::raft::{self, ChangeError, MemberChange};
 use crate::time::Duration;
@@ -15,7 +16,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 /// What the world is to do. **Order**: `write` first (so that the disk works while the rest is
-/// done), then `peers`, `clients`, and the rest in any order.
+/// done), then `peers`, `clients`, `closes`, and the rest in any order.
 #[derive(Default)]
 pub struct Effects {
     /// Write [`Engine::in_flight`](crate::engine::Engine::in_flight) and sync it, then keep its witness if it
@@ -26,6 +27,11 @@ pub struct Effects {
     pub peers: PeerOutbox,
     /// Bytes for clients, by the index of their connection.
     pub clients: Outbox,
+    /// Client connections to close: send what is queued for them, close gracefully, then `Input::Closed`. The engine ignores
+    /// their further frames.
+    pub closes: Vec<ConnId>,
+    /// Events for the audit log.
+    pub audit: Vec<audit::Event>,
     /// Segments to make or make anew, by slot: filled with zeros and synced, then
     /// `Input::SegmentReady`.
     pub segments: Vec<u32>,

@@ -1,6 +1,7 @@
 //! `Engine`: one journal and the shards on it. The seam: what the server's loop and the simulator
 //! drive.
 
+mod access;
 mod clients;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
@@ -9,6 +10,7 @@ mod nodes;
 mod open;
 mod outages;
 mod parcels;
+mod policy;
 mod pushes;
 mod replicas;
 mod salvage;
@@ -34,17 +36,18 @@ use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
 use crate::wal::witness::{Copies, Witness};
-use crate::wal::{JournalError, Pin, Torn};
+use crate::wal::{Pin, Torn};
 use alloc::vec::Vec;
 use open::Placements;
 
 pub use crate::shard::step::QueueBudget;
-pub use open::machine_config;
+pub use open::{OpenError, machine_config};
 pub use pushes::LOOK_EVERY;
 use pushes::Pushes;
 use replicas::Ending;
 use shards::Shards;
 use wire::Header;
+use wire::auth::Credential;
 use wire::peer::{Join, Vote};
 
 /// How long nothing is written before the last unit is vouched for.
@@ -138,7 +141,7 @@ impl EngineConfig {
 /// What an engine can be told.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
-    /// A client said hello and wants this engine.
+    /// A client without a credential said hello and wants this engine.
     Opened {
         /// Its connection.
         conn: ConnId,
@@ -146,6 +149,18 @@ pub enum Input<'a> {
         request: u64,
         /// The version of the protocol that both speak.
         version: u8,
+    },
+    /// The same with a credential. If that is not valid, the hello is answered with an error, and the connection is listed in
+    /// `Effects::closes`.
+    OpenedAs {
+        /// Its connection.
+        conn: ConnId,
+        /// The request id of its hello.
+        request: u64,
+        /// The version of the protocol that both speak.
+        version: u8,
+        /// What the client has proved to the node.
+        credential: &'a Credential,
     },
     /// A client's connection is gone. Nothing more may be sent to it.
     Closed {
@@ -250,7 +265,7 @@ pub enum Input<'a> {
         /// The last `Effects::stamp` that was saved; empty if there is none.
         stamp: &'a [u8],
     },
-    /// The wall clock. Schedules use it, and so does the measure of an outage over a reboot.
+    /// The wall clock. Schedules use it, the measure of an outage over a reboot, and the expiry of credentials.
     Calendar {
         /// Milliseconds since 1970.
         unix_ms: u64,
@@ -320,42 +335,6 @@ pub struct PageFile {
 /// is made of them, and only once all of them were found undamaged. False: it is missing or damaged.
 pub type ReadSnapshot<'a> = dyn FnMut(GroupId, Index, &mut dyn FnMut(&[u8])) -> bool + 'a;
 
-/// Why an engine can't start from what is on its disk.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The journal can't be read.
-    #[error(transparent)]
-    Journal(#[from] JournalError),
-    /// A snapshot that the journal names is missing or damaged.
-    #[error("E102 the snapshot of group {group} at index {index} is missing or damaged")]
-    Snapshot {
-        /// The group.
-        group: GroupId,
-        /// The index that it stands for.
-        index: Index,
-    },
-    /// The journal is whole, but what it says can't be.
-    #[error(
-        "E104 the WAL has inconsistent records for group {group}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node"
-    )]
-    Contradiction {
-        /// The group.
-        group: GroupId,
-        /// What can't be.
-        error: crate::raft::RestoreError,
-    },
-    /// The cluster, or the group, is at a feature level that this node does not know, or is told not to go to.
-    #[error(
-        "E108 the cluster's feature level is {level}, but this node supports only levels up to {known}. Start the newer version, without --level-max"
-    )]
-    NewerLevel {
-        /// The level.
-        level: Level,
-        /// The newest one known here.
-        known: Level,
-    },
-}
-
 /// One journal and the shards on it.
 pub struct Engine {
     config: EngineConfig,
@@ -370,6 +349,10 @@ pub struct Engine {
     placement: Vec<Replicas>,
     /// When it is told next which groups are led here.
     leads_at: Time,
+    /// The earliest time at which the meta shard's leader repeats its state to the peers.
+    nodes_at: Time,
+    /// When the meta shard's leader was last known to be there.
+    meta_heard_at: Time,
     /// Who waits for the node's state.
     askers: Vec<Caller>,
     pushes: Pushes,
@@ -451,6 +434,8 @@ impl Engine {
             nodes,
             placement,
             leads_at: Time::MAX,
+            nodes_at: now,
+            meta_heard_at: now,
             askers: Vec::new(),
             pushes,
             full: Full::No,
@@ -499,7 +484,11 @@ impl Engine {
         self.shared.conns.latencies.now = now;
         match input {
             Input::Opened { conn, request, version } => {
-                self.on_opened(conn, request, version, effects);
+                self.shared.conns.open(conn, version);
+                self.welcome(Caller::of(conn, request), version, effects);
+            }
+            Input::OpenedAs { conn, request, version, credential } => {
+                self.on_opened_as(now, Caller::of(conn, request), version, credential, effects);
             }
             Input::Closed { conn } => self.on_closed(conn),
             Input::Filled { conn } => self.shared.conns.fill(conn),
@@ -541,7 +530,7 @@ impl Engine {
                     it.replica.on_page_loaded(step, page, file)
                 })
             }
-            Input::Calendar { unix_ms } => self.shared.calendar = Some((now, unix_ms)),
+            Input::Calendar { unix_ms } => self.on_calendar(now, unix_ms, effects),
             Input::Started { boot, stamp } => self.on_started(now, boot, stamp),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
             Input::Nodes { nodes } => self.on_siblings_nodes(nodes, effects),
@@ -582,6 +571,7 @@ impl Engine {
         self.send_parcels(now, effects);
         self.shards.beat_quietly(now, &mut effects.peers);
         self.learn_nodes(effects);
+        self.shared.conns.trail.drain_into(&mut effects.audit);
         self.tell_leads(now, effects);
         self.end_replicas(now, effects);
         self.push(now, effects);
@@ -649,6 +639,7 @@ impl Engine {
             peers: self.shared.peers.status(now).collect(),
             reads: self.shared.reads(now),
             latencies: self.shared.conns.latencies.status(),
+            access: self.access_status(now),
         }
     }
 

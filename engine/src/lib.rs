@@ -27,6 +27,7 @@ pub mod wal;
 mod peers;
 pub mod outage;
 pub mod timing;
+pub mod audit;
 pub mod shard;
 pub mod effects;
 pub mod status;

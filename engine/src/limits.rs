@@ -264,6 +264,16 @@ pub const CIRCLE_AGE_MS_MAX: u32 = 1_000;
 pub const PARCELS_TURN_BYTES_MAX: usize = 2 << 20;
 /// Session ids in one renewal entry.
 pub const RENEWALS_PER_ENTRY_MAX: usize = 4096;
+/// The releases and renewals that a principal may send for each request of its quota.
+pub const QUOTA_RESERVE_FACTOR: u64 = 4;
+/// The releases and renewals a second that a principal may send in addition.
+pub const QUOTA_RESERVE_REQUESTS: u64 = 1_000;
+/// The longest delay that a refusal at a rate quota suggests, in milliseconds.
+pub const QUOTA_RETRY_MS_MAX: u32 = 1_000;
+/// The denials a second that an engine reports to the audit log. Further ones are only counted.
+pub const AUDIT_DENIALS_PER_SECOND_MAX: u32 = 10;
+/// The bytes a second with which the meta shard's leader repeats its state to each peer. A larger state is repeated less often.
+pub const META_REPEATED_BYTES_PER_SECOND: usize = 8 << 10;
 
 // Whoever keeps to its credit is never disconnected, however much it asks for at once.
 const _: () = assert!(

@@ -25,6 +25,41 @@ pub struct EngineStatus {
     pub reads: ReadMode,
     /// Of each kind of request that was answered: how long that took.
     pub latencies: Vec<(wire::Kind, Latency)>,
+    /// Its access control.
+    pub access: AccessStatus,
+}
+
+/// An engine's access control. The counters start at 0 when the engine is opened.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct AccessStatus {
+    /// The version of the policy that the engine enforces.
+    pub policy_version: u64,
+    /// The time since the meta shard's leader was last heard, or since the start if it never was. Only the engine that is
+    /// responsible for the meta shard reports it.
+    pub policy_silence: Option<Duration>,
+    /// Open connections with a credential.
+    pub authenticated: u32,
+    /// Connections that were refused or closed because their credential was not valid.
+    pub credentials_refused: u64,
+    /// Requests that were refused for a missing permission, or for another principal's session.
+    pub denials: u64,
+    /// Connections and requests that were refused at a quota.
+    pub quota_refusals: QuotaRefusals,
+}
+
+/// The number of refusals at each kind of quota.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct QuotaRefusals {
+    /// At the quota of connections.
+    pub connections: u64,
+    /// At the quota of requests a second.
+    pub requests: u64,
+    /// At the quota of bytes a second.
+    pub bytes: u64,
+    /// At the quota of locks.
+    pub locks: u64,
+    /// At the quota of waiters.
+    pub waiters: u64,
 }
 
 /// How long requests took from the turn that brought them to the one that answered them, in microseconds.

@@ -8,19 +8,26 @@ use crate::limits::SNAPSHOT_PIECE_BYTES_MAX;
 use crate::limits::{BACKUPS_MAX, CREDIT_BYTES, CREDIT_FRAMES, REPORT_ASKERS_MAX};
 use crate::machine::ReadAsk;
 use crate::mutant::{self, Mutant};
+use crate::shard::clients::access::{Sender, TenantId};
+use crate::shard::clients::caller::Marks;
 use crate::shard::clients::responder::{Hint, Responder};
 use crate::shard::clients::timings::Course;
 use crate::shard::{CallId, Caller};
 use crate::shard::{Proposal, Query, Shard, Shared, Step};
 use crate::time::{Time, millis};
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
+use wire::auth::PrincipalId;
 use wire::bytes::Put;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
-    AdminRequest, BackupBegin, BackupRead, ConnectionRequest, Heartbeat, LeaderMove, SessionClose,
-    SessionOpen, SessionRequest, StatusReply, TopologyReply, Welcome,
+    AdminRequest, BackupBegin, BackupRead, ConnectionRequest, Heartbeat, LeaderMove, LockRequest,
+    LockTake, SessionClose, SessionOpen, SessionOpenFor, SessionRequest, StatusReply,
+    TopologyReply, Welcome,
 };
 use wire::request::Route;
+use wire::text::Readable;
 use wire::topology::engine_of_group;
 use wire::{Code, HEADER_BYTES, Header, Kind};
 
@@ -28,27 +35,23 @@ use wire::{Code, HEADER_BYTES, Header, Kind};
 const ROW_BYTES: usize = 64;
 
 /// What a client sent, once it is known to be a request.
-struct Frame<'a> {
-    caller: Caller,
-    kind: Kind,
+#[derive(Clone, Copy)]
+pub(super) struct Frame<'a> {
+    pub caller: Caller,
+    pub sender: Sender,
+    pub kind: Kind,
     /// Whether it only reads.
-    reads: bool,
+    pub reads: bool,
     /// From which level on the request has its meaning.
-    level: Level,
+    pub level: Level,
     /// When who asks gives up; [`Time::MAX`] = never.
-    deadline: Time,
-    body: &'a [u8],
+    pub deadline: Time,
+    pub body: &'a [u8],
 }
 
 impl Engine {
-    pub(super) fn on_opened(
-        &mut self,
-        conn: ConnId,
-        request: u64,
-        version: u8,
-        effects: &mut Effects,
-    ) {
-        self.shared.conns.open(conn, version);
+    /// Answers the hello of a connection that is accepted.
+    pub(super) fn welcome(&mut self, caller: Caller, version: u8, effects: &mut Effects) {
         let welcome = Welcome {
             cluster: self.config.cluster.0,
             node: self.config.node.0,
@@ -60,7 +63,6 @@ impl Engine {
             credit_bytes: CREDIT_BYTES,
             version,
         };
-        let caller = Caller::of(conn, request);
         self.shared.conns.admit(caller, None);
         self.shared.responder(effects).reply(caller, Welcome::KIND, |b| welcome.encode(b));
     }
@@ -109,14 +111,15 @@ impl Engine {
         let facts = wire::Request::facts_of(header.kind);
         let apart = facts.is_some_and(|facts| facts.apart);
         let Header { request, kind, .. } = *header;
-        let mut caller = Caller { conn, request, bytes, apart, kind, since, course: Course::Came };
+        let marks = if apart { Marks::APART } else { Marks::NONE };
+        let mut caller = Caller { conn, request, bytes, marks, kind, since, course: Course::Came };
         caller.course = self.shared.conns.timings.on_frame(now, caller, &header.trace);
-        let admitted = self.shared.conns.admit(caller, facts);
-        let mut responder = self.shared.responder(effects);
+        let (admitted, tenant) = self.shared.conns.admit_for(caller, facts);
         // A heartbeat is answered past any credit: a client that asks for too much does not lose its locks.
-        if !admitted && header.kind != Heartbeat::KIND {
-            return responder.error(caller, Code::Busy, Hint::retry(1));
+        if !admitted && (header.kind != Heartbeat::KIND || !self.shared.conns.is_open(conn)) {
+            return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(1));
         }
+        let mut responder = self.shared.responder(effects);
         let known = facts.and_then(|facts| Some((facts, self.config.kinds.since_of(facts)?)));
         let Some((facts, from_level)) = known else {
             return responder.error(caller, Code::UnknownKind, Hint::NONE);
@@ -126,34 +129,49 @@ impl Engine {
             Ok(request) => request,
             Err(code) => return responder.error(caller, *code, Hint::NONE),
         };
+        let mut sender = Sender::ANONYMOUS;
+        if tenant != TenantId::ANONYMOUS {
+            let guarded = self.guard(now, (&mut caller, tenant), (request, facts), effects);
+            let Some(authenticated) = guarded else { return };
+            sender = authenticated;
+        }
         let route = request.route();
         let level = from_level.max(Level(route.level));
         let reads = facts.reads;
         let deadline = deadline(since, header.deadline_ms);
-        let frame = Frame { caller, kind, reads, level, deadline, body };
+        let frame = Frame { caller, sender, kind, reads, level, deadline, body };
         match *request {
-            wire::Request::Connection(ConnectionRequest::Heartbeat(it)) => {
-                self.on_heartbeat(now, caller, SessionId(it.session), effects);
+            wire::Request::Connection(request) => {
+                self.on_connection(now, (caller, sender.principal), request, effects);
             }
-            wire::Request::Connection(ConnectionRequest::Topology(_)) => {
-                self.on_topology(caller, effects);
-            }
-            wire::Request::Connection(ConnectionRequest::Watch(it)) => {
-                self.on_watch(now, caller, it, effects);
-            }
-            wire::Request::Connection(ConnectionRequest::PushesRead(it)) => {
-                self.on_pushes_read(caller, it, effects);
-            }
-            // A connection is greeted once, before it gets here.
-            wire::Request::Connection(ConnectionRequest::Hello(_)) => {
-                responder.error(caller, Code::UnknownKind, Hint::NONE);
-            }
-            wire::Request::Admin(request) => self.on_admin(now, &frame, request, effects),
+            wire::Request::Admin(request) => self.on_admin(now, frame, request, effects),
             wire::Request::Session(_)
             | wire::Request::Lock(_)
             | wire::Request::Queue(_)
             | wire::Request::Cache(_) => {
                 self.on_request(now, &frame, header.shard, (request, &route), effects);
+            }
+        }
+    }
+
+    /// Something is asked of the connection itself.
+    fn on_connection(
+        &mut self,
+        now: Time,
+        (caller, principal): (Caller, PrincipalId),
+        request: ConnectionRequest<'_>,
+        effects: &mut Effects,
+    ) {
+        match request {
+            ConnectionRequest::Heartbeat(it) => {
+                self.on_heartbeat(now, (caller, principal), SessionId(it.session), effects);
+            }
+            ConnectionRequest::Topology(_) => self.on_topology(caller, effects),
+            ConnectionRequest::Watch(it) => self.on_watch(now, caller, it, effects),
+            ConnectionRequest::PushesRead(it) => self.on_pushes_read(caller, it, effects),
+            // A connection is greeted once, before it gets here.
+            ConnectionRequest::Hello(_) => {
+                self.shared.responder(effects).error(caller, Code::UnknownKind, Hint::NONE);
             }
         }
     }
@@ -167,7 +185,7 @@ impl Engine {
         (request, route): (&wire::Request<'_>, &Route<'_>),
         effects: &mut Effects,
     ) {
-        let &Frame { caller, kind, reads, level, deadline, body } = frame;
+        let &Frame { mut caller, sender, kind, reads, level, deadline, body } = frame;
         let mut responder = self.shared.responder(effects);
         let shard = route.name.map_or(said, |name| wire::name::shard(name, self.config.shards));
         if shard != said || shard >= self.config.shards {
@@ -189,44 +207,69 @@ impl Engine {
         let call = match (&route.call, request) {
             (Some(call), _) => CallId { session: SessionId(call.session), sequence: call.sequence },
             (None, _) if reads => {
-                let query = Query { caller, level, ask: ReadAsk { kind, body }, deadline };
+                let (principal, ask) = (sender.principal, ReadAsk { kind, body });
+                let query = Query { caller, principal, level, ask, deadline };
                 return shard.on_read(step, &query, request);
             }
-            // A session's own messages have no number: asked twice, they are done once all the same.
-            (
-                None,
-                wire::Request::Session(
-                    SessionRequest::SessionOpen(SessionOpen { session, .. })
-                    | SessionRequest::SessionClose(SessionClose { session }),
-                ),
-            ) => CallId { session: SessionId(*session), sequence: 0 },
+            (None, wire::Request::Session(it)) => return on_session(shard, step, *frame, *it),
             (None, _) => unreachable!("what changes a shard is a call"),
         };
-        shard.on_write(step, &Proposal { caller, kind, level, call, deadline, body }, request);
+        if let wire::Request::Lock(LockRequest::LockTake(take)) = request
+            && shard.raft().is_leader()
+        {
+            let Some(audited) =
+                step.shared.responder(step.effects).audited(caller, revocation_of(take))
+            else {
+                return;
+            };
+            caller = audited;
+        }
+        let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
+        shard.on_write(step, &proposal, request);
     }
 
     /// Something is asked of the node or of the cluster.
+    #[inline(never)]
     fn on_admin(
         &mut self,
         now: Time,
-        frame: &Frame<'_>,
+        mut frame: Frame<'_>,
         request: AdminRequest<'_>,
         effects: &mut Effects,
     ) {
+        // An anonymous request has not been checked yet.
+        let tenant = self.shared.conns.tenant_of(frame.caller.conn);
+        if let Err(denial) = tenant.check(&wire::Request::Admin(request)) {
+            return self.shared.responder(effects).deny(frame.caller, &denial);
+        }
+        if let Some((_, target)) = target_of(request).filter(|(group, _)| self.leads_here(*group)) {
+            let Some(caller) = self.shared.responder(effects).audited(frame.caller, target) else {
+                return;
+            };
+            frame.caller = caller;
+        }
         let caller = frame.caller;
         match request {
             AdminRequest::Status(_) => self.on_status(caller, effects),
             AdminRequest::NodeAdd(_) | AdminRequest::NodeDrain(_) | AdminRequest::NodeForget(_) => {
-                self.on_node_call(now, frame, request, effects);
+                self.propose_to_meta(now, &frame, request, effects);
             }
             AdminRequest::LeaderMove(it) => self.on_leader_move(now, caller, it, effects),
             AdminRequest::BackupBegin(it) => self.on_backup_begin(now, caller, it, effects),
             AdminRequest::BackupRead(it) => self.on_backup_read(now, caller, it, effects),
+            AdminRequest::AuthRead(it) => self.on_auth_read(now, &frame, it, effects),
+            AdminRequest::AuthWrite(it) => self.on_auth_write(now, &frame, it, effects),
+            AdminRequest::AuthWho(_) => self.on_auth_who(caller, effects),
         }
     }
 
+    /// Whether a group that a client has named exists, and is led by this engine.
+    fn leads_here(&self, group: GroupId) -> bool {
+        self.is_ours(group) && self.leads_group(group)
+    }
+
     /// Whether so much may be answered to a client now; if not it is told to come again.
-    fn takes(&mut self, caller: Caller, bytes: usize, effects: &mut Effects) -> bool {
+    pub(super) fn takes(&mut self, caller: Caller, bytes: usize, effects: &mut Effects) -> bool {
         let mut responder = self.shared.responder(effects);
         let takes = responder.takes(caller, bytes);
         if !takes {
@@ -236,7 +279,7 @@ impl Engine {
     }
 
     /// The group is kept by another engine or by other nodes.
-    fn send_away(&mut self, caller: Caller, group: GroupId, effects: &mut Effects) {
+    pub(super) fn send_away(&mut self, caller: Caller, group: GroupId, effects: &mut Effects) {
         let node = self.known[group.0 as usize].leader;
         let engine = self.engine_to_ask(group);
         let hint = Hint { node, engine, retry_ms: if node.is_some() { 0 } else { 20 } };
@@ -255,20 +298,31 @@ impl Engine {
     fn on_heartbeat(
         &mut self,
         now: Time,
-        caller: Caller,
+        (caller, principal): (Caller, PrincipalId),
         session: SessionId,
         effects: &mut Effects,
     ) {
         self.shared.scratch.clear();
+        let (mut is_own, mut is_foreign) = (false, false);
         for at in 0..self.shards.len() {
-            if self.shards[at].state().session_ttl(session).is_none() {
+            let state = self.shards[at].state();
+            if state.session_ttl(session).is_none() {
                 continue;
             }
+            if checks_heartbeat(principal) && state.is_foreign(session, principal) {
+                is_foreign = true;
+                continue;
+            }
+            is_own = true;
             let shard = self.shards.touch(at);
             if shard.on_heartbeat(now, session) {
                 let id = shard.group().shard().expect("only shards have sessions");
                 self.shared.scratch.put_u32(id);
             }
+        }
+        // Another principal that opens the same id in one shard must not stop the renewals in the others.
+        if is_foreign && !is_own {
+            return self.shared.responder(effects).deny_foreign(caller);
         }
         let Shared { conns, scratch, .. } = &mut self.shared;
         Responder::new(conns, &mut effects.clients).alive(caller, scratch);
@@ -320,8 +374,8 @@ impl Engine {
         }
     }
 
-    /// Who the cluster's nodes are is to change: a matter of the meta group.
-    fn on_node_call(
+    /// Proposes a change of the cluster's nodes or of its policy, whose rights have been checked.
+    pub(super) fn propose_to_meta(
         &mut self,
         now: Time,
         frame: &Frame<'_>,
@@ -336,7 +390,7 @@ impl Engine {
         let call = CallId { session: SessionId([0; 16]), sequence: 0 };
         self.shards.touch(at).on_write(
             &mut Step { now, shared: &mut self.shared, effects },
-            &Proposal { caller, kind, level, call, deadline, body },
+            &Proposal { caller, sender: Sender::ANONYMOUS, kind, level, call, deadline, body },
             &wire::Request::Admin(request),
         );
     }
@@ -439,6 +493,77 @@ impl Engine {
         };
         self.shared.responder(effects).reply(caller, TopologyReply::KIND, |b| reply.encode(b));
     }
+}
+
+/// Opens or closes a session. These requests have no number: asked twice, they are done once all the same.
+#[inline(never)]
+fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request: SessionRequest) {
+    let Frame { caller, sender, kind, level, deadline, body, .. } = frame;
+    let (SessionRequest::SessionOpen(SessionOpen { session, .. })
+    | SessionRequest::SessionClose(SessionClose { session })) = request
+    else {
+        // Only a leader may name the principal of a session.
+        return step.shared.responder(step.effects).error(caller, Code::BadMessage, Hint::NONE);
+    };
+    let call = CallId { session: SessionId(session), sequence: 0 };
+    let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
+    if let SessionRequest::SessionOpen(SessionOpen { ttl_ms, .. }) = request
+        && sender.is_authenticated()
+        && shard.raft().is_leader()
+    {
+        if shard.state().level() >= Level::PRINCIPALS {
+            let open = SessionOpenFor { session, ttl_ms, principal: sender.principal.0 };
+            let (kind, mut body) = (SessionOpenFor::KIND, Vec::new());
+            open.encode(&mut body);
+            return shard.on_write(step, &Proposal { kind, body: &body, ..proposal }, &open.into());
+        }
+        // Only the initial admin exists below that level. For anybody else, the shard is about to follow the cluster, and the
+        // session would stay unowned for its whole life.
+        if sender.principal != PrincipalId::ADMIN {
+            return step.shared.responder(step.effects).error(caller, Code::Busy, Hint::retry(20));
+        }
+    }
+    shard.on_write(step, &proposal, &wire::Request::Session(request));
+}
+
+/// The group that carries out an audited request, and the request's target for the audit log.
+fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> {
+    let name = |group| match GroupId(group).shard() {
+        Some(shard) => format!("shard {shard}"),
+        None => "the meta shard".into(),
+    };
+    Some(match request {
+        AdminRequest::NodeAdd(it) => {
+            (GroupId::META, format!("node {} at {}", it.node, it.address.readable()))
+        }
+        AdminRequest::NodeDrain(it) => (GroupId::META, format!("node {}", it.node)),
+        AdminRequest::NodeForget(it) => (GroupId::META, format!("node {}", it.node)),
+        AdminRequest::LeaderMove(it) => {
+            (GroupId(it.group), format!("{} to node {}", name(it.group), it.node))
+        }
+        AdminRequest::BackupBegin(it) => (GroupId(it.group), name(it.group)),
+        // A policy change is audited once it is validated.
+        AdminRequest::AuthWrite(_)
+        | AdminRequest::AuthRead(_)
+        | AdminRequest::AuthWho(_)
+        | AdminRequest::Status(_)
+        | AdminRequest::BackupRead(_) => return None,
+    })
+}
+
+/// The target of a forced release, for the audit log.
+#[cold]
+fn revocation_of(take: &LockTake<'_>) -> String {
+    let (name, reason) = (take.name.readable(), take.reason.readable());
+    match take.fence {
+        0 => format!("\"{name}\", the oldest grant: {reason}"),
+        fence => format!("\"{name}\", fencing token {fence}: {reason}"),
+    }
+}
+
+/// A heartbeat renews only a session that its principal may use.
+fn checks_heartbeat(principal: PrincipalId) -> bool {
+    principal != PrincipalId::ANONYMOUS && !mutant::on(Mutant::AuthForeignHeartbeat)
 }
 
 /// The moment at which a request's deadline passes.

@@ -11,7 +11,7 @@ use super::{Engine, Known, placements};
 use crate::effects::{Effects, Note, Outdated};
 use crate::ids::{GroupId, Incarnation, NodeId, Term};
 use crate::level::Level;
-use crate::limits::MEMBERS_MAX;
+use crate::limits::{MEMBERS_MAX, META_REPEATED_BYTES_PER_SECOND};
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
 use crate::mutant::{self, Mutant};
@@ -54,7 +54,7 @@ impl Engine {
             }
             ClientsFull::KIND => self.shared.peers.on_full(now, peer, &ClientsFull::view(body)?),
             Nodes::KIND => self.on_nodes(Nodes::view(body)?.nodes, effects),
-            Leads::KIND => self.on_leads(peer, Leads::view(body)?.rows, effects),
+            Leads::KIND => self.on_leads(now, peer, Leads::view(body)?.rows, effects),
             Join::KIND => {
                 let join = Join::view(body)?;
                 self.on_make(now, group, Incarnation(join.incarnation), effects);
@@ -105,6 +105,10 @@ impl Engine {
 
     /// Somebody told who the cluster's nodes are.
     fn on_nodes(&mut self, nodes: &[u8], effects: &mut Effects) {
+        // Most are repetitions, whose policy is not worth decoding.
+        if Meta::epoch_of(nodes).is_some_and(|epoch| epoch <= self.nodes.epoch()) {
+            return;
+        }
         match Meta::restore(nodes) {
             Ok(nodes) => self.adopt(nodes, effects),
             Err(Corrupt::Version { .. }) => {
@@ -141,7 +145,11 @@ impl Engine {
             // The shards that are led here follow at the end of this turn.
             self.leads_at = Time::ZERO;
         }
-        self.nodes = nodes;
+        let has_new_policy = nodes.policy().version != self.nodes.policy().version;
+        (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
+        if has_new_policy {
+            self.on_policy(effects);
+        }
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());
         self.placement = placements(&self.config, &self.nodes);
         for shard in self.shards.touch_all() {
@@ -211,9 +219,11 @@ impl Engine {
         self.shared.readings.has_news = false;
         self.send_expiry_clocks(now, effects);
         let leads = self.shards.iter().any(|shard| shard.raft().is_leader());
-        if self.nodes.epoch() > 0 && self.leads_group(GroupId::META) {
+        if self.nodes.epoch() > 0 && self.leads_group(GroupId::META) && now >= self.nodes_at {
             let mut bytes = Vec::new();
             self.nodes.snapshot(&mut bytes);
+            self.nodes_at =
+                now + Duration::from_secs((bytes.len() / META_REPEATED_BYTES_PER_SECOND) as u64);
             self.shared
                 .peers
                 .linked
@@ -249,13 +259,16 @@ impl Engine {
         self.raise_levels(now, effects);
     }
 
-    fn on_leads(&mut self, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
+    fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
         while let Some((group, term, members, rest)) = split_lead(rows) {
             rows = rest;
             let here = self.place_of(group).is_some();
             let Some(known) = self.known.get_mut(group.0 as usize) else { return };
             if here || term < known.term {
                 continue;
+            }
+            if group == GroupId::META {
+                self.meta_heard_at = now;
             }
             let news = known.leader != Some(peer) || known.term != term;
             *known = Known { leader: Some(peer), term, members };

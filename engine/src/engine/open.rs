@@ -1,6 +1,6 @@
 //! Opens an engine: replays its WAL, loads the snapshots that the WAL names, and builds the shards.
 
-use crate::engine::{Disk, EngineConfig, OpenError, ReadSnapshot};
+use crate::engine::{Disk, EngineConfig, ReadSnapshot};
 use crate::entry::kind;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use crate::level::Level;
@@ -15,12 +15,48 @@ use crate::shard::placement::Replicas;
 use crate::shard::snapshots;
 use crate::shard::state::State;
 use crate::time::Time;
-use crate::wal::{Journal, JournalConfig, Record, Replay, witness};
+use crate::wal::{Journal, JournalConfig, JournalError, Record, Replay, witness};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Kind;
 use wire::bytes::u32_bytes;
 use wire::topology::engine_of_group;
+
+/// Why an engine can't start from what is on its disk.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The journal can't be read.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    /// A snapshot that the journal names is missing or damaged.
+    #[error("E102 the snapshot of group {group} at index {index} is missing or damaged")]
+    Snapshot {
+        /// The group.
+        group: GroupId,
+        /// The index that it stands for.
+        index: Index,
+    },
+    /// The journal is whole, but what it says can't be.
+    #[error(
+        "E104 the WAL has inconsistent records for group {group}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node"
+    )]
+    Contradiction {
+        /// The group.
+        group: GroupId,
+        /// What can't be.
+        error: crate::raft::RestoreError,
+    },
+    /// The cluster, or the group, is at a feature level that this node does not know, or is told not to go to.
+    #[error(
+        "E108 the cluster's feature level is {level}, but this node supports only levels up to {known}. Start the newer version, without --level-max"
+    )]
+    NewerLevel {
+        /// The level.
+        level: Level,
+        /// The newest one known here.
+        known: Level,
+    },
+}
 
 /// What an engine begins with.
 pub(crate) struct Opened {

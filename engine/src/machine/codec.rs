@@ -36,8 +36,10 @@ pub(super) const VERSION_RUNS: u32 = 11;
 pub(super) const VERSION_OUTAGES: u32 = 12;
 /// Adds leases, waits on behalf of an owner, and idempotency records.
 pub(super) const VERSION_GATEWAYS: u32 = 13;
+/// Adds the principal of each session, lease and batch of idempotency records.
+pub(super) const VERSION_PRINCIPALS: u32 = 14;
 /// The format at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_GATEWAYS;
+pub(super) const VERSION: u32 = VERSION_PRINCIPALS;
 
 /// Slots that are passed over at the cost of one row.
 const SLOTS_A_ROW: usize = 16;

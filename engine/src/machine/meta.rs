@@ -1,4 +1,4 @@
-//! The meta group's machine: which cluster this is, and who its nodes are.
+//! The meta group's machine: which cluster this is, who its nodes are, and its access policy.
 //!
 //! ```text
 //! META_BIRTH  cluster id 16 | shards u32
@@ -7,7 +7,8 @@
 //! LEVEL       level u32
 //!
 //! snapshot    magic "TCMM" | version u32 | level u32, from version 3 on | epoch u64 | cluster id 16 | shards u32
-//!             | nodes u32 | nodes x META_NODE | CRC-32C u32 of all before it
+//!             | nodes u32 | nodes x META_NODE | policy length u32 | policy, both from version 4 on
+//!             | CRC-32C u32 of all before it
 //! ```
 //!
 //! Integers are little-endian. The founders' rows come with the birth; later ones as what clients ask:
@@ -20,10 +21,8 @@
 //! - The epoch is the number of entries that changed something; one that says what is so already does not
 //!   count.
 //! - Bytes that are no such payload change nothing, the same way on every replica.
-//!
-//! # Left out
-//!
-//! Namespaces, topics, principals: each comes as a kind of its own.
+//! - The policy is replaced only by an [`AuthWrite`] that names its version. The leader validates the document before it proposes
+//!   it, so a later build may validate differently without changing the meaning of old logs.
 
 use super::codec::Corrupt;
 use crate::entry::kind;
@@ -31,11 +30,14 @@ use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;
 use crate::limits::NODES_MAX;
 use crate::machine::Outcome;
+use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use wire::auth::Policy;
 use wire::bytes::{Put, Reader, Short, u32_at};
-use wire::message::{NodeAdd, NodeDrain, NodeForget};
+use wire::message::{AuthWrite, NodeAdd, NodeDrain, NodeForget};
 use wire::topology::ids_collide;
 use wire::{Code, Kind};
 
@@ -43,7 +45,9 @@ const MAGIC: [u8; 4] = *b"TCMM";
 /// Of the oldest level's snapshots.
 const VERSION_OLDEST: u32 = 2;
 /// Of snapshots that say their level.
-const VERSION: u32 = 3;
+const VERSION_SAID: u32 = 3;
+/// Of snapshots with a policy.
+const VERSION: u32 = 4;
 /// The longest address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
@@ -79,6 +83,7 @@ pub struct Meta {
     epoch: u64,
     level: Level,
     nodes: BTreeMap<NodeId, Node>,
+    policy: Arc<Policy>,
 }
 
 impl Default for Meta {
@@ -89,13 +94,14 @@ impl Default for Meta {
 
 impl Meta {
     /// Before the birth.
-    pub const fn new() -> Meta {
+    pub fn new() -> Meta {
         Meta {
             cluster: ClusterId::NONE,
             shards: 0,
             epoch: 0,
             level: Level::OLDEST,
             nodes: BTreeMap::new(),
+            policy: Arc::default(),
         }
     }
 
@@ -119,6 +125,11 @@ impl Meta {
         self.level
     }
 
+    /// The principals and roles. The policy is empty below [`Level::PRINCIPALS`].
+    pub fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
     /// A node.
     pub fn node(&self, node: NodeId) -> Option<&Node> {
         self.nodes.get(&node)
@@ -140,11 +151,11 @@ impl Meta {
         Meta { cluster, shards, nodes, ..Meta::new() }
     }
 
-    /// The state of another cluster that goes on from this one's, with this node alone. One that comes from before the
+    /// The state of another cluster that goes on from this one's, with this node alone and the same policy. One that comes from before the
     /// birth begins with it.
     pub fn reborn(&self, cluster: ClusterId, shards: u32, node: Node) -> Meta {
         let nodes = BTreeMap::from([(node.node, node)]);
-        Meta { cluster, shards, epoch: self.epoch + 1, level: self.level, nodes }
+        Meta { cluster, shards, epoch: self.epoch + 1, nodes, ..self.clone() }
     }
 
     /// Applies the next entry of the meta group's log. What a client asked for has an outcome.
@@ -175,6 +186,10 @@ impl Meta {
                 Ok(forget) => self.forget(NodeId(forget.node)),
                 Err(_) => Err(Code::BadMessage),
             },
+            AuthWrite::KIND if self.level >= Level::PRINCIPALS => {
+                let done = self.replace_policy(payload).map(|token| Outcome::Done { token });
+                return Some(done.unwrap_or_else(Outcome::refused));
+            }
             _ => return None,
         };
         if changed == Ok(MetaChange::Made) {
@@ -182,6 +197,23 @@ impl Meta {
         }
         let done = changed.map(|_| Outcome::Done { token: self.epoch });
         Some(done.unwrap_or_else(Outcome::refused))
+    }
+
+    /// Applies an [`AuthWrite`], and returns the new version. A retry finds its own document, and succeeds without a change.
+    fn replace_policy(&mut self, payload: &[u8]) -> Result<u64, Code> {
+        let new = AuthWrite::view(payload).and_then(|write| Policy::decode(write.policy));
+        let new = new.map_err(|_| Code::BadMessage)?;
+        let (replaced, current) = (new.version, self.policy.version);
+        let new = Policy { version: replaced.wrapping_add(1), ..new };
+        if new.version > 0 && new == *self.policy {
+            return Ok(current);
+        }
+        if !may_replace(replaced, current) {
+            return Err(Code::VersionMismatch);
+        }
+        self.policy = Arc::new(Policy { version: current + 1, ..new });
+        self.epoch += 1;
+        Ok(current + 1)
     }
 
     fn add(&mut self, add: &NodeAdd<'_>) -> Result<MetaChange, Code> {
@@ -264,8 +296,9 @@ impl Meta {
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.put(&MAGIC);
+        let has_policy = self.level >= Level::PRINCIPALS;
         if self.level >= Level::SAID {
-            out.put_u32(VERSION);
+            out.put_u32(if has_policy { VERSION } else { VERSION_SAID });
             out.put(&self.level.encode());
         } else {
             out.put_u32(VERSION_OLDEST);
@@ -275,8 +308,24 @@ impl Meta {
         let count = u32::try_from(self.nodes.len()).expect("nodes are limited");
         out.put_u32(count);
         self.nodes.values().for_each(|node| write_node(node, out));
+        if has_policy {
+            let policy = self.policy.to_bytes();
+            out.put_u32(u32::try_from(policy.len()).expect("a policy is limited"));
+            out.put(&policy);
+        }
         let sum = crc32c::crc32c(&out[start..]);
         out.put_u32(sum);
+    }
+
+    /// The epoch that a snapshot of a known version states, without decoding or checking the rest.
+    pub fn epoch_of(bytes: &[u8]) -> Option<u64> {
+        let mut from = Reader::new(bytes.strip_prefix(&MAGIC)?);
+        match from.u32().ok()? {
+            VERSION_OLDEST => {}
+            VERSION_SAID..=VERSION => _ = from.u32().ok()?,
+            _ => return None,
+        }
+        from.u64().ok()
     }
 
     /// The state that wrote these bytes.
@@ -307,8 +356,18 @@ impl Meta {
             let node = take_node(from)?;
             nodes.insert(node.node, node);
         }
-        Ok(Meta { cluster, shards, epoch, level, nodes })
+        let mut policy = Policy::default();
+        if version >= VERSION {
+            let length = from.u32()? as usize;
+            policy = Policy::decode(from.take(length)?).map_err(|_| Corrupt::Malformed)?;
+        }
+        Ok(Meta { cluster, shards, epoch, level, nodes, policy: Arc::new(policy) })
     }
+}
+
+/// A policy replaces only the version that its writer has read.
+fn may_replace(replaced: u64, current: u64) -> bool {
+    replaced == current || mutant::on(Mutant::AuthVersionUnchecked)
 }
 
 /// Whether what was asked for changed anything.
@@ -498,6 +557,43 @@ mod tests {
         let mut meta = born();
         assert_eq!(drain(&mut meta, 1), done(4));
         assert_eq!(drain(&mut meta, 2), refused(Code::LastNode));
+    }
+
+    fn write(meta: &mut Meta, version: u64, principal: &str) -> Option<Outcome> {
+        let (mut policy, mut body) = (Policy { version, ..Policy::default() }, Vec::new());
+        policy.add_principal(principal).unwrap();
+        AuthWrite { policy: &policy.to_bytes() }.encode(&mut body);
+        meta.apply(AuthWrite::KIND, &body)
+    }
+
+    #[test]
+    fn a_policy_replaces_only_the_version_that_it_names_and_a_retry_changes_nothing() {
+        let mut meta = born();
+        assert_eq!(write(&mut meta, 0, "a"), None, "the level has no policy");
+        meta.apply(kind::LEVEL, &Level::PRINCIPALS.encode());
+        let epoch = meta.epoch();
+        assert_eq!([write(&mut meta, 0, "a"), write(&mut meta, 0, "a")], [done(1), done(1)]);
+        for version in [0, 2, u64::MAX] {
+            assert_eq!(write(&mut meta, version, "b"), refused(Code::VersionMismatch));
+        }
+        assert_eq!(meta.apply(AuthWrite::KIND, b"short"), refused(Code::BadMessage));
+        assert_eq!((meta.epoch(), meta.policy().version), (epoch + 1, 1));
+        assert!(meta.policy().named("a").is_some());
+    }
+
+    #[test]
+    fn the_policy_survives_a_snapshot_and_a_restore_and_older_levels_keep_their_format() {
+        let (mut meta, mut old, mut new) = (born(), Vec::new(), Vec::new());
+        meta.apply(kind::LEVEL, &Level::GATEWAYS.encode());
+        meta.snapshot(&mut old);
+        assert_eq!((u32_at(&old, 4), Meta::restore(&old)), (3, Ok(meta.clone())));
+        meta.apply(kind::LEVEL, &Level::PRINCIPALS.encode());
+        write(&mut meta, 0, "a");
+        meta.snapshot(&mut new);
+        assert_eq!((u32_at(&new, 4), Meta::restore(&new)), (4, Ok(meta.clone())));
+        assert_eq!([Meta::epoch_of(&old), Meta::epoch_of(&new)], [Some(4), Some(6)]);
+        let node = meta.node(NodeId(1)).unwrap().clone();
+        assert_eq!(meta.reborn(ClusterId([9; 16]), 12, node).policy(), meta.policy());
     }
 
     #[test]

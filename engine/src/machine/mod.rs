@@ -54,6 +54,7 @@ mod queues;
 mod queue_access;
 pub mod cache;
 mod outbox;
+mod ownership;
 #[cfg(feature = "simulator")]
 pub mod measure;
 #[cfg(any(test, feature = "simulator"))]
@@ -85,6 +86,7 @@ pub use queues::delivery::receipts::Receipts;
 pub use queues::schedules::Strike;
 pub use queues::show::MessageView;
 pub use queues::topics::control::is_topic_mail;
+pub use sessions::Usage;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};
 pub use snapshot::restore::{Checksum, Restore, Restored};
 

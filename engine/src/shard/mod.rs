@@ -49,7 +49,8 @@ use replica::balance::Balance;
 use replica::moves::Moves;
 use replica::state::State;
 use replica::status::Counters;
-use wire::message::CacheRequest;
+use wire::auth::PrincipalId;
+use wire::message::{CacheRequest, SessionClose};
 use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Stray};
 use wire::{Code, Request};
 
@@ -154,6 +155,16 @@ impl Shard {
     /// Handles a session's heartbeat. True if the session is certain to live for a whole TTL from now.
     pub fn on_heartbeat(&mut self, now: Time, session: SessionId) -> bool {
         self.leading().is_some_and(|mut cx| cx.on_heartbeat(now, session))
+    }
+
+    /// Proposes the end of a principal's sessions, which is a bug.
+    pub(crate) fn end_sessions_of(&mut self, step: &mut Step<'_>, principal: PrincipalId) {
+        let State::Data(machine) = &self.replica.state else { return };
+        for SessionId(session) in machine.sessions_of(principal) {
+            let mut body = Vec::new();
+            SessionClose { session }.encode(&mut body);
+            self.leading().and_then(|mut cx| cx.propose_own(step, SessionClose::KIND, &body));
+        }
     }
 
     /// Starts a leadership transfer that an operator asked for.

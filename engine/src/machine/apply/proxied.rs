@@ -77,7 +77,8 @@ impl Machine {
     ) -> Result<u32, Code> {
         let Some(owner) = self.live_session(SessionId(id), turn) else {
             let (ttl_ms, lease) = lease.ok_or(Code::OwnerUnknown)?;
-            return self.ledger.create_lease(SessionId(id), ttl_ms, lease);
+            let principal = self.ledger.principal(call.session);
+            return self.ledger.create_lease(SessionId(id), ttl_ms, lease, principal);
         };
         if owner == call.session {
             return Err(Code::BadMessage);
@@ -163,8 +164,9 @@ impl Machine {
             return Ok(verdict);
         }
         let Attempt { call, owner, name, wait_ms, proxy } = attempt;
+        let principal = self.ledger.principal(owner);
         if proxy.is_recorded {
-            match self.ledger.recorded(proxy.key) {
+            match self.ledger.recorded(principal, proxy.key) {
                 Some(Outcome::Done { token })
                     if self.locks.is_held_by(&self.ledger, owner, name, token) =>
                 {
@@ -184,7 +186,7 @@ impl Machine {
         let verdict = request(self, turn);
         match &verdict {
             Verdict::Now(granted @ Outcome::Done { .. }) if proxy.is_recorded => {
-                self.ledger.record(proxy.key, granted);
+                self.ledger.record(principal, proxy.key, granted);
             }
             Verdict::Later(waiter) => {
                 self.ledger.make_proxied(*waiter, proxy);
@@ -252,10 +254,11 @@ impl Machine {
         else {
             return Err(Code::BadMessage);
         };
-        if let Some(outcome) = self.ledger.recorded(once.key) {
+        let (principal, key) = (self.ledger.principal(call.session), SessionId(once.key));
+        if let Some(outcome) = self.ledger.recorded(principal, once.key) {
             return Ok(Verdict::Now(outcome));
         }
-        if self.ledger.remembers(SessionId(once.key)) {
+        if self.ledger.remembers(key) && !self.ledger.is_foreign(key, principal) {
             return self.write_in_key_session(once, &write, turn);
         }
         if self.ledger.are_records_full() {
@@ -265,7 +268,7 @@ impl Machine {
         match &verdict {
             // A limit may be gone when the caller retries.
             Verdict::Now(Outcome::Refused { code: Code::StateFull, .. }) | Verdict::NotYet => {}
-            Verdict::Now(outcome) => self.ledger.record(once.key, outcome),
+            Verdict::Now(outcome) => self.ledger.record(principal, once.key, outcome),
             Verdict::Later(_) => unreachable!("no write waits"),
         }
         Ok(verdict)

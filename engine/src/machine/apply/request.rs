@@ -10,6 +10,7 @@ use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::{Applied, Machine, Outcome, Turn};
+use wire::auth::PrincipalId;
 use wire::message::{CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest};
 use wire::{Code, Request};
 
@@ -28,7 +29,12 @@ impl Machine {
         }
         Applied::Done(match *request {
             Request::Session(SessionRequest::SessionOpen(it)) => {
-                self.open(SessionId(it.session), it.ttl_ms, turn)
+                self.open(SessionId(it.session), it.ttl_ms, PrincipalId::ANONYMOUS, turn)
+            }
+            Request::Session(SessionRequest::SessionOpenFor(it))
+                if self.ledger.level() >= Level::PRINCIPALS =>
+            {
+                self.open(SessionId(it.session), it.ttl_ms, PrincipalId(it.principal), turn)
             }
             Request::Session(SessionRequest::SessionClose(it)) => {
                 self.close(SessionId(it.session), turn)

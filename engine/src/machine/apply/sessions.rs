@@ -22,20 +22,22 @@ use crate::machine::sessions::{
 use crate::machine::{Applied, Machine, Outcome, Turn};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use wire::auth::PrincipalId;
 use wire::limits::WINDOW_REPLIES_MAX;
 use wire::past::Ended;
 use wire::{Call, Code};
 
 impl Machine {
-    /// Opens a session; again is a sign of life and nothing else.
+    /// Opens a session. If it exists, this only renews it, and it keeps its principal.
     pub(in crate::machine) fn open(
         &mut self,
         id: SessionId,
         ttl_ms: u32,
+        principal: PrincipalId,
         turn: &mut Turn<'_>,
     ) -> Outcome {
         if !self.ledger.remembers(id) {
-            return self.ledger.open(id, ttl_ms);
+            return self.ledger.open(id, ttl_ms, principal);
         }
         match self.renew(id, turn) {
             true => Outcome::Done { token: 0 },

@@ -49,6 +49,11 @@ impl Locks {
         }
     }
 
+    /// Whether an owner has a grant of a lock.
+    pub(in crate::machine) fn has_grant(&self, name: &[u8], owner: Owner) -> bool {
+        self.locks.find(name).is_some_and(|lock| self.grant_of(lock, owner).is_some())
+    }
+
     /// Whether an owner holds a lock with this fencing token, and the grant is not due to end.
     pub(in crate::machine) fn is_held_by(
         &self,

@@ -47,6 +47,15 @@ impl Queues {
         if is_this { Some(self.view(ledger, &self.message_at(slot), ledger.clock())) } else { None }
     }
 
+    /// The slot of the session that has this delivery in flight.
+    pub(in crate::machine) fn session_of_delivery(&self, id: u64, delivery: u32) -> Option<u32> {
+        let dossier = &self.dossiers[self.dossiers.find(&id)?];
+        match dossier.state {
+            MessageState::InFlight { session, .. } if dossier.delivery == delivery => Some(session),
+            _ => None,
+        }
+    }
+
     #[inline(always)]
     fn view(&self, ledger: &Ledger, message: &QueueMessage, now: Elapsed) -> MessageView<'_> {
         let (handle, state, rare) = (message.handle, self.state(message), self.rare(message));

@@ -4,7 +4,8 @@
 //! head:     level u32, from version 3 on | ... | clock u64 | last number u64 | copies until u64, from version 8 on | ...
 //!             | downtime u64, from version 12 on | ...
 //!             | ended session ids, 16 each, up to version 3
-//! session:  id 16 | number u64 | ttl ms u32 | state u8, from version 4 on | deadline u64 | answered below u64
+//! session:  id 16 | number u64 | ttl ms u32 | state u8, from version 4 on | principal u32, from version 14 on
+//!             | deadline u64 | answered below u64
 //!             | from version 7 on the same of the calls that are numbered apart, u64
 //!             | taken away u32 | taken away x ( fence u64 | reason ), from level 6 on
 //!             | calls u32 | calls x ( sequence u64 | what )
@@ -36,8 +37,8 @@ use crate::level::Level;
 use crate::machine::Outcome;
 use crate::machine::codec::{
     Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_OLDEST,
-    VERSION_OUTAGES, VERSION_OWNED, VERSION_TRANSACTIONS, kept, put_bytes, put_count, put_owed,
-    walk,
+    VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_TRANSACTIONS, kept, put_bytes,
+    put_count, put_owed, walk,
 };
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::slice::{Slice, SliceProgress, shed_map};
@@ -45,6 +46,7 @@ use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::auth::PrincipalId;
 use wire::bytes::Put;
 use wire::message::LockMode;
 use wire::queues::{Fill, Receipt, Row, Side};
@@ -152,6 +154,7 @@ impl Ledger {
             4 => Some(Lease::Keyed),
             _ => return Err(Corrupt::Malformed),
         };
+        let principal = restored_principal(read_principal(from)?);
         let deadline = restored(from.time()?, self.clock, state);
         let window = Window { answered_below: from.u64()?, ..Window::default() };
         let (mut apart_below, mut taken) = (0, Vec::new());
@@ -166,6 +169,7 @@ impl Ledger {
         let row = Session {
             state,
             lease,
+            principal,
             window,
             apart,
             taken,
@@ -273,6 +277,7 @@ pub(super) fn put_session(
     if level >= Level::BOUNDED {
         out.put_u8(session.state as u8 | session.lease.map_or(0, |lease| lease as u8));
     }
+    put_principal(out, session.principal, level);
     out.put_u64(session.deadline.0);
     out.put_u64(session.window.answered_below);
     let apart = session.apart.as_deref();
@@ -304,6 +309,22 @@ pub(super) fn put_session(
             put_proxy(out, waiter.wait.proxy.as_ref().expect("only proxied waits are listed"));
         }
     }
+}
+
+pub(super) fn put_principal(out: &mut Vec<u8>, principal: PrincipalId, level: Level) {
+    match level >= Level::PRINCIPALS {
+        true => out.put_u32(principal.0),
+        false => assert!(principal == PrincipalId::ANONYMOUS, "the level has no principals"),
+    }
+}
+
+pub(super) fn read_principal(from: &mut RowReader<'_>) -> Result<PrincipalId, Corrupt> {
+    Ok(PrincipalId(if from.version < VERSION_PRINCIPALS { 0 } else { from.u32()? }))
+}
+
+/// A restored session has the principal that it had.
+fn restored_principal(principal: PrincipalId) -> PrincipalId {
+    if mutant::on(Mutant::AuthPrincipalNotRestored) { PrincipalId::ANONYMOUS } else { principal }
 }
 
 fn put_proxy(out: &mut Vec<u8>, proxy: &Proxy) {

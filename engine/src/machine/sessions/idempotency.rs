@@ -3,8 +3,12 @@
 //! A busy shard holds millions, so they are stored in *batches* of up to 1,024 that share one timer and one snapshot row. A batch
 //! takes records for [`BATCH_OPEN_MS`], and is dropped [`IDEMPOTENCY_MS`] after that. Records never change.
 //!
+//! Each batch belongs to one principal, which alone sees its records. Everybody sees those of the anonymous principal, so a retry
+//! finds its record although its client has got a credential meanwhile.
+//!
 //! ```text
-//! batch:  number u64 | deadline u64 | records u32 | records x ( key 15 | outcome, as in a session's row )
+//! batch:  number u64 | deadline u64 | principal u32, from version 14 on
+//!           | records u32 | records x ( key 15 | outcome, as in a session's row )
 //! ```
 //!
 //! # Invariants
@@ -12,8 +16,9 @@
 //! - A record is never dropped before its time. At [`IDEMPOTENCY_RECORDS_MAX`], new keys are refused.
 //! - The index is derived, and decides nothing but speed. It has many small tables, so that growing one is a short pause.
 
-use super::codec::{put_outcome, read_outcome};
+use super::codec::{put_outcome, put_principal, read_outcome, read_principal};
 use super::{Ledger, Timer};
+use crate::level::Level;
 use crate::limits::IDEMPOTENCY_RECORDS_MAX;
 use crate::machine::codec::{Corrupt, Part, RowReader, kept, put_count, put_owed, walk};
 use crate::machine::collections::slice::{Slice, SliceProgress};
@@ -22,8 +27,10 @@ use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::time::{Elapsed, millis};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use hashbrown::HashTable;
+use wire::auth::PrincipalId;
 use wire::bytes::{Put, array_at};
 use wire::limits::IDEMPOTENCY_MS;
 
@@ -40,8 +47,8 @@ type Key = [u8; 15];
 /// A shard's idempotency records.
 pub(super) struct Records {
     batches: Table<Batch>,
-    /// The slot of the batch with the highest number.
-    newest: Option<u32>,
+    /// The slot of each principal's batch with the highest number.
+    newest: BTreeMap<PrincipalId, u32>,
     /// Each record's batch slot times [`BATCH_RECORDS`], plus its position. Empty while there is no record.
     index: Vec<HashTable<u32>>,
     len: usize,
@@ -51,6 +58,7 @@ pub(super) struct Records {
 struct Batch {
     number: u64,
     deadline: Elapsed,
+    principal: PrincipalId,
     records: Vec<Record>,
     /// The outcomes that are more than a token.
     others: Vec<Outcome>,
@@ -78,9 +86,10 @@ impl Batch {
         }
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn put(&self, out: &mut Vec<u8>, level: Level) {
         out.put_u64(self.number);
         out.put_u64(self.deadline.0);
+        put_principal(out, self.principal, level);
         put_count(out, self.records.len());
         for record in &self.records {
             out.put(&record.key);
@@ -100,13 +109,22 @@ fn table_of(hash: u64) -> usize {
 
 impl Records {
     pub(super) fn new(secret: Secret) -> Records {
-        Records { batches: Table::new(secret), newest: None, index: Vec::new(), len: 0, secret }
+        let (batches, newest) = (Table::new(secret), BTreeMap::new());
+        Records { batches, newest, index: Vec::new(), len: 0, secret }
     }
 
-    fn find(&self, key: &Key) -> Option<u32> {
+    /// The principal's own record of a key, or else the anonymous one.
+    fn find(&self, principal: PrincipalId, key: &Key) -> Option<u32> {
         let hash = (!self.index.is_empty()).then(|| self.secret.hash(key))?;
-        let is_it = |place: &u32| record_at(&self.batches, *place).key == *key;
-        self.index[table_of(hash)].find(hash, is_it).copied()
+        let find = |principal| {
+            let is_it = |place: &u32| {
+                record_at(&self.batches, *place).key == *key
+                    && self.batches[place / BATCH_RECORDS].principal == principal
+            };
+            self.index[table_of(hash)].find(hash, is_it).copied()
+        };
+        let is_named = principal != PrincipalId::ANONYMOUS;
+        find(principal).or_else(|| is_named.then(|| find(PrincipalId::ANONYMOUS))?)
     }
 
     fn push(&mut self, slot: u32, key: Key, outcome: &Outcome) {
@@ -129,18 +147,23 @@ impl Records {
     }
 
     /// Saves a batch for a running snapshot, before it changes.
-    fn keep(&mut self, slot: u32) {
+    fn keep(&mut self, slot: u32, level: Level) {
         if self.batches.owes(slot) {
-            let bytes = kept(|out| self.batches[slot].put(out));
+            let bytes = kept(|out| self.batches[slot].put(out, level));
             self.batches.keep(slot, bytes);
         }
     }
 }
 
 impl Ledger {
-    /// The outcome that is recorded under a key.
-    pub(in crate::machine) fn recorded(&self, key: [u8; 16]) -> Option<Outcome> {
-        let (place, batches) = (self.records.find(&array_at(&key, 0))?, &self.records.batches);
+    /// The outcome that is recorded under a key, as a principal sees it.
+    pub(in crate::machine) fn recorded(
+        &self,
+        principal: PrincipalId,
+        key: [u8; 16],
+    ) -> Option<Outcome> {
+        let (place, batches) =
+            (self.records.find(principal, &array_at(&key, 0))?, &self.records.batches);
         Some(batches[place / BATCH_RECORDS].outcome(record_at(batches, place)))
     }
 
@@ -150,32 +173,38 @@ impl Ledger {
     }
 
     /// Records an outcome under a key, unless the key has one.
-    pub(in crate::machine) fn record(&mut self, key: [u8; 16], outcome: &Outcome) {
-        let key = array_at(&key, 0);
-        if self.records.find(&key).is_some() {
+    pub(in crate::machine) fn record(
+        &mut self,
+        principal: PrincipalId,
+        key: [u8; 16],
+        outcome: &Outcome,
+    ) {
+        let (principal, key) = (recorded_for(principal), array_at(&key, 0));
+        if self.records.find(principal, &key).is_some() {
             return;
         }
         let until = self.clock + millis(retention_ms());
         let is_open =
             |batch: &Batch| batch.records.len() < BATCH_RECORDS as usize && batch.deadline >= until;
-        let slot = match self.records.newest.filter(|slot| is_open(&self.records.batches[*slot])) {
+        let newest = self.records.newest.get(&principal).copied();
+        let slot = match newest.filter(|slot| is_open(&self.records.batches[*slot])) {
             Some(slot) => slot,
             None => {
                 let number = self.issue();
-                self.add_batch(number, until + millis(BATCH_OPEN_MS))
+                self.add_batch(number, until + millis(BATCH_OPEN_MS), principal)
             }
         };
-        self.records.keep(slot);
+        self.records.keep(slot, self.sessions.walk_level);
         self.records.push(slot, key, outcome);
     }
 
-    fn add_batch(&mut self, number: u64, deadline: Elapsed) -> u32 {
+    fn add_batch(&mut self, number: u64, deadline: Elapsed, principal: PrincipalId) -> u32 {
         let Records { batches, newest, .. } = &mut self.records;
-        let slot =
-            batches.insert(Batch { number, deadline, records: Vec::new(), others: Vec::new() });
+        let (records, others) = (Vec::new(), Vec::new());
+        let slot = batches.insert(Batch { number, deadline, principal, records, others });
         assert!(slot < u32::MAX / BATCH_RECORDS, "the limit keeps batches few");
-        if newest.is_none_or(|newest| batches[newest].number < number) {
-            *newest = Some(slot);
+        if newest.get(&principal).is_none_or(|newest| batches[*newest].number < number) {
+            newest.insert(principal, slot);
         }
         self.timers.arm(deadline, number, Timer::Records(slot));
         slot
@@ -184,7 +213,7 @@ impl Ledger {
     /// Drops a batch whose timer has fired.
     pub(in crate::machine) fn drop_records(&mut self, slot: u32, turn: &mut Turn<'_>) {
         let records = &mut self.records;
-        records.keep(slot);
+        records.keep(slot, self.sessions.walk_level);
         let batch = records.batches.remove(slot);
         assert!(batch.deadline <= turn.now, "no record is dropped early");
         for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
@@ -194,7 +223,9 @@ impl Ledger {
         }
         (0..batch.records.len() / RECORDS_PER_STEP).for_each(|_| turn.step());
         records.len -= batch.records.len();
-        records.newest.take_if(|newest| *newest == slot);
+        if records.newest.get(&batch.principal) == Some(&slot) {
+            records.newest.remove(&batch.principal);
+        }
         if records.len == 0 {
             records.index = Vec::new();
         }
@@ -215,8 +246,9 @@ impl Ledger {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
+        let level = self.sessions.walk_level;
         walk(&mut self.records.batches, slice, out, |batches, owed, out| {
-            put_owed(out, owed, |out| batches[owed.slot].put(out));
+            put_owed(out, owed, |out| batches[owed.slot].put(out, level));
         })
     }
 
@@ -224,11 +256,12 @@ impl Ledger {
         &mut self,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let (number, deadline, count) = (from.u64()?, from.time()?, from.u32()?);
+        let (number, deadline) = (from.u64()?, from.time()?);
+        let (principal, count) = (read_principal(from)?, from.u32()?);
         if count > BATCH_RECORDS || self.records.batches.find(&number).is_some() {
             return Err(Corrupt::Malformed);
         }
-        let slot = self.add_batch(number, deadline);
+        let slot = self.add_batch(number, deadline, principal);
         for _ in 0..count {
             let key = restored(from.array()?);
             self.records.push(slot, key, &read_outcome(from)?);
@@ -245,7 +278,8 @@ impl Ledger {
     #[cfg(any(test, feature = "simulator"))]
     pub(in crate::machine) fn put_sorted_records(&self, out: &mut Vec<u8>) {
         use crate::machine::codec::{put_sorted, row};
-        put_sorted(out, self.records.batches.iter().map(|(_, batch)| row(|out| batch.put(out))));
+        let batches = self.records.batches.iter();
+        put_sorted(out, batches.map(|(_, batch)| row(|out| batch.put(out, self.level))));
     }
 
     /// Checks the index, and returns the number of timers.
@@ -254,7 +288,8 @@ impl Ledger {
         let records = &self.records;
         for (slot, batch) in records.batches.iter() {
             for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
-                assert_eq!(records.find(&record.key), Some(place), "a key has one record");
+                let found = records.find(batch.principal, &record.key);
+                assert_eq!(found, Some(place), "a principal has one record of a key");
             }
         }
         assert_eq!(records.index.iter().map(HashTable::len).sum::<usize>(), records.len);
@@ -271,6 +306,11 @@ impl Ledger {
 /// A record lasts for its whole retention.
 fn retention_ms() -> u32 {
     if mutant::on(Mutant::KeyForgottenEarly) { 0 } else { IDEMPOTENCY_MS }
+}
+
+/// A record belongs to the principal whose request left it.
+fn recorded_for(principal: PrincipalId) -> PrincipalId {
+    if mutant::on(Mutant::AuthKeysShared) { PrincipalId::ANONYMOUS } else { principal }
 }
 
 /// A record that was loaded is found by its key.

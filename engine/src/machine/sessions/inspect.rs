@@ -83,6 +83,7 @@ impl Ledger {
         assert_eq!(for_locks as u64, self.waiters.for_locks, "who waits for a lock is counted");
         assert!(self.waiters.read.is_empty(), "a wait that was read is in line");
         self.verify_transactions(census.tracked);
+        self.verify_usage();
         let leases = self.sessions.table.iter().filter(|(_, it)| it.lease.is_some());
         assert_eq!(leases.count(), self.sessions.leases, "leases are counted");
         let timers = self.sessions.table.len() + waiters + census.timers + self.verify_records();

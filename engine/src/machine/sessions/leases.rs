@@ -4,6 +4,7 @@
 //!
 //! - The call that first needs it creates it, and the entry that leaves it unused removes it.
 //! - Its id is not remembered afterwards. Only a gateway's call creates one, and that call is applied once.
+//! - It belongs to the principal of the session whose call created it.
 //! - It counts towards [`LEASES_MAX`], not towards the limits of sessions.
 
 use super::rows::{Session, SessionState, session_time};
@@ -14,6 +15,7 @@ use crate::machine::Outcome;
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use wire::Code;
+use wire::auth::PrincipalId;
 
 /// The kind of a lease. The numbers are those of the snapshot format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,8 +41,9 @@ impl Ledger {
         id: SessionId,
         ttl_ms: u32,
         lease: Lease,
+        principal: PrincipalId,
     ) -> Result<u32, Code> {
-        let is_used = self.recorded(id.0).is_some() && ended_lease_stays_ended();
+        let is_used = self.recorded(principal, id.0).is_some() && ended_lease_stays_ended();
         if is_used || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
         }
@@ -49,10 +52,11 @@ impl Ledger {
             return Err(Code::StateFull);
         }
         if lease == Lease::Keyed {
-            self.record(id.0, &Outcome::refused(Code::KeyUsed));
+            self.record(principal, id.0, &Outcome::refused(Code::KeyUsed));
         }
         let (number, deadline) = (self.issue(), self.clock + session_time(ttl_ms));
-        let row = Session { lease: Some(lease), ..Session::new(id, number, ttl_ms, deadline) };
+        let row =
+            Session { lease: Some(lease), principal, ..Session::new(id, number, ttl_ms, deadline) };
         let slot = self.sessions.table.insert(row);
         self.timers.arm(deadline, number, Timer::SessionEnd(slot));
         self.sessions.leases += 1;

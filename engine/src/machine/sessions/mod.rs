@@ -26,6 +26,7 @@ mod window;
 mod deliveries;
 mod idempotency;
 mod leases;
+mod principals;
 mod proxied;
 
 pub(super) use self::history::{EndsNow, left_ms, millis_since};
@@ -33,6 +34,7 @@ pub(super) use self::holdings::Owned;
 #[cfg(any(test, feature = "simulator"))]
 pub(super) use self::inspect::Census;
 pub(super) use self::leases::Lease;
+pub use self::principals::Usage;
 pub(super) use self::proxied::Proxy;
 pub(super) use self::rows::{Recalled, cancels_waits, gives_grants_back};
 pub(super) use self::timers::{QueueTimer, Timer};
@@ -54,6 +56,7 @@ use crate::secret::Secret;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use wire::auth::PrincipalId;
 use wire::{Code, Detail};
 
 /// What all services share.
@@ -67,6 +70,8 @@ pub(super) struct Ledger {
     sessions: Sessions,
     waiters: Waiters,
     records: Records,
+    /// What each principal has. Derived from the rows.
+    usage: BTreeMap<PrincipalId, Usage>,
     transactions: Transactions,
     lone_waits: LoneWaits,
     /// The waits of tracked transactions, by ticket: slots.
@@ -91,6 +96,7 @@ impl Ledger {
             sessions: Sessions::new(secret),
             waiters: Waiters::new(),
             records: Records::new(secret),
+            usage: BTreeMap::new(),
             transactions: Transactions::new(),
             lone_waits: LoneWaits::new(),
             tracked_waits: BTreeMap::new(),

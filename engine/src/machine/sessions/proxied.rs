@@ -184,7 +184,7 @@ impl Ledger {
         }
         let is_granted = matches!(outcome, Outcome::Done { .. });
         if is_granted && proxy.is_recorded && records_waited_grants() {
-            self.record(proxy.key, &outcome);
+            self.record(self.principal(owner), proxy.key, &outcome);
         }
         if let Some(caller) = proxy.caller {
             self.answer_wait((caller.session, caller.sequence), (ticket, waiter), outcome, turn);

@@ -7,7 +7,7 @@ use super::holdings::{Holdings, Owned};
 use super::leases::Lease;
 use super::revoked::Taken;
 use super::window::{Remembered, Window};
-use super::{Ledger, Timer, Unfinished};
+use super::{Ledger, Timer, Unfinished, Usage};
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::limits::{CALLS_APART_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX};
@@ -19,6 +19,7 @@ use crate::secret::Secret;
 use crate::time::{Duration, Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::auth::PrincipalId;
 use wire::bytes::u64_at;
 use wire::limits::{SESSION_ENDED_MS, WINDOW_WAITS_MAX};
 use wire::{Call, Code};
@@ -56,6 +57,8 @@ pub(super) struct Session {
     pub(super) ttl_ms: u32,
     pub(super) state: SessionState,
     pub(super) lease: Option<Lease>,
+    /// The principal that may use it. Anybody may use the session of [`PrincipalId::ANONYMOUS`].
+    pub(super) principal: PrincipalId,
     /// When it ends; when it is forgotten, if it has ended.
     pub(super) deadline: Elapsed,
     pub(super) window: Window,
@@ -88,8 +91,21 @@ impl Session {
     pub(super) fn new(id: SessionId, number: u64, ttl_ms: u32, deadline: Elapsed) -> Session {
         let (state, window, waits) = (SessionState::Lives, Window::default(), 0);
         let (owned, apart, taken) = (Holdings::default(), None, Vec::new());
-        let lease = None;
-        Session { id, number, ttl_ms, state, lease, deadline, window, apart, owned, waits, taken }
+        let (lease, principal) = (None, PrincipalId::ANONYMOUS);
+        Session {
+            id,
+            number,
+            ttl_ms,
+            state,
+            lease,
+            principal,
+            deadline,
+            window,
+            apart,
+            owned,
+            waits,
+            taken,
+        }
     }
 
     /// Whether it has ended, or its end is due.
@@ -136,7 +152,7 @@ impl Sessions {
 
     /// The slot of a session that has not ended, if it is among the recent callers.
     #[inline]
-    fn find_recent(&self, id: SessionId) -> Option<u32> {
+    pub(super) fn find_recent(&self, id: SessionId) -> Option<u32> {
         let slot = self.recent[recent_place(id)];
         let session = self.table.get(slot)?;
         (session.id == id && session.state == SessionState::Lives).then_some(slot)
@@ -189,7 +205,12 @@ impl Ledger {
     /// A session has thing `number` from now on.
     #[inline(always)]
     pub(in crate::machine) fn own(&mut self, session: u32, number: u64, thing: Owned) {
-        self.sessions.table.rows_mut()[session].owned.insert(number, thing);
+        let row = &mut self.sessions.table.rows_mut()[session];
+        row.owned.insert(number, thing);
+        let principal = row.principal;
+        if matches!(thing, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
+            self.add_usage(principal, Usage::GRANT);
+        }
     }
 
     /// A session does not have thing `number` any more.
@@ -197,8 +218,12 @@ impl Ledger {
     pub(in crate::machine) fn disown(&mut self, session: u32, number: u64, thing: Owned) {
         let row = &mut self.sessions.table.rows_mut()[session];
         row.owned.remove(number, thing);
+        let principal = row.principal;
         if row.lease.is_some() {
             self.sessions.idle.push(session);
+        }
+        if matches!(thing, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
+            self.subtract_usage(principal, Usage::GRANT);
         }
         // Below that level one that others took the last thing from stood there until its turn came. A replica that was
         // restored meanwhile did not know that, and shared its steps otherwise.
@@ -285,9 +310,15 @@ impl Ledger {
     }
 
     /// Opens a session of whose id there is no row.
-    pub(in crate::machine) fn open(&mut self, id: SessionId, ttl_ms: u32) -> Outcome {
+    pub(in crate::machine) fn open(
+        &mut self,
+        id: SessionId,
+        ttl_ms: u32,
+        principal: PrincipalId,
+    ) -> Outcome {
         // Below level 15, a keyed write opens a session that is named by its key. It must not repeat a write that has a record.
-        if (self.sessions.ended.contains(id) && refuses_ended()) || self.recorded(id.0).is_some() {
+        let is_recorded = self.recorded(principal, id.0).is_some();
+        if (self.sessions.ended.contains(id) && refuses_ended()) || is_recorded {
             return Outcome::refused(Code::SessionUnknown);
         }
         if self.sessions.living() >= SESSIONS_MAX {
@@ -298,7 +329,8 @@ impl Ledger {
         }
         let number = self.issue();
         let deadline = self.clock + session_time(ttl_ms);
-        let slot = self.sessions.table.insert(Session::new(id, number, ttl_ms, deadline));
+        let row = Session { principal, ..Session::new(id, number, ttl_ms, deadline) };
+        let slot = self.sessions.table.insert(row);
         self.timers.arm(deadline, number, Timer::SessionEnd(slot));
         Outcome::Done { token: 0 }
     }

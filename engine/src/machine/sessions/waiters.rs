@@ -16,7 +16,7 @@
 
 use super::proxied::Proxy;
 use super::rows::SessionState;
-use super::{Ledger, Owned, Owner, Remembered, Timer, Transaction, Unfinished};
+use super::{Ledger, Owned, Owner, Remembered, Timer, Transaction, Unfinished, Usage};
 use crate::machine::collections::slab::{Linked, Links, List, Slab};
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::{Outcome, Turn, Wake};
@@ -26,6 +26,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Code;
+use wire::auth::PrincipalId;
 use wire::message::{LockMode, QueueReceive};
 use wire::queues::{Fill, Side};
 
@@ -292,6 +293,10 @@ impl Ledger {
         let session = &mut self.sessions.table.rows_mut()[session];
         session.owned.insert(ticket, Owned::Waiter(slot));
         session.waits += 1;
+        let principal = session.principal;
+        if principal != PrincipalId::ANONYMOUS {
+            self.add_usage(principal, Usage::of_wait(ask));
+        }
         slot
     }
 
@@ -309,6 +314,10 @@ impl Ledger {
         let Waiter { ticket, resource, wait, .. } = self.waiters.rows.remove(slot);
         self.waiters.for_locks -= u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.disarm(wait.deadline, ticket);
+        let principal = self.principal(wait.session);
+        if principal != PrincipalId::ANONYMOUS {
+            self.subtract_usage(principal, Usage::of_wait(wait.ask));
+        }
         self.note_wait_over(wait.session, wait.ask, (ticket, slot));
         self.note_waited(ticket, &wait, &outcome);
         match wait.proxy {

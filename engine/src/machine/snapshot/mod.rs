@@ -38,8 +38,8 @@ pub(super) mod restore;
 use super::Machine;
 use super::codec::{
     Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_LOCKS,
-    VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_RUNS, VERSION_SAID,
-    VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_count,
+    VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_RUNS,
+    VERSION_SAID, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -226,6 +226,7 @@ impl Machine {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::PRINCIPALS => VERSION_PRINCIPALS,
         level if level >= Level::GATEWAYS => VERSION_GATEWAYS,
         level if level >= Level::OUTAGES => VERSION_OUTAGES,
         level if level >= Level::BACKLOGS => VERSION_RUNS,

@@ -14,8 +14,8 @@ pub struct Caller {
     pub request: u64,
     /// The request's frame, in bytes: what its answer gives back of the connection's credit.
     pub bytes: u32,
-    /// Whether that is the credit of requests that may wait for long.
-    pub apart: bool,
+    /// What its answer has to do besides.
+    pub marks: Marks,
     /// The request's kind.
     pub kind: Kind,
     /// When it came.
@@ -24,11 +24,41 @@ pub struct Caller {
     pub course: Course,
 }
 
+/// The flags of a request that its answer depends on. They share a byte, so that a [`Caller`] stays at 32 bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Marks(u8);
+
+impl Marks {
+    /// No flag.
+    pub const NONE: Marks = Marks(0);
+    /// It took the credit of requests that may wait for long.
+    pub const APART: Marks = Marks(1);
+    /// The size of its reply counts towards its principal's quota.
+    pub const METERED: Marks = Marks(2);
+    /// Its outcome goes to the audit log.
+    pub const AUDITED: Marks = Marks(4);
+    /// Either of the last two.
+    pub const OBSERVED: Marks = Marks(Marks::METERED.0 | Marks::AUDITED.0);
+}
+
 impl Caller {
+    /// Whether it has one of these flags.
+    #[inline]
+    pub fn has(&self, marks: Marks) -> bool {
+        self.marks.0 & marks.0 != 0
+    }
+
+    /// The same with these flags too.
+    #[inline]
+    #[must_use]
+    pub fn with(self, marks: Marks) -> Caller {
+        Caller { marks: Marks(self.marks.0 | marks.0), ..self }
+    }
+
     /// One that has taken no credit, and whose answer is in no metric.
     pub fn of(conn: ConnId, request: u64) -> Caller {
         let (kind, since, course) = (Kind(u16::MAX), Time::ZERO, Course::Untimed);
-        Caller { conn, request, bytes: 0, apart: false, kind, since, course }
+        Caller { conn, request, bytes: 0, marks: Marks::NONE, kind, since, course }
     }
 }
 

@@ -4,9 +4,11 @@
 //! separate credit, and those that release something have a reserve. A large reply is admitted only while its client
 //! keeps reading and the engine's output budgets allow it.
 
-use super::caller::Caller;
+use super::access::{Access, Tenant, TenantId};
+use super::caller::{Caller, Marks};
 use super::latencies::Latencies;
 use super::timings::Timings;
+use super::trail::Trail;
 use crate::ids::{ConnId, GroupId, SessionId};
 use crate::limits::{
     ANSWER_SMALL_BYTES_MAX, ANSWERS_CLIENT_BYTES_MAX, ANSWERS_TURN_BYTES_MAX, CREDIT_BYTES,
@@ -15,6 +17,8 @@ use crate::limits::{
 use crate::time::{Duration, Time};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::Code;
+use wire::auth::{Credential, Policy};
 use wire::bytes::u32_at;
 use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, WINDOW_WAITS_MAX};
 use wire::request::Facts;
@@ -43,6 +47,7 @@ struct Conn {
     filled: bool,
     /// The version of the protocol that both speak.
     version: u8,
+    tenant: TenantId,
 }
 
 /// Frames that are not answered yet.
@@ -76,7 +81,7 @@ impl Conn {
     /// What a frame counts among until it is answered.
     #[inline]
     fn unanswered_of(&mut self, from: Caller) -> &mut Unanswered {
-        if from.apart { &mut self.unanswered_apart } else { &mut self.unanswered }
+        if from.has(Marks::APART) { &mut self.unanswered_apart } else { &mut self.unanswered }
     }
 }
 
@@ -99,6 +104,10 @@ pub struct Conns {
     pub(crate) latencies: Latencies,
     /// Where that time went, of some requests.
     pub(crate) timings: Timings,
+    /// Their principals.
+    pub(crate) access: Access,
+    /// The audit events of their requests.
+    pub(crate) trail: Trail,
 }
 
 impl Conns {
@@ -112,6 +121,7 @@ impl Conns {
             touches: Box::new([Touch::NONE; TOUCHES]),
             filled: false,
             version,
+            tenant: TenantId::ANONYMOUS,
         };
         let at = id.index as usize;
         if at >= self.conns.len() {
@@ -128,6 +138,42 @@ impl Conns {
             self.conns[id.index as usize].open = Open::Closed;
             self.open -= 1;
             self.timings.on_closed(id);
+            self.access.log_out(id);
+        }
+    }
+
+    /// Authenticates a connection that has just been opened.
+    ///
+    /// # Errors
+    /// The reason why the credential is not valid, or [`Code::Busy`] at the quota of connections.
+    pub fn log_in(
+        &mut self,
+        id: ConnId,
+        credential: &Credential,
+        policy: &Policy,
+        unix_ms: u64,
+    ) -> Result<(), Code> {
+        assert!(self.is_open(id), "a closed connection would never log out");
+        self.conns[id.index as usize].tenant =
+            self.access.log_in(id, credential, policy, unix_ms)?;
+        Ok(())
+    }
+
+    /// The principal of a connection. A closed one counts as anonymous, and is sent nothing.
+    pub fn tenant_of(&self, id: ConnId) -> &Tenant {
+        let conn = self.conns.get(id.index as usize).filter(|_| self.is_open(id));
+        self.access.tenant(conn.map_or(TenantId::ANONYMOUS, |conn| conn.tenant))
+    }
+
+    /// Charges and audits the reply to a request with one of [`Marks::OBSERVED`].
+    #[inline(never)]
+    pub(super) fn observe(&mut self, to: Caller, refusal: Option<Code>, bytes: usize) {
+        if to.has(Marks::AUDITED) {
+            self.trail.end(to, refusal);
+        }
+        let tenant = self.get(to.conn).map(|conn| conn.tenant);
+        if let Some(tenant) = tenant.filter(|_| to.has(Marks::METERED)) {
+            self.access.on_reply(self.latencies.now, tenant, bytes);
         }
     }
 
@@ -137,7 +183,7 @@ impl Conns {
     }
 
     /// The code that a caller understands in place of `code`.
-    pub fn code_for(&mut self, to: Caller, code: wire::Code) -> wire::Code {
+    pub fn code_for(&mut self, to: Caller, code: Code) -> Code {
         self.get(to.conn).map_or(code, |conn| code.for_client(conn.version, to.kind))
     }
 
@@ -151,21 +197,27 @@ impl Conns {
     /// What gives something back finds a place when the credit is used up: were a client's frames all
     /// acquires that wait for its own release, none would ever be answered.
     pub fn admit(&mut self, from: Caller, facts: Option<&Facts>) -> bool {
-        let Some(conn) = self.get(from.conn) else { return false };
-        let unanswered = conn.unanswered_of(from);
+        self.admit_for(from, facts).0
+    }
+
+    /// As [`Conns::admit`], and also returns the connection's tenant.
+    #[inline]
+    pub fn admit_for(&mut self, from: Caller, facts: Option<&Facts>) -> (bool, TenantId) {
+        let Some(conn) = self.get(from.conn) else { return (false, TenantId::ANONYMOUS) };
+        let (tenant, unanswered) = (conn.tenant, conn.unanswered_of(from));
         unanswered.frames += 1;
         unanswered.bytes += u64::from(from.bytes);
         let (frames, bytes) = match facts {
-            Some(facts) if from.apart && wire::lines::renews_lease(facts.kind()) => {
+            Some(facts) if from.has(Marks::APART) && wire::lines::renews_lease(facts.kind()) => {
                 (WINDOW_WAITS_MAX as u32 + CREDIT_NEAR_FRAMES, CREDIT_BYTES + CREDIT_NEAR_BYTES)
             }
-            _ if from.apart => (WINDOW_WAITS_MAX as u32, CREDIT_BYTES),
+            _ if from.has(Marks::APART) => (WINDOW_WAITS_MAX as u32, CREDIT_BYTES),
             Some(facts) if facts.gives_back => {
                 (CREDIT_FRAMES + CREDIT_FRAMES_RESERVED, CREDIT_BYTES + CREDIT_BYTES_RESERVED)
             }
             _ => (CREDIT_FRAMES, CREDIT_BYTES),
         };
-        unanswered.frames <= frames && unanswered.bytes <= u64::from(bytes)
+        (unanswered.frames <= frames && unanswered.bytes <= u64::from(bytes), tenant)
     }
 
     /// A frame is answered: its credit comes back. False: the connection is gone.
@@ -182,6 +234,9 @@ impl Conns {
     /// A frame will never be answered.
     pub fn forsake(&mut self, from: Caller) {
         self.settle(from);
+        if from.has(Marks::AUDITED) {
+            self.trail.end(from, Some(Code::Unavailable));
+        }
         self.timings.on_forsaken(from);
     }
 
@@ -258,10 +313,10 @@ mod tests {
     use crate::effects::Outbox;
     use crate::ids::Index;
     use crate::shard::clients::responder::{Hint, Responder};
+    use wire::Detail;
     use wire::header::VERSION;
     use wire::limits::FRAME_BYTES_MAX;
     use wire::message::{CachePut, DetailedError, Error, LockAcquire, LockRelease};
-    use wire::{Code, Detail};
 
     #[test]
     fn an_answer_never_reaches_the_next_user_of_a_place() {

@@ -1,7 +1,11 @@
-//! An engine's client connections: their credit, the replies sent to them, and the timing of their requests.
+//! An engine's client connections: their principals and credit, the replies sent to them, and the timing of their requests.
 
+pub mod access;
 pub mod caller;
 pub mod connections;
+pub(super) mod filter;
 pub(super) mod latencies;
+pub mod rates;
 pub mod responder;
 pub mod timings;
+pub(crate) mod trail;

@@ -3,17 +3,23 @@
 //! A reply is one frame. It returns the credit of its request, and is dropped if the connection has closed. A
 //! notification answers no request, and is sent within the credit of its subscription.
 
-use super::caller::Caller;
+use super::caller::{Caller, Marks};
 use super::connections::Conns;
+use super::filter;
+use crate::audit::{Event, Outcome};
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use wire::auth::{Denial, Need, Scope};
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
 use wire::lines::put_value;
 use wire::message::{Alive, CacheCopy, CacheLines, Delivery, DetailedError, Done, Error, Value};
 use wire::queues::Label;
-use wire::{Code, Detail, Header, Kind};
+use wire::text::Readable;
+use wire::{Code, Detail, Header, Kind, Request};
 
 /// Where to go instead, and when.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -34,6 +40,21 @@ impl Hint {
     pub const fn retry(retry_ms: u32) -> Hint {
         Hint { node: None, engine: 0, retry_ms }
     }
+}
+
+/// A quota of a principal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Limit {
+    /// Connections to one engine.
+    Connections,
+    /// Requests a second.
+    Requests,
+    /// Bytes a second.
+    Bytes,
+    /// Locks in one shard.
+    Locks,
+    /// Waiting calls in one shard.
+    Waiters,
 }
 
 /// Writes replies and notifications to client connections, and accounts for their credit and latency.
@@ -68,11 +89,17 @@ impl<'a> Responder<'a> {
         body: impl FnOnce(&mut Vec<u8>),
     ) {
         if !self.conns.settle(to) {
+            self.conns.observe(to, refusal, 0);
             return self.conns.timings.on_forsaken(to);
         }
         self.conns.latencies.count(&to);
         self.conns.timings.on_answered(self.conns.latencies.now, to, refusal);
-        wire::frame(self.outbox.to(to.conn.index), &Header::new(kind, to.request), body);
+        let out = self.outbox.to(to.conn.index);
+        let start = out.len();
+        wire::frame(out, &Header::new(kind, to.request), body);
+        if to.has(Marks::OBSERVED) {
+            self.conns.observe(to, refusal, out.len() - start);
+        }
     }
 
     /// The call did something.
@@ -93,7 +120,8 @@ impl<'a> Responder<'a> {
             return self.error(to, code, Hint::NONE);
         }
         let mut bytes = Vec::new();
-        detail.encode(&mut bytes);
+        let shown = filter::detail(&self.conns.tenant_of(to.conn).rights, detail);
+        shown.as_ref().unwrap_or(detail).encode(&mut bytes);
         assert!(bytes.len() <= DETAIL_BYTES_MAX, "a detail is short");
         let Error { retry_ms, node, engine, text, .. } = refusal(code, Hint::NONE);
         let number = self.conns.code_for(to, code).number();
@@ -115,7 +143,7 @@ impl<'a> Responder<'a> {
 
     /// The request exists from a level on that is above the group's.
     pub fn level_too_low(&mut self, to: Caller, needs: Level, group: Level) {
-        let text = alloc::format!(
+        let text = format!(
             "the request needs feature level {needs}, and this shard is at level {group}; nothing was done. Upgrade every node, and start none with --level-max below {needs}: the cluster then goes up by itself (tercet cluster status shows how far it is)"
         );
         assert!(text.len() <= ERROR_TEXT_BYTES_MAX, "an error's text is short");
@@ -161,6 +189,98 @@ impl<'a> Responder<'a> {
     pub fn alive(&mut self, to: Caller, shards: &[u8]) {
         assert!(shards.len().is_multiple_of(4), "each shard is a u32");
         self.reply(to, Alive::KIND, |b| Alive { shards }.encode(b));
+    }
+}
+
+// ---- Access control ----
+
+impl Responder<'_> {
+    /// Refuses a request with a text of its own, which is truncated to fit.
+    pub fn explain(&mut self, to: Caller, code: Code, text: &str) {
+        let fits =
+            (0..=ERROR_TEXT_BYTES_MAX.min(text.len())).rfind(|at| text.is_char_boundary(*at));
+        self.error_with(to, code, Hint::NONE, &text[..fits.unwrap_or(0)]);
+    }
+
+    fn error_with(&mut self, to: Caller, code: Code, hint: Hint, text: &str) {
+        assert!(text.len() <= ERROR_TEXT_BYTES_MAX, "an error's text is short");
+        let (number, text) = (self.conns.code_for(to, code).number(), text.as_bytes());
+        let error = Error { code: number, text, ..refusal(code, hint) };
+        self.answer(to, Error::KIND, Some(code), |b| error.encode(b));
+    }
+
+    /// Refuses a request or a hello at a quota. It allocates nothing, because a principal may cause it at any rate.
+    #[inline(never)]
+    pub fn over_quota(&mut self, to: Caller, limit: Limit, retry_ms: u32) {
+        assert!(retry_ms > 0, "the client is told when to try again");
+        let counts = &mut self.conns.access.counts.quota_refusals;
+        let (count, text) = match limit {
+            Limit::Connections => (&mut counts.connections, "at the quota of connections"),
+            Limit::Requests => (&mut counts.requests, "at the quota of requests a second"),
+            Limit::Bytes => (&mut counts.bytes, "at the quota of bytes a second"),
+            Limit::Locks => (&mut counts.locks, "at the quota of locks in this shard"),
+            Limit::Waiters => (&mut counts.waiters, "at the quota of waiters in this shard"),
+        };
+        *count += 1;
+        self.error_with(to, Code::Busy, Hint::retry(retry_ms), text);
+    }
+
+    /// Refuses a request that its principal's rights do not allow.
+    #[cold]
+    pub fn deny(&mut self, to: Caller, denial: &Denial<'_>) {
+        let target = match *denial {
+            Denial::Lacks(Need { verbs, scope: Scope::Cluster }) => verbs.to_string(),
+            Denial::Lacks(Need {
+                verbs,
+                scope: Scope::Name(name) | Scope::Namespace(name) | Scope::Listing(name),
+            }) => format!("{verbs} on \"{}\"", name.readable()),
+            Denial::Anonymous => "the policy".into(),
+            Denial::Invalid => return self.error(to, denial.code(), Hint::NONE),
+        };
+        self.note_denial(to, target, denial.code());
+        self.explain(to, denial.code(), &denial.to_string());
+    }
+
+    /// Refuses a request that names what belongs to another principal.
+    #[cold]
+    pub fn deny_foreign(&mut self, to: Caller) {
+        let what = "another principal's session, lease, delivery or near cache";
+        self.note_denial(to, what.into(), Code::NotAllowed);
+        self.explain(to, Code::NotAllowed, &format!("not allowed: the request names {what}"));
+    }
+
+    fn note_denial(&mut self, to: Caller, target: String, code: Code) {
+        let event = self.event(to, target, Outcome::Denied(code));
+        self.conns.access.counts.denials += 1;
+        self.conns.trail.deny(self.conns.latencies.now, event);
+    }
+
+    /// Refuses a connection's credential. `name` is the principal's, if it is known.
+    #[cold]
+    pub fn refuse_credential(&mut self, to: Caller, name: &str, code: Code) {
+        let event = self.event(to, String::new(), Outcome::Denied(code));
+        let event = Event { principal: name.readable(), ..event };
+        self.conns.access.counts.credentials_refused += 1;
+        self.conns.trail.deny(self.conns.latencies.now, event);
+        self.error(to, code, Hint::NONE);
+    }
+
+    /// Returns the caller, marked so that its reply is audited. `None` if it was refused for reusing a request id.
+    #[cold]
+    pub fn audited(&mut self, to: Caller, target: String) -> Option<Caller> {
+        assert!(!to.has(Marks::AUDITED), "a request is audited once");
+        let event = self.event(to, target, Outcome::Unknown);
+        if self.conns.trail.begin(to, event) {
+            return Some(to.with(Marks::AUDITED));
+        }
+        self.explain(to, Code::BadMessage, "an unanswered request on this connection has this id");
+        None
+    }
+
+    fn event(&self, to: Caller, target: String, outcome: Outcome) -> Event {
+        let principal = self.conns.tenant_of(to.conn).name.clone();
+        let action = Request::facts_of(to.kind).map_or("connect", |facts| facts.phrase);
+        Event { principal, action, target, outcome, skipped: 0 }
     }
 }
 

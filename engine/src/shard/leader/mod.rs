@@ -16,6 +16,7 @@ pub(super) mod base;
 mod cache;
 mod locks;
 pub(super) mod outbox;
+mod principals;
 mod queues;
 mod reads;
 mod services;
@@ -29,6 +30,7 @@ use super::step::Step;
 use crate::time::Time;
 use base::Base;
 use outbox::Outbox;
+use principals::Principals;
 use services::Services;
 use watches::Watches;
 
@@ -38,6 +40,7 @@ pub(super) struct Leader {
     pub outbox: Outbox,
     pub watches: Watches,
     pub services: Services,
+    principals: Principals,
 }
 
 impl Leader {
@@ -50,6 +53,7 @@ impl Leader {
             outbox: Outbox::new(&replica.state),
             watches: Watches::new(replica.machine.secret),
             services: Services::new(replica, step.now, counters),
+            principals: Principals::new(replica),
         }
     }
 

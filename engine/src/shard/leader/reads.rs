@@ -16,6 +16,7 @@ use crate::shard::replica::reads::Until;
 use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::boxed::Box;
+use wire::auth::PrincipalId;
 use wire::{Code, Request};
 
 impl Leader {
@@ -28,12 +29,15 @@ impl Leader {
         query: &Query<'_>,
         request: &Request<'_>,
     ) {
-        let Query { caller, level, ask, deadline } = *query;
+        let Query { caller, principal, level, ask, deadline } = *query;
         let Some(until) = replica.read_barrier(step) else { return replica.refuse(step, caller) };
         if !replica.is_at(level) {
             return replica.refuse_above(step, caller, level);
         }
-        self.services.on_read(&mut self.base.with(replica), step, request);
+        if principal != PrincipalId::ANONYMOUS && self.services.is_foreign(request, principal) {
+            return step.responder().deny_foreign(caller);
+        }
+        self.services.on_read(&mut self.base.with(replica), step, request, principal);
         self.base.reads.hold(caller, ask, until, deadline);
     }
 

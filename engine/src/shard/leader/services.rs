@@ -11,7 +11,7 @@ use super::cache::evictions::Evictions;
 use super::cache::near::{NearCaches, hides_cached_key};
 use super::locks::Deadlocks;
 use super::queues::Queues;
-use crate::ids::{GroupId, Index, NodeId};
+use crate::ids::{GroupId, Index, NodeId, SessionId};
 use crate::machine::{Probe, ReadAsk};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
@@ -19,9 +19,11 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::status::Counters;
 use crate::shard::step::Step;
 use crate::time::Time;
+use wire::auth::PrincipalId;
 use wire::message::{
     CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheLookup, CacheNamespaces,
-    CacheNeverEvicting, CacheRequest, CacheShow, CacheWatch, QueueList, QueuePeek, QueueShow,
+    CacheNeverEvicting, CacheRequest, CacheShow, CacheWatch, LockListOwned, LockWatch, QueueList,
+    QueuePeek, QueueShow,
 };
 use wire::peer::PageMissing;
 use wire::{Code, Request};
@@ -58,6 +60,21 @@ impl Services {
             deadlocks: self.deadlocks.counts(),
             near_caches: self.near_caches.copies.status(),
         }
+    }
+
+    /// Whether a request names a near cache of another principal.
+    #[inline]
+    pub fn is_foreign(&self, request: &Request<'_>, principal: PrincipalId) -> bool {
+        let agent = match request {
+            Request::Cache(CacheRequest::CacheFill(it)) => it.agent,
+            Request::Cache(CacheRequest::CacheLookup(it)) => it.agent,
+            Request::Cache(CacheRequest::CacheFollow(it)) => it.agent,
+            Request::Cache(CacheRequest::CacheAnnounce(it)) => it.agent,
+            Request::Cache(CacheRequest::CacheOwn(it)) => it.agent,
+            Request::Cache(CacheRequest::CacheUpdate(it)) => it.agent,
+            _ => return false,
+        };
+        self.near_caches.is_foreign(SessionId(agent), principal)
     }
 
     // ---- Writes ----
@@ -144,9 +161,15 @@ impl Services {
 
     /// Notes a read when it arrives, before its barrier is passed.
     #[inline]
-    pub fn on_read(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, request: &Request<'_>) {
+    pub fn on_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        request: &Request<'_>,
+        principal: PrincipalId,
+    ) {
         if let Request::Cache(CacheRequest::CacheFollow(it)) = request {
-            self.near_caches.on_follow(cx, step, it);
+            self.near_caches.on_follow(cx, step, it, principal);
         }
     }
 
@@ -198,6 +221,10 @@ impl Services {
         match ask.kind {
             CacheFollow::KIND | CacheAnnounce::KIND | CacheShow::KIND => {
                 self.near_caches.serve_by_directory(replica, step, (caller, deadline), ask);
+                Served::Yes
+            }
+            LockWatch::KIND | LockListOwned::KIND if reads_foreign(replica, step, caller, ask) => {
+                step.responder().deny_foreign(caller);
                 Served::Yes
             }
             QueuePeek::KIND if step.now < deadline => {
@@ -265,4 +292,16 @@ impl Services {
         let at = self.deadlocks.wake_at().min(self.queues.wake_at());
         at.min(self.near_caches.wake_at()).min(self.evictions.wake_at(replica))
     }
+}
+
+/// Whether a read names another principal's session. It is checked after the read barrier, against the state that it reads.
+#[inline(never)]
+fn reads_foreign(replica: &Replica, step: &Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
+    let principal = step.shared.conns.tenant_of(caller.conn).principal;
+    let session = match ask.kind {
+        _ if principal == PrincipalId::ANONYMOUS => return false,
+        LockWatch::KIND => LockWatch::decode(ask.body).map(|it| it.session),
+        _ => LockListOwned::decode(ask.body).map(|it| it.owner),
+    };
+    replica.state.is_foreign(SessionId(session.expect("it was validated on arrival")), principal)
 }

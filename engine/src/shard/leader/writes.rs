@@ -3,6 +3,7 @@
 use super::Leader;
 use super::base::deferred::Wanted;
 use super::base::stage::{Awaited, Proposal};
+use super::principals::Refusal;
 use crate::machine::{Applied, Outcome, Wake};
 use crate::mutant::{self, Mutant};
 use crate::shard::clients::caller::{CallId, Caller};
@@ -11,6 +12,9 @@ use crate::shard::clients::timings::Timings;
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
 use wire::{Code, Request};
+
+/// The time after which a principal at its quota of locks or waiters may try again, in milliseconds.
+const QUOTA_RETRY_MS: u32 = 20;
 
 impl Leader {
     /// Proposes a client's write, makes it wait in the stage, or refuses it.
@@ -24,6 +28,9 @@ impl Leader {
     ) {
         if !replica.is_at(proposal.level) {
             return replica.refuse_above(step, proposal.caller, proposal.level);
+        }
+        if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request) {
+            return;
         }
         let session = proposal.call.session;
         if step.shared.conns.touches(proposal.caller.conn, (replica.group, session), step.now) {
@@ -41,6 +48,31 @@ impl Leader {
             return self.base.with(replica).hold_back(step, Awaited::HandOver, proposal);
         }
         step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
+    }
+
+    /// Refuses an authenticated write that names what another principal owns, or that exceeds a quota. True if it did.
+    #[inline(never)]
+    fn refuses(
+        &mut self,
+        replica: &Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> bool {
+        let refusal = match self.principals.check(replica, proposal, request) {
+            Err(refusal) => refusal,
+            Ok(()) if self.services.is_foreign(request, proposal.sender.principal) => {
+                Refusal::Foreign
+            }
+            Ok(()) => return false,
+        };
+        let (mut responder, caller) = (step.responder(), proposal.caller);
+        match refusal {
+            Refusal::Foreign => responder.deny_foreign(caller),
+            Refusal::Claimed => responder.error(caller, Code::Busy, Hint::retry(5)),
+            Refusal::Quota(limit) => responder.over_quota(caller, limit, QUOTA_RETRY_MS),
+        }
+        true
     }
 
     /// Proposes a write. False if Raft or the WAL does not accept it; the caller has not been answered then.
@@ -62,6 +94,9 @@ impl Leader {
         assert!(index > replica.applied, "what is proposed is still to be applied");
         step.take_room(proposal.body.len());
         self.services.on_proposed(request, index);
+        if proposal.sender.is_authenticated() {
+            self.principals.on_proposed(index, &proposal.sender, request);
+        }
         let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
         self.base.calls.propose(index, caller, proposal.call);
         true
@@ -102,6 +137,11 @@ impl Leader {
         while let Some(staged) = self.base.stage.take(awaited) {
             let proposal = &staged.proposal();
             let request = &Request::read(proposal.kind, proposal.body).expect("it was validated");
+            // Its session may have been opened, or its quota used up, while it waited.
+            if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request)
+            {
+                continue;
+            }
             let cx = &mut self.base.with(replica);
             if cx.replica.raft.is_handing_over() {
                 cx.hold_back(step, Awaited::HandOver, proposal);

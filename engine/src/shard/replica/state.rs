@@ -11,6 +11,8 @@ use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::auth::PrincipalId;
+use wire::message::{AuthPolicy, AuthRead};
 use wire::{Code, Kind};
 
 /// A group's state.
@@ -238,6 +240,13 @@ impl State {
         }
     }
 
+    /// Whether a session or lease lives, and belongs to another principal.
+    pub fn is_foreign(&self, session: SessionId, principal: PrincipalId) -> bool {
+        let State::Data(machine) = self else { return false };
+        let is_other = |owner| owner != principal && owner != PrincipalId::ANONYMOUS;
+        machine.principal_of(session).is_some_and(is_other)
+    }
+
     /// What a read shows. `probe`: where its name was found, if that was looked at.
     #[inline]
     pub(in crate::shard) fn read(
@@ -247,7 +256,7 @@ impl State {
         at: ReadAt,
     ) -> View<'_> {
         match self {
-            State::Meta(..) => View::Refused(Code::UnknownKind),
+            State::Meta(meta, _) => read_meta(meta, ask),
             State::Data(machine) => machine.read(probe, ask, at),
         }
     }
@@ -443,4 +452,15 @@ impl State {
             State::Data(machine) => machine.drain_took().collect(),
         }
     }
+}
+
+/// The meta shard answers one read: that of the policy.
+#[cold]
+fn read_meta(meta: &Meta, ask: ReadAsk<'_>) -> View<'static> {
+    if ask.kind != AuthRead::KIND {
+        return View::Refused(Code::UnknownKind);
+    }
+    let mut body = Vec::new();
+    AuthPolicy { policy: &meta.policy().to_bytes() }.encode(&mut body);
+    View::Answer { kind: AuthPolicy::KIND, body }
 }

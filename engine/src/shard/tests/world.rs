@@ -10,6 +10,7 @@ use crate::raft::{
     Configuration, Message, PersistentState, Preference, Raft, RaftConfig, ReadMode,
 };
 use crate::secret::Secret;
+use crate::shard::clients::access::Sender;
 use crate::shard::replica::balance::Balance;
 use crate::shard::replica::codec;
 use crate::shard::replica::moves::Moves;
@@ -19,6 +20,7 @@ use crate::shard::{Proposal, Query, Shard, Shared, Step};
 use crate::time::{Duration, Time};
 use crate::wal::{Journal, JournalConfig, Record};
 use std::fmt::Write as _;
+use wire::auth::PrincipalId;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::message::{CacheGet, Done, Error, Value};
 use wire::peer::{Append, AppendReply, Vote, VoteReply};
@@ -106,7 +108,15 @@ impl World {
     pub fn write(&mut self, kind: Kind, sequence: u64, deadline: Time, body: &[u8]) {
         let call = CallId { session: SessionId(SESSION), sequence };
         let caller = self.caller();
-        let proposal = Proposal { caller, kind, level: Level::OLDEST, call, deadline, body };
+        let proposal = Proposal {
+            caller,
+            sender: Sender::ANONYMOUS,
+            kind,
+            level: Level::OLDEST,
+            call,
+            deadline,
+            body,
+        };
         let request = Request::read(kind, body).expect("a script sends valid requests");
         self.step(|shard, step| shard.on_write(step, &proposal, &request));
     }
@@ -116,7 +126,13 @@ impl World {
         let mut body = Vec::new();
         CacheGet { key }.encode(&mut body);
         let ask = ReadAsk { kind: CacheGet::KIND, body: &body };
-        let query = Query { caller, level: Level::OLDEST, ask, deadline: Time::MAX };
+        let query = Query {
+            caller,
+            principal: PrincipalId::ANONYMOUS,
+            level: Level::OLDEST,
+            ask,
+            deadline: Time::MAX,
+        };
         let request = Request::read(ask.kind, ask.body).expect("it was just encoded");
         self.step(|shard, step| shard.on_read(step, &query, &request));
     }

@@ -9,6 +9,7 @@
 use crate::level::Level;
 use crate::machine::{Probe, ReadAsk, ReadAt, View};
 use crate::shard::clients::caller::Caller;
+use crate::shard::clients::filter;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::reads::Until;
 use crate::shard::replica::state::State;
@@ -16,7 +17,8 @@ use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use wire::message::{CacheFill, CacheLookup};
+use wire::auth::PrincipalId;
+use wire::message::{CacheChanges, CacheFill, CacheLookup, CacheWatch};
 use wire::{Code, Kind};
 
 /// A client's validated read.
@@ -24,6 +26,8 @@ use wire::{Code, Kind};
 pub struct Query<'a> {
     /// The sender.
     pub caller: Caller,
+    /// Its principal.
+    pub principal: PrincipalId,
     /// The feature level that the request needs.
     pub level: Level,
     /// The request's kind and bytes.
@@ -147,16 +151,43 @@ pub fn read(
         View::Lines { mark, lines } => {
             return if responder.lines(caller, mark, &lines) { Served::Yes } else { Served::Later };
         }
-        View::Answer { body, .. } if !responder.takes(caller, body.len()) => return Served::Later,
-        View::Answer { kind, body } => {
-            responder.reply(caller, kind, |b| b.extend_from_slice(&body))
-        }
+        View::Answer { kind, body } => return answer(state, step, caller, ask, (kind, body)),
         View::Refused(code) => responder.error(caller, code, Hint::NONE),
         View::RefusedFor(code, detail) => responder.detailed_error(caller, code, &detail),
         View::Quiet => return Served::Quiet,
         View::Due => return Served::Due,
     }
     Served::Yes
+}
+
+/// Sends a reply that the state machine has encoded, without the names that the caller may not see.
+#[inline(never)]
+fn answer(
+    state: &State,
+    step: &mut Step<'_>,
+    caller: Caller,
+    ask: ReadAsk<'_>,
+    (kind, body): (Kind, Vec<u8>),
+) -> Served {
+    let whole_bytes = body.len();
+    let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, ask, body);
+    if body.len() < whole_bytes && ask.kind == CacheWatch::KIND && keeps_waiting(state, ask, &body)
+    {
+        return Served::Quiet;
+    }
+    let mut responder = step.responder();
+    if !responder.takes(caller, body.len()) {
+        return Served::Later;
+    }
+    responder.reply(caller, kind, |b| b.extend_from_slice(&body));
+    Served::Yes
+}
+
+/// Whether a watch has found only changes that are hidden from it. A reply would reveal their timing, and use up its quota.
+fn keeps_waiting(state: &State, ask: ReadAsk<'_>, reply: &[u8]) -> bool {
+    let is_empty = |it: CacheChanges<'_>| it.rows.is_empty() && it.cursor > state.lines().mark();
+    CacheWatch::decode(ask.body).is_ok_and(|watch| watch.wait_ms > 0)
+        && CacheChanges::decode(reply).is_ok_and(is_empty)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
 use crate::mutant::{self, Mutant};
+use crate::shard::clients::access::Sender;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::time::Time;
 use alloc::boxed::Box;
@@ -44,6 +45,8 @@ pub enum Awaited {
 pub struct Proposal<'a> {
     /// Who asks.
     pub caller: Caller,
+    /// Its principal.
+    pub sender: Sender,
     /// What.
     pub kind: Kind,
     /// From which level on it exists as it is.
@@ -60,6 +63,7 @@ pub struct Proposal<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Staged {
     caller: Caller,
+    sender: Sender,
     kind: Kind,
     level: Level,
     call: CallId,
@@ -69,14 +73,14 @@ pub struct Staged {
 
 impl Staged {
     fn of(request: &Proposal<'_>) -> Staged {
-        let Proposal { caller, kind, level, call, deadline, body } = *request;
-        Staged { caller, kind, level, call, deadline, body: body.into() }
+        let Proposal { caller, sender, kind, level, call, deadline, body } = *request;
+        Staged { caller, sender, kind, level, call, deadline, body: body.into() }
     }
 
     /// The request, as it came.
     pub fn proposal(&self) -> Proposal<'_> {
-        let Staged { caller, kind, level, call, deadline, ref body } = *self;
-        Proposal { caller, kind, level, call, deadline, body }
+        let Staged { caller, sender, kind, level, call, deadline, ref body } = *self;
+        Proposal { caller, sender, kind, level, call, deadline, body }
     }
 }
 
@@ -191,7 +195,15 @@ mod tests {
         let conn = ConnId { index: 0, generation: 1 };
         let caller = Caller { bytes: 60, ..Caller::of(conn, sequence) };
         let call = CallId { session: SessionId([1; 16]), sequence };
-        Proposal { caller, kind, level: Level::OLDEST, call, deadline, body }
+        Proposal {
+            caller,
+            sender: Sender::ANONYMOUS,
+            kind,
+            level: Level::OLDEST,
+            call,
+            deadline,
+            body,
+        }
     }
 
     fn put(stage: &mut Stage, sequence: u64, deadline: Time) -> Result<(), StageFull> {

@@ -63,6 +63,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 use lease_holders::LeaseHolders;
+use wire::auth::PrincipalId;
 use wire::cache::EPOCH_CLOSED;
 use wire::lines::{agent_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
@@ -118,6 +119,8 @@ pub struct Directory {
 /// Somebody who keeps copies.
 #[cfg_attr(test, derive(Clone))]
 struct Agent {
+    /// The principal that polled for it first. No other one may use its id.
+    principal: PrincipalId,
     epoch: u64,
     /// When its lease is over.
     until: Time,
@@ -426,6 +429,7 @@ impl Directory {
                 }
                 let (lines, news, until) = (BTreeSet::new(), VecDeque::new(), now + lease());
                 let agent = Agent {
+                    principal: PrincipalId::ANONYMOUS,
                     epoch: *epoch,
                     until,
                     lines,

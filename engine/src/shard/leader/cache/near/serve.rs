@@ -24,6 +24,7 @@ use crate::status::CopiesStatus;
 use crate::time::{Duration, Elapsed, Time, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::auth::PrincipalId;
 use wire::bytes::u64_bytes;
 use wire::lines::agent_number;
 use wire::message::{
@@ -213,9 +214,26 @@ impl NearCaches {
     }
 
     /// Handles a near cache's poll on arrival. Its acknowledgements count at once; its reply waits for the read barrier.
-    pub fn on_follow(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, said: &CacheFollow) {
+    pub fn on_follow(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        said: &CacheFollow,
+        principal: PrincipalId,
+    ) {
         self.copies.on_said(step.now, said, cx.replica.raft.last_index());
+        if principal != PrincipalId::ANONYMOUS
+            && let Some(agent) = self.copies.agents.get_mut(&SessionId(said.agent))
+        {
+            agent.principal = principal;
+        }
         self.say_until(cx, step);
+    }
+
+    /// Whether a near cache polls this leader as another principal.
+    pub fn is_foreign(&self, agent: SessionId, principal: PrincipalId) -> bool {
+        let owner = self.copies.agents.get(&agent).map(|agent| agent.principal);
+        owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
 
     /// Writes down up to when there may be copies, long before that is over, and whose.

@@ -4,6 +4,7 @@ mod model;
 
 use super::*;
 use crate::ids::ConnId;
+use crate::shard::clients::caller::Marks;
 
 const LAST: Index = Index(7);
 
@@ -96,7 +97,7 @@ fn an_agent_has_copies_up_to_a_limit() {
 fn whoever_asked_for_an_agent_that_is_gone_is_answered() {
     let mut copies = copied(1);
     let conn = ConnId { index: 0, generation: 1 };
-    let caller = Caller { bytes: 60, apart: true, ..Caller::of(conn, 9) };
+    let caller = Caller { bytes: 60, marks: Marks::APART, ..Caller::of(conn, 9) };
     let agent = copies.agents.get_mut(&SessionId([1; 16])).expect("it is there");
     agent.asks = Some(Asks { caller, answer_at: Time(9) });
     copies.forget(SessionId([1; 16]));

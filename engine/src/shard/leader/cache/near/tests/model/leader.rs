@@ -7,6 +7,7 @@ use super::{AGENTS_MAX, Effects, KEYS, LINES, Letter, News, Scope, Seat, Tick, a
 use crate::ids::{ConnId, Index, SessionId};
 use crate::secret::Secret;
 use crate::shard::Caller;
+use crate::shard::clients::caller::Marks;
 use crate::shard::leader::base::stage::Awaited;
 use crate::shard::leader::cache::near::lease_holders::NOBODY;
 use crate::shard::leader::cache::near::{
@@ -364,7 +365,7 @@ impl Leader {
         let wait = if waits { millis(COPIES_WAIT_MS_MAX) } else { Duration::ZERO };
         let conn = ConnId { index: 0, generation: 1 };
         let request = u64::from(epoch) << 8 | u64::from(sent);
-        let caller = Caller { bytes: 60, apart: true, ..Caller::of(conn, request) };
+        let caller = Caller { bytes: 60, marks: Marks::APART, ..Caller::of(conn, request) };
         agent.asks = Some(Asks { caller, answer_at: now + wait });
         if !(agent.news.is_empty() && agent.recalls.is_empty()) || self.copies.roll.calls(id) {
             self.copies.fresh.push_back(id);

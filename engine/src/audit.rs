@@ -1,0 +1,55 @@
+//! Audit events: who administered the cluster, forced a lock, took a backup, or was denied.
+//!
+//! The engine that answers a request reports it in [`Effects::audit`](crate::effects::Effects::audit). An event contains no token,
+//! token hash or session id.
+
+use alloc::string::String;
+use wire::Code;
+
+/// One line of the audit log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Event {
+    /// The principal's name: `anonymous` without a credential, and empty if the credential was not accepted.
+    pub principal: String,
+    /// What was asked for: `connect`, or the request's phrase, such as `revoke lock` or `drain node`.
+    pub action: &'static str,
+    /// The object of the action, as text. For a policy change, the list of differences.
+    pub target: String,
+    /// The result.
+    pub outcome: Outcome,
+    /// The number of denials since the previous denial event that were left out by sampling.
+    pub skipped: u64,
+}
+
+/// The result of an audited request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The request was carried out.
+    Done,
+    /// The request was allowed, but failed with this code.
+    Failed(Code),
+    /// The credential or the rights were insufficient.
+    Denied(Code),
+    /// The request may or may not have taken effect, because the leader changed or the request was never answered.
+    Unknown,
+}
+
+impl Outcome {
+    /// A stable word for logs: `done`, `failed`, `denied` or `unknown`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Outcome::Done => "done",
+            Outcome::Failed(_) => "failed",
+            Outcome::Denied(_) => "denied",
+            Outcome::Unknown => "unknown",
+        }
+    }
+
+    /// The error that the client received, if the request failed or was denied.
+    pub fn code(self) -> Option<Code> {
+        match self {
+            Outcome::Failed(code) | Outcome::Denied(code) => Some(code),
+            Outcome::Done | Outcome::Unknown => None,
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Access control at the edge: connections are authenticated, and requests pass their principal's rates and rights before a
+//! shard sees them. The checks that need a shard's state are made by its leader.
+//!
+//! An anonymous connection skips all of this. It has every right except access to the policy, and may use any session.
+
+use super::Engine;
+use crate::effects::Effects;
+use crate::ids::{ConnId, GroupId};
+use crate::mutant::{self, Mutant};
+use crate::shard::clients::access::{Lapsed, Sender, TenantId};
+use crate::shard::clients::caller::Marks;
+use crate::shard::clients::rates::Exceeded;
+use crate::shard::clients::responder::{Hint, Limit};
+use crate::shard::{Caller, Step};
+use crate::status::AccessStatus;
+use crate::time::Time;
+use alloc::vec::Vec;
+use wire::auth::{Credential, PrincipalId};
+use wire::{Code, Request};
+
+/// The time after which a client at its quota of connections may try again, in milliseconds.
+const CONNECTION_RETRY_MS: u32 = 500;
+
+impl Engine {
+    /// Welcomes a client with a credential, or refuses it and closes its connection.
+    pub(super) fn on_opened_as(
+        &mut self,
+        now: Time,
+        hello: Caller,
+        version: u8,
+        credential: &Credential,
+        effects: &mut Effects,
+    ) {
+        let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
+        let conns = &mut self.shared.conns;
+        conns.open(hello.conn, version);
+        let Err(code) = conns.log_in(hello.conn, credential, self.nodes.policy(), unix_ms) else {
+            return self.welcome(hello, version, effects);
+        };
+        conns.admit(hello, None);
+        let mut responder = self.shared.responder(effects);
+        match (code, credential) {
+            (Code::Busy, _) => responder.over_quota(hello, Limit::Connections, CONNECTION_RETRY_MS),
+            // The gateway has a newer policy than this engine.
+            (_, Credential::Delegated(id)) if *id > self.nodes.policy().last_id => {
+                responder.error(hello, Code::Unavailable, Hint::retry(20));
+            }
+            (_, Credential::Named { name, .. }) => responder.refuse_credential(hello, name, code),
+            _ => responder.refuse_credential(hello, "", code),
+        }
+        self.disconnect(hello.conn, effects);
+    }
+
+    /// Checks an authenticated request against its principal's rates and rights. `None` if it was refused.
+    #[inline]
+    pub(super) fn guard(
+        &mut self,
+        now: Time,
+        (caller, tenant): (&mut Caller, TenantId),
+        (request, facts): (&Request<'_>, &wire::request::Facts),
+        effects: &mut Effects,
+    ) -> Option<Sender> {
+        let access = &mut self.shared.conns.access;
+        match access.admit(now, tenant, facts, caller.bytes) {
+            Ok(false) => {}
+            Ok(true) => *caller = caller.with(Marks::METERED),
+            Err(exceeded) => {
+                let (limit, retry_ms) = match exceeded {
+                    Exceeded::Requests(retry_ms) => (Limit::Requests, retry_ms),
+                    Exceeded::Bytes(retry_ms) => (Limit::Bytes, retry_ms),
+                };
+                self.shared.responder(effects).over_quota(*caller, limit, retry_ms);
+                return None;
+            }
+        }
+        let tenant = access.tenant(tenant);
+        let Err(denial) = tenant.check(request) else { return Some(tenant.sender()) };
+        self.shared.responder(effects).deny(*caller, &denial);
+        None
+    }
+
+    /// Takes the wall clock, which comes about once a second, and does the periodic work of access control.
+    pub(super) fn on_calendar(&mut self, now: Time, unix_ms: u64, effects: &mut Effects) {
+        self.shared.calendar = Some((now, unix_ms));
+        if self.follows_meta_leader() {
+            self.meta_heard_at = now;
+        }
+        self.shared.conns.trail.flush(now);
+        let expired = self.shared.conns.access.expired(unix_ms);
+        self.close_lapsed(expired, effects);
+    }
+
+    /// Authenticates every connection again, because the policy has changed.
+    pub(super) fn on_policy(&mut self, effects: &mut Effects) {
+        let unix_ms = self.shared.calendar.map_or(0, |(_, unix_ms)| unix_ms);
+        let lapsed = self.shared.conns.access.on_policy(self.nodes.policy(), unix_ms);
+        self.close_lapsed(lapsed, effects);
+    }
+
+    fn close_lapsed(&mut self, lapsed: Vec<Lapsed>, effects: &mut Effects) {
+        for Lapsed { conn, code } in lapsed {
+            if let Some(code) = code {
+                let tenant = self.shared.conns.tenant_of(conn);
+                let (principal, name) = (tenant.principal, tenant.name.clone());
+                let whole = Caller::of(conn, 0);
+                self.shared.conns.admit(whole, None);
+                self.shared.responder(effects).refuse_credential(whole, &name, code);
+                if ends_sessions() {
+                    self.end_sessions_of(principal, effects);
+                }
+            }
+            self.disconnect(conn, effects);
+        }
+    }
+
+    /// Ends a principal's sessions in the shards that are led here, which is a bug.
+    fn end_sessions_of(&mut self, principal: PrincipalId, effects: &mut Effects) {
+        let now = self.shared.conns.latencies.now;
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        self.shards.touch_all().for_each(|shard| shard.end_sessions_of(step, principal));
+    }
+
+    /// Closes a connection here at once, so that it gets no further reply and renews nothing.
+    fn disconnect(&mut self, conn: ConnId, effects: &mut Effects) {
+        self.on_closed(conn);
+        effects.closes.push(conn);
+    }
+
+    /// Whether a replica of the meta shard is here, and knows a leader. It forgets one that is silent for an election timeout.
+    fn follows_meta_leader(&self) -> bool {
+        self.place_of(GroupId::META).is_some_and(|at| self.shards[at].raft().leader().is_some())
+    }
+
+    pub(super) fn access_status(&self, now: Time) -> AccessStatus {
+        let heard_at = if self.follows_meta_leader() { now } else { self.meta_heard_at };
+        let access = &self.shared.conns.access;
+        AccessStatus {
+            policy_version: self.nodes.policy().version,
+            policy_silence: self.is_ours(GroupId::META).then(|| now.since(heard_at)),
+            authenticated: access.logins(),
+            ..access.counts
+        }
+    }
+}
+
+/// A revoked holder may still be at work, so its locks last until its session expires.
+fn ends_sessions() -> bool {
+    mutant::on(Mutant::AuthRevocationEndsSession)
+}

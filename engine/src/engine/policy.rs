@@ -1,0 +1,169 @@
+//! The requests that read and replace the access policy, and the description of a change for the audit log.
+
+use super::Engine;
+use super::clients::Frame;
+use crate::effects::Effects;
+use crate::ids::GroupId;
+use crate::machine::ReadAsk;
+use crate::shard::clients::responder::Hint;
+use crate::shard::{Caller, Query, Step};
+use crate::time::Time;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use wire::auth::{Policy, Principal, PrincipalId, Quota};
+use wire::message::{AdminRequest, AuthIdentity, AuthRead, AuthWrite};
+use wire::{Code, Request};
+
+impl Engine {
+    /// Reads the policy from the meta shard's leader. This engine's own copy may be stale, and would fail a compare-and-set.
+    pub(super) fn on_auth_read(
+        &mut self,
+        now: Time,
+        frame: &Frame<'_>,
+        read: AuthRead,
+        effects: &mut Effects,
+    ) {
+        let &Frame { caller, kind, level, deadline, body, .. } = frame;
+        let Some(at) = self.place_of(GroupId::META) else {
+            return self.send_away(caller, GroupId::META, effects);
+        };
+        let (principal, ask) = (PrincipalId::ANONYMOUS, ReadAsk { kind, body });
+        self.shards.touch(at).on_read(
+            &mut Step { now, shared: &mut self.shared, effects },
+            &Query { caller, principal, level, ask, deadline },
+            &Request::Admin(AdminRequest::AuthRead(read)),
+        );
+    }
+
+    /// Validates a new policy at the meta shard's leader, and proposes it.
+    pub(super) fn on_auth_write(
+        &mut self,
+        now: Time,
+        frame: &Frame<'_>,
+        write: AuthWrite<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(at) = self.place_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
+        else {
+            return self.send_away(frame.caller, GroupId::META, effects);
+        };
+        // The document is validated against, and described by its difference from, the policy that it will replace.
+        let shard = &self.shards[at];
+        let is_settled = shard.raft().last_index() == shard.applied();
+        let Some(meta) = shard.state().meta().filter(|_| is_settled) else {
+            return self.shared.responder(effects).error(frame.caller, Code::Busy, Hint::retry(5));
+        };
+        let (target, problem) = match review(meta.policy(), write.policy) {
+            Ok(changes) => (changes, None),
+            Err(problem) => (format!("an invalid policy: {problem}"), Some(problem)),
+        };
+        let Some(caller) = self.shared.responder(effects).audited(frame.caller, target) else {
+            return;
+        };
+        match problem {
+            Some(text) => self.shared.responder(effects).explain(caller, Code::BadMessage, &text),
+            None => {
+                let request = AdminRequest::AuthWrite(write);
+                self.propose_to_meta(now, &Frame { caller, ..*frame }, request, effects);
+            }
+        }
+    }
+
+    /// Tells a client who it is, and which rights and quotas this engine applies to it.
+    pub(super) fn on_auth_who(&mut self, caller: Caller, effects: &mut Effects) {
+        let tenant = self.shared.conns.tenant_of(caller.conn);
+        let (principal, name) = (tenant.principal, tenant.name.clone());
+        let policy = self.nodes.policy().excerpt(principal).to_bytes();
+        if !self.takes(caller, policy.len(), effects) {
+            return;
+        }
+        let expiry = self.shared.conns.access.expiry_of(caller.conn);
+        let identity = AuthIdentity {
+            principal: principal.0,
+            expires_unix_ms: if expiry == u64::MAX { 0 } else { expiry },
+            name: name.as_bytes(),
+            policy: &policy,
+        };
+        self.shared.responder(effects).reply(caller, AuthIdentity::KIND, |b| identity.encode(b));
+    }
+}
+
+/// Describes what a document would change. The error says why it is invalid.
+fn review(old: &Policy, document: &[u8]) -> Result<String, String> {
+    let new = Policy::decode(document).map_err(|_| "the policy document cannot be decoded")?;
+    new.validate()?;
+    if new.version != old.version {
+        // The state machine tells a retry from a conflict.
+        return Ok(format!("version {}, but the policy is at {}", new.version, old.version));
+    }
+    if !new.may_follow(old) {
+        return Err("the policy renames a principal, or reuses a principal's number".into());
+    }
+    let mut changes = role_changes(old, &new);
+    changes.extend(principal_changes(old, &new));
+    for (verb, from, to) in [("revoke", old, &new), ("reinstate", &new, old)] {
+        let hashes = to.revoked_initial.iter();
+        if let count @ 1.. = hashes.filter(|it| !from.revoked_initial.contains(it)).count() {
+            changes.push(format!("{verb} {count} initial admin token(s)"));
+        }
+    }
+    let changes = if changes.is_empty() { "no change".into() } else { changes.join("; ") };
+    Ok(format!("version {}: {changes}", old.version + 1))
+}
+
+fn role_changes(old: &Policy, new: &Policy) -> Vec<String> {
+    let mut before: BTreeMap<_, _> = old.roles.iter().map(|it| (&it.name, it)).collect();
+    let mut changes = Vec::new();
+    for role in new.roles.iter().filter(|role| before.remove(&role.name) != Some(role)) {
+        let permissions: Vec<_> = role.permissions.iter().map(ToString::to_string).collect();
+        changes.push(format!("set role {} to [{}]", role.name, permissions.join(", ")));
+    }
+    changes.extend(before.keys().map(|name| format!("remove role {name}")));
+    changes
+}
+
+fn principal_changes(old: &Policy, new: &Policy) -> Vec<String> {
+    let mut before: BTreeMap<_, _> = old.principals.iter().map(|it| (it.id, it)).collect();
+    let mut changes = Vec::new();
+    for principal in &new.principals {
+        let was = before.remove(&principal.id);
+        if was.is_none() {
+            changes.push(format!("add principal {}", principal.name));
+        }
+        if was != Some(principal) {
+            describe_principal(was, principal, &mut changes);
+        }
+    }
+    changes.extend(before.values().map(|it| format!("remove principal {}", it.name)));
+    changes
+}
+
+/// Tokens are only counted, because their ids are parts of their hashes.
+fn describe_principal(old: Option<&Principal>, new: &Principal, changes: &mut Vec<String>) {
+    let name = &new.name;
+    if old.map_or(&[][..], |it| &it.roles) != new.roles {
+        changes.push(format!("set the roles of {name} to [{}]", new.roles.join(", ")));
+    }
+    let tokens = old.iter().flat_map(|it| &it.tokens);
+    let mut before: BTreeMap<_, _> = tokens.map(|it| (it.hash, it.expires_unix_ms)).collect();
+    let (mut added, mut changed) = (0, 0);
+    for token in &new.tokens {
+        match before.remove(&token.hash) {
+            None => added += 1,
+            Some(expiry) => changed += usize::from(expiry != token.expires_unix_ms),
+        }
+    }
+    let counts = [("add", added), ("revoke", before.len()), ("change the expiry of", changed)];
+    for (verb, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+        changes.push(format!("{verb} {count} token(s) of {name}"));
+    }
+    if old.map(|it| it.quota).unwrap_or_default() != new.quota {
+        let Quota { connections, requests_per_second, bytes_per_second, locks, waiters } =
+            new.quota;
+        changes.push(format!(
+            "set the quota of {name} to {connections} connections, {requests_per_second} requests/s, {bytes_per_second} bytes/s, {locks} locks, {waiters} waiters"
+        ));
+    }
+}

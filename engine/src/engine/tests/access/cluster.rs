@@ -1,0 +1,118 @@
+//! The policy and the ownership of sessions on three nodes.
+
+use super::super::trio::Trio;
+use super::*;
+use crate::ids::SessionId;
+use wire::limits::PEER_FRAME_BYTES_MAX;
+use wire::message::AuthRead;
+
+fn connect(trio: &mut Trio, at: usize, client: Client, credential: &Credential) {
+    let hello =
+        Input::OpenedAs { conn: conn(client), request: 1, version: PROTOCOL_MAX, credential };
+    trio.engines[at].on(trio.now, hello, &mut trio.effects[at]);
+    trio.turn(at);
+    assert_eq!(codes(trio).pop(), Some(None));
+}
+
+fn send<'a>(trio: &mut Trio, at: usize, client: Client, request: impl Into<Request<'a>>) {
+    let request = request.into();
+    let (header, body) = (Header::new(request.facts().kind(), 2), &encoded(request));
+    let frame = Input::Frame { conn: conn(client), header, body };
+    trio.engines[at].on(trio.now, frame, &mut trio.effects[at]);
+}
+
+fn codes(trio: &mut Trio) -> Vec<Option<Code>> {
+    trio.answers.drain(..).map(|(_, answer)| answer.code).collect()
+}
+
+fn meta_leader(trio: &Trio) -> usize {
+    (0..3).find(|at| trio.engines[*at].leads_group(GroupId::META)).unwrap()
+}
+
+fn change(trio: &mut Trio, edit: impl FnOnce(&mut Policy)) {
+    let at = meta_leader(trio);
+    let mut policy = trio.engines[at].nodes.policy().clone();
+    edit(&mut policy);
+    send(trio, at, ADMIN, AuthWrite { policy: &policy.to_bytes() });
+    trio.deliver();
+}
+
+/// The admin and both tenants are connected to every node.
+fn cluster() -> Trio {
+    let mut trio = Trio::new(60_000);
+    (0..3).for_each(|at| connect(&mut trio, at, ADMIN, &initial()));
+    change(&mut trio, add_tenants);
+    for at in 0..3 {
+        [A, B].into_iter().for_each(|client| connect(&mut trio, at, client, &token(client)));
+    }
+    trio
+}
+
+#[test]
+fn a_revocation_reaches_every_linked_node_and_the_others_report_their_silence() {
+    let mut trio = cluster();
+    let [linked, apart] = trio.others(meta_leader(&trio));
+    send(&mut trio, linked, ADMIN, AuthRead { reserved: 0 });
+    trio.deliver();
+    assert_eq!(codes(&mut trio), [Some(Code::NotLeader)]);
+    (0..3).for_each(|at| {
+        trio.engines[at].on(trio.now, Input::Calendar { unix_ms: UNIX_MS }, &mut trio.effects[at])
+    });
+    trio.isolate(apart);
+    change(&mut trio, |policy| policy.principals[0].tokens.clear());
+    assert_eq!(
+        (&trio.effects[linked].closes, &trio.effects[apart].closes),
+        (&vec![conn(A)], &vec![])
+    );
+    trio.pass(3000);
+    let status = |trio: &Trio, at: usize| {
+        let access = trio.engines[at].status(trio.now).access;
+        (access.policy_version, access.policy_silence.unwrap().as_secs())
+    };
+    assert_eq!([status(&trio, linked), status(&trio, apart)], [(2, 0), (1, 3)]);
+    trio.cut.clear();
+    trio.pass(1100);
+    assert_eq!((status(&trio, apart), &trio.effects[apart].closes), ((2, 0), &vec![conn(A)]));
+}
+
+#[test]
+fn a_new_leader_knows_the_owner_of_a_session_that_it_has_not_applied() {
+    let mut trio = cluster();
+    let (old, session) = (trio.leader(), [9; 16]);
+    let others = trio.others(old);
+    // The followers get the entry, but do not hear that it is committed. Nor can the next leader commit it.
+    trio.cut.extend(others.map(|at| (at, old)));
+    send(&mut trio, old, A, SessionOpen { session, ttl_ms: 10_000 });
+    trio.deliver();
+    trio.isolate(old);
+    trio.mute.extend(others);
+    trio.until(5000, |trio| others.iter().any(|at| trio.leads(*at)));
+    let new = others.into_iter().find(|at| trio.leads(*at)).unwrap();
+    assert_eq!(machine_of(trio.shard(new)).principal_of(SessionId(session)), None);
+    codes(&mut trio);
+    send(&mut trio, new, B, put_of(session, 1, b"b/key", b""));
+    send(&mut trio, new, A, put_of(session, 1, b"a/key", b""));
+    trio.mute.clear();
+    trio.pass(100);
+    trio.answers.retain(|(at, _)| *at == new);
+    assert_eq!(codes(&mut trio), [BUSY, None]);
+}
+
+#[test]
+fn a_large_policy_is_not_repeated_every_second() {
+    let mut site = Site::new();
+    site.input(Input::PeerUp { peer: NodeId(2) });
+    let repetitions = |site: &mut Site| {
+        site.node.effects.peers.drain(|_, _| {});
+        site.node.pass(Duration::from_secs(10));
+        let (mut rest, mut count) = (&site.node.effects.peers.to(2)[..], 0);
+        while let Some(frame) = wire::split(rest, PEER_FRAME_BYTES_MAX).unwrap() {
+            count += usize::from(frame.header.kind == wire::peer::Nodes::KIND);
+            rest = &rest[frame.used..];
+        }
+        count
+    };
+    assert_eq!(repetitions(&mut site), 10);
+    site.change(|policy| (0..3000).for_each(|n| _ = policy.add_principal(&format!("user-{n}"))));
+    assert_eq!(repetitions(&mut site), 1);
+}

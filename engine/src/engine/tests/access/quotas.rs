@@ -1,0 +1,103 @@
+//! A principal at its quota gets `busy`, and nobody else does.
+
+use super::*;
+use wire::message::{QueuePop, QueuePush};
+
+#[test]
+fn connections_are_limited_except_those_of_gateways() {
+    let mut site = Site::new();
+    site.limit("a", Quota { connections: 2, ..Quota::default() });
+    let gateway = Credential::Delegated(PrincipalId(2));
+    let hellos =
+        [(10, gateway.clone()), (11, token(A)), (12, token(A)), (13, gateway), (14, token(B))];
+    let codes = hellos.map(|(client, credential)| site.connect(client, &credential).code);
+    assert_eq!((codes, site.take_closes()), ([None, None, BUSY, None, None], vec![conn(12)]));
+    site.input(Input::Closed { conn: conn(12) });
+    assert_eq!(site.connect(15, &token(A)).code, BUSY, "a refused connection frees no place");
+    site.input(Input::Closed { conn: conn(11) });
+    assert_eq!(site.connect(16, &token(A)).code, None);
+    assert_eq!(site.status().quota_refusals.connections, 2);
+}
+
+#[test]
+fn a_principal_at_its_rate_keeps_and_releases_its_locks_and_slows_nobody_else() {
+    let mut site = Site::new();
+    let fence = site.ask(A, acquire(b"a/lock", 0)).token();
+    for name in ["a", "b"] {
+        site.limit(name, Quota { requests_per_second: 5, ..Quota::default() });
+    }
+    let codes: Vec<_> = (0..7).map(|_| site.ask(A, put(b"a/key")).code).collect();
+    assert_eq!(codes, [None, None, None, None, None, BUSY, BUSY]);
+    site.connect(10, &token(A));
+    let refused = site.ask(10, CacheGet { key: b"a/key" });
+    assert_eq!(refused.text(), "at the quota of requests a second", "on any connection");
+    assert!(Error::decode(&refused.body).unwrap().retry_ms > 0);
+    assert_eq!(site.ask(A, Heartbeat { session: [A; 16] }).code, None);
+    site.ask(A, release(b"a/lock", fence)).token();
+    site.ask(B, put(b"b/key")).token();
+    site.node.pass(Duration::from_millis(200));
+    assert_eq!([0; 2].map(|_| site.ask(A, put(b"a/key")).code), [None, BUSY]);
+    assert_eq!(site.status().quota_refusals.requests, 4);
+}
+
+#[test]
+fn replies_count_towards_the_rate_of_bytes_and_refusals_do_not() {
+    let mut site = Site::new();
+    site.ask(A, CachePut { value: &[7; 15_000], ..put(b"a/key") }).token();
+    site.limit("a", Quota { bytes_per_second: 10_000, ..Quota::default() });
+    let get = CacheGet { key: b"a/key" };
+    assert_eq!(site.ask(A, get).code, None);
+    site.node.pass(Duration::from_millis(400));
+    (0..100).for_each(|_| assert_eq!(site.ask(A, get).code, BUSY));
+    site.node.pass(Duration::from_millis(200));
+    assert_eq!((site.ask(A, get).code, site.status().quota_refusals.bytes), (None, 100));
+}
+
+#[test]
+fn a_pipelined_burst_of_acquires_stops_at_the_quota_of_locks() {
+    let mut site = Site::new();
+    site.limit("a", Quota { locks: 3, ..Quota::default() });
+    (0..10).for_each(|n| site.send(A, acquire(&[b'a', b'/', n], 0)));
+    let answers = site.node.answers();
+    let granted: Vec<_> = answers.iter().filter(|it| it.code != BUSY).map(Answer::token).collect();
+    assert_eq!((granted.len(), site.status().quota_refusals.locks), (3, 7));
+    site.ask(B, acquire(b"b/lock", 0)).token();
+    assert_eq!(site.ask(A, acquire(b"a/more", 0)).code, BUSY);
+    site.ask(A, release(b"a/\0", granted[0])).token();
+    site.ask(A, acquire(b"a/more", 0)).token();
+    site.ask(A, SessionClose { session: [A; 16] }).token();
+    assert_eq!(site.machine().usage(PrincipalId(2)), Default::default());
+    site.machine().verify();
+}
+
+#[test]
+fn the_acquire_that_filled_the_quota_can_be_retried_and_repeated() {
+    let mut site = Site::new();
+    site.limit("a", Quota { locks: 2, ..Quota::default() });
+    let inner = encoded(acquire_in(b"a/leased", 0, 0));
+    let leased = site.ask(A, acquire_as(9, b"a/leased", &inner)).token();
+    let fence = site.ask(A, acquire(b"a/lock", 0)).token();
+    site.sequence -= 1;
+    assert_eq!(site.ask(A, acquire(b"a/lock", 0)).token(), fence, "a retry");
+    assert_eq!(site.ask(A, acquire(b"a/lock", 0)).token(), fence, "a reentrant acquire");
+    assert_eq!(site.ask(A, acquire_as(9, b"a/leased", &inner)).token(), leased, "a keyed retry");
+    assert_eq!(site.ask(A, acquire_as(10, b"a/leased", &inner)).code, BUSY);
+}
+
+#[test]
+fn waits_for_locks_and_messages_share_the_quota_of_waiters() {
+    let mut site = Site::new();
+    site.limit("a", Quota { waiters: 2, ..Quota::default() });
+    site.ask(ADMIN, acquire(b"a/lock", 0)).token();
+    let pop = |wait_ms| QueuePop { call: CALL, wait_ms, visibility_ms: 5000, name: b"a/queue" };
+    site.send(A, acquire(b"a/lock", 5000));
+    site.send(A, pop(5000));
+    assert_eq!(site.ask(A, pop(5000)).code, BUSY, "they count while in flight");
+    assert_eq!(site.ask(A, pop(5000)).code, BUSY, "and while they wait");
+    assert_eq!(site.ask(A, pop(0)).code, Some(Code::QueueEmpty));
+    site.send(A, QueuePush { call: CALL, priority: 0, name: b"a/queue", payload: b"" });
+    assert_eq!(site.node.codes(), [None, None]);
+    site.send(A, pop(5000));
+    assert_eq!((site.node.codes(), site.status().quota_refusals.waiters), (vec![], 2));
+    site.machine().verify();
+}

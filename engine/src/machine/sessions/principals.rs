@@ -1,0 +1,97 @@
+//! The principal of each session, and the locks and waits that each principal has in the shard.
+//!
+//! A leader uses both to admit or refuse a request before it proposes it. Applying an entry checks no right and no quota, so replicas
+//! with different copies of the policy stay equal. The counts are derived, and are in no snapshot.
+
+use super::{Ask, Ledger};
+use crate::ids::SessionId;
+use wire::auth::PrincipalId;
+
+/// What counts towards a principal's quota in one shard.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Usage {
+    /// Grants, and waits for a grant.
+    pub locks: u32,
+    /// Waiting calls of any kind.
+    pub waiters: u32,
+}
+
+impl Usage {
+    /// The usage of one grant.
+    pub(super) const GRANT: Usage = Usage { locks: 1, waiters: 0 };
+
+    /// The usage of one wait. An upgrade's lock is already counted as a grant.
+    pub(super) fn of_wait(ask: Ask) -> Usage {
+        Usage { locks: matches!(ask, Ask::Lock { .. }).into(), waiters: 1 }
+    }
+
+    /// Adds `other`.
+    pub fn add(&mut self, other: Usage) {
+        self.locks += other.locks;
+        self.waiters += other.waiters;
+    }
+
+    /// Subtracts `other`, which was added before.
+    pub fn subtract(&mut self, other: Usage) {
+        assert!(self.locks >= other.locks, "the locks were counted");
+        assert!(self.waiters >= other.waiters, "the waiters were counted");
+        self.locks -= other.locks;
+        self.waiters -= other.waiters;
+    }
+}
+
+impl Ledger {
+    /// The principal of the session or lease in a slot.
+    #[inline]
+    pub(in crate::machine) fn principal(&self, slot: u32) -> PrincipalId {
+        self.sessions.table[slot].principal
+    }
+
+    /// The principal of a session or lease that has not ended.
+    #[inline]
+    pub(in crate::machine) fn principal_of(&self, id: SessionId) -> Option<PrincipalId> {
+        let slot = self.sessions.find_recent(id).or_else(|| self.find_session(id))?;
+        Some(self.principal(slot))
+    }
+
+    /// Whether the id has a row, live or ended, that belongs to another principal.
+    pub(in crate::machine) fn is_foreign(&self, id: SessionId, principal: PrincipalId) -> bool {
+        let owner = self.sessions.table.find(&id).map(|slot| self.principal(slot));
+        owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
+    }
+
+    /// What a principal's sessions and leases have.
+    pub(in crate::machine) fn usage(&self, principal: PrincipalId) -> Usage {
+        self.usage.get(&principal).copied().unwrap_or_default()
+    }
+
+    #[inline(never)]
+    pub(super) fn add_usage(&mut self, principal: PrincipalId, usage: Usage) {
+        assert!(principal != PrincipalId::ANONYMOUS, "unowned sessions have no quota");
+        self.usage.entry(principal).or_default().add(usage);
+    }
+
+    #[inline(never)]
+    pub(super) fn subtract_usage(&mut self, principal: PrincipalId, usage: Usage) {
+        self.usage.get_mut(&principal).expect("it was added").subtract(usage);
+    }
+
+    /// Compares the counts with the rows.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(super) fn verify_usage(&self) {
+        let mut counted = alloc::collections::BTreeMap::<_, Usage>::new();
+        let rows = self.sessions.table.iter().map(|(_, row)| row);
+        for row in rows.filter(|row| row.principal != PrincipalId::ANONYMOUS) {
+            let owned = row.owned.all().into_iter();
+            let grants = owned.filter(|(_, thing)| matches!(thing, super::Owned::Grant(_)));
+            grants.for_each(|_| counted.entry(row.principal).or_default().add(Usage::GRANT));
+        }
+        for (_, waiter) in self.waiters.rows.iter() {
+            let principal = self.principal(waiter.wait.session);
+            counted.entry(principal).or_default().add(Usage::of_wait(waiter.wait.ask));
+        }
+        counted.remove(&PrincipalId::ANONYMOUS);
+        let kept = self.usage.iter().filter(|(_, usage)| **usage != Usage::default());
+        assert!(kept.eq(&counted), "each principal's locks and waits are counted");
+    }
+}

@@ -1,0 +1,335 @@
+//! The principals of an engine's connections, with their rights and rate quotas.
+//!
+//! A credential is authenticated when its connection opens, and again when the policy changes or the credential's time is up. Each
+//! connection refers to a [`Tenant`], which all connections of a principal share, so a request needs no search of the policy.
+//!
+//! # Invariants
+//!
+//! - The rights of an open connection never shrink: it is closed instead. So a request that was admitted, such as a watch, is
+//!   never answered beyond its caller's rights.
+//! - A tenant stays as long as the policy has its principal, so reconnecting does not refill its buckets.
+
+use super::rates::{Exceeded, Rates};
+use crate::ids::ConnId;
+use crate::mutant::{self, Mutant};
+use crate::status::AccessStatus;
+use crate::time::Time;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::auth::{ANONYMOUS, Credential, Denial, Policy, PrincipalId, Quota, Rights};
+use wire::message::{CacheRequest, LockRequest};
+use wire::request::Facts;
+use wire::{Code, Kind, Request};
+
+/// The position of a tenant in its engine.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct TenantId(u32);
+
+impl TenantId {
+    /// The tenant of all connections without a credential.
+    pub const ANONYMOUS: TenantId = TenantId(0);
+}
+
+/// The principal of a write, with the quotas that a shard enforces; 0 = unlimited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sender {
+    /// The principal.
+    pub principal: PrincipalId,
+    /// Its quota of locks.
+    pub locks_max: u32,
+    /// Its quota of waiting calls.
+    pub waiters_max: u32,
+}
+
+impl Sender {
+    /// A client without a credential, for which a shard checks nothing.
+    pub const ANONYMOUS: Sender =
+        Sender { principal: PrincipalId::ANONYMOUS, locks_max: 0, waiters_max: 0 };
+
+    /// Whether the client has a credential.
+    #[inline]
+    pub fn is_authenticated(&self) -> bool {
+        self.principal != PrincipalId::ANONYMOUS
+    }
+}
+
+/// A principal that has connected to this engine.
+pub struct Tenant {
+    /// Its number.
+    pub principal: PrincipalId,
+    /// Its name.
+    pub name: String,
+    /// Its permissions.
+    pub rights: Rights,
+    quota: Quota,
+    rates: Rates,
+    /// Its open connections, except those of gateways.
+    connections: u32,
+}
+
+/// An open connection with a credential.
+struct Login {
+    credential: Credential,
+    tenant: TenantId,
+    expires_unix_ms: u64,
+}
+
+/// A connection that must be closed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Lapsed {
+    /// The connection.
+    pub conn: ConnId,
+    /// Why its credential is no longer valid. `None`: it is valid, but its rights have shrunk.
+    pub code: Option<Code>,
+}
+
+/// The tenants and logins of an engine.
+pub struct Access {
+    tenants: Vec<Tenant>,
+    by_principal: BTreeMap<PrincipalId, TenantId>,
+    /// The positions of removed principals.
+    vacant: Vec<TenantId>,
+    logins: BTreeMap<ConnId, Login>,
+    /// No login expires before this time, in milliseconds since the Unix epoch.
+    expiry_unix_ms: u64,
+    /// The counters of refusals.
+    pub counts: AccessStatus,
+}
+
+impl Default for Access {
+    fn default() -> Access {
+        Access {
+            tenants: alloc::vec![Tenant::new(&Policy::default(), PrincipalId::ANONYMOUS)],
+            by_principal: BTreeMap::new(),
+            vacant: Vec::new(),
+            logins: BTreeMap::new(),
+            expiry_unix_ms: u64::MAX,
+            counts: AccessStatus::default(),
+        }
+    }
+}
+
+impl Tenant {
+    fn new(policy: &Policy, principal: PrincipalId) -> Tenant {
+        let (rights, quota) = (policy.rights(principal), policy.quota(principal));
+        let name = policy.name_of(principal).unwrap_or(ANONYMOUS).into();
+        Tenant { principal, name, rights, quota, rates: Rates::new(&quota), connections: 0 }
+    }
+
+    /// Takes over its part of a new policy. Returns whether it has lost a right.
+    fn update(&mut self, policy: &Policy) -> bool {
+        let (rights, quota) = (policy.rights(self.principal), policy.quota(self.principal));
+        if quota != self.quota {
+            (self.quota, self.rates) = (quota, Rates::new(&quota));
+        }
+        let has_shrunk = !rights.include(&self.rights);
+        if has_shrunk && keeps_lost_rights(self.connections) {
+            return false;
+        }
+        self.rights = rights;
+        has_shrunk
+    }
+
+    /// What a shard needs to know of the principal.
+    #[inline]
+    pub fn sender(&self) -> Sender {
+        let Quota { locks, waiters, .. } = self.quota;
+        Sender { principal: self.principal, locks_max: locks, waiters_max: waiters }
+    }
+
+    /// Checks a request, and all that it encloses, against the principal's rights.
+    ///
+    /// # Errors
+    /// The first requirement that is not met.
+    #[inline]
+    pub fn check<'a>(&self, request: &Request<'a>) -> Result<(), Denial<'a>> {
+        match request {
+            Request::Cache(CacheRequest::CacheBatch(_)) if skips_batches() => Ok(()),
+            Request::Lock(LockRequest::LockGuarded(it)) if skips_guards() => {
+                Request::read(Kind(it.kind), it.request).map_or(Ok(()), |it| self.rights.check(&it))
+            }
+            _ => self.rights.check(request),
+        }
+    }
+}
+
+impl Access {
+    /// The tenant at a position.
+    #[inline]
+    pub fn tenant(&self, id: TenantId) -> &Tenant {
+        &self.tenants[id.0 as usize]
+    }
+
+    /// The time at which a connection's credential expires, in milliseconds since the Unix epoch; [`u64::MAX`] = never.
+    pub fn expiry_of(&self, conn: ConnId) -> u64 {
+        self.logins.get(&conn).map_or(u64::MAX, |login| login.expires_unix_ms)
+    }
+
+    /// The number of open connections with a credential.
+    pub fn logins(&self) -> u32 {
+        u32::try_from(self.logins.len()).expect("connections are numbered by a u32")
+    }
+
+    /// Authenticates a new connection.
+    ///
+    /// # Errors
+    /// The reason why the credential is not valid, or [`Code::Busy`] at the quota of connections.
+    pub(super) fn log_in(
+        &mut self,
+        conn: ConnId,
+        credential: &Credential,
+        policy: &Policy,
+        unix_ms: u64,
+    ) -> Result<TenantId, Code> {
+        let (principal, expires_unix_ms) = policy.authenticate(credential, unix_ms)?;
+        if principal == PrincipalId::ANONYMOUS {
+            return Ok(TenantId::ANONYMOUS);
+        }
+        let id = self.find_or_add(policy, principal);
+        let tenant = &mut self.tenants[id.0 as usize];
+        if is_counted(credential) {
+            if (1..=tenant.connections).contains(&tenant.quota.connections) {
+                return Err(Code::Busy);
+            }
+            tenant.connections += 1;
+        }
+        self.expiry_unix_ms = self.expiry_unix_ms.min(expires_unix_ms);
+        let login = Login { credential: credential.clone(), tenant: id, expires_unix_ms };
+        assert!(self.logins.insert(conn, login).is_none(), "a connection logs in once");
+        Ok(id)
+    }
+
+    fn find_or_add(&mut self, policy: &Policy, principal: PrincipalId) -> TenantId {
+        *self.by_principal.entry(principal).or_insert_with(|| {
+            let tenant = Tenant::new(policy, principal);
+            if let Some(id) = self.vacant.pop() {
+                self.tenants[id.0 as usize] = tenant;
+                return id;
+            }
+            self.tenants.push(tenant);
+            TenantId(u32::try_from(self.tenants.len() - 1).expect("a policy is limited"))
+        })
+    }
+
+    /// Forgets a closed connection.
+    pub(super) fn log_out(&mut self, conn: ConnId) {
+        if let Some(login) = self.logins.remove(&conn).filter(|it| is_counted(&it.credential)) {
+            self.tenants[login.tenant.0 as usize].connections -= 1;
+        }
+    }
+
+    /// Charges a request to a tenant's rates. Returns whether its reply must be charged too.
+    ///
+    /// # Errors
+    /// The rate that is used up.
+    #[inline]
+    pub fn admit(
+        &mut self,
+        now: Time,
+        id: TenantId,
+        facts: &Facts,
+        bytes: u32,
+    ) -> Result<bool, Exceeded> {
+        let payer = self.payer(id);
+        let rates = &mut self.tenants[payer].rates;
+        if rates.is_limited() { rates.admit(now, facts, bytes) } else { Ok(false) }
+    }
+
+    /// Each principal has its own buckets.
+    #[inline]
+    fn payer(&self, id: TenantId) -> usize {
+        let limited = || self.tenants.iter().position(|it| it.rates.is_limited());
+        mutant::on(Mutant::QuotaShared).then(limited).flatten().unwrap_or(id.0 as usize)
+    }
+
+    /// Charges a reply to a tenant's rate of bytes.
+    pub(super) fn on_reply(&mut self, now: Time, id: TenantId, bytes: usize) {
+        self.tenants[id.0 as usize].rates.on_reply(now, bytes);
+    }
+
+    /// Applies a new policy. The caller must close the returned connections before any other one opens.
+    pub fn on_policy(&mut self, policy: &Policy, unix_ms: u64) -> Vec<Lapsed> {
+        // Each credential is looked up in its own principal, because there may be thousands of both.
+        let mut parts = BTreeMap::new();
+        for (principal, id) in &self.by_principal {
+            let part = part_of(policy, *principal);
+            parts.insert(*id, (self.tenants[id.0 as usize].update(policy), part));
+        }
+        let mut lapsed = Vec::new();
+        for (&conn, login) in &mut self.logins {
+            let (has_shrunk, part) = &parts[&login.tenant];
+            match part.authenticate(&login.credential, unix_ms) {
+                Ok(_) if *has_shrunk => lapsed.push(Lapsed { conn, code: None }),
+                Ok((_, expires_unix_ms)) => login.expires_unix_ms = expires_unix_ms,
+                Err(code) if is_overlooked(code) && !has_shrunk => {}
+                Err(code) => lapsed.push(Lapsed { conn, code: Some(code) }),
+            }
+            self.expiry_unix_ms = self.expiry_unix_ms.min(login.expires_unix_ms);
+        }
+        self.by_principal.retain(|principal, id| {
+            let stays = parts[id].1.name_of(*principal).is_some() || has_stray_logins();
+            self.vacant.extend((!stays).then_some(*id));
+            stays
+        });
+        lapsed
+    }
+
+    /// Returns the connections whose credentials have expired. The caller must close them.
+    pub fn expired(&mut self, unix_ms: u64) -> Vec<Lapsed> {
+        if unix_ms < self.expiry_unix_ms || is_overlooked(Code::CredentialExpired) {
+            return Vec::new();
+        }
+        let times = self.logins.values().map(|login| login.expires_unix_ms);
+        self.expiry_unix_ms = times.filter(|at| *at > unix_ms).min().unwrap_or(u64::MAX);
+        let expired = self.logins.iter().filter(|(_, login)| login.expires_unix_ms <= unix_ms);
+        expired.map(|(&conn, _)| Lapsed { conn, code: Some(Code::CredentialExpired) }).collect()
+    }
+}
+
+/// A policy that authenticates only the credentials of one principal.
+fn part_of(policy: &Policy, principal: PrincipalId) -> Policy {
+    let mut part = Policy::default();
+    part.principals.extend(policy.principal(principal).cloned());
+    if principal == PrincipalId::ADMIN {
+        part.revoked_initial.clone_from(&policy.revoked_initial);
+    }
+    part
+}
+
+/// A gateway applies the quota of connections to its HTTP clients instead.
+fn is_counted(credential: &Credential) -> bool {
+    !matches!(credential, Credential::Delegated(_))
+}
+
+// ---- The rules, in each of which a bug may be planted ----
+
+/// A connection ends with its credential.
+fn is_overlooked(code: Code) -> bool {
+    match code {
+        Code::CredentialExpired => mutant::on(Mutant::AuthExpiryIgnored),
+        _ => mutant::on(Mutant::AuthRevocationIgnored),
+    }
+}
+
+/// No connection outlasts its principal.
+fn has_stray_logins() -> bool {
+    mutant::on(Mutant::AuthRevocationIgnored)
+}
+
+/// Lost rights are lost on open connections too.
+fn keeps_lost_rights(connections: u32) -> bool {
+    connections > 0 && mutant::on(Mutant::AuthShrinkIgnored)
+}
+
+/// Each write of a batch needs its right.
+#[inline]
+fn skips_batches() -> bool {
+    mutant::on(Mutant::AuthBatchUnchecked)
+}
+
+/// A guarded write needs the right to use its lock.
+#[inline]
+fn skips_guards() -> bool {
+    mutant::on(Mutant::AuthGuardUnchecked)
+}

@@ -1,0 +1,145 @@
+//! Removes the names that a principal may not see from listings and reports.
+//!
+//! The state machine knows no rights, so its encoded reply is filtered. Cursors are kept: a page may become short or empty, as
+//! with a prefix, and the listing still advances.
+
+use crate::machine::ReadAsk;
+use crate::mutant::{self, Mutant};
+use alloc::borrow::Cow;
+use alloc::vec::Vec;
+use wire::auth::rules::{CACHE_READ, CACHE_VISIBLE, LOCK_LISTED, LOCK_VISIBLE, QUEUE_VISIBLE};
+use wire::auth::{Need, Rights, Scope, Verbs};
+use wire::cache::{self, namespaces};
+use wire::detail::Member;
+use wire::locks::history::{Deadlock, Rows};
+use wire::message::{
+    CacheChanges, CacheList, CacheNamespaces, CacheNeverEvicting, CachePolicies, CacheRows,
+    CacheWatch, LockJournal, LockList, LockListOwned, LockPast, LockRows, QueueList, QueueRows,
+};
+use wire::queues::{QueueState, Row};
+use wire::{Detail, Kind, WireError, locks};
+
+/// The body of the reply to `ask`, as a principal with these rights may see it.
+pub fn reply(rights: &Rights, ask: ReadAsk<'_>, body: Vec<u8>) -> Vec<u8> {
+    match listed_by(ask.kind).filter(|verbs| !rights.allows_all(*verbs) && is_applied()) {
+        None => body,
+        Some(verbs) => Filter { rights, verbs }
+            .reply(ask.kind, &body)
+            .expect("the state machine has just encoded it"),
+    }
+}
+
+/// A deadlock error's detail, with the members blanked whose locks the principal may not see. Other details name nothing.
+pub fn detail<'a>(rights: &Rights, detail: &Detail<'a>) -> Option<Detail<'a>> {
+    Filter { rights, verbs: LOCK_VISIBLE }.cycle(detail).filter(|_| is_applied())
+}
+
+/// The verbs that make a row visible, if the request's reply lists names.
+fn listed_by(kind: Kind) -> Option<Verbs> {
+    Some(match kind {
+        LockList::KIND | LockJournal::KIND => LOCK_LISTED,
+        LockListOwned::KIND => LOCK_VISIBLE,
+        QueueList::KIND => QUEUE_VISIBLE,
+        CacheList::KIND | CacheWatch::KIND => CACHE_READ,
+        CacheNamespaces::KIND | CacheNeverEvicting::KIND => CACHE_VISIBLE,
+        _ => return None,
+    })
+}
+
+struct Filter<'a> {
+    rights: &'a Rights,
+    verbs: Verbs,
+}
+
+impl Filter<'_> {
+    fn shows(&self, name: &[u8]) -> bool {
+        self.rights.allows(self.verbs, name)
+    }
+
+    /// A namespace is visible if any name in it is.
+    fn shows_namespace(&self, name: &[u8]) -> bool {
+        self.rights.meets(Need { verbs: self.verbs, scope: Scope::Listing(&[name, b"/"].concat()) })
+    }
+
+    fn reply(&self, asked: Kind, body: &[u8]) -> Result<Vec<u8>, WireError> {
+        let (mut out, mut kept) = (Vec::new(), Vec::new());
+        let rows = &mut kept;
+        match asked {
+            LockList::KIND | LockListOwned::KIND => {
+                let page = LockRows::decode(body)?;
+                let all = locks::read_rows(page.rows)?;
+                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+                LockRows { rows, ..page }.encode(&mut out);
+            }
+            LockJournal::KIND => {
+                let past = LockPast::decode(body)?;
+                self.history(Rows::read(past.told, past.rows)?, rows);
+                LockPast { rows, ..past }.encode(&mut out);
+            }
+            QueueList::KIND => {
+                let page = QueueRows::decode(body)?;
+                let all = QueueState::each(page.rows).collect::<Result<Vec<_>, _>>()?;
+                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+                QueueRows { rows, ..page }.encode(&mut out);
+            }
+            CacheList::KIND => {
+                let page = CacheRows::decode(body)?;
+                let all = cache::read_rows(page.rows)?;
+                all.iter().filter(|it| self.shows(it.key)).for_each(|it| it.write(rows));
+                CacheRows { rows, ..page }.encode(&mut out);
+            }
+            CacheWatch::KIND => {
+                let page = CacheChanges::decode(body)?;
+                let all = cache::read_changes(page.rows)?;
+                all.iter().filter(|it| self.shows(it.key)).for_each(|it| it.write(rows));
+                CacheChanges { rows, ..page }.encode(&mut out);
+            }
+            CacheNamespaces::KIND | CacheNeverEvicting::KIND => {
+                let all = namespaces::read_rows(CachePolicies::decode(body)?.rows)?;
+                all.iter().filter(|it| self.shows_namespace(it.name)).for_each(|it| it.write(rows));
+                CachePolicies { rows }.encode(&mut out);
+            }
+            _ => unreachable!("only listings are filtered"),
+        }
+        assert!(out.len() <= body.len(), "filtering adds nothing");
+        Ok(out)
+    }
+
+    fn history(&self, all: Rows<'_>, rows: &mut Vec<u8>) {
+        match all {
+            // The request named the lock, and was checked for it.
+            Rows::Stays(all) => all.iter().for_each(|it| it.write(rows)),
+            // A truncated name is shown only if every name that starts with it would be.
+            Rows::Busy(all) => {
+                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+            }
+            Rows::Forced(all) => {
+                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+            }
+            Rows::Broken(all) => {
+                for Deadlock { ended_ms, circle } in all {
+                    if let Some(circle) = self.cycle(&circle).filter(has_named_member) {
+                        Deadlock { ended_ms, circle }.write(rows);
+                    }
+                }
+            }
+        }
+    }
+
+    fn cycle<'a>(&self, detail: &Detail<'a>) -> Option<Detail<'a>> {
+        let Detail::Circle { length, members } = detail else { return None };
+        let shown = |member: &Member<'a>| match self.shows(&member.lock) {
+            true => member.clone(),
+            false => Member { owner: 0, transaction: 0, lock: Cow::Borrowed(&[]) },
+        };
+        Some(Detail::Circle { length: *length, members: members.iter().map(shown).collect() })
+    }
+}
+
+fn has_named_member(cycle: &Detail<'_>) -> bool {
+    matches!(cycle, Detail::Circle { members, .. } if members.iter().any(|it| !it.lock.is_empty()))
+}
+
+fn is_applied() -> bool {
+    !mutant::on(Mutant::AuthListingUnfiltered)
+}

@@ -1,0 +1,180 @@
+//! A principal's quotas of requests and bytes a second, at one engine.
+//!
+//! Each quota is a token bucket that holds 1 s of its rate. A request is admitted while the bucket is not empty, and may leave it
+//! in debt. So a request or reply that is larger than the bucket passes, and the average still holds.
+//!
+//! A principal at its quota must keep its locks, and be able to give them back. So a heartbeat is never refused, and requests that
+//! release or renew something have a bucket of their own.
+
+use crate::limits::{QUOTA_RESERVE_FACTOR, QUOTA_RESERVE_REQUESTS, QUOTA_RETRY_MS_MAX};
+use crate::mutant::{self, Mutant};
+use crate::time::Time;
+use wire::Kind;
+use wire::auth::Quota;
+use wire::message::{
+    CacheAnnounce, CacheFollow, CacheWriteBack, Heartbeat, LockHandOver, OwnerRenew, PushesRead,
+    Topology,
+};
+use wire::request::Facts;
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// The binary places of a bucket's price, so that a byte can cost less than 1 ns.
+const PRICE_BITS: u32 = 16;
+
+/// The rate that refused a request, and the time until it would admit one, in milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exceeded {
+    /// The quota of requests.
+    Requests(u32),
+    /// The quota of bytes.
+    Bytes(u32),
+}
+
+/// The buckets of one principal.
+#[derive(Default)]
+pub(super) struct Rates {
+    requests: Bucket,
+    reserve: Bucket,
+    bytes: Bucket,
+}
+
+/// A token bucket, stored as the time at which it is full again. The default is unlimited.
+#[derive(Default)]
+struct Bucket {
+    full_at_ns: u64,
+    /// The time in which one token comes back, in nanoseconds with [`PRICE_BITS`] binary places.
+    price: u64,
+}
+
+impl Bucket {
+    fn new(per_second: u64) -> Bucket {
+        let price =
+            if per_second == 0 { 0 } else { (SECOND_NS << PRICE_BITS).div_ceil(per_second) };
+        Bucket { full_at_ns: 0, price }
+    }
+
+    /// If the bucket is empty, the error is the time until it has a token, in milliseconds.
+    #[inline]
+    fn check(&self, now: Time) -> Result<(), u32> {
+        match self.full_at_ns.checked_sub(now.0 + SECOND_NS) {
+            None => Ok(()),
+            Some(debt_ns) => Err((debt_ns / 1_000_000 + 1).min(QUOTA_RETRY_MS_MAX.into()) as u32),
+        }
+    }
+
+    #[inline]
+    fn take(&mut self, now: Time, tokens: u64) {
+        let cost_ns = tokens.saturating_mul(self.price).div_ceil(1 << PRICE_BITS);
+        self.full_at_ns = self.full_at_ns.max(now.0).saturating_add(cost_ns);
+    }
+}
+
+impl Rates {
+    /// Full buckets.
+    pub(super) fn new(quota: &Quota) -> Rates {
+        let requests = u64::from(quota.requests_per_second);
+        let reserve = requests * QUOTA_RESERVE_FACTOR + QUOTA_RESERVE_REQUESTS;
+        Rates {
+            requests: Bucket::new(requests),
+            reserve: Bucket::new(if requests == 0 { 0 } else { reserve }),
+            bytes: Bucket::new(quota.bytes_per_second),
+        }
+    }
+
+    /// Whether any rate is limited.
+    #[inline]
+    pub(super) fn is_limited(&self) -> bool {
+        self.requests.price | self.bytes.price != 0 && are_enforced()
+    }
+
+    /// Charges a request of this size. Returns whether its reply must be charged too. A refused request costs nothing.
+    #[inline]
+    pub(super) fn admit(&mut self, now: Time, facts: &Facts, bytes: u32) -> Result<bool, Exceeded> {
+        if !is_reserved(facts) {
+            self.requests.check(now).map_err(Exceeded::Requests)?;
+            self.bytes.check(now).map_err(Exceeded::Bytes)?;
+            self.requests.take(now, 1);
+        } else if facts.kind() == Heartbeat::KIND {
+            return Ok(false);
+        } else {
+            self.reserve.check(now).map_err(Exceeded::Requests)?;
+            self.reserve.take(now, 1);
+        }
+        let counts_bytes = self.bytes.price > 0;
+        if counts_bytes {
+            self.bytes.take(now, bytes.into());
+        }
+        Ok(counts_bytes)
+    }
+
+    /// Charges a reply of this size.
+    pub(super) fn on_reply(&mut self, now: Time, bytes: usize) {
+        self.bytes.take(now, bytes as u64);
+    }
+}
+
+/// Whether a request releases or renews something, or finds the leader for that. Other principals may be waiting for it.
+#[inline]
+fn is_reserved(facts: &Facts) -> bool {
+    (facts.gives_back || renews(facts.kind())) && !mutant::on(Mutant::QuotaStarvesReleases)
+}
+
+#[inline]
+fn renews(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Heartbeat::KIND
+            | OwnerRenew::KIND
+            | LockHandOver::KIND
+            | CacheFollow::KIND
+            | CacheAnnounce::KIND
+            | CacheWriteBack::KIND
+            | Topology::KIND
+            | PushesRead::KIND
+    )
+}
+
+fn are_enforced() -> bool {
+    !mutant::on(Mutant::QuotaRateIgnored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::message::{CacheGet, LockRelease};
+
+    const START: Time = Time(7 * SECOND_NS);
+
+    fn burst(rates: &mut Rates, now: Time, facts: &Facts) -> usize {
+        (0..10_000).take_while(|_| rates.admit(now, facts, 100).is_ok()).count()
+    }
+
+    #[test]
+    fn a_burst_is_one_second_of_the_rate_however_long_the_principal_was_idle() {
+        for rate in [1, 3, 7, 1000] {
+            let mut rates = Rates::new(&Quota { requests_per_second: rate, ..Quota::default() });
+            for now in [START, Time(100 * SECOND_NS)] {
+                assert_eq!(burst(&mut rates, now, CacheGet::FACTS), rate as usize);
+            }
+        }
+    }
+
+    #[test]
+    fn releases_are_bounded_by_their_own_bucket_and_heartbeats_by_none() {
+        let mut rates = Rates::new(&Quota { requests_per_second: 10, ..Quota::default() });
+        assert_eq!(burst(&mut rates, START, CacheGet::FACTS), 10);
+        assert_eq!(burst(&mut rates, START, LockRelease::FACTS), 1040);
+        assert_eq!(burst(&mut rates, START, Heartbeat::FACTS), 10_000);
+    }
+
+    #[test]
+    fn a_reply_that_is_larger_than_the_bucket_is_paid_off_before_the_next_request() {
+        let mut rates = Rates::new(&Quota { bytes_per_second: 1000, ..Quota::default() });
+        assert_eq!(rates.admit(START, CacheGet::FACTS, 100), Ok(true));
+        rates.on_reply(START, 3000);
+        let mut after = |ms: u64| rates.admit(Time(START.0 + ms * 1_000_000), CacheGet::FACTS, 100);
+        assert_eq!(after(0), Err(Exceeded::Bytes(QUOTA_RETRY_MS_MAX)));
+        assert_eq!(after(2000), Err(Exceeded::Bytes(101)));
+        assert_eq!(after(2101), Ok(true));
+    }
+}

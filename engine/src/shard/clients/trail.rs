@@ -1,0 +1,70 @@
+//! The audit events of an engine, until the end of the loop iteration hands them out.
+//!
+//! An administrative request is noted when it arrives at the leader, and reported with the outcome of its reply. Denials are
+//! sampled, because any client can cause them at will: the events and their `skipped` counts add up to all denials.
+
+use super::caller::Caller;
+use crate::audit::{Event, Outcome};
+use crate::ids::ConnId;
+use crate::limits::AUDIT_DENIALS_PER_SECOND_MAX;
+use crate::time::{Duration, Time};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use wire::Code;
+
+/// The events that are ready, and the requests that await their outcome.
+#[derive(Default)]
+pub struct Trail {
+    ready: Vec<Event>,
+    unanswered: BTreeMap<(ConnId, u64), Event>,
+    /// The end of the current second of sampling, and the number of denials reported in it.
+    window: Option<(Time, u32)>,
+    /// The latest denial that was left out. Its `skipped` counts the earlier ones.
+    left_out: Option<Event>,
+}
+
+impl Trail {
+    /// Notes a request. False if its connection has an unanswered one with the same id, whose outcome it could be mistaken for.
+    pub fn begin(&mut self, caller: Caller, event: Event) -> bool {
+        let key = (caller.conn, caller.request);
+        !self.unanswered.contains_key(&key) && self.unanswered.insert(key, event).is_none()
+    }
+
+    /// Reports a noted request with its reply. One that did nothing and will be sent again is not reported.
+    pub fn end(&mut self, caller: Caller, refusal: Option<Code>) {
+        let Some(event) = self.unanswered.remove(&(caller.conn, caller.request)) else { return };
+        let outcome = match refusal {
+            None => Outcome::Done,
+            Some(Code::Busy | Code::NotLeader) => return,
+            Some(Code::Unavailable) => Outcome::Unknown,
+            Some(code) => Outcome::Failed(code),
+        };
+        self.ready.push(Event { outcome, ..event });
+    }
+
+    /// Reports a denial, unless this second has had its share.
+    pub fn deny(&mut self, now: Time, event: Event) {
+        assert!(matches!(event.outcome, Outcome::Denied(_)), "only denials are sampled");
+        let skipped = self.left_out.take().map_or(0, |earlier| earlier.skipped + 1);
+        self.left_out = Some(Event { skipped, ..event });
+        self.flush(now);
+    }
+
+    /// Reports the latest denial that was left out, if the sampling allows it by now.
+    pub fn flush(&mut self, now: Time) {
+        let current = self.window.filter(|(ends_at, _)| now < *ends_at);
+        let (ends_at, reported) = current.unwrap_or((now + Duration::from_secs(1), 0));
+        if let Some(event) = self.left_out.take_if(|_| reported < AUDIT_DENIALS_PER_SECOND_MAX) {
+            self.window = Some((ends_at, reported + 1));
+            self.ready.push(event);
+        }
+    }
+
+    /// Moves the events that are ready to `out`.
+    #[inline]
+    pub fn drain_into(&mut self, out: &mut Vec<Event>) {
+        if !self.ready.is_empty() {
+            out.append(&mut self.ready);
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! The checks of an authenticated write that need a shard's state: session ownership, and the quotas of locks and waiters.
+//!
+//! A write is checked before it is proposed, but is applied after all entries that are in the log by then. So the leader also
+//! counts those entries. Otherwise:
+//!
+//! 1. Principal A opens session S. The entry is proposed, and not applied yet.
+//! 2. Principal B sends a call in S. The state has no S, so nothing forbids it.
+//! 3. Both entries are applied, and B's call acts in A's session.
+//!
+//! An entry that may create a session or a lease therefore *claims* its id until it is applied. A new leader rebuilds the claims
+//! from its log. An id that neither the state nor a claim knows is let through, and the state machine answers for it. So the check
+//! never reports a live session as unknown.
+
+use super::base::stage::Proposal;
+use crate::ids::{Index, SessionId};
+use crate::machine::{Machine, Usage};
+use crate::mutant::{self, Mutant};
+use crate::shard::clients::access::Sender;
+use crate::shard::clients::responder::Limit;
+use crate::shard::replica::Replica;
+use crate::shard::replica::state::State;
+use alloc::collections::{BTreeMap, VecDeque};
+use wire::auth::PrincipalId;
+use wire::message::{
+    CacheBatch, CacheOnce, CacheRequest, LockGuarded, LockRequest, QueueAck, QueueNack,
+    QueueRequest, QueueSettleAs, SessionOpenFor, SessionRequest,
+};
+use wire::{Kind, Request, batch};
+
+/// The reason why a write is not proposed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// It names another principal's session, lease or delivery.
+    Foreign,
+    /// It names an id that another principal has claimed. The state will soon decide.
+    Claimed,
+    /// It would exceed a quota.
+    Quota(Limit),
+}
+
+/// The effects on principals of the entries that are not applied yet.
+#[derive(Default)]
+pub struct Principals {
+    /// In the order of the log. Applied ones are dropped by the next check.
+    pending: VecDeque<Pending>,
+    /// The last claim of each id.
+    claims: BTreeMap<SessionId, (PrincipalId, Index)>,
+    /// The most that the pending entries may add to each principal's usage.
+    in_flight: BTreeMap<PrincipalId, Usage>,
+}
+
+struct Pending {
+    index: Index,
+    principal: PrincipalId,
+    claim: Option<SessionId>,
+    usage: Usage,
+}
+
+impl Principals {
+    /// The state of a new leader, whose log may end with entries of earlier leaders that are not applied yet.
+    pub fn new(replica: &Replica) -> Principals {
+        let mut principals = Principals::default();
+        let State::Data(machine) = &replica.state else { return principals };
+        let (log, last) = (replica.raft.log(), replica.raft.last_index());
+        assert!(replica.applied <= last, "the log reaches the applied state");
+        let entries = (replica.applied.0 + 1..=last.0).filter_map(|at| log.entry(Index(at)));
+        for entry in entries.filter(|entry| may_add(entry.header.kind)) {
+            let Ok(request) = Request::view(entry.header.kind, entry.payload) else { continue };
+            let principal = match request {
+                Request::Session(SessionRequest::SessionOpenFor(it)) => {
+                    Some(PrincipalId(it.principal))
+                }
+                _ => request.call().map(|call| SessionId(call.session)).and_then(|session| {
+                    principals.claimant(session).or_else(|| machine.principal_of(session))
+                }),
+            };
+            if let Some(principal) = principal.filter(|it| *it != PrincipalId::ANONYMOUS) {
+                let (claim, usage) = (claim_of(&request), usage_of(&request));
+                principals.note(Pending { index: entry.header.index, principal, claim, usage });
+            }
+        }
+        principals
+    }
+
+    /// Checks an authenticated write to a data shard, as if it were to be proposed now.
+    ///
+    /// # Errors
+    /// The reason why it must not be proposed.
+    #[inline]
+    pub fn check(
+        &mut self,
+        replica: &Replica,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> Result<(), Refusal> {
+        if !self.pending.is_empty() {
+            self.forget_applied(replica.applied);
+        }
+        let (machine, sender) = (replica.state.lines(), &proposal.sender);
+        if checks_sessions() {
+            self.check_session(machine, proposal.call.session, sender.principal)?;
+        }
+        if let Some(owner) = owner_of(request).filter(|_| checks_owners()) {
+            self.check_session(machine, SessionId(owner), sender.principal)?;
+        }
+        if may_settle(proposal.kind) && settles_foreign(machine, request, sender.principal) {
+            return Err(Refusal::Foreign);
+        }
+        if is_limited(sender) { self.check_quotas(machine, sender, request) } else { Ok(()) }
+    }
+
+    #[inline]
+    fn check_session(
+        &self,
+        machine: &Machine,
+        id: SessionId,
+        principal: PrincipalId,
+    ) -> Result<(), Refusal> {
+        match self.claimant(id) {
+            Some(claimant) if claimant == principal => Ok(()),
+            Some(_) => Err(Refusal::Claimed),
+            None if is_other(machine.principal_of(id), principal) => Err(Refusal::Foreign),
+            None => Ok(()),
+        }
+    }
+
+    fn check_quotas(
+        &self,
+        machine: &Machine,
+        sender: &Sender,
+        request: &Request<'_>,
+    ) -> Result<(), Refusal> {
+        let wanted = usage_of(request);
+        if wanted == Usage::default() {
+            return Ok(());
+        }
+        let mut used = machine.usage(sender.principal);
+        let in_flight = self.in_flight.get(&sender.principal).filter(|_| counts_in_flight());
+        used.add(in_flight.copied().unwrap_or_default());
+        let limit = if wanted.locks > 0 && (1..=used.locks).contains(&sender.locks_max) {
+            Limit::Locks
+        } else if wanted.waiters > 0 && (1..=used.waiters).contains(&sender.waiters_max) {
+            Limit::Waiters
+        } else {
+            return Ok(());
+        };
+        if machine.adds_nothing(request) { Ok(()) } else { Err(Refusal::Quota(limit)) }
+    }
+
+    /// Notes an authenticated write that was proposed at `index`.
+    #[inline]
+    pub fn on_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
+        let claim = claim_of(request);
+        let usage = if is_limited(sender) { usage_of(request) } else { Usage::default() };
+        if claim.is_some() || usage != Usage::default() {
+            self.note(Pending { index, principal: sender.principal, claim, usage });
+        }
+    }
+
+    fn note(&mut self, pending: Pending) {
+        let Pending { index, principal, claim, usage } = pending;
+        assert!(principal != PrincipalId::ANONYMOUS, "an anonymous client claims nothing");
+        assert!(self.pending.back().is_none_or(|last| last.index < index), "the log is in order");
+        self.claims.extend(claim.map(|id| (id, (principal, index))));
+        self.in_flight.entry(principal).or_default().add(usage);
+        self.pending.push_back(pending);
+    }
+
+    fn forget_applied(&mut self, applied: Index) {
+        while let Some(first) = self.pending.front().filter(|first| first.index <= applied) {
+            let Pending { index, principal, claim, usage } = *first;
+            if let Some(id) = claim.filter(|id| self.claims[id].1 == index) {
+                self.claims.remove(&id);
+            }
+            self.in_flight.get_mut(&principal).expect("it was noted").subtract(usage);
+            self.pending.pop_front();
+        }
+        assert!(self.claims.len() <= self.pending.len(), "each claim has its entry");
+    }
+
+    #[inline]
+    fn claimant(&self, id: SessionId) -> Option<PrincipalId> {
+        if self.claims.is_empty() || mutant::on(Mutant::AuthPendingOpenUnchecked) {
+            return None;
+        }
+        self.claims.get(&id).map(|(principal, _)| *principal)
+    }
+}
+
+#[inline]
+fn is_limited(sender: &Sender) -> bool {
+    sender.locks_max | sender.waiters_max != 0
+}
+
+#[inline]
+fn is_other(owner: Option<PrincipalId>, principal: PrincipalId) -> bool {
+    owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
+}
+
+/// Whether an entry of this kind may have a claim or a usage.
+fn may_add(kind: Kind) -> bool {
+    matches!(kind, SessionOpenFor::KIND | QueueSettleAs::KIND)
+        || Request::facts_of(kind).is_some_and(|facts| facts.grants)
+}
+
+/// The session or lease that a write names beside its own session.
+#[inline]
+fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
+    match request {
+        Request::Session(SessionRequest::OwnerRenew(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockResume(it)) => Some(it.from),
+        Request::Lock(LockRequest::LockAcquireAs(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockConvertAs(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockReleaseAs(it)) => Some(it.owner),
+        Request::Queue(QueueRequest::QueueReceiveAs(it)) => Some(it.owner),
+        Request::Queue(QueueRequest::QueueSettleAs(it)) => Some(it.owner),
+        _ => None,
+    }
+}
+
+/// The session or lease that a write may create. A lease that exists now may be gone when the write is applied.
+#[inline]
+fn claim_of(request: &Request<'_>) -> Option<SessionId> {
+    let id = match request {
+        Request::Session(SessionRequest::SessionOpenFor(it)) => it.session,
+        Request::Lock(LockRequest::LockAcquireAs(it)) if it.ttl_ms > 0 => it.owner,
+        Request::Queue(QueueRequest::QueueReceiveAs(it)) if it.leases > 0 => it.owner,
+        Request::Queue(QueueRequest::QueueSettleAs(it)) if it.leases > 0 => it.owner,
+        _ => return None,
+    };
+    Some(SessionId(id))
+}
+
+/// The most that a write adds to its principal's usage.
+fn usage_of(request: &Request<'_>) -> Usage {
+    use LockRequest::{LockAcquire, LockAcquireAs, LockAcquireFor, LockAcquireIn};
+    let (acquires, keeps_place) = match request {
+        Request::Lock(LockAcquire(_) | LockAcquireIn(_) | LockAcquireFor(_)) => (true, false),
+        Request::Lock(LockAcquireAs(it)) => (true, it.keep_ms > 0),
+        _ => (false, false),
+    };
+    Usage { locks: acquires.into(), waiters: (keeps_place || request.wait_ms() > 0).into() }
+}
+
+/// Whether a write of this kind is, or may enclose, an ack or a nack. Unlike a settle, those work from any session.
+#[inline]
+fn may_settle(kind: Kind) -> bool {
+    matches!(
+        kind,
+        QueueAck::KIND | QueueNack::KIND | LockGuarded::KIND | CacheBatch::KIND | CacheOnce::KIND
+    )
+}
+
+/// Whether a write ends a delivery to another principal. The check of rights has bounded its nesting.
+fn settles_foreign(machine: &Machine, request: &Request<'_>, principal: PrincipalId) -> bool {
+    let encloses = |kind, body| {
+        may_settle(kind)
+            && Request::read(kind, body).is_ok_and(|it| settles_foreign(machine, &it, principal))
+    };
+    match *request {
+        Request::Queue(
+            QueueRequest::QueueAck(QueueAck { id, delivery, .. })
+            | QueueRequest::QueueNack(QueueNack { id, delivery, .. }),
+        ) => is_other(machine.principal_of_delivery(id, delivery), principal),
+        Request::Lock(LockRequest::LockGuarded(LockGuarded { kind, request, .. }))
+        | Request::Cache(CacheRequest::CacheOnce(CacheOnce { kind, request, .. })) => {
+            encloses(Kind(kind), request)
+        }
+        Request::Cache(CacheRequest::CacheBatch(it)) => {
+            batch::split(it.writes).flatten().any(|(kind, body)| encloses(kind, body))
+        }
+        _ => false,
+    }
+}
+
+// ---- The rules, in each of which a bug may be planted ----
+
+#[inline]
+fn checks_sessions() -> bool {
+    !mutant::on(Mutant::AuthSessionUnchecked)
+}
+
+#[inline]
+fn checks_owners() -> bool {
+    !mutant::on(Mutant::AuthOwnerUnchecked)
+}
+
+fn counts_in_flight() -> bool {
+    !mutant::on(Mutant::QuotaInFlightUncounted)
+}
