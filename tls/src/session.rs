@@ -70,6 +70,7 @@ pub struct Session {
     identify: Option<Identify>,
     remote: Remote,
     /// The name of the CA that signed the other side's certificate, in DER.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node asks"))]
     issuer: Vec<u8>,
     handshake_bytes: usize,
     is_established: bool,
