@@ -24,6 +24,9 @@
 //! it on any executor: the client has an I/O thread of its own. A [`Driver`] replaces that thread
 //! with the application's event loop.
 //!
+//! A secured cluster takes a [`ConnectionString`] in place of the addresses, such as
+//! `tercets://TOKEN@host:7400?ca=FINGERPRINT` or `@FILE`. TLS needs the default feature `tls`.
+//!
 //! # How it works
 //! A call goes directly to the engine that leads its name's shard. Calls are pipelined, by default
 //! on one connection per engine. All protocol state and decisions are in [`core`], which receives
@@ -107,15 +110,18 @@ pub use self::{
     locks::{Contention, Lock, LockGuard, Semaphore, Transaction},
     queues::{Message, PRIORITY, Queue},
     runtime::{
-        config::Config, driver::Driver, error::Error, operation::Operation, paging::Cursor,
-        pending::Pending, trace::traced,
+        config::Config, connection_string::ConnectionString, driver::Driver, error::Error,
+        net::transport::Transport, operation::Operation, paging::Cursor, pending::Pending,
+        trace::traced,
     },
 };
 
 #[cfg(feature = "survey")]
 pub use self::admin::survey;
 #[cfg(feature = "edge")]
-pub use self::{admin::backup, aliases::*, cache::namespaces, queues::topic};
+pub use self::{admin::auth, admin::backup, aliases::*, cache::namespaces, queues::topic};
+#[cfg(feature = "tls")]
+pub use tls;
 
 /// What README.md, docs/guide/rust-client.md, docs/guide/locks.md, docs/guide/recipes.md, docs/guide/queues.md, docs/guide/near-cache.md and docs/operate/monitoring.md show compiles.
 #[cfg(all(doctest, feature = "edge"))]

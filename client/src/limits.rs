@@ -8,6 +8,11 @@ pub const CALLS_MAX: usize = 16_384;
 pub const CALL_BYTES_MAX: usize = 64 << 20;
 /// The timeout for establishing a connection, and separately for its handshake.
 pub const CONNECT_MAX: Duration = Duration::from_secs(1);
+/// The timeout for the handshake of a connection with TLS, which takes two round trips.
+pub const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+/// The time for which a node may refuse the client's credential before calls fail. A new token takes
+/// up to a second to reach every node.
+pub const CREDENTIAL_GRACE: Duration = Duration::from_millis(1_500);
 /// The timeout for a topology request, after which another node is asked.
 pub const TOPOLOGY_MAX: Duration = Duration::from_secs(1);
 /// The time after which a silent connection with an outstanding request is closed. One third of the

@@ -31,7 +31,7 @@ fn the_library_alone_forces_no_runtime() {
     tree.args(["tree", "--offline", "-p", "client", "-e", "normal", "--prefix", "none"]);
     let tree = tree.args(LIBRARY).current_dir(root).output().unwrap();
     let tree = String::from_utf8(tree.stdout).unwrap();
-    for unwanted in ["tokio", "async-std", "smol", "clap", "serde_json", "signal-hook"] {
+    for unwanted in ["tokio", "async-std", "smol", "clap", "serde_json", "signal-hook", "rustls"] {
         assert!(!tree.contains(unwanted), "{unwanted} in:\n{tree}");
     }
 }

@@ -11,6 +11,7 @@
 use super::{Open, Tried, attempt, bring};
 use crate::limits::{ADMIN_ANSWER_MAX, BACKOFF_MAX, BACKUP_TRIES_MAX};
 use crate::runtime::error::{Error, text_of};
+use crate::runtime::net::transport::Transport;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -93,20 +94,43 @@ pub fn take(
     patience: Duration,
     told: &mut dyn FnMut(Progress),
 ) -> Result<Summary, Failure> {
-    let failed = |why| Failure::File { file: file.to_owned(), why };
-    if let Some(target) = replaceable(file).map_err(failed)? {
-        let mut out = Partial::create(&target)?;
-        let summary = read_into(&mut out, addresses, patience, told)?;
-        out.finish()?;
-        return Ok(summary);
+    Transport::plain().take_backup(addresses, file, patience, told)
+}
+
+impl Transport {
+    /// Like [`take`], through this transport.
+    pub fn take_backup(
+        &self,
+        addresses: &[String],
+        file: &Path,
+        patience: Duration,
+        told: &mut dyn FnMut(Progress),
+    ) -> Result<Summary, Failure> {
+        let failed = |why| Failure::File { file: file.to_owned(), why };
+        if let Some(target) = replaceable(file).map_err(failed)? {
+            let mut out = Partial::create(&target)?;
+            let summary = read_into(self, &mut out, addresses, patience, told)?;
+            out.finish()?;
+            return Ok(summary);
+        }
+        let mut opened = open_in_place(file, patience).map_err(failed)?;
+        let put = &mut |bytes: &[u8]| opened.write_all(bytes);
+        let summary = read_into(self, &mut Stream { put, bytes: 0 }, addresses, patience, told)?;
+        if opened.metadata().map_err(failed)?.is_file() {
+            opened.sync_all().map_err(failed)?;
+        }
+        Ok(summary)
     }
-    let mut opened = open_in_place(file, patience).map_err(failed)?;
-    let put = &mut |bytes: &[u8]| opened.write_all(bytes);
-    let summary = read_into(&mut Stream { put, bytes: 0 }, addresses, patience, told)?;
-    if opened.metadata().map_err(failed)?.is_file() {
-        opened.sync_all().map_err(failed)?;
+
+    /// Like [`stream`], through this transport.
+    pub fn stream_backup(
+        &self,
+        addresses: &[String],
+        put: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+        patience: Duration,
+    ) -> Result<Summary, Failure> {
+        read_into(self, &mut Stream { put, bytes: 0 }, addresses, patience, &mut |_| {})
     }
-    Ok(summary)
 }
 
 /// Opens a pipe, a device or a descriptor. A pipe that nobody reads is waited for, as long as `patience`.
@@ -175,10 +199,11 @@ pub fn stream(
     put: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     patience: Duration,
 ) -> Result<Summary, Failure> {
-    read_into(&mut Stream { put, bytes: 0 }, addresses, patience, &mut |_| {})
+    Transport::plain().stream_backup(addresses, put, patience)
 }
 
 fn read_into(
+    transport: &Transport,
     out: &mut dyn Sink,
     addresses: &[String],
     patience: Duration,
@@ -186,7 +211,7 @@ fn read_into(
 ) -> Result<Summary, Failure> {
     let taken_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let taken_us = u64::try_from(taken_us).unwrap_or(u64::MAX);
-    let topology = super::topology(addresses)?;
+    let topology = transport.topology(addresses)?;
     let mut addresses = addresses.to_vec();
     addresses.extend(topology.nodes.iter().map(|node| node.address.clone()));
     addresses.sort();
@@ -195,7 +220,7 @@ fn read_into(
     getrandom::fill(&mut id).map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
     let (cluster, shards) = (topology.cluster, topology.shards);
     let head = Head { cluster, shards, cache_bytes_max: 0, taken_us };
-    let mut taking = Taking { addresses, id, patience, head, out, writer: None, told };
+    let mut taking = Taking { transport, addresses, id, patience, head, out, writer: None, told };
     for group in 0..=shards {
         taking.group(group)?;
     }
@@ -239,6 +264,7 @@ pub fn verify(file: &Path) -> Result<Summary, Failure> {
 
 /// A backup that is being taken.
 struct Taking<'a> {
+    transport: &'a Transport,
     addresses: Vec<String>,
     id: [u8; 16],
     patience: Duration,
@@ -292,7 +318,7 @@ impl Taking<'_> {
         let begin = BackupBegin { backup: self.id, group };
         let kinds = (BackupBegin::KIND, BackupReady::KIND);
         let (mut node, body) = bring(&self.addresses, subject, self.patience, |address| {
-            match attempt(address, subject, group, kinds, |out| begin.encode(out)) {
+            match attempt(self.transport, address, subject, group, kinds, |out| begin.encode(out)) {
                 // It changes nothing, so it is only late; asked again it goes on being made.
                 Tried::Unanswered(why) => Tried::NotYet(why),
                 tried => tried,
@@ -341,14 +367,14 @@ impl Taking<'_> {
 
     fn piece(&self, node: &mut Open, group: u32, offset: u64) -> Result<Vec<u8>, Trouble> {
         let read = BackupRead { backup: self.id, group, offset };
-        match node.ask(BackupRead::KIND, ADMIN_ANSWER_MAX, |out| read.encode(out)) {
+        match node.channel.ask(BackupRead::KIND, ADMIN_ANSWER_MAX, |out| read.encode(out)) {
             Ok((BackupPiece::KIND, body)) => Ok(body),
             Ok((Refusal::KIND, body)) => {
                 let refusal = Refusal::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
                 Err(Trouble::Again(text_of(&refusal)))
             }
             Ok((kind, _)) => Err(Trouble::Again(format!("unexpected reply kind {:#x}", kind.0))),
-            Err(why) => Err(Trouble::Again(why)),
+            Err(why) => Err(Trouble::Again(why.to_string())),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Probing one node for its identity, round-trip time and status.
 
+use super::unexpected;
+use crate::core::ConnectionError;
 use crate::limits::CONNECT_MAX;
-use crate::runtime::error::{Error, text_of};
-use crate::runtime::net::handshake::{read_frame, visit};
-use std::io::Write;
-use std::net::TcpStream;
+use crate::runtime::error::Error;
+use crate::runtime::net::blocking::Channel;
+use crate::runtime::net::handshake::failed;
+use crate::runtime::net::transport::Transport;
 use std::time::{Duration, Instant};
-use wire::message::{Error as Refusal, Heartbeat, Status, StatusReply, Welcome};
-use wire::{Header, Kind};
+use wire::message::{Heartbeat, Status, StatusReply, Welcome};
 
 /// One node's response to a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,51 +32,36 @@ pub struct Probe {
 /// # Errors
 /// [`Error::Connect`] if the node does not answer.
 pub fn probe(address: &str) -> Result<Probe, Error> {
-    look(address).map_err(|why| Error::Connect { tried: format!("{address}: {why}") })
+    Transport::plain().probe(address)
 }
 
-fn look(address: &str) -> Result<Probe, String> {
-    let (stream, welcome, mut rest) = visit(address, 0, "probe")?;
+impl Transport {
+    /// Like [`probe`], through this transport. It fails with the code `NotAllowed` if the principal
+    /// may not read the cluster's status.
+    pub fn probe(&self, address: &str) -> Result<Probe, Error> {
+        look(self, address).map_err(|why| Error::at_node("get status", address, &why))
+    }
+}
+
+fn look(transport: &Transport, address: &str) -> Result<Probe, ConnectionError> {
+    let (mut channel, welcome) = Channel::visit(transport, address, 0, "probe")?;
     let Welcome { node, cluster, engines, shards, .. } = welcome;
-    stream.set_read_timeout(Some(CONNECT_MAX)).map_err(|e| e.to_string())?;
     let mut round_trip = Duration::MAX;
-    for request in 1..=3 {
+    for _ in 0..3 {
         let begun = Instant::now();
-        let session = [0; 16];
-        ask(&stream, &mut rest, Heartbeat::KIND, request, |out| {
-            Heartbeat { session }.encode(out);
-        })?;
+        channel
+            .ask(Heartbeat::KIND, CONNECT_MAX, |out| Heartbeat { session: [0; 16] }.encode(out))?;
         round_trip = round_trip.min(begun.elapsed());
     }
     let (kind, body) =
-        ask(&stream, &mut rest, Status::KIND, 4, |out| Status { reserved: 0 }.encode(out))?;
-    let status = (kind == StatusReply::KIND)
-        .then(|| StatusReply::decode(&body).map(|s| String::from_utf8_lossy(s.json).into_owned()))
-        .transpose()
-        .map_err(|e| e.to_string())?;
+        channel.ask(Status::KIND, CONNECT_MAX, |out| Status { reserved: 0 }.encode(out))?;
+    let status = if kind == StatusReply::KIND {
+        Some(String::from_utf8_lossy(StatusReply::decode(&body).map_err(failed)?.json).into_owned())
+    } else {
+        match unexpected("status", kind, &body) {
+            why if why.denial().is_some() => return Err(why),
+            _ => None,
+        }
+    };
     Ok(Probe { node, cluster, engines, shards, round_trip, status })
-}
-
-/// Sends a frame and waits for its answer. An error that a node answers with is an answer, too.
-pub(super) fn ask(
-    mut stream: &TcpStream,
-    rest: &mut Vec<u8>,
-    kind: Kind,
-    request: u64,
-    body: impl FnOnce(&mut Vec<u8>),
-) -> Result<(Kind, Vec<u8>), String> {
-    let mut bytes = Vec::new();
-    wire::frame(&mut bytes, &Header::new(kind, request), body);
-    stream.write_all(&bytes).map_err(|e| e.to_string())?;
-    loop {
-        let (header, body, used) = read_frame(stream, rest)?;
-        rest.drain(..used);
-        if header.request == request {
-            return Ok((header.kind, body));
-        }
-        if header.request == 0 && header.kind == Refusal::KIND {
-            let refusal = Refusal::decode(&body).map_err(|e| e.to_string())?;
-            return Err(text_of(&refusal));
-        }
-    }
 }

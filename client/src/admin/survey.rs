@@ -6,6 +6,7 @@
 //! is the meta shard, and shard `s` is group `s + 1`.
 
 use super::{Probe, Topology};
+use crate::runtime::net::transport::Transport;
 use crate::runtime::text::format_ranges;
 use serde_json::Value;
 
@@ -342,7 +343,14 @@ pub fn sorted(mut numbers: Vec<u32>) -> Vec<u32> {
 
 /// Probes all nodes concurrently, and blocks until each has answered or failed.
 pub fn probe_all(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
-    super::at_once(nodes, |node| super::probe(&node.address))
+    Transport::plain().probe_all(nodes)
+}
+
+impl Transport {
+    /// Like [`probe_all`], through this transport.
+    pub fn probe_all(&self, nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
+        super::at_once(nodes, |node| self.probe(&node.address))
+    }
 }
 
 /// Parses each probe's status JSON, with `None` for a node that reported none.

@@ -4,6 +4,7 @@ use crate::core::{Feed, SubscriptionId};
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
 use crate::runtime::handle::{Handle, launch};
+use crate::runtime::net::transport::Transport;
 use crate::runtime::state::Told;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,6 +54,8 @@ pub enum Change {
 /// ```
 pub struct Watch {
     addresses: Vec<String>,
+    /// It replaces the transport that `addresses` may describe as a connection string.
+    transport: Option<Transport>,
     /// From the first look on.
     feed: Option<Subscription>,
     nodes: BTreeMap<u32, Node>,
@@ -66,11 +69,18 @@ struct Subscription {
     told: Receiver<Told>,
 }
 
+impl Transport {
+    /// Like [`Watch::new`], through this transport.
+    pub fn watch(&self, addresses: Vec<String>) -> Watch {
+        Watch { transport: Some(self.clone()), ..Watch::new(addresses) }
+    }
+}
+
 impl Watch {
     /// Creates a watch that uses the first of `addresses` that answers.
     pub fn new(addresses: Vec<String>) -> Watch {
         let (nodes, placement) = (BTreeMap::new(), BTreeMap::new());
-        Watch { addresses, feed: None, nodes, placement }
+        Watch { addresses, transport: None, feed: None, nodes, placement }
     }
 
     /// Returns the known nodes.
@@ -95,7 +105,7 @@ impl Watch {
         while changes.is_empty() {
             let feed = match &mut self.feed {
                 Some(feed) => feed,
-                none => none.insert(Subscription::new(&self.addresses)?),
+                none => none.insert(Subscription::new(&self.addresses, self.transport.clone())?),
             };
             let left = until.saturating_duration_since(Instant::now());
             match feed.told.recv_timeout(left) {
@@ -142,8 +152,9 @@ impl Watch {
 }
 
 impl Subscription {
-    fn new(addresses: &[String]) -> Result<Subscription, Error> {
-        let config = Config::new(addresses).name("watch");
+    fn new(addresses: &[String], transport: Option<Transport>) -> Result<Subscription, Error> {
+        let mut config = Config::new(addresses).name("watch");
+        config.transport = transport.unwrap_or(config.transport);
         config.check()?;
         let (handle, _) = launch(config)?;
         let feed = Feed::Topology { engine: 0 };

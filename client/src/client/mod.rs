@@ -8,6 +8,7 @@ pub mod proxy;
 
 pub use batch::Batch;
 
+use crate::admin::auth::Auth;
 use crate::cache::Cache;
 use crate::cache::NearCache;
 use crate::locks::Locks;
@@ -24,6 +25,7 @@ use crate::runtime::config::Config;
 use crate::runtime::driver::Driver;
 use crate::runtime::error::Error;
 use crate::runtime::handle::{Handle, launch};
+use crate::runtime::net::transport::Transport;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::{Next, Pending, Slot};
 use std::sync::Arc;
@@ -83,11 +85,11 @@ fn connecting(handle: Arc<Handle>, ready: Arc<Slot>) -> Pending<Client> {
 
 impl Client {
     /// Connects to a cluster with the default settings of [`Config::new`]. `addresses` lists some
-    /// of its nodes as `host:port`.
+    /// of its nodes as `host:port`, or is one [`ConnectionString`](crate::ConnectionString).
     ///
     /// # Errors
     /// [`Error::Connect`] if no node answers within the deadline, and [`Error::Refused`] if the
-    /// addresses belong to different clusters.
+    /// addresses belong to different clusters or the credential is not valid.
     pub fn connect<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Client, Error> {
@@ -190,6 +192,19 @@ impl Client {
     /// [`Error::Machine`] if the operating system cannot provide randomness.
     pub fn near_cache(&self, bytes_max: usize) -> Result<NearCache, Error> {
         NearCache::new(Arc::clone(&self.handle), bytes_max)
+    }
+
+    /// Returns a handle to the cluster's principals and roles. Its methods block.
+    pub fn auth(&self) -> Auth {
+        let known = self.topology().0.into_iter().map(|node| node.address);
+        let seeds = &self.handle.shared().config.addresses;
+        let others = known.filter(|address| !seeds.contains(address));
+        self.transport().auth(&seeds.iter().cloned().chain(others).collect::<Vec<_>>())
+    }
+
+    /// Returns the client's TLS settings and credential, for administrative calls.
+    pub fn transport(&self) -> Transport {
+        self.handle.shared().config.transport.clone()
     }
 
     /// Returns the id of the current session. When a session ends, the next one has a new id.

@@ -38,7 +38,8 @@
 //! - Equal inputs give equal outputs. Randomness comes from a seed, and no hash table is used.
 //!
 //! # Left to the driver
-//! - The handshake. The driver sends the hello, waits for the welcome and passes it in.
+//! - The handshake. The driver sends the hello, waits for the welcome and passes it in. It adds
+//!   the credential, and reports a refusal to [`Core::on_closed`] as [`ConnectionError::Said`].
 //! - Error text. Failures are data, and are formatted only when they are displayed.
 //!
 //! # Sources
@@ -78,7 +79,7 @@ pub use types::request::{Mode, Reply, ShardRequest};
 
 pub(crate) use base::time::{millis, surely};
 #[cfg(feature = "edge")]
-pub(crate) use protocol::seeds::conflict;
+pub(crate) use protocol::{denials::is_denial, seeds::conflict};
 
 use crate::limits::SILENCE_MAX;
 use alloc::boxed::Box;

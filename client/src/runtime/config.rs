@@ -1,10 +1,15 @@
 //! The client's settings and their validation.
 
+use super::connection_string::{ConnectionString, invalid, joined};
 use super::error::Error;
+use super::net::transport::Transport;
 use crate::limits::CONNECTIONS_MAX;
 use std::time::Duration;
 use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
-use wire::text::{PORT, address, items};
+use wire::text::{PORT, address};
+
+/// The environment variable with the connection string.
+const SERVERS_VARIABLE: &str = "TERCET_SERVERS";
 
 /// The settings of a client. Start with [`Config::new`], adjust them with the builder methods, and
 /// finish with [`Config::connect`].
@@ -26,25 +31,65 @@ pub struct Config {
     pub(crate) name: String,
     pub(crate) connections: u32,
     pub(crate) resume: Option<[u8; 16]>,
+    pub(crate) transport: Transport,
+    /// The error in the connection string, which connecting reports.
+    problem: Option<Error>,
 }
 
 impl Config {
     /// Returns the default settings for a cluster. `addresses` lists some of its nodes.
     ///
     /// Each item is `host:port`, a bare host for port 7400, or a list of these separated by commas
-    /// or white space.
+    /// or white space. A single item may also be a [`ConnectionString`]: `tercets://...` or `@FILE`.
+    /// Its files are read now, and an error in it is reported on connecting.
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Config {
-        let list = addresses.into_iter().map(Into::into).collect::<Vec<String>>().join(",");
-        // A malformed address is kept as written, and `check` reports it.
-        let complete = |item: &str| address(item, PORT).unwrap_or_else(|_| String::from(item));
+        match ConnectionString::parse(&joined(addresses)) {
+            Ok(servers) => Config::from(&servers),
+            Err(error) => Config::of(Vec::new(), Err(error)),
+        }
+    }
+
+    /// Returns the default settings for the [`ConnectionString`] in the environment variable
+    /// `TERCET_SERVERS`.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the variable is unset or malformed, or names a file that is unusable.
+    pub fn from_env() -> Result<Config, Error> {
+        let text = std::env::var(SERVERS_VARIABLE).ok().filter(|text| !text.trim().is_empty());
+        let unset = || {
+            invalid(format!(
+                "{SERVERS_VARIABLE} is not set. Set it to a connection string, @FILE or a list of addresses"
+            ))
+        };
+        let config = Config::new([text.ok_or_else(unset)?]);
+        config.check().map(|()| config)
+    }
+
+    fn of(addresses: Vec<String>, transport: Result<Transport, Error>) -> Config {
         Config {
-            addresses: items(&list).map(complete).collect(),
+            addresses,
             session_ttl: Duration::from_secs(10),
             deadline: Duration::from_secs(5),
             name: String::from("rust"),
             connections: 1,
             resume: None,
+            problem: transport.as_ref().err().cloned(),
+            transport: transport.unwrap_or_default(),
         }
+    }
+
+    /// Replaces the TLS settings and the credential of the connection string.
+    #[must_use]
+    pub fn transport(mut self, transport: Transport) -> Config {
+        self.transport = transport;
+        self
+    }
+
+    /// Connects with TLS, and presents `credentials` in each hello. See [`Transport::tls`].
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn tls(self, connector: tls::Connector, credentials: impl Into<Vec<u8>>) -> Config {
+        self.transport(Transport::tls(connector, credentials))
     }
 
     /// Sets the session's time to live (TTL) after the client's last heartbeat: 1 s to 10 min, 10 s
@@ -90,7 +135,10 @@ impl Config {
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let wrong = |what: String| Err(Error::Invalid { subject: String::from("connect"), what });
+        if let Some(problem) = &self.problem {
+            return Err(problem.clone());
+        }
+        let wrong = |what: String| Err(invalid(what));
         let ttl = self.session_ttl.as_millis();
         if self.addresses.is_empty() {
             return wrong(String::from("no address given. Name at least one node as host:port"));
@@ -111,5 +159,12 @@ impl Config {
             return wrong(format!("connections per engine must be 1 to {CONNECTIONS_MAX}"));
         }
         Ok(())
+    }
+}
+
+impl From<&ConnectionString> for Config {
+    /// Returns the default settings. An unusable file in `servers` is reported on connecting.
+    fn from(servers: &ConnectionString) -> Config {
+        Config::of(servers.addresses().to_vec(), servers.transport())
     }
 }

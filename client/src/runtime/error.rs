@@ -16,7 +16,8 @@ use wire::{Code, Detail};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A node refused the call.
+    /// A node refused the call or the connection. The codes `CredentialMissing`,
+    /// `CredentialExpired`, `CredentialRevoked` and `NotAllowed` mean that access was denied.
     #[error("{subject}: {text}{} [{}, from {node}]", Beside(detail), code.slug())]
     Refused {
         /// The stable error code, which also provides advice.
@@ -166,6 +167,9 @@ impl fmt::Display for Beside<'_> {
 impl Error {
     /// This happened at each address.
     pub(crate) fn unreached(tried: &[(Arc<str>, ConnectionError)]) -> Error {
+        if let Some((node, why)) = tried.iter().find(|(_, why)| why.denial().is_some()) {
+            return Error::at_node("connect", node, why);
+        }
         let code = Code::WrongCluster;
         let names_cluster = |why: &ConnectionError| matches!(why, ConnectionError::Said(it) if it.code == code.number());
         let is_split = tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
@@ -179,6 +183,15 @@ impl Error {
             "the addresses answer for different clusters ({tried}), and each could grant the same lock. Give the addresses of one cluster only, or stop the node that should not be there"
         );
         Error::Refused { code, subject: String::from("connect"), node, text, detail: None }
+    }
+
+    /// Returns the error for a failed connection to one node.
+    pub(crate) fn at_node(subject: &str, node: &str, why: &ConnectionError) -> Error {
+        let Some((code, said)) = why.denial() else {
+            return Error::Connect { tried: format!("{node}: {why}") };
+        };
+        let (subject, node) = (String::from(subject), String::from(node));
+        Error::Refused { code, subject, node, text: said.to_string(), detail: None }
     }
 
     /// A call was refused; `by`: the address of the node.

@@ -332,7 +332,7 @@ pub(super) fn assemble(
         return Err(Error::Machine { what });
     }
     let slot = Arc::<Slot>::default();
-    let inner = Inner::new(Moment::now(), settings(&config, seed), &config.name, registry, &slot);
+    let inner = Inner::new(Moment::now(), settings(&config, seed), &config, registry, &slot);
     let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None, None);
     Ok((handle, slot))
 }

@@ -15,6 +15,7 @@ pub(crate) mod call;
 pub(crate) mod clock;
 pub(crate) mod closing;
 pub(crate) mod config;
+pub(crate) mod connection_string;
 pub(crate) mod driver;
 pub(crate) mod error;
 pub(crate) mod handle;

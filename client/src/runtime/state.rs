@@ -7,9 +7,9 @@
 
 use super::call::{Answer, Errand, Given, Op, To};
 use super::clock::Moment;
+use super::config::Config;
 use super::error::Error;
 use super::net::connections::{Connections, Read, Write};
-use super::net::handshake;
 use super::net::inbox::Body;
 use super::pending::{Outcome, Slot};
 use super::session::{Life, Tenure};
@@ -99,15 +99,15 @@ impl Inner {
     pub fn new(
         now: Moment,
         settings: Settings,
-        name: &str,
+        config: &Config,
         registry: Registry,
         ready: &Arc<Slot>,
     ) -> Inner {
         let core = Core::new(now, settings);
         Inner {
-            connections: Connections::new(registry),
+            connections: Connections::new(registry, config.transport.clone()),
             io_sleeps_until: None,
-            name: String::from(name),
+            name: config.name.clone(),
             life: Life::new(core.session_id(SESSION)),
             tenures: BTreeMap::new(),
             ready: Some(Arc::clone(ready)),
@@ -264,7 +264,7 @@ impl Inner {
                 self.connections.close(link);
                 self.core.on_closed(now, link, ConnectionError::Malformed(error));
             }
-            self.connections.on_read(read);
+            self.connections.on_read(now, read);
         }
     }
 
@@ -325,8 +325,7 @@ impl Inner {
     fn on_event(&mut self, now: Moment, event: Event) {
         match event {
             Event::Connect { link, address, engine } => {
-                let hello = handshake::frame_of(&self.core.hello(engine, &self.name));
-                self.connections.open(now, link, address, hello);
+                self.connections.open(now, link, address, &self.core.hello(engine, &self.name));
             }
             Event::Close { link } => self.connections.close(link),
             Event::Ready => {

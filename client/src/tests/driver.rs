@@ -15,7 +15,7 @@ use wire::message::{CacheGet, CachePut};
 const SOCKETS: Token = Token(0);
 
 /// A minimal edge-triggered event loop.
-struct EventLoop {
+pub(super) struct EventLoop {
     driver: Driver,
     poll: mio::Poll,
     waker: Waker,
@@ -30,7 +30,7 @@ impl Wake for Interrupt {
 }
 
 impl EventLoop {
-    fn connect(config: Config) -> (EventLoop, Client) {
+    pub fn connect(config: Config) -> (EventLoop, Client) {
         let ((client, driver), poll) = (config.start_driven().unwrap(), mio::Poll::new().unwrap());
         let registry = poll.registry();
         registry.register(&mut SourceFd(&driver.as_raw_fd()), SOCKETS, Interest::READABLE).unwrap();
@@ -40,7 +40,7 @@ impl EventLoop {
         (events, client)
     }
 
-    fn run<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub fn run<T>(&mut self, future: impl Future<Output = T>) -> T {
         let (mut future, mut events) = (pin!(future), Events::with_capacity(2));
         loop {
             let is_readable = events.iter().any(|event| event.token() == SOCKETS);

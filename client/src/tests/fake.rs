@@ -1,6 +1,8 @@
 //! A small cluster that speaks the wire over TCP: every node shares one memory, so that a write is
 //! where its leader is, and a rule may say what happens to a frame instead.
 
+#[path = "fake/auth.rs"]
+mod auth;
 #[path = "fake/backups.rs"]
 pub mod backups;
 #[path = "fake/locks.rs"]
@@ -74,6 +76,7 @@ pub struct Memory {
     pub released: Vec<u64>,
     pub nacked: Vec<u64>,
     pub acked: Vec<u64>,
+    pub access: auth::Access,
     pub nodes: Nodes,
     pub backups: Kept,
     pub looks: Looks,
@@ -94,9 +97,15 @@ pub struct Fake {
 impl Fake {
     /// A cluster of `nodes` nodes; node 1 leads every shard.
     pub fn new(nodes: usize, shards: u32) -> Arc<Fake> {
+        Fake::behind(nodes, shards, |address| address)
+    }
+
+    /// The same, with each node known by the address that `front` returns for its real one.
+    pub fn behind(nodes: usize, shards: u32, front: impl Fn(String) -> String) -> Arc<Fake> {
         let listeners: Vec<TcpListener> =
             (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
+        let addresses =
+            listeners.iter().map(|l| front(l.local_addr().unwrap().to_string())).collect();
         let memory = Memory {
             leaders: vec![1; shards as usize],
             credit_bytes: 1 << 20,
@@ -179,7 +188,8 @@ impl Fake {
         let mut bytes = Vec::new();
         let mut piece = [0; 65536];
         loop {
-            while let Some(frame) = wire::split(&bytes, FRAME_BYTES_MAX).unwrap() {
+            while let Some(frame) = wire::split(&bytes, FRAME_BYTES_MAX).transpose() {
+                let Ok(frame) = frame else { return drop(stream.shutdown(Shutdown::Both)) };
                 let (header, body, used) = (frame.header, frame.body.to_vec(), frame.used);
                 bytes.drain(..used);
                 if !self.on(node, &mut stream, header, &body) {
@@ -203,6 +213,12 @@ impl Fake {
         };
         self.memory.lock().unwrap().seen.push(seen);
         match act {
+            // This hello only authenticates the peer frame behind it.
+            Act::Serve
+                if header.kind == Hello::KIND && Hello::decode(body).unwrap().name == b"reach" =>
+            {
+                true
+            }
             // There is nothing to tell yet.
             Act::Serve if header.kind == LockWatch::KIND => {
                 let twin = stream.try_clone().unwrap();
@@ -237,6 +253,9 @@ impl Fake {
 
     fn answer(&self, node: u32, header: Header, body: &[u8]) -> (Kind, Vec<u8>) {
         let mut memory = self.memory.lock().unwrap();
+        if let Some(answer) = memory.on_auth(header.kind, body) {
+            return answer;
+        }
         if let Some(answer) = memory.on_nodes(node, header.kind, body, &self.addresses) {
             return answer;
         }

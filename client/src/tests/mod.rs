@@ -1,8 +1,10 @@
 //! The client against a small cluster that speaks the real wire.
 
 mod admin;
+mod auth;
 mod backup;
 mod calls;
+mod connection_string;
 mod driver;
 mod fake;
 mod futures;
@@ -12,6 +14,8 @@ mod leases;
 mod locks;
 mod notices;
 mod routes;
+#[cfg(feature = "tls")]
+mod secure;
 mod sessions;
 
 use crate::{Client, Config};

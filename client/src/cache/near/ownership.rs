@@ -232,6 +232,11 @@ impl Near {
             spawn(async move {
                 let answer = match sent.await {
                     Ok(token) => WriteBackOutcome::Done(token),
+                    // A rotated credential may be accepted while the key is still owned.
+                    Err(Error::Refused {
+                        code: Code::CredentialExpired | Code::CredentialRevoked,
+                        ..
+                    }) => WriteBackOutcome::Unanswered,
                     Err(Error::Refused { .. } | Error::Closed { .. }) => WriteBackOutcome::Refused,
                     Err(_) => WriteBackOutcome::Unanswered,
                 };

@@ -140,6 +140,14 @@ impl<A: ShardRequest> Call<A> {
         self.place == Place::Flying(link)
     }
 
+    /// Returns the connection on which it is queued or was sent.
+    pub fn link(&self) -> Option<LinkId> {
+        match self.place {
+            Place::Queued(link) | Place::Flying(link) => Some(link),
+            Place::Window | Place::Backoff(_) => None,
+        }
+    }
+
     /// What stands in its way.
     pub fn obstacle(&self) -> Obstacle {
         match &self.last {
@@ -540,11 +548,21 @@ impl<A: ShardRequest> Core<A> {
         if now < call.deadline {
             return self.dispatch(now, id);
         }
+        if let Some((by, said)) = self.denial_of(now, call) {
+            return self.deny(now, id, by, said);
+        }
         let (waited, last) = (now.since(call.begun), call.obstacle());
-        let owed = call.ask.is_owed();
-        if !owed && !call.may_be_applied() {
+        if !call.ask.is_owed() && !call.may_be_applied() {
             return self.fail(now, id, Failure::Deadline { waited, last });
         }
+        self.leave_in_doubt(now, id, last);
+    }
+
+    /// Reports to the caller that the outcome is unknown. A call that gives something back, or that
+    /// may obtain something, goes on without its caller.
+    pub(in crate::core) fn leave_in_doubt(&mut self, now: Moment, id: CallId, last: Obstacle) {
+        let call = &self.calls[id.0];
+        let (waited, owed) = (now.since(call.begun), call.ask.is_owed());
         let after = if owed { AfterDeadline::GoesOn } else { AfterDeadline::Nothing };
         let unknown = Failure::Unknown(UnknownReason::NoAnswer { waited, last, after });
         if owed || call.ask.facts().grants {

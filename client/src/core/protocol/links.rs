@@ -2,6 +2,7 @@
 //! silence.
 
 use super::calls::{Call, Place, Seated};
+use super::denials::Denial;
 use super::session::Asks;
 use crate::core::base::slab::Slab;
 use crate::core::base::time::Moment;
@@ -275,6 +276,8 @@ pub(in crate::core) struct Rest {
     until: Moment,
     /// What happened there.
     pub why: ConnectionError,
+    /// Set while the address refuses the client's credential.
+    pub denial: Option<Denial>,
 }
 
 impl<A: ShardRequest> Core<A> {
@@ -346,12 +349,15 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
         let address = link.key.address;
-        let why = link.complaint.unwrap_or(why);
-        let failures = self.rests.get(&address).map_or(0, |r| r.failures) + u32::from(!link.up);
+        let earlier = self.rests.get(&address);
+        let denial = Denial::after(earlier.and_then(|rest| rest.denial.as_ref()), now, &why);
+        let why = link.complaint.filter(|_| denial.is_none()).unwrap_or(why);
+        let failures = earlier.map_or(0, |r| r.failures) + u32::from(!link.up);
         let full = (Duration::from_millis(10) * (1 << failures.min(8))).min(REST_MAX);
         let until = now + self.chance.part_of(full);
-        self.rests.insert(Arc::clone(&address), Rest { failures, until, why: why.clone() });
-        let lost = Obstacle::Lost(Arc::new((address, why)));
+        let until = denial.as_ref().map_or(until, |denial| until.min(denial.retry_by(now)));
+        self.rests.insert(Arc::clone(&address), Rest { failures, until, why: why.clone(), denial });
+        let lost = Obstacle::Lost(Arc::new((Arc::clone(&address), why)));
         let mut unanswered = link.others;
         for (key, call) in self.calls.iter().filter(|(_, call)| call.flies_on(id)) {
             unanswered
@@ -371,6 +377,7 @@ impl<A: ShardRequest> Core<A> {
                 self.retry(now, call, pause, lost.clone());
             }
         }
+        self.on_denied(now, &address);
         self.schedule_heartbeats(now);
         self.on_fetch_lost(now, id);
         self.on_teller_lost(now, id);

@@ -3,10 +3,11 @@
 //! A call (`calls`) takes a slot in its session's window (`session`, `window`), is routed to its
 //! shard's leader (`routes`) and is sent on a connection (`links`). `replies` finishes or retries
 //! it. `lifecycle` opens, renews and ends sessions, and `proxied` shares them among gateways.
-//! `seeds` checks the configured addresses at startup, `subscriptions` receives notifications, and
-//! `shutdown` closes the client.
+//! `seeds` checks the configured addresses at startup, `subscriptions` receives notifications,
+//! `denials` handles refused credentials, and `shutdown` closes the client.
 
 pub(super) mod calls;
+pub(super) mod denials;
 mod lifecycle;
 pub(super) mod links;
 pub(super) mod proxied;

@@ -1,6 +1,7 @@
 //! The handling of received frames. A reply completes its call, or causes a redirect or a retry.
 
 use super::calls::{Aside, Call};
+use super::denials::is_denial;
 use super::links::{Beat, What};
 use super::session::Opening;
 use crate::core::base::time::Moment;
@@ -209,7 +210,13 @@ impl<A: ShardRequest> Core<A> {
         let address = Arc::clone(&self.links[link.0].key.address);
         let Some(code) = Code::from_number(refusal.code) else {
             // A later version's reason: not one to try again by itself.
-            return self.on_final_refusal(now, id, Code::UnknownKind, address, refusal);
+            return self.on_final_refusal(
+                now,
+                id,
+                Code::UnknownKind,
+                address,
+                NodeError::of(&refusal),
+            );
         };
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
@@ -239,8 +246,12 @@ impl<A: ShardRequest> Core<A> {
                 let pause = self.pause(id);
                 self.retry(now, id, pause, why());
             }
-            Code::SessionUnknown if call.seated.is_some() => {
-                self.on_session_unknown(now, id, why());
+            Code::SessionUnknown if call.seated.is_some() => match self.denied_opening(id) {
+                Some(said) => return self.on_call_denied(now, id, address, said),
+                None => self.on_session_unknown(now, id, why()),
+            },
+            _ if is_denial(code) => {
+                return self.on_call_denied(now, id, address, NodeError::of(&refusal));
             }
             // Whatever it says of this try, what is owed is not given up.
             Code::DeadlineExceeded | Code::OutcomeUnknown if call.ask.is_owed() => {
@@ -265,25 +276,44 @@ impl<A: ShardRequest> Core<A> {
             Code::OutcomeUnknown | Code::SequenceStale => {
                 self.fail(now, id, Failure::Unknown(UnknownReason::Told(why())));
             }
-            _ => return self.on_final_refusal(now, id, code, address, refusal),
+            _ => return self.on_final_refusal(now, id, code, address, NodeError::of(&refusal)),
         }
         None
     }
 
+    /// Ends a call whose last attempt was denied. Rights are checked before a shard looks for the
+    /// result of an earlier attempt, so the denial says nothing about that one.
+    fn on_call_denied<'f>(
+        &mut self,
+        now: Moment,
+        id: CallId,
+        by: Arc<str>,
+        said: NodeError<'f>,
+    ) -> Option<Finished<'f, A>> {
+        let call = &self.calls[id.0];
+        if call.seated.is_some() && call.ambiguous {
+            let why = Obstacle::Refused(Arc::new((by, said.into_owned())));
+            self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
+            return None;
+        }
+        let code = said.denial().expect("the caller checked the code");
+        self.on_final_refusal(now, id, code, by, said)
+    }
+
     /// A call was refused for good.
-    fn on_final_refusal<'f>(
+    pub(in crate::core) fn on_final_refusal<'f>(
         &mut self,
         now: Moment,
         id: CallId,
         code: Code,
         by: Arc<str>,
-        refusal: Refusal<'f>,
+        said: NodeError<'f>,
     ) -> Option<Finished<'f, A>> {
         let call = self.remove(id).expect("the caller found it");
         if let Some(seated) = call.seated.filter(|_| call.aside == Aside::No) {
             self.leave_seat(now, call.session, call.shard, seated);
         }
-        let outcome = Outcome::Refused { code, by, said: NodeError::of(&refusal) };
+        let outcome = Outcome::Refused { code, by, said };
         let waits = call.caller == Caller::Waits;
         waits.then_some(Finished { call: id, ask: call.ask, outcome })
     }

@@ -61,7 +61,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Where a shard's leader is, or why that is not known.
-    fn route(&self, shard: u32) -> Result<LinkKey, Obstacle> {
+    pub(in crate::core) fn route(&self, shard: u32) -> Result<LinkKey, Obstacle> {
         let map = self.map.as_ref().ok_or(Obstacle::NoMap)?;
         let leader = map.placement.get(&shard).map_or(0, |p| p.leader);
         self.route_at(leader, shard).ok_or(Obstacle::NoLeader { shard })

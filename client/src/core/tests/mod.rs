@@ -1,5 +1,6 @@
 //! Tests of the core, with scripted frames and time.
 
+mod denials;
 mod guests;
 mod near;
 mod pushes;

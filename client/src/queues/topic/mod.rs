@@ -173,8 +173,9 @@ fn partly(subject: String, done: &str, error: &Error) -> Error {
 }
 
 /// Makes all calls at once, and gives what each gave.
-fn all<T, I: IntoIterator<Item = Pending<T>>>(calls: I) -> Operation<Vec<T>>
+fn all<T, F>(calls: impl IntoIterator<Item = F>) -> Operation<Vec<T>>
 where
+    F: Future<Output = Result<T, Error>> + Send + 'static,
     T: Send + 'static,
 {
     let calls: Vec<_> = calls.into_iter().collect();

@@ -5,7 +5,7 @@
 //! until it is done.
 
 use super::{Page, Policy, QueueState, Quota, Selection, SubQueue, Topic, all, partly};
-use crate::limits::{POLICY_CHANGES_MAX, POLICY_READ_EVERY};
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX, POLICY_READ_EVERY};
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
@@ -290,7 +290,7 @@ impl Topic {
     pub(super) async fn repair(&self, partitions: &[u32]) -> Result<Known, Error> {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
-        all(later.map(|partition| self.order(*partition, PolicyAction::Adopt, known))).await?;
+        all(later.map(|partition| self.adopt(*partition, known))).await?;
         // If it was deleted before they adopted it, nobody would read them.
         self.open().await
     }
@@ -305,7 +305,7 @@ impl Topic {
 
     async fn spread(&self) -> Result<Known, Error> {
         let known = self.read().await?;
-        let adopt = |partition| self.order(partition, PolicyAction::Adopt, known);
+        let adopt = |partition| self.adopt(partition, known);
         all((1..known.policy.partitions).map(adopt)).await?;
         Ok(known)
     }
@@ -324,12 +324,38 @@ impl Topic {
         } else if standings.iter().all(|it| !it.has_strays) {
             let policy = Policy { settled: policy.partitions, ..policy };
             let set = self.set(Known { version, policy }).await;
+            // An unsettled topic works correctly, so this can wait for a consumer that may manage it.
+            if is_denied(&set) {
+                return Ok(version);
+            }
             if !is_outdated(&set) {
                 set?;
                 self.spread().await?;
             }
         }
         Ok(done)
+    }
+
+    /// Has a partition adopt a policy. A principal that may only send or receive waits briefly for
+    /// the servers to do that. Its callers retry if the partition is still behind.
+    fn adopt(&self, partition: u32, known: Known) -> Operation<()> {
+        let adopted = self.order(partition, PolicyAction::Adopt, known);
+        self.steps(move |topic| async move {
+            let adopted = adopted.await;
+            if !is_denied(&adopted) {
+                return adopted;
+            }
+            let mut pause = BACKOFF_MIN;
+            while pause < BACKOFF_MAX {
+                topic.handle.sleep(Moment::now() + pause).await?;
+                let page = topic.show(partition, QueueReport::Standing, 0).await?;
+                if page.only::<QueueState<'_>>()?.version >= known.version {
+                    break;
+                }
+                pause *= 2;
+            }
+            Ok(())
+        })
     }
 
     async fn set(&self, known: Known) -> Result<(), Error> {
@@ -352,4 +378,8 @@ impl Topic {
 /// Whether somebody else changed the policy first.
 fn is_outdated(set: &Result<(), Error>) -> bool {
     matches!(set, Err(Error::Refused { code: Code::TopicChanged, .. }))
+}
+
+fn is_denied(outcome: &Result<(), Error>) -> bool {
+    matches!(outcome, Err(Error::Refused { code: Code::NotAllowed, .. }))
 }

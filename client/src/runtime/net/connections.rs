@@ -10,11 +10,16 @@
 //! - Sockets are edge-triggered. A socket that may still be ready after a read or write is
 //!   registered again, which repeats its event.
 //! - A spurious event is harmless. One can come from an earlier socket with the same index.
+//! - With TLS, bytes are encrypted and decrypted as part of the `Write` or `Read`, so also outside
+//!   the mutex. Output that a read causes is sent by the next write.
 
 use super::handshake;
 use super::inbox::Inbox;
+use super::secure::Session;
+use super::transport::{Secured, Transport};
+use super::tunnel::{self, Decryptor, Encryptor};
 use crate::core::{ConnectionError, Core, LinkId, Moment, ShardRequest};
-use crate::limits::{CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX};
+use crate::limits::{CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX, TLS_HANDSHAKE_MAX};
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
@@ -24,17 +29,19 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use wire::Header;
+use wire::message::Hello;
 
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
 
 /// The connections of one client, by the index of their link.
 pub(crate) struct Connections {
     registry: Registry,
+    transport: Transport,
     table: Vec<Option<Connection>>,
     /// Connections whose bytes wait for [`Connections::next_write`].
     unsent: VecDeque<LinkId>,
     /// Connections that have failed, until the core is told.
-    failed: Vec<(LinkId, String)>,
+    failed: Vec<(LinkId, ConnectionError)>,
     /// The addresses that are being looked up.
     lookups: Vec<Arc<str>>,
     /// The number of lookup threads, including one that is wanted.
@@ -55,6 +62,12 @@ struct Connection {
     socket: Option<Arc<TcpStream>>,
     /// `None` while a thread reads.
     inbox: Option<Inbox>,
+    /// `None` for plain text, and while a thread reads.
+    decryptor: Option<Box<Decryptor>>,
+    /// Whether the TLS session has bytes of its own to send.
+    has_tls_output: bool,
+    /// The hello for a second attempt in plain text, if the transport allows one.
+    plain_hello: Option<Vec<u8>>,
     /// `None` while a thread writes.
     outbox: Option<Outbox>,
     /// Whether the socket's send buffer is full.
@@ -75,6 +88,9 @@ enum Stage {
 struct Outbox {
     bytes: Vec<u8>,
     sent: usize,
+    encryptor: Option<Encryptor>,
+    /// Whether `bytes` is what an unfinished write has left. With TLS, it is encrypted already.
+    is_begun: bool,
 }
 
 /// A write to be done outside the mutex, and then passed to [`Connections::on_written`].
@@ -88,7 +104,13 @@ pub(crate) struct Write {
 impl Write {
     /// Writes as much as the socket takes.
     pub fn run(&mut self) {
-        let Outbox { bytes, sent } = &mut self.outbox;
+        let Outbox { bytes, sent, encryptor, is_begun } = &mut self.outbox;
+        if let Some(encryptor) = encryptor
+            && !*is_begun
+        {
+            encryptor.seal(bytes);
+        }
+        *is_begun = true;
         while *sent < bytes.len() {
             match (&*self.socket).write(&bytes[*sent..]) {
                 Ok(written) => *sent += written,
@@ -97,7 +119,7 @@ impl Write {
             }
         }
         bytes.clear();
-        *sent = 0;
+        (*sent, *is_begun) = (0, false);
     }
 }
 
@@ -107,6 +129,7 @@ pub(crate) struct Read {
     pub inbox: Inbox,
     /// Whether the first frame is the answer to the hello.
     pub is_greeting: bool,
+    decryptor: Option<Box<Decryptor>>,
     socket: Arc<TcpStream>,
     /// Whether the peer has closed the connection, which takes a further read to notice.
     is_closing: bool,
@@ -117,14 +140,34 @@ pub(crate) struct Read {
 impl Read {
     /// Reads once.
     pub fn run(&mut self) {
-        self.result = self.inbox.read(&*self.socket).map(|is_full| is_full || self.is_closing);
+        let read = match &mut self.decryptor {
+            None => self.inbox.read(&*self.socket),
+            Some(decryptor) => decrypt_into(&mut self.inbox, decryptor, &self.socket),
+        };
+        self.result = read.map(|is_full| is_full || self.is_closing);
+    }
+}
+
+/// Like [`Inbox::read`], for a connection with TLS.
+fn decrypt_into(
+    inbox: &mut Inbox,
+    decryptor: &mut Decryptor,
+    socket: &TcpStream,
+) -> Result<bool, String> {
+    let read = decryptor.read(socket);
+    inbox.append(&decryptor.plaintext);
+    decryptor.plaintext.clear();
+    match read {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+        read => read.map_err(|error| error.to_string()),
     }
 }
 
 impl Connections {
-    pub fn new(registry: Registry) -> Connections {
+    pub fn new(registry: Registry, transport: Transport) -> Connections {
         Connections {
             registry,
+            transport,
             table: Vec::new(),
             unsent: VecDeque::new(),
             failed: Vec::new(),
@@ -150,8 +193,32 @@ impl Connections {
         (connection.stage, connection.deadline) = (stage, deadline);
     }
 
-    /// Starts a connection to "host:port", on which `hello` is sent first.
-    pub fn open(&mut self, now: Moment, link: LinkId, address: Arc<str>, hello: Vec<u8>) {
+    /// Starts a connection to "host:port", on which `hello` is sent first. With TLS, the hello
+    /// carries the transport's credential.
+    pub fn open(&mut self, now: Moment, link: LinkId, address: Arc<str>, hello: &Hello<'_>) {
+        match self.transport.begin(&address) {
+            Ok(None) => self.start(now, link, address, handshake::frame_of(hello), None),
+            Ok(Some(Secured { session, credentials })) => {
+                let plain_hello = self.transport.allows_plain().then(|| handshake::frame_of(hello));
+                let hello = handshake::frame_of(&Hello { credentials: &credentials, ..*hello });
+                self.start(now, link, address, hello, Some(session));
+                if let Some(connection) = self.get(link) {
+                    connection.plain_hello = plain_hello;
+                }
+            }
+            Err(why) => self.fail(link, why),
+        }
+    }
+
+    fn start(
+        &mut self,
+        now: Moment,
+        link: LinkId,
+        address: Arc<str>,
+        hello: Vec<u8>,
+        session: Option<Session>,
+    ) {
+        let (encryptor, decryptor) = session.map(tunnel::split).unzip();
         let (index, literal) = (link.0.index(), address.parse());
         if self.table.len() <= index {
             self.table.resize_with(index + 1, || None);
@@ -163,7 +230,10 @@ impl Connections {
             deadline: Moment::MAX,
             socket: None,
             inbox: Some(Inbox::new()),
-            outbox: Some(Outbox { bytes: hello, sent: 0 }),
+            decryptor,
+            has_tls_output: false,
+            plain_hello: None,
+            outbox: Some(Outbox { bytes: hello, sent: 0, encryptor, is_begun: false }),
             is_blocked: false,
             is_listed: false,
         });
@@ -187,13 +257,17 @@ impl Connections {
     }
 
     fn fail(&mut self, link: LinkId, why: String) {
+        self.fail_with(link, ConnectionError::io(&why));
+    }
+
+    fn fail_with(&mut self, link: LinkId, why: ConnectionError) {
         self.close(link);
         self.failed.push((link, why));
     }
 
     /// Returns a connection that has failed, and the reason.
     pub fn next_failed(&mut self) -> Option<(LinkId, ConnectionError)> {
-        self.failed.pop().map(|(link, why)| (link, ConnectionError::io(&why)))
+        self.failed.pop()
     }
 
     /// Returns the time at which [`Connections::tick`] is due.
@@ -326,7 +400,7 @@ impl Connections {
                 self.enter(link, Stage::Open, Moment::MAX);
                 core.on_connected(now, link, &welcome);
             }
-            Err(why) => self.fail(link, why),
+            Err(why) => self.fail_with(link, why),
         }
     }
 
@@ -342,7 +416,9 @@ impl Connections {
                 return None;
             }
             socket.peer_addr().ok()?;
-            self.enter(link, Stage::Greeting, now + CONNECT_MAX);
+            let limit =
+                if connection.decryptor.is_some() { TLS_HANDSHAKE_MAX } else { CONNECT_MAX };
+            self.enter(link, Stage::Greeting, now + limit);
             self.list(link);
         } else if event.is_writable() && std::mem::take(&mut connection.is_blocked) {
             self.list(link);
@@ -350,14 +426,27 @@ impl Connections {
         let is_closing = event.is_read_closed() || event.is_error();
         let connection = self.get(link).filter(|_| event.is_readable() || is_closing)?;
         let is_greeting = matches!(connection.stage, Stage::Greeting);
-        let inbox = connection.inbox.take()?;
-        Some(Read { link, inbox, is_greeting, socket, is_closing, result: Ok(false) })
+        let (inbox, decryptor) = (connection.inbox.take()?, connection.decryptor.take());
+        Some(Read { link, inbox, is_greeting, decryptor, socket, is_closing, result: Ok(false) })
     }
 
     /// Takes a read back, after its frames were handled.
-    pub fn on_read(&mut self, read: Read) {
+    pub fn on_read(&mut self, now: Moment, read: Read) {
         let Some(connection) = self.get(read.link) else { return };
         connection.inbox = Some(read.inbox);
+        if let Some(decryptor) = read.decryptor {
+            if let Some(hello) = connection.plain_hello.take_if(|_| decryptor.found_no_tls) {
+                let address = Arc::clone(&connection.address);
+                self.close(read.link);
+                return self.start(now, read.link, address, hello, None);
+            }
+            let wants_write = decryptor.wants_write;
+            connection.has_tls_output |= wants_write;
+            connection.decryptor = Some(decryptor);
+            if wants_write {
+                self.list(read.link);
+            }
+        }
         match read.result {
             Ok(false) => {}
             Ok(true) => self.repeat_event(read.link, &read.socket),
@@ -422,7 +511,8 @@ impl Connections {
         if outbox.bytes.is_empty() {
             std::mem::swap(&mut outbox.bytes, core.bytes_of(link)?);
         }
-        let outbox = connection.outbox.take_if(|it| !it.bytes.is_empty())?;
+        let has_tls_output = !outbox.is_begun && std::mem::take(&mut connection.has_tls_output);
+        let outbox = connection.outbox.take_if(|it| has_tls_output || !it.bytes.is_empty())?;
         let socket = connection.socket.clone().expect("only a connected socket has output");
         Some(Write { link, socket, outbox, error: None })
     }
@@ -430,9 +520,13 @@ impl Connections {
     /// Takes a write back.
     pub fn on_written<A: ShardRequest>(&mut self, write: Write, core: &mut Core<A>) {
         let Write { link, socket, outbox, error } = write;
-        let Some(connection) = self.get(link) else { return };
+        // After a fallback to plain text, the link has another socket.
+        let has_socket =
+            |it: &Connection| it.socket.as_ref().is_some_and(|it| Arc::ptr_eq(it, &socket));
+        let Some(connection) = self.get(link).filter(|it| has_socket(it)) else { return };
         connection.outbox = Some(outbox);
         match error {
+            None if connection.has_tls_output => self.list(link),
             None if core.bytes_of(link).is_some_and(|more| !more.is_empty()) => self.list(link),
             None => {}
             Some(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -447,14 +541,19 @@ impl Connections {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::Key;
+    use crate::core::{Key, hello};
 
     /// Returns a table with a new connection to each address.
     fn opening(addresses: &[&str]) -> Connections {
         let registry = mio::Poll::new().unwrap().registry().try_clone().unwrap();
-        let mut connections = Connections::new(registry);
+        let mut connections = Connections::new(registry, Transport::plain());
         for (index, address) in (0..).zip(addresses) {
-            connections.open(Moment(0), LinkId(Key::first(index)), Arc::from(*address), Vec::new());
+            connections.open(
+                Moment(0),
+                LinkId(Key::first(index)),
+                Arc::from(*address),
+                &hello(0, ""),
+            );
         }
         connections
     }

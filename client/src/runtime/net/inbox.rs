@@ -4,6 +4,7 @@
 //! and lives as long as the values that refer to it. A small frame is copied, so that it does not
 //! keep a whole buffer alive.
 
+use super::handshake::CLOSED;
 use bytes::{Bytes, BytesMut};
 use std::io::{ErrorKind, Read};
 use wire::limits::FRAME_BYTES_MAX;
@@ -55,10 +56,10 @@ impl Inbox {
     /// Reads once, and returns whether that filled the buffer. An error says why nothing more will
     /// come.
     pub fn read(&mut self, mut from: impl Read) -> Result<bool, String> {
-        self.make_room();
+        self.make_room(1);
         loop {
             match from.read(&mut self.buffer[self.filled..]) {
-                Ok(0) => return Err(String::from("the node closed the connection")),
+                Ok(0) => return Err(String::from(CLOSED)),
                 Ok(n) => {
                     self.filled += n;
                     return Ok(self.filled == self.buffer.len());
@@ -70,15 +71,21 @@ impl Inbox {
         }
     }
 
-    fn make_room(&mut self) {
-        let size = self.buffer.len();
-        if self.filled == size || size < READ_BYTES / PARTS_MAX {
-            let wanted = (size * 2).clamp(READ_BYTES, FRAME_BYTES_MAX + HEADER_BYTES);
+    /// Appends decrypted bytes.
+    pub fn append(&mut self, bytes: &[u8]) {
+        self.make_room(bytes.len());
+        self.buffer[self.filled..][..bytes.len()].copy_from_slice(bytes);
+        self.filled += bytes.len();
+    }
+
+    fn make_room(&mut self, count: usize) {
+        let (size, needed) = (self.buffer.len(), self.filled + count);
+        if size < needed || size < READ_BYTES / PARTS_MAX {
+            let wanted = (size * 2).clamp(READ_BYTES, FRAME_BYTES_MAX + HEADER_BYTES).max(needed);
             let mut larger = BytesMut::zeroed(wanted);
             larger[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
             (self.buffer, self.whole) = (larger, wanted);
         }
-        assert!(self.filled < self.buffer.len(), "no frame is larger than the largest buffer");
     }
 
     /// Gives every whole frame to `on_frame`.

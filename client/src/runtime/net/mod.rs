@@ -5,9 +5,18 @@
 //! | `connections` | the non-blocking connections of a client, from name lookup to close |
 //! | `poller` | waiting for those connections, by the I/O thread or by a blocked caller |
 //! | `inbox` | a connection's receive buffer |
-//! | `handshake` | the hello and the welcome, and blocking connections for administrative calls |
+//! | `handshake` | name lookup, the hello and the welcome |
+//! | `blocking` | blocking connections for administrative calls |
+//! | `transport` | the choice of plain text or TLS, and the credential |
+//! | `secure` | TLS sessions, or their absence in a build without the feature `tls` |
+//! | `tunnel` | the sending and receiving halves of a TLS session |
 
+pub(crate) mod blocking;
 pub(crate) mod connections;
 pub(crate) mod handshake;
 pub(crate) mod inbox;
 pub(crate) mod poller;
+#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
+pub(crate) mod secure;
+pub(crate) mod transport;
+mod tunnel;

@@ -1,0 +1,189 @@
+//! Principals, roles, tokens and quotas: reading and changing the cluster's [`Policy`].
+//!
+//! ```no_run
+//! use client::auth::{Permission, Verb};
+//! let client = client::Client::connect(["@admin.tercet"])?;
+//! client.auth().update(|policy| {
+//!     policy.set_role("billing", vec![Permission::new(Verb::LockUse, "billing/")]);
+//!     Ok::<(), client::Error>(())
+//! })?;
+//! # Ok::<(), client::Error>(())
+//! ```
+
+use super::{Tried, attempt, bring};
+use crate::limits::{ADMIN_CALL_MAX, BACKOFF_MAX, BACKOFF_MIN, LEVEL_RISES_WITHIN};
+use crate::runtime::error::Error;
+use crate::runtime::net::transport::Transport;
+use std::time::Instant;
+pub use wire::auth::*;
+use wire::message::{AuthIdentity, AuthPolicy, AuthRead, AuthWho, AuthWrite, Done};
+use wire::{Code, Kind, WireError};
+
+const CHANGE: &str = "change policy";
+/// The group that stores the policy.
+const META: u32 = 0;
+
+/// A handle to the cluster's policy. Created by [`Client::auth`](crate::Client::auth) or
+/// [`Transport::auth`]. Its methods block, and each opens its own connections.
+#[derive(Clone, Debug)]
+pub struct Auth {
+    transport: Transport,
+    addresses: Vec<String>,
+}
+
+/// The principal that a credential identifies.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Identity {
+    /// The principal's number.
+    pub principal: PrincipalId,
+    /// The principal's name.
+    pub name: String,
+    /// The time at which the credential expires, in milliseconds since the Unix epoch; 0 = never.
+    pub expires_unix_ms: u64,
+    /// The part of the policy that describes this principal and its roles. It has no tokens.
+    pub policy: Policy,
+}
+
+impl Identity {
+    /// Returns the principal's rights.
+    pub fn rights(&self) -> Rights {
+        self.policy.rights(self.principal)
+    }
+}
+
+impl Transport {
+    /// Returns a handle to the policy of the cluster that has nodes at `addresses`.
+    pub fn auth(&self, addresses: &[String]) -> Auth {
+        Auth { transport: self.clone(), addresses: addresses.to_vec() }
+    }
+}
+
+impl Auth {
+    /// Returns the caller's own identity. It needs no permission.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the credential is not valid, or [`Error::Deadline`] after 20 s.
+    pub fn who(&self) -> Result<Identity, Error> {
+        let kinds = (AuthWho::KIND, AuthIdentity::KIND);
+        let request = |out: &mut Vec<u8>| AuthWho { reserved: 0 }.encode(out);
+        self.read("show principal", kinds, request, |body| {
+            let AuthIdentity { principal, expires_unix_ms, name, policy } =
+                AuthIdentity::decode(body)?;
+            Ok(Identity {
+                principal: PrincipalId(principal),
+                name: String::from_utf8_lossy(name).into_owned(),
+                expires_unix_ms,
+                policy: Policy::decode(policy)?,
+            })
+        })
+    }
+
+    /// Reads the policy. It needs the permission [`Verb::ClusterAdmin`].
+    ///
+    /// # Errors
+    /// [`Error::Refused`], or [`Error::Deadline`] after 20 s.
+    pub fn policy(&self) -> Result<Policy, Error> {
+        let kinds = (AuthRead::KIND, AuthPolicy::KIND);
+        let request = |out: &mut Vec<u8>| AuthRead { reserved: 0 }.encode(out);
+        self.read("read policy", kinds, request, |body| {
+            Policy::decode(AuthPolicy::decode(body)?.policy)
+        })
+    }
+
+    /// Replaces the policy, if the cluster's still has the version `policy.version`. Needs feature
+    /// level 16. The change takes up to a second to reach every node.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the policy is inconsistent, [`Error::Refused`] with the code
+    /// `VersionMismatch` after a concurrent change, and otherwise as [`super::node_add`].
+    pub fn replace(&self, policy: &Policy) -> Result<(), Error> {
+        policy.validate().map_err(|what| Error::Invalid { subject: CHANGE.into(), what })?;
+        let (bytes, begun, mut was_unanswered) = (policy.to_bytes(), Instant::now(), false);
+        let request = |out: &mut Vec<u8>| AuthWrite { policy: &bytes }.encode(out);
+        let written = bring(&self.addresses, CHANGE, ADMIN_CALL_MAX, |address| {
+            let kinds = (AuthWrite::KIND, Done::KIND);
+            let tried = attempt(&self.transport, address, CHANGE, META, kinds, request);
+            was_unanswered |= matches!(tried, Tried::Unanswered(_));
+            match tried {
+                // A new cluster reaches its feature level a moment after it has started.
+                Tried::Refused(Error::Refused { code: Code::LevelTooLow, text, .. })
+                    if begun.elapsed() < LEVEL_RISES_WITHIN =>
+                {
+                    Tried::NotYet(text)
+                }
+                tried => tried,
+            }
+        });
+        match written {
+            Err(conflict) if was_unanswered && is_conflict(&conflict) => {
+                self.resolve_conflict(policy, conflict)
+            }
+            written => written.map(drop),
+        }
+    }
+
+    /// Reads the policy, applies `change` to it and writes it back. After a concurrent change it
+    /// starts again. Nothing is written if `change` fails or changes nothing.
+    ///
+    /// # Errors
+    /// The error of `change`, of [`Auth::policy`] or of [`Auth::replace`].
+    pub fn update<T, E: From<Error>>(
+        &self,
+        mut change: impl FnMut(&mut Policy) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let (begun, mut pause) = (Instant::now(), BACKOFF_MIN);
+        loop {
+            let before = self.policy()?;
+            let mut after = before.clone();
+            let result = change(&mut after)?;
+            after.version = before.version;
+            match if after == before { Ok(()) } else { self.replace(&after) } {
+                Ok(()) => return Ok(result),
+                Err(error) if is_conflict(&error) && begun.elapsed() < ADMIN_CALL_MAX => {}
+                Err(error) => return Err(error.into()),
+            }
+            std::thread::sleep(pause);
+            pause = (pause * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Determines whether a write conflicted with its own unanswered attempt.
+    fn resolve_conflict(&self, written: &Policy, conflict: Error) -> Result<(), Error> {
+        let unknown = |why| Error::OutcomeUnknown { subject: CHANGE.into(), why };
+        let found = self.policy().map_err(|error| unknown(error.to_string()))?;
+        let is_successor = found.version.checked_sub(1) == Some(written.version);
+        if (Policy { version: written.version, ..found }) == *written {
+            Ok(())
+        } else if is_successor {
+            Err(conflict)
+        } else {
+            Err(unknown(String::from("its reply was lost, and the policy has changed since")))
+        }
+    }
+
+    fn read<T>(
+        &self,
+        subject: &str,
+        kinds: (Kind, Kind),
+        request: impl Fn(&mut Vec<u8>),
+        decode: impl Fn(&[u8]) -> Result<T, WireError>,
+    ) -> Result<T, Error> {
+        bring(&self.addresses, subject, ADMIN_CALL_MAX, |address| {
+            match attempt(&self.transport, address, subject, META, kinds, &request) {
+                Tried::Done((_, body)) => {
+                    decode(&body).map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
+                }
+                // A read changes nothing, so its outcome is never in doubt.
+                Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
+                Tried::Elsewhere(leader) => Tried::Elsewhere(leader),
+                Tried::Denied(error) => Tried::Denied(error),
+                Tried::Refused(error) => Tried::Refused(error),
+            }
+        })
+    }
+}
+
+fn is_conflict(error: &Error) -> bool {
+    error.code() == Some(Code::VersionMismatch)
+}

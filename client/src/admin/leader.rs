@@ -1,0 +1,183 @@
+//! Bringing an administrative request to the leader of a group, with redirects and retries.
+
+use super::unexpected;
+use crate::core::{ClusterMap, ConnectionError, is_denial};
+use crate::limits::{ADMIN_ANSWER_MAX, BACKOFF_MAX, BACKOFF_MIN, CONNECT_MAX};
+use crate::limits::{CREDENTIAL_GRACE, REDIRECTS_AT_ONCE};
+use crate::runtime::error::{Error, text_of};
+use crate::runtime::net::blocking::Channel;
+use crate::runtime::net::handshake::failed;
+use crate::runtime::net::transport::Transport;
+use std::time::{Duration, Instant};
+use wire::message::{Error as Refusal, Topology, TopologyReply, Welcome};
+use wire::topology::engine_of_group;
+use wire::{Code, Kind};
+
+/// A connection to one engine of a node.
+pub(super) struct Open {
+    pub channel: Channel,
+    pub welcome: Welcome,
+}
+
+pub(super) fn open(
+    transport: &Transport,
+    address: &str,
+    engine: u32,
+) -> Result<Open, ConnectionError> {
+    let (channel, welcome) = Channel::visit(transport, address, engine, "admin")?;
+    if welcome.engines == 0 {
+        return Err(failed("the node reports 0 engines"));
+    }
+    Ok(Open { channel, welcome })
+}
+
+impl Open {
+    pub fn map(&mut self) -> Result<ClusterMap, ConnectionError> {
+        let request = |out: &mut Vec<u8>| Topology { known: 0 }.encode(out);
+        let (kind, body) = self.channel.ask(Topology::KIND, CONNECT_MAX, request)?;
+        if kind != TopologyReply::KIND {
+            return Err(unexpected("topology", kind, &body));
+        }
+        let map =
+            ClusterMap::read(&TopologyReply::decode(&body).map_err(failed)?).map_err(failed)?;
+        if map.nodes.is_empty() {
+            return Err(failed("the node has not joined a cluster yet"));
+        }
+        Ok(map)
+    }
+}
+
+/// What came of one try.
+pub(super) enum Tried<T> {
+    Done(T),
+    /// The node at this address leads the group.
+    Elsewhere(String),
+    /// It was not applied, and may be later.
+    NotYet(String),
+    /// It may have been applied.
+    Unanswered(String),
+    /// The node refused the credential. It may not know a new token yet.
+    Denied(Error),
+    Refused(Error),
+}
+
+/// Tries until it is done, going from node to node, at most so long.
+pub(super) fn bring<T>(
+    addresses: &[String],
+    subject: &str,
+    within: Duration,
+    mut attempt: impl FnMut(&str) -> Tried<T>,
+) -> Result<T, Error> {
+    let subject = String::from(subject);
+    if addresses.is_empty() {
+        let what = String::from("no address is given. Name some of the cluster's nodes");
+        return Err(Error::Invalid { subject, what });
+    }
+    let begun = Instant::now();
+    let mut leader: Option<String> = None;
+    let (mut unanswered, mut first_denied) = (false, None);
+    let mut pause = BACKOFF_MIN;
+    let (mut turn, mut redirects) = (0, 0);
+    loop {
+        let address = leader.take().unwrap_or_else(|| {
+            turn += 1;
+            addresses[(turn - 1) % addresses.len()].clone()
+        });
+        let last = match attempt(&address) {
+            Tried::Done(done) => return Ok(done),
+            Tried::Denied(error)
+                if first_denied.get_or_insert_with(Instant::now).elapsed() < CREDENTIAL_GRACE
+                    && begun.elapsed() + pause < within =>
+            {
+                error.to_string()
+            }
+            // A denial says nothing about an earlier attempt.
+            Tried::Denied(error) | Tried::Refused(error)
+                if unanswered && error.code().is_some_and(is_denial) =>
+            {
+                return Err(Error::OutcomeUnknown { subject, why: error.to_string() });
+            }
+            Tried::Denied(error) | Tried::Refused(error) => return Err(error),
+            Tried::Elsewhere(at) => {
+                let why = format!("{address} redirects to the leader at {at}");
+                leader = Some(at);
+                redirects += 1;
+                if redirects <= REDIRECTS_AT_ONCE {
+                    continue;
+                }
+                why
+            }
+            Tried::NotYet(why) => format!("{address}: {why}"),
+            Tried::Unanswered(why) => {
+                unanswered = true;
+                format!("{address}: {why}")
+            }
+        };
+        let waited = begun.elapsed();
+        if waited + pause >= within {
+            return Err(match unanswered {
+                true => Error::OutcomeUnknown { subject, why: last },
+                false => Error::Deadline { subject, waited, last },
+            });
+        }
+        std::thread::sleep(pause);
+        pause = (pause * 2).min(BACKOFF_MAX);
+    }
+}
+
+/// Asks the engine of a group at a node for something of one kind, to be answered with another. Gives the
+/// connection, and the answer's body.
+pub(super) fn attempt(
+    transport: &Transport,
+    address: &str,
+    subject: &str,
+    group: u32,
+    (kind, answer): (Kind, Kind),
+    body: impl Fn(&mut Vec<u8>),
+) -> Tried<(Open, Vec<u8>)> {
+    let opened = open(transport, address, 0).and_then(|node| {
+        let engine = engine_of_group(group, node.welcome.engines);
+        if engine == 0 { Ok(node) } else { open(transport, address, engine) }
+    });
+    let mut node = match opened {
+        Ok(node) => node,
+        Err(why) if why.denial().is_some() => {
+            return Tried::Denied(Error::at_node(subject, address, &why));
+        }
+        Err(why) => return Tried::NotYet(why.to_string()),
+    };
+    let said = node.channel.ask(kind, ADMIN_ANSWER_MAX, body);
+    let body = match said {
+        Ok((kind, body)) if kind == answer => return Tried::Done((node, body)),
+        Ok((Refusal::KIND, body)) => body,
+        Ok((kind, _)) => return Tried::Unanswered(format!("unexpected reply kind {:#x}", kind.0)),
+        Err(why) => return Tried::Unanswered(why.to_string()),
+    };
+    let refusal = match Refusal::decode(&body) {
+        Ok(refusal) => refusal,
+        Err(error) => return Tried::Unanswered(error.to_string()),
+    };
+    let text = text_of(&refusal);
+    match Code::from_number(refusal.code) {
+        Some(Code::NotLeader) => {
+            match node.map().map(|map| map.nodes.get(&refusal.node).cloned()) {
+                Ok(Some(leader)) => Tried::Elsewhere(leader.address),
+                Ok(None) => Tried::NotYet(text),
+                Err(why) => Tried::NotYet(why.to_string()),
+            }
+        }
+        Some(Code::Busy | Code::NotReady | Code::Stopping | Code::DeadlineExceeded) => {
+            Tried::NotYet(text)
+        }
+        // A leader that is deposed says so of calls that it had already begun.
+        Some(Code::Unavailable | Code::OutcomeUnknown) => Tried::Unanswered(text),
+        // A later version's reason is not one to try again by itself.
+        code => Tried::Refused(Error::Refused {
+            code: code.unwrap_or(Code::UnknownKind),
+            subject: String::from(subject),
+            node: String::from(address),
+            text,
+            detail: None,
+        }),
+    }
+}

@@ -1,0 +1,395 @@
+//! The connection string: a cluster's addresses, the CAs to trust and the client's credential.
+
+use super::error::Error;
+use super::net::secure::Files;
+use super::net::transport::{Token, Transport, read_text, unwrapped};
+use std::fmt::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use wire::text::{PORT, address, items};
+
+const SCHEME: &str = "tercets://";
+const FORM: &str = "Write tercets://TOKEN@HOST:PORT,HOST:PORT?ca=FINGERPRINT";
+/// The text that is displayed in place of a token.
+const HIDDEN: &str = "***";
+
+/// Everything that a client needs to reach a cluster, in one of three forms.
+///
+/// | form | meaning |
+/// |---|---|
+/// | `host1:7400,host2` | plain text, without a credential |
+/// | `tercets://TOKEN@host1:7400,host2?ca=HEX` | TLS. `TOKEN@` is optional |
+/// | `@FILE` | a file that contains one of the other forms |
+///
+/// | parameter | value |
+/// |---|---|
+/// | `ca` | the SHA-256 fingerprints of the trusted CAs, separated by commas. Host names are not checked |
+/// | `ca-file` | a PEM file of trusted CAs, in place of `ca`. Host names are checked |
+/// | `token-file` | a file that contains the token, in place of `TOKEN@` |
+/// | `cert`, `key` | the PEM files of a client certificate |
+///
+/// The parameters' files are read again for each new connection, so they can be replaced while the
+/// client runs. In `@FILE`, relative paths start at that file's directory. Values may be
+/// percent-encoded. `Display`, `Debug` and errors never show the token.
+///
+/// ```
+/// let text = format!("tercets://secret@db1,db2:7401?ca={}", "ab".repeat(32));
+/// let servers = client::ConnectionString::parse(&text)?;
+/// assert_eq!(servers.addresses(), ["db1:7400", "db2:7401"]);
+/// assert!(!servers.to_string().contains("secret") && servers.reveal().contains("secret"));
+/// # Ok::<(), client::Error>(())
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+pub struct ConnectionString {
+    addresses: Vec<String>,
+    is_tls: bool,
+    token: Option<String>,
+    token_file: Option<PathBuf>,
+    fingerprints: Vec<[u8; 32]>,
+    ca_file: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+}
+
+impl ConnectionString {
+    /// Parses any of the three forms. It reads `@FILE`, but none of the parameters' files.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the text is malformed or `@FILE` cannot be read.
+    pub fn parse(text: &str) -> Result<ConnectionString, Error> {
+        let text = unwrapped(text);
+        let parsed = match text.strip_prefix('@') {
+            Some(path) => ConnectionString::from_file(path),
+            None => ConnectionString::from_text(text),
+        };
+        parsed.map_err(invalid)
+    }
+
+    /// Returns a string for TLS that trusts the CAs with these fingerprints, and has no credential.
+    pub fn pinned<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+        fingerprints: impl IntoIterator<Item = [u8; 32]>,
+    ) -> ConnectionString {
+        ConnectionString::plain(Vec::new())
+            .with_addresses(addresses)
+            .with_fingerprints(fingerprints)
+    }
+
+    /// Returns the nodes' addresses, as `host:port`.
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Returns whether connections use TLS.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+
+    /// Returns the token, if it is in the string itself.
+    pub fn token(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
+
+    /// Returns the fingerprints of the trusted CAs. There are none with `ca-file`.
+    pub fn fingerprints(&self) -> &[[u8; 32]] {
+        &self.fingerprints
+    }
+
+    /// Replaces the addresses. A missing port is 7400.
+    #[must_use]
+    pub fn with_addresses<A: Into<String>>(
+        mut self,
+        addresses: impl IntoIterator<Item = A>,
+    ) -> ConnectionString {
+        // A malformed address is kept as written, and connecting reports it.
+        let complete = |item: &str| address(item, PORT).unwrap_or_else(|_| String::from(item));
+        self.addresses = items(&joined(addresses)).map(complete).collect();
+        self
+    }
+
+    /// Replaces all credentials with a token. A token requires TLS, so a plain list of addresses
+    /// also needs [`ConnectionString::with_fingerprints`].
+    #[must_use]
+    pub fn with_token(self, token: impl Into<String>) -> ConnectionString {
+        ConnectionString { is_tls: true, token: Some(token.into()), ..self.without_credentials() }
+    }
+
+    /// Removes the token, the token file and the client certificate.
+    #[must_use]
+    pub fn without_credentials(self) -> ConnectionString {
+        ConnectionString { token: None, token_file: None, cert: None, key: None, ..self }
+    }
+
+    /// Turns TLS on, and trusts only the CAs with these fingerprints.
+    #[must_use]
+    pub fn with_fingerprints(
+        self,
+        fingerprints: impl IntoIterator<Item = [u8; 32]>,
+    ) -> ConnectionString {
+        let fingerprints = fingerprints.into_iter().collect();
+        ConnectionString { is_tls: true, fingerprints, ca_file: None, ..self }
+    }
+
+    /// Returns the text including the token. Treat it as a secret.
+    pub fn reveal(&self) -> String {
+        self.format(self.token.as_deref().map(encoded).as_deref())
+    }
+
+    /// Reads the parameters' files, and returns the means to reach any node of the cluster.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a file is unreadable or malformed, or if the string asks for TLS and
+    /// the crate was built without the feature `tls`.
+    pub fn transport(&self) -> Result<Transport, Error> {
+        if !self.is_tls {
+            return Ok(Transport::plain());
+        }
+        self.check_parameters().map_err(invalid)?;
+        let token = match &self.token_file {
+            Some(path) => Token::from_file(path).map_err(invalid)?,
+            None => Token::fixed(self.token.clone().unwrap_or_default().into_bytes()),
+        };
+        let files =
+            Files { ca: self.ca_file.clone(), cert: self.cert.clone(), key: self.key.clone() };
+        Transport::load(&self.fingerprints, files, token).map_err(invalid)
+    }
+
+    fn plain(addresses: Vec<String>) -> ConnectionString {
+        ConnectionString {
+            addresses,
+            is_tls: false,
+            token: None,
+            token_file: None,
+            fingerprints: Vec::new(),
+            ca_file: None,
+            cert: None,
+            key: None,
+        }
+    }
+
+    fn from_file(path: &str) -> Result<ConnectionString, String> {
+        if path.is_empty() || path.contains("://") || has_token(path) {
+            return Err(String::from("@ must be followed by the path of a file"));
+        }
+        let path = Path::new(path);
+        let text = read_text(path)?;
+        // The file may be a key or another secret, so no part of it is quoted.
+        let parsed = match unwrapped(&text) {
+            text if strip_scheme(text).is_some() => ConnectionString::from_text(text),
+            text => ConnectionString::from_text(text).map_err(|_| {
+                format!("it contains neither a connection string nor a list of addresses. {FORM}")
+            }),
+        };
+        let mut parsed = parsed.map_err(|why| format!("{}: {why}", path.display()))?;
+        let directory = std::path::absolute(path).unwrap_or_default().with_file_name("");
+        let ConnectionString { token_file, ca_file, cert, key, .. } = &mut parsed;
+        for file in [token_file, ca_file, cert, key].into_iter().flatten() {
+            *file = directory.join(&*file);
+        }
+        Ok(parsed)
+    }
+
+    fn from_text(text: &str) -> Result<ConnectionString, String> {
+        let Some(rest) = strip_scheme(text) else {
+            if text.contains(['@', '?']) || has_token(text) {
+                return Err(format!("a token or a parameter needs TLS and an address. {FORM}"));
+            }
+            return wire::text::addresses(text)
+                .and_then(some_addresses)
+                .map(ConnectionString::plain);
+        };
+        let (authority, parameters) = rest.split_once('?').unwrap_or((rest, ""));
+        let (token, hosts) = match authority.rsplit_once('@') {
+            Some((token, hosts)) => (Some(parse_token(token)?), hosts),
+            None => (None, authority),
+        };
+        let addresses = parse_hosts(hosts.strip_suffix('/').unwrap_or(hosts))?;
+        let mut parsed = ConnectionString { is_tls: true, token, ..Self::plain(addresses) };
+        for parameter in parameters.split('&').filter(|it| !it.is_empty()) {
+            parsed.set(parameter)?;
+        }
+        parsed.check_parameters()?;
+        Ok(parsed)
+    }
+
+    fn set(&mut self, parameter: &str) -> Result<(), String> {
+        let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+        let file = match name {
+            "ca" => {
+                for item in decoded(value)?.split(',') {
+                    self.fingerprints.push(parse_fingerprint(item)?);
+                }
+                return Ok(());
+            }
+            "ca-file" => &mut self.ca_file,
+            "token-file" => &mut self.token_file,
+            "cert" => &mut self.cert,
+            "key" => &mut self.key,
+            _ => {
+                return Err(String::from(
+                    "the connection string has an unknown parameter. The parameters are ca, ca-file, token-file, cert and key",
+                ));
+            }
+        };
+        if value.is_empty() || has_token(value) {
+            return Err(format!("{name}= must be followed by the path of a file"));
+        }
+        match file.replace(PathBuf::from(decoded(value)?)) {
+            Some(_) => Err(format!("the connection string has {name}= twice. Remove one")),
+            None => Ok(()),
+        }
+    }
+
+    fn check_parameters(&self) -> Result<(), String> {
+        let problem = if self.fingerprints.is_empty() && self.ca_file.is_none() {
+            "names no CA to trust. Add ?ca=FINGERPRINT, which `tercet init` prints, or ?ca-file=PATH"
+        } else if !self.fingerprints.is_empty() && self.ca_file.is_some() {
+            "has both ca= and ca-file=. Remove one"
+        } else if self.token.is_some() && self.token_file.is_some() {
+            "has both a token and token-file=. Remove one"
+        } else if self.cert.is_some() != self.key.is_some() {
+            "has only one of cert= and key=. A client certificate needs both"
+        } else {
+            return Ok(());
+        };
+        Err(format!("the connection string {problem}"))
+    }
+
+    fn format(&self, token: Option<&str>) -> String {
+        let hosts = self.addresses.join(",");
+        if !self.is_tls {
+            return hosts;
+        }
+        let hex = |it: &[u8; 32]| it.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let pins: Vec<String> = self.fingerprints.iter().map(hex).collect();
+        let mut parameters =
+            Vec::from_iter((!pins.is_empty()).then(|| format!("ca={}", pins.join(","))));
+        for (name, file) in [
+            ("ca-file", &self.ca_file),
+            ("token-file", &self.token_file),
+            ("cert", &self.cert),
+            ("key", &self.key),
+        ] {
+            let file = file.as_ref().map(|file| encoded(&file.to_string_lossy()));
+            parameters.extend(file.map(|file| format!("{name}={file}")));
+        }
+        let token = token.map(|token| format!("{token}@")).unwrap_or_default();
+        format!("{SCHEME}{token}{hosts}?{}", parameters.join("&"))
+    }
+}
+
+impl FromStr for ConnectionString {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<ConnectionString, Error> {
+        ConnectionString::parse(text)
+    }
+}
+
+impl fmt::Display for ConnectionString {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.format(self.token.as_ref().map(|_| HIDDEN)))
+    }
+}
+
+impl fmt::Debug for ConnectionString {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ConnectionString").field(&self.to_string()).finish()
+    }
+}
+
+/// Joins items with commas. This also restores a connection string that was split at its commas.
+pub(super) fn joined<A: Into<String>>(items: impl IntoIterator<Item = A>) -> String {
+    items.into_iter().map(Into::into).collect::<Vec<String>>().join(",")
+}
+
+pub(super) fn invalid(what: String) -> Error {
+    Error::Invalid { subject: String::from("connect"), what }
+}
+
+fn strip_scheme(text: &str) -> Option<&str> {
+    let (scheme, rest) = text.split_at_checked(SCHEME.len())?;
+    scheme.eq_ignore_ascii_case(SCHEME).then_some(rest)
+}
+
+/// Returns whether the text seems to contain a token or a JWT. Both are valid host names and paths,
+/// and would otherwise reach a name server or an error message.
+fn has_token(text: &str) -> bool {
+    let is_part = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    let is_random = |word: &str| word.contains(|c: char| c.is_ascii_uppercase());
+    text.split(|c| !is_part(c)).any(|word| {
+        (word.starts_with("tercet_") && word.len() >= 50 && is_random(word))
+            || (word.starts_with("eyJ") && word.len() >= 20)
+    })
+}
+
+fn parse_token(text: &str) -> Result<String, String> {
+    match decoded(text)? {
+        token if token == HIDDEN => Err(String::from(
+            "the token is ***, so this string was copied from output that hides it. Use the original",
+        )),
+        token if token.is_empty() => Err(format!("the token before @ is empty. {FORM}")),
+        token if token.contains(char::is_whitespace) => {
+            Err(String::from("the token contains white space. Copy it again, as one line"))
+        }
+        token => Ok(token),
+    }
+}
+
+/// Parses the addresses behind the scheme. An error quotes none, because it may be a misplaced token.
+fn parse_hosts(hosts: &str) -> Result<Vec<String>, String> {
+    let parse = |(number, item): (u32, &str)| {
+        let parsed = address(item, PORT).ok().filter(|_| !has_token(item));
+        parsed.ok_or_else(|| {
+            format!("address {number} of the connection string is malformed. {FORM}")
+        })
+    };
+    (1..).zip(items(hosts)).map(parse).collect::<Result<_, _>>().and_then(some_addresses)
+}
+
+fn some_addresses(addresses: Vec<String>) -> Result<Vec<String>, String> {
+    if addresses.is_empty() {
+        return Err(String::from("no address given. Name at least one node as host:port"));
+    }
+    Ok(addresses)
+}
+
+/// Parses 64 hexadecimal digits. Colons are ignored, because `openssl x509 -fingerprint` prints them.
+fn parse_fingerprint(text: &str) -> Result<[u8; 32], String> {
+    let digits: Vec<u8> = text.bytes().filter(|digit| *digit != b':').collect();
+    let bytes: Option<Vec<u8>> = digits.chunks(2).map(hex_byte).collect();
+    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
+        let count = digits.len();
+        format!("a fingerprint in ca= must be 64 hexadecimal digits; got {count} characters")
+    })
+}
+
+fn hex_byte(digits: &[u8]) -> Option<u8> {
+    let [high, low] = digits else { return None };
+    u8::try_from(char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?).ok()
+}
+
+fn decoded(text: &str) -> Result<String, String> {
+    let wrong = || String::from("the connection string has a malformed % escape. Write % as %25");
+    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text);
+    while let Some((before, after)) = rest.split_once('%') {
+        let (digits, after) = after.split_at_checked(2).ok_or_else(wrong)?;
+        bytes.extend_from_slice(before.as_bytes());
+        bytes.push(hex_byte(digits.as_bytes()).ok_or_else(wrong)?);
+        rest = after;
+    }
+    bytes.extend_from_slice(rest.as_bytes());
+    String::from_utf8(bytes).map_err(|_| wrong())
+}
+
+fn encoded(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
+            out.push(char::from(byte));
+        } else {
+            write!(out, "%{byte:02X}").expect("writing to a string cannot fail");
+        }
+    }
+    out
+}

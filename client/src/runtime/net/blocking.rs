@@ -1,0 +1,160 @@
+//! The blocking connections that administrative calls use.
+
+use super::handshake::{CLOSED, NO_ADDRESS, failed, frame_of, look_up, refusal, welcome};
+use super::secure::Session;
+use super::transport::{Secured, Transport};
+use super::tunnel::{self, Decryptor, Encryptor};
+use crate::core::{ConnectionError, hello};
+use crate::limits::{CONNECT_MAX, SILENCE_MAX, TLS_HANDSHAKE_MAX};
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+use wire::limits::FRAME_BYTES_MAX;
+use wire::message::{Error as Refusal, Hello, Welcome};
+use wire::{Header, Kind};
+
+/// The name in a hello that only authenticates the peer frame behind it, and gets no welcome.
+const PEER_QUESTION: &str = "reach";
+
+/// A blocking connection to a node.
+pub(crate) struct Channel {
+    socket: TcpStream,
+    tls: Option<(Encryptor, Box<Decryptor>)>,
+    /// Received bytes that are not used yet.
+    input: Vec<u8>,
+    /// The id of the last request.
+    request: u64,
+}
+
+type Frame = (Header, Vec<u8>);
+
+impl Channel {
+    /// Connects to an engine without a session, under a display name.
+    pub fn visit(
+        transport: &Transport,
+        address: &str,
+        engine: u32,
+        name: &str,
+    ) -> Result<(Channel, Welcome), ConnectionError> {
+        let first = |credentials: Option<&[u8]>| {
+            frame_of(&Hello { credentials: credentials.unwrap_or_default(), ..hello(engine, name) })
+        };
+        let (channel, (header, body)) = Channel::open(transport, address, CONNECT_MAX, first)?;
+        Ok((channel, welcome(&header, &body)?))
+    }
+
+    /// Sends one frame of the protocol between nodes on a connection of its own, and returns the
+    /// answer, which may be an error frame.
+    pub fn ask_as_peer(
+        transport: &Transport,
+        address: &str,
+        (header, within): (Header, Duration),
+        body: impl Fn(&mut Vec<u8>),
+    ) -> Result<(Kind, Vec<u8>), ConnectionError> {
+        let first = |credentials: Option<&[u8]>| {
+            let hello = |credentials| frame_of(&Hello { credentials, ..hello(0, PEER_QUESTION) });
+            let mut bytes = credentials.map(hello).unwrap_or_default();
+            wire::frame(&mut bytes, &header, &body);
+            bytes
+        };
+        let (_, (header, body)) = Channel::open(transport, address, within, first)?;
+        Ok((header.kind, body))
+    }
+
+    /// Sends a request and waits for its answer, which may be an error frame.
+    pub fn ask(
+        &mut self,
+        kind: Kind,
+        within: Duration,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(Kind, Vec<u8>), ConnectionError> {
+        self.request += 1;
+        let mut bytes = Vec::new();
+        wire::frame(&mut bytes, &Header::new(kind, self.request), body);
+        let (mut header, mut body) = self.exchange(bytes, within)?;
+        while header.request != self.request {
+            if header.request == 0 && header.kind == Refusal::KIND {
+                return Err(refusal(&body));
+            }
+            (header, body) = self.read_frame()?;
+        }
+        Ok((header.kind, body))
+    }
+
+    /// Connects, sends the bytes that `first` returns, and reads one frame. `first` receives the
+    /// credentials if the connection uses TLS.
+    fn open(
+        transport: &Transport,
+        address: &str,
+        within: Duration,
+        first: impl Fn(Option<&[u8]>) -> Vec<u8>,
+    ) -> Result<(Channel, Frame), ConnectionError> {
+        if let Some(Secured { session, credentials }) = transport.begin(address).map_err(failed)? {
+            let mut channel = Channel::dial(address, Some(session))?;
+            let frame = channel.exchange(first(Some(&credentials)), within.max(TLS_HANDSHAKE_MAX));
+            let found_no_tls = channel.tls.as_ref().is_some_and(|(_, it)| it.found_no_tls);
+            if !(found_no_tls && transport.allows_plain()) {
+                return Ok((channel, frame?));
+            }
+        }
+        let mut channel = Channel::dial(address, None)?;
+        let frame = channel.exchange(first(None), within)?;
+        Ok((channel, frame))
+    }
+
+    fn dial(address: &str, session: Option<Session>) -> Result<Channel, ConnectionError> {
+        let mut last = failed(NO_ADDRESS);
+        for target in look_up(address).map_err(failed)? {
+            match TcpStream::connect_timeout(&target, CONNECT_MAX) {
+                Ok(socket) => {
+                    socket.set_nodelay(true).map_err(failed)?;
+                    socket.set_write_timeout(Some(SILENCE_MAX)).map_err(failed)?;
+                    let tls = session.map(tunnel::split);
+                    return Ok(Channel { socket, tls, input: Vec::new(), request: 0 });
+                }
+                Err(error) => last = failed(error),
+            }
+        }
+        Err(last)
+    }
+
+    fn exchange(&mut self, mut bytes: Vec<u8>, within: Duration) -> Result<Frame, ConnectionError> {
+        self.socket.set_read_timeout(Some(within)).map_err(failed)?;
+        if let Some((encryptor, _)) = &self.tls {
+            encryptor.seal(&mut bytes);
+        }
+        self.socket.write_all(&bytes).map_err(failed)?;
+        self.read_frame()
+    }
+
+    fn read_frame(&mut self) -> Result<Frame, ConnectionError> {
+        let mut read = Ok(());
+        loop {
+            if let Some(frame) = wire::split(&self.input, FRAME_BYTES_MAX).map_err(failed)? {
+                let (header, body, used) = (frame.header, frame.body.to_vec(), frame.used);
+                self.input.drain(..used);
+                return Ok((header, body));
+            }
+            // A read that fails may still have completed a frame.
+            read.map_err(failed)?;
+            read = self.read();
+        }
+    }
+
+    fn read(&mut self) -> io::Result<()> {
+        let Some((encryptor, decryptor)) = &mut self.tls else {
+            let mut piece = [0u8; 4096];
+            let count = self.socket.read(&mut piece)?;
+            self.input.extend_from_slice(&piece[..count]);
+            return if count == 0 { Err(io::Error::other(CLOSED)) } else { Ok(()) };
+        };
+        let read = decryptor.read(&self.socket);
+        self.input.append(&mut decryptor.plaintext);
+        if decryptor.wants_write {
+            let mut bytes = Vec::new();
+            encryptor.seal(&mut bytes);
+            self.socket.write_all(&bytes)?;
+        }
+        read.map(drop)
+    }
+}

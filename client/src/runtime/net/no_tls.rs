@@ -1,0 +1,45 @@
+//! The replacement for `secure` in a build without the feature `tls`. No session can exist.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+
+/// The PEM files of a connection string.
+#[expect(dead_code, reason = "only a build with TLS reads the files")]
+pub(crate) struct Files {
+    pub ca: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+}
+
+pub(crate) struct Dialer(Infallible);
+
+pub(crate) struct Session {
+    never: Infallible,
+    pub has_answered: bool,
+}
+
+impl Dialer {
+    pub fn load(_: &[[u8; 32]], _: Files) -> Result<Dialer, String> {
+        Err(String::from(
+            "tercets:// needs TLS, but this program was built without it. Enable the cargo feature `tls` of the client library",
+        ))
+    }
+
+    pub fn connect(&self, _: &str) -> Result<Session, String> {
+        match self.0 {}
+    }
+}
+
+impl Session {
+    pub fn seal(&mut self, _: &mut Vec<u8>) {
+        match self.never {}
+    }
+
+    pub fn open(&mut self, _: &[u8], _: &mut Vec<u8>) -> Result<(), String> {
+        match self.never {}
+    }
+
+    pub fn wants_write(&self) -> bool {
+        match self.never {}
+    }
+}

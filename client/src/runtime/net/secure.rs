@@ -1,0 +1,121 @@
+//! The client's use of the crate `tls`: certificate files, and the sessions made from them.
+
+use super::transport::read_text;
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use tls::{Connector, ErrorKind, Fingerprint, Trust};
+use wire::text::Address;
+
+/// The PEM files of a connection string.
+#[derive(Default)]
+pub(crate) struct Files {
+    pub ca: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+}
+
+/// The contents of [`Files`], in the order of its fields.
+type Contents = [Option<String>; 3];
+
+/// A source of TLS sessions that follows changes of its files.
+pub(crate) struct Dialer {
+    fingerprints: Vec<[u8; 32]>,
+    files: Files,
+    last: Mutex<(Contents, Connector)>,
+}
+
+/// The TLS state of one connection.
+pub(crate) struct Session {
+    tls: tls::Session,
+    /// Whether the node has sent anything that looks like TLS.
+    pub has_answered: bool,
+}
+
+impl Files {
+    fn paths(&self) -> [Option<&PathBuf>; 3] {
+        [self.ca.as_ref(), self.cert.as_ref(), self.key.as_ref()]
+    }
+
+    fn read(&self) -> Result<Contents, String> {
+        let [ca, cert, key] = self.paths().map(|path| path.map(|it| read_text(it)).transpose());
+        Ok([ca?, cert?, key?])
+    }
+
+    /// Returns paths that stay valid when the process changes its directory.
+    fn absolute(self) -> Files {
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+        let [ca, cert, key] = [self.ca, self.cert, self.key].map(|path| path.map(absolute));
+        Files { ca, cert, key }
+    }
+}
+
+impl Dialer {
+    pub fn fixed(connector: Connector) -> Dialer {
+        let last = Mutex::new((Contents::default(), connector));
+        Dialer { fingerprints: Vec::new(), files: Files::default(), last }
+    }
+
+    pub fn load(fingerprints: &[[u8; 32]], files: Files) -> Result<Dialer, String> {
+        let contents = files.read()?;
+        let connector = connector(fingerprints, &contents).map_err(|why| {
+            let paths = files.paths().into_iter().flatten().map(|it| it.display().to_string());
+            format!("cannot use {}: {why}", paths.collect::<Vec<_>>().join(", "))
+        })?;
+        let last = Mutex::new((contents, connector));
+        Ok(Dialer { fingerprints: fingerprints.to_vec(), files: files.absolute(), last })
+    }
+
+    /// Begins a session with "host:port".
+    pub fn connect(&self, address: &str) -> Result<Session, String> {
+        let tls =
+            self.current().connect(Address::parse(address)?.host()).map_err(|e| e.to_string())?;
+        Ok(Session { tls, has_answered: false })
+    }
+
+    /// Returns the connector for the files, or the last good one while they are unreadable or do not
+    /// match each other.
+    pub fn current(&self) -> Connector {
+        // A pipe can be read only once, and opening it again would block.
+        let can_reread = self.files.paths().into_iter().flatten().all(|path| path.is_file());
+        let contents = can_reread.then(|| self.files.read().ok()).flatten();
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(contents) = contents.filter(|contents| *contents != last.0)
+            && let Ok(connector) = connector(&self.fingerprints, &contents)
+        {
+            *last = (contents, connector);
+        }
+        last.1.clone()
+    }
+}
+
+fn connector(fingerprints: &[[u8; 32]], contents: &Contents) -> Result<Connector, tls::Error> {
+    let [ca, cert, key] = contents;
+    let trust = match ca {
+        Some(pem) => Trust::CaPem(pem.clone().into_bytes()),
+        None => Trust::Fingerprints(fingerprints.iter().copied().map(Fingerprint).collect()),
+    };
+    Connector::new(
+        trust,
+        cert.clone().map(String::into_bytes).zip(key.clone().map(String::into_bytes)),
+    )
+}
+
+impl Session {
+    /// Replaces plain text with all bytes that the session has to send.
+    pub fn seal(&mut self, bytes: &mut Vec<u8>) {
+        self.tls.send(bytes);
+        bytes.clear();
+        self.tls.take_output(bytes);
+    }
+
+    /// Takes received bytes, and appends the plain text that they complete.
+    pub fn open(&mut self, ciphertext: &[u8], plaintext: &mut Vec<u8>) -> Result<(), String> {
+        let received = self.tls.receive(ciphertext, plaintext);
+        self.has_answered |= !received.as_ref().is_err_and(|it| it.kind() == ErrorKind::PlainText);
+        received.map_err(|error| error.to_string())
+    }
+
+    pub fn wants_write(&self) -> bool {
+        self.tls.wants_write()
+    }
+}
