@@ -14,7 +14,7 @@ from compat.tools.stored import COPIES, EVERY_BYTE, HOUR_MS, MONTH_MS
 ARCHIVES = {int(re.search(r"\d+", it.name)[0]): it for it in stored.STORED.glob("level-*.tar.xz")}
 OUTAGES_LEVEL = 14
 SESSION_UNKNOWN, LOCK_HELD, QUEUE_EMPTY, TAKEN, KEY_UNKNOWN = 12, 20, 30, 34, 40
-STATE_FULL, NAMESPACE_FULL = 50, 85
+STATE_FULL, NAMESPACE_FULL, CREDENTIAL_REVOKED, NOT_ALLOWED = 50, 85, 102, 103
 LATER = 1000
 """A sequence number above those that the stored sessions used."""
 
@@ -54,7 +54,7 @@ class Opened:
             done = cls.build.run(f"tercetd restore backup --data-dir node-1 --listen {address} {nodes.SMALL}")
             assert done.returncode == 0, done.stderr.decode()
         # This waits until the node has raised the level to the newest.
-        cls.build.cluster(1, address=address)
+        stored.start(cls.build, cls.level)
         counts_outage = cls.level >= OUTAGES_LEVEL and not cls.is_restored
         cls.outage_ms = max(time.time() - cls.written["unix"], 0) * 1000 if counts_outage else 0
         cls.visitor = Session(cls.build, "visitor").open()
@@ -128,6 +128,21 @@ class Opened:
             self.visitor.ask("LockReleaseAs", name, owner=first["owner"], fence=facts["fence"])
             ((fence, *_),) = self.holders(name)
             self.assertEqual(self.visitor.token("LockAcquireAs", name, **second), fence)
+
+    def test_principals_keep_their_tokens_and_rights_and_their_sessions_unless_restored(self):
+        for copy, facts in self.each("principals"):
+            self.assert_contains(self.build.rows(f"{stored.ADMIN} auth principal show {copy}-app"), facts["shown"])
+            with self.assertRaises(raw.Refused) as refused:
+                Session(self.build, f"{copy} revoked", token=facts["revoked"])
+            self.assertEqual(refused.exception.error["code"], CREDENTIAL_REVOKED)
+            owner, name = Session(self.build, f"{copy} app", LATER, token=facts["token"]), f"{copy}/app/lock"
+            self.assertEqual(owner.refusal("CacheGet", f"{copy}/absent"), KEY_UNKNOWN)
+            self.assertEqual(owner.refusal("CacheGet", "elsewhere"), NOT_ALLOWED)
+            if self.is_restored:
+                self.assertEqual(self.holders(name), [])
+                continue
+            self.assertEqual(self.again(f"{copy} app").refusal("LockRelease", name, fence=facts["fence"]), NOT_ALLOWED)
+            self.assertIsNone(owner.refusal("LockRelease", name, fence=facts["fence"]))
 
     def test_queues_deliver_each_message_once_and_in_order(self):
         for copy, ids in self.each("queues"):

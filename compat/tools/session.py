@@ -20,8 +20,8 @@ LEVEL_TOO_LOW = 16
 class Session:
     """The session named `label`, on a cluster of one node."""
 
-    def __init__(self, build: Build, label: str, sequence: int = 1, version: int = 2) -> None:
-        """Its calls are numbered from `sequence` on, and it speaks `version` of the protocol."""
+    def __init__(self, build: Build, label: str, sequence: int = 1, version: int = 2, token: str = "") -> None:
+        """Its calls are numbered from `sequence` on. It speaks `version` of the protocol, and presents `token`."""
         self.id = label.encode().ljust(16, b".")
         self.sequence = sequence
         self.client = raw.Client(build.servers[0])
@@ -30,7 +30,8 @@ class Session:
         peer = self.connection.socket.getpeername()
         self.connection.socket.close()
         self.connection.socket = build.cleanup.enter_context(socket.create_connection(peer, TIMEOUT))
-        self.connection.ask("Hello", **self.numbered("Hello", "compat", {"version_min": 1, "version_max": version}))
+        hello = {"version_min": 1, "version_max": version, "credentials": token.encode()}
+        self.connection.ask("Hello", **self.numbered("Hello", "compat", hello))
 
     def shard(self, name: bytes) -> int:
         return int(raw.shard_of(name, self.client.shards))

@@ -26,6 +26,7 @@ MONTH_MS = 30 * 24 * HOUR_MS
 """The longest time to live or delay."""
 EVERY_BYTE = bytes(range(256))
 ANY_WAITERS = 0xFFFFFFFF
+ADMIN = "--servers @admin.tercet"
 
 Facts = dict[str, Any]
 
@@ -33,6 +34,16 @@ Facts = dict[str, Any]
 def address(level: int) -> str:
     """A data directory remembers its node's address, so each has a fixed one."""
     return f"127.77.0.{level}:21400"
+
+
+def start(build: Build, level: int) -> nodes.Node:
+    """Starts the node of an archive. From the level of principals on it takes tokens, under a new node secret."""
+    flags = ""
+    if level >= KINDS[principals]:
+        build.rows(f"init --servers {address(level)}")
+        flags = "--security optional --node-secret node-secret.pem"
+    (node,) = build.cluster(1, flags, address(level))
+    return node
 
 
 def large(n: int) -> bytes:
@@ -180,6 +191,22 @@ def gateways(build: Build, copy: str) -> Facts:
     return {"fence": fence}
 
 
+def principals(build: Build, copy: str) -> Facts:
+    name = f"{copy}-app"
+    build.rows(f"{ADMIN} auth role set {copy}-reader --allow cache:read={copy}/")
+    build.rows(f"{ADMIN} auth principal add {name} --role {copy}-reader --allow lock:use={copy}/app/")
+    build.rows(f"{ADMIN} auth quota {name} --connections 70 --requests 7000 --bytes 7MiB --locks 7 --waiters 7")
+    valid, revoked = (build.tool(f"{ADMIN} auth token create {name}") for _ in range(2))
+    build.rows(f"{ADMIN} auth token revoke {revoked['id']}")
+    owner = Session(build, f"{copy} app", token=valid["token"]).open()
+    return {
+        "token": valid["token"],
+        "revoked": revoked["token"],
+        "fence": owner.token("LockAcquire", f"{copy}/app/lock", mode=EXCLUSIVE),
+        "shown": build.rows(f"{ADMIN} auth principal show {name}"),
+    }
+
+
 KINDS = {
     sessions: 1,
     locks: 1,
@@ -190,6 +217,7 @@ KINDS = {
     namespaces: 11,
     never_evict: 14,
     gateways: 15,
+    principals: 16,
 }
 """Each kind of state, and the level from which it exists."""
 
@@ -223,7 +251,7 @@ def newest_level(build: Build) -> int:
 
 def write(build: Build) -> Path:
     level = newest_level(build)
-    (node,) = build.cluster(1, address=address(level))
+    node = start(build, level)
     written: Facts = {"level": level, "unix": int(time.time())}
     for copy in COPIES:
         written[copy] = {kind.__name__: kind(build, copy) for kind, since in KINDS.items() if since <= level}

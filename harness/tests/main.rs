@@ -30,6 +30,7 @@ mod recipes;
 mod recover;
 mod restarts;
 mod schedules;
+mod security;
 mod spans;
 mod top;
 mod upgrade;

@@ -111,7 +111,7 @@ fn locks_keep_their_promises_when_everybody_wants_them() {
 #[test]
 fn who_trusts_a_lock_past_its_session_writes_too_late_and_then_knows_it() {
     let mut cluster = start("fenced", 1);
-    let holders = Holders::start(&cluster.addresses(), cluster.data_dir()).expect("they start");
+    let holders = Holders::start(&cluster.servers(), cluster.data_dir()).expect("they start");
     let begun = Instant::now();
     while holders.seen().late == 0 || !holders.seen().missing().is_empty() {
         assert!(begun.elapsed() < LATE_WITHIN, "{:?}", holders.seen());

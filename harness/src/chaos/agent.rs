@@ -9,6 +9,7 @@
 
 use super::owner;
 use crate::checks::{RisingCheck, UNASKED, VIOLATIONS_KEPT_MAX, Violation};
+use crate::cluster::Servers;
 use crate::cluster::launch::end_with;
 use client::{Config, Error, NearCache};
 use node::bench::shared_memory::SharedNumbers;
@@ -145,17 +146,17 @@ pub fn number(value: &[u8]) -> u64 {
     u64::from_le_bytes(value.try_into().expect("its writer writes eight bytes"))
 }
 
-/// Reads lines until it is ended: `PARENT ADDRESS...`. Comes back only when it can't begin.
+/// Reads lines until it is ended: `PARENT`, with the cluster in [`Servers::VARIABLE`]. Comes back only when it can't begin.
 ///
 /// # Errors
 /// When the parent is gone, an argument is missing, or the standard input is no board.
 pub fn read_lines(arguments: &[String]) -> io::Result<()> {
-    let [parent, addresses @ ..] = arguments else {
+    let [parent] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "too few arguments"));
     };
     end_with(parent, Signal::KILL)?;
     let board = &Board::open(File::from(io::stdin().as_fd().try_clone_to_owned()?))?;
-    let near = &connect(addresses);
+    let near = &connect(&Servers::inherited()?);
     std::thread::scope(|scope| {
         for reader in 0..READERS {
             scope.spawn(move || read(near, board, reader));
@@ -165,8 +166,8 @@ pub fn read_lines(arguments: &[String]) -> io::Result<()> {
     Ok(())
 }
 
-fn connect(addresses: &[String]) -> NearCache {
-    let config = Config::new(addresses.iter().cloned()).deadline(DEADLINE).name("agent");
+fn connect(servers: &str) -> NearCache {
+    let config = Config::new([servers]).deadline(DEADLINE).name("agent");
     loop {
         match config.clone().connect().and_then(|client| client.near_cache(COPIES_BYTES)) {
             Ok(near) => return near,

@@ -150,7 +150,7 @@ impl<'a> Hands<'a> {
                     let manner = self.next_manner(event.chance);
                     let links = self.count(node, "links_up");
                     let address = self.cluster.addresses()[node as usize - 1];
-                    let filler = Filler::start(node, address, manner)?;
+                    let filler = Filler::start(node, address, self.cluster.credentials(), manner)?;
                     active.filler = Some((node, filler, Instant::now(), links));
                 }
             }
@@ -250,10 +250,10 @@ impl<'a> Hands<'a> {
     /// Clients come and vanish. Gives what they left behind, in words.
     fn vanish(&mut self) -> Result<Option<String>, ChaosError> {
         let pids: Vec<Option<u32>> = (1..=self.nodes).map(|node| self.cluster.pid(node)).collect();
-        let addresses = self.cluster.addresses();
+        let servers = self.cluster.servers();
         let is_harmed = self.is_harmed_since(Instant::now());
         let network = self.network.as_deref_mut().expect("the fault was not left out");
-        let watch = Watch::begin(network, &addresses, self.shards, &pids)?;
+        let watch = Watch::begin(network, &servers, self.shards, &pids)?;
         let Some(mut watch) = watch else { return Ok(None) };
         if is_harmed {
             watch.disturb();

@@ -14,12 +14,12 @@ use super::ChaosError;
 use super::holder::{CIRCLES, HOLD, NAMES};
 use super::schedule::SESSION_TTL_MS;
 use crate::checks::{FenceCheck, Says, Violations, Writer, Written};
+use crate::cluster::Servers;
 use crate::cluster::launch::beside_us;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -184,7 +184,7 @@ impl Holders {
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
-    pub fn start(nodes: &[SocketAddr], dir: &Path) -> Result<Holders, ChaosError> {
+    pub fn start(servers: &Servers, dir: &Path) -> Result<Holders, ChaosError> {
         let failed =
             |why| ChaosError::Tool { what: "starting processes that hold locks".into(), why };
         let program = beside_us("tercet-bench")
@@ -197,7 +197,7 @@ impl Holders {
         for holder in 0..HOLDERS {
             let mut command = Command::new(&program);
             command.args([HOLD, &std::process::id().to_string(), &holder.to_string()]);
-            command.args(nodes.iter().map(ToString::to_string));
+            command.env(Servers::VARIABLE, servers.connection_string());
             command.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut child = command.spawn().map_err(failed)?;
             let said = BufReader::new(child.stdout.take().expect("it was piped"));

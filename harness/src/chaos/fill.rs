@@ -1,6 +1,7 @@
 //! Idle clients that take all of a node's connections, and insist on more.
 
 use super::ChaosError;
+use crate::cluster::Credentials;
 use crate::cluster::ask::{Ask, AskError};
 use node::host::environment::random_seed;
 use serde::Serialize;
@@ -87,11 +88,16 @@ impl Filler {
     ///
     /// # Errors
     /// [`ChaosError::Tool`] when there is no thread for it.
-    pub fn start(node: u32, address: SocketAddr, manner: Manner) -> Result<Filler, ChaosError> {
+    pub fn start(
+        node: u32,
+        address: SocketAddr,
+        credentials: &Credentials,
+        manner: Manner,
+    ) -> Result<Filler, ChaosError> {
         let stop = Arc::new(AtomicBool::new(false));
-        let stops = Arc::clone(&stop);
+        let (stops, credentials) = (Arc::clone(&stop), credentials.clone());
         let thread = std::thread::Builder::new().name("filler".into());
-        let thread = thread.spawn(move || fill(node, address, manner, &stops));
+        let thread = thread.spawn(move || fill(node, address, &credentials, manner, &stops));
         let thread = thread.map_err(|why| ChaosError::Tool {
             what: "starting a thread that connects".into(),
             why,
@@ -106,7 +112,13 @@ impl Filler {
     }
 }
 
-fn fill(node: u32, address: SocketAddr, manner: Manner, stop: &AtomicBool) -> Filled {
+fn fill(
+    node: u32,
+    address: SocketAddr,
+    credentials: &Credentials,
+    manner: Manner,
+    stop: &AtomicBool,
+) -> Filled {
     let mut filled =
         Filled { node, manner, opened: 0, refused: 0, failed: 0, held_max: 0, judged: false };
     let mut held: Vec<(Instant, TcpStream)> = Vec::new();
@@ -125,7 +137,7 @@ fn fill(node: u32, address: SocketAddr, manner: Manner, stop: &AtomicBool) -> Fi
             sleep(REST);
             continue;
         }
-        match open(address, manner) {
+        match open(address, credentials, manner) {
             Ok(stream) => {
                 filled.opened += 1;
                 held.push((Instant::now(), stream));
@@ -144,11 +156,17 @@ fn fill(node: u32, address: SocketAddr, manner: Manner, stop: &AtomicBool) -> Fi
     filled
 }
 
-fn open(address: SocketAddr, manner: Manner) -> Result<TcpStream, AskError> {
+fn open(
+    address: SocketAddr,
+    credentials: &Credentials,
+    manner: Manner,
+) -> Result<TcpStream, AskError> {
     let unreachable = |why| AskError::Unreachable { address, why };
     let stream = match manner {
         Manner::Hello => {
-            Ask::connect(address, 0, Random::new(random_seed()).id(), ASK_MAX)?.0.into_stream()?
+            let client = Random::new(random_seed()).id();
+            let (ask, _) = Ask::connect_as(address, credentials, 0, client, ASK_MAX)?;
+            ask.into_socket()?.into_parts().0
         }
         Manner::Silent => {
             sleep(SILENT_EVERY);
@@ -175,7 +193,7 @@ mod tests {
         for (closes, full) in [(true, true), (false, false)] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap();
-            let filler = Filler::start(1, address, Manner::Silent).unwrap();
+            let filler = Filler::start(1, address, Credentials::none(), Manner::Silent).unwrap();
             let mut kept = Vec::new();
             let since = Instant::now();
             while since.elapsed() < 3 * LOOK_EVERY {

@@ -7,6 +7,7 @@
 
 use super::schedule::Fault;
 use crate::cluster::ask::{Ask, AskError};
+use crate::cluster::{Credentials, Servers};
 use crate::load::names::Names;
 use node::host::environment::random_seed;
 use std::net::SocketAddr;
@@ -44,6 +45,7 @@ impl Troubles {
 
 /// What the threads share.
 struct Probes {
+    credentials: Credentials,
     healed: Instant,
     stop: AtomicBool,
     /// By shard: when its first write was acknowledged, from the healing on.
@@ -100,18 +102,19 @@ pub enum Outcome {
 impl Healing {
     /// Everything is healed now: each of `shards` shards is written to, at all `nodes`. `standing_ops` is what the
     /// standing clients did so far.
-    pub fn begin(fault: Fault, nodes: &[SocketAddr], shards: u32, standing_ops: u64) -> Healing {
+    pub fn begin(fault: Fault, nodes: &Servers, shards: u32, standing_ops: u64) -> Healing {
         let mut names = Names::new(shards);
         let key = |shard| names.add_in("chaos/first-write", shard);
         let keys: Vec<u32> = (0..shards).map(key).collect();
         let probes = Arc::new(Probes {
+            credentials: nodes.credentials.clone(),
             healed: Instant::now(),
             stop: AtomicBool::new(false),
             first: Mutex::new(vec![None; shards as usize]),
             keys: keys.iter().map(|key| names.get(*key).to_vec()).collect(),
         });
         for shard in 0..shards {
-            for node in nodes.iter().copied() {
+            for node in nodes.addresses.iter().copied() {
                 let probes = Arc::clone(&probes);
                 let probe = move || {
                     while !probes.is_over(shard) {
@@ -173,10 +176,10 @@ impl Drop for Healing {
 /// Writes to a shard at a node, until it succeeds, or the connection fails.
 fn write(probes: &Probes, shard: u32, node: SocketAddr) -> Result<(), AskError> {
     let session = Random::new(random_seed()).id();
-    let (mut ask, welcome) = Ask::connect(node, 0, session, ASK_MAX)?;
+    let (mut ask, welcome) = Ask::connect_as(node, &probes.credentials, 0, session, ASK_MAX)?;
     let engine = engine_of_group(shard + 1, welcome.engines);
     if engine != 0 {
-        ask = Ask::connect(node, engine, session, ASK_MAX)?.0;
+        ask = Ask::connect_as(node, &probes.credentials, engine, session, ASK_MAX)?.0;
     }
     let open = SessionOpen { session, ttl_ms: super::schedule::SESSION_TTL_MS };
     let put = CachePut {
@@ -222,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_write_that_is_missing_past_the_bound_is_late() {
-        let mut healing = Healing::begin(Fault::CutLeader, &[], 1, 0);
+        let mut healing = Healing::begin(Fault::CutLeader, &Servers::default(), 1, 0);
         assert_eq!(healing.look(0), Outcome::Awaited);
         let probes = Arc::get_mut(&mut healing.probes).expect("nobody asks no nodes");
         probes.healed -= Fault::CutLeader.first_write_max();
@@ -231,7 +234,7 @@ mod tests {
 
     #[test]
     fn nobody_is_late_before_the_bound_and_what_is_missing_is_named() {
-        let mut healing = Healing::begin(Fault::CutAll, &[], 2, 7);
+        let mut healing = Healing::begin(Fault::CutAll, &Servers::default(), 2, 7);
         assert_eq!(healing.look(7), Outcome::Awaited);
         let both = "of a new client to shard 0, of a new client to shard 1";
         assert_eq!(healing.missing(), format!("{both}, of the clients that stood all the time"));

@@ -19,6 +19,7 @@
 //! ```
 
 use super::schedule::SESSION_TTL_MS;
+use crate::cluster::Servers;
 use crate::cluster::launch::end_with;
 use client::{Client, Code, Config, Error};
 use rustix::process::Signal;
@@ -46,17 +47,17 @@ const WRITES_MAX: u64 = 8;
 /// Between two writes, at most, in milliseconds.
 const PAUSE_MS_MAX: u64 = 20;
 
-/// Holds locks until it is ended: `PARENT NUMBER ADDRESS...`. Comes back only when it can't begin.
+/// Holds locks until it is ended: `PARENT NUMBER`, with the cluster in [`Servers::VARIABLE`]. Comes back only when it can't begin.
 ///
 /// # Errors
 /// When the parent is gone, or an argument is missing.
 pub fn hold(arguments: &[String]) -> io::Result<()> {
-    let [parent, number, addresses @ ..] = arguments else {
+    let [parent, number] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "too few arguments"));
     };
     end_with(parent, Signal::KILL)?;
     let number: u64 = number.parse().map_err(io::Error::other)?;
-    let client = connect(addresses);
+    let client = connect(&Servers::inherited()?);
     let pipe = Pipe::default();
     std::thread::scope(|scope| {
         let (client, pipe) = (&client, &pipe);
@@ -71,10 +72,9 @@ pub fn hold(arguments: &[String]) -> io::Result<()> {
     Ok(())
 }
 
-fn connect(addresses: &[String]) -> Client {
+fn connect(servers: &str) -> Client {
     let ttl = Duration::from_millis(SESSION_TTL_MS.into());
-    let config =
-        Config::new(addresses.iter().cloned()).session_ttl(ttl).deadline(DEADLINE).name("holder");
+    let config = Config::new([servers]).session_ttl(ttl).deadline(DEADLINE).name("holder");
     loop {
         match config.clone().connect() {
             Ok(client) => return client,

@@ -9,9 +9,8 @@ use super::near::NearCaches;
 use super::report::KillsReport;
 use super::run::Scratch;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
-use crate::load::{self, Go, LoadConfig, LoadError, LoadReport, Owners, Patience};
+use crate::load::{self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Patience};
 use crate::scenario::{CONTENDED_NAMES, Scenario};
-use client::Client;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -38,11 +37,12 @@ pub fn kills(
     trials: u32,
     seed: u64,
     (tercetd, data_dir): (Option<PathBuf>, PathBuf),
+    is_secure: bool,
     interrupted: &AtomicBool,
     progress: &mut dyn FnMut(f64),
 ) -> Result<KillsReport, ChaosError> {
     let mut scratch = Scratch { dir: data_dir, keep: Keep::Data };
-    let mut cluster = Cluster::start(ClusterConfig {
+    let config = ClusterConfig {
         nodes,
         cores: 1,
         shards: Some(1),
@@ -54,13 +54,15 @@ pub fn kills(
         cpus: Vec::new(),
         homes: Vec::new(),
         files_max: None,
-    })?;
+        secret: None,
+    };
+    let mut cluster = Cluster::start(if is_secure { config.secured()? } else { config })?;
     let mut chance = Random::new(seed);
     let mut report = KillsReport { nodes, ..KillsReport::default() };
     let mut near = None;
     for number in 0..trials {
         if number == trials.div_ceil(2) {
-            near = Some(NearCaches::start(&cluster.addresses(), &scratch.dir)?);
+            near = Some(NearCaches::start(&cluster.servers(), &scratch.dir)?);
         }
         progress(f64::from(number) / f64::from(trials));
         let kill_after = KILL_AFTER + Duration::from_millis(chance.u64(0..1_000));
@@ -96,9 +98,9 @@ pub fn kills(
 /// [`ChaosError`].
 pub fn beside_near_caches(cluster: &mut Cluster, count: usize) -> Result<LoadReport, ChaosError> {
     const KEY: &str = "kills/cached";
-    let addresses = cluster.addresses();
+    let servers = cluster.servers();
     let connect = |number| {
-        let client = Client::connect(addresses.iter().map(ToString::to_string))?;
+        let client = servers.config().connect()?;
         if number == 0 {
             client.cache().put(KEY, "x").wait()?;
         }
@@ -127,12 +129,12 @@ fn trial(
     config: &LoadConfig,
     interrupted: &AtomicBool,
 ) -> Result<LoadReport, ChaosError> {
-    let addresses = cluster.addresses();
+    let servers = cluster.servers();
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let stop = &stop;
         let load = scope.spawn(move || {
-            load::run(config, &addresses, &mut |_| {
+            load::run_with(config, &Access::of(&servers), &mut |_| {
                 let stop = stop.load(Ordering::Relaxed) || interrupted.load(Ordering::Relaxed);
                 if stop { Go::Stop } else { Go::On }
             })

@@ -13,15 +13,15 @@
 
 use super::ChaosError;
 use super::agent::{Board, READ, key};
+use crate::cluster::Servers;
 use crate::cluster::launch::beside_us;
 use crate::report::grouped;
+use client::Client;
 use client::namespaces::{Policy, Sharing};
-use client::{Client, Config};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Arc;
@@ -164,13 +164,12 @@ impl NearCaches {
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
-    pub fn start(nodes: &[SocketAddr], dir: &Path) -> Result<NearCaches, ChaosError> {
+    pub fn start(servers: &Servers, dir: &Path) -> Result<NearCaches, ChaosError> {
         let failed =
             |why| ChaosError::Tool { what: "starting processes with near caches".into(), why };
         let program = beside_us("tercet-bench")
             .ok_or_else(|| failed(io::Error::other("no tercet-bench beside this program")))?;
-        let addresses: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-        let client = Config::new(addresses.clone()).name("near-writer").connect();
+        let client = servers.config().name("near-writer").connect();
         let client = client.map_err(|why| failed(io::Error::other(why)))?;
         let policy = Policy { sharing: Sharing::WriteBack, ..Policy::DEFAULT };
         let set = client.cache().namespaces().set(super::owner::NAMESPACE, policy).wait();
@@ -178,9 +177,10 @@ impl NearCaches {
         let (board, log) = (Arc::new(Board::new().map_err(failed)?), dir.join("near.log"));
         let (input, output) = (board.file(), File::create(&log));
         let (input, output) = (input.map_err(failed)?, output.map_err(failed)?);
+        let servers = servers.connection_string();
         let start = move || {
             let mut command = Command::new(&program);
-            command.args([READ, &std::process::id().to_string()]).args(&addresses);
+            command.args([READ, &std::process::id().to_string()]).env(Servers::VARIABLE, &servers);
             command.stdin(input.try_clone()?).stdout(output.try_clone()?).spawn()
         };
         let mut agents = Agents(Vec::new());

@@ -7,8 +7,8 @@ use super::healing::{Healing, Outcome, Troubles};
 use super::report::{Deed, RunReport};
 use super::run::{LOADS, SHARDS, Shared, WRITER};
 use super::schedule::{Event, Schedule};
+use crate::cluster::Servers;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A schedule that is played.
 pub(super) struct Play<'a, 'h, 's> {
     hands: &'a mut Hands<'h>,
-    nodes: &'a [SocketAddr],
+    nodes: &'a Servers,
     shared: &'a Shared<'s>,
     report: &'a mut RunReport,
     since: Instant,
@@ -43,7 +43,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     /// Nothing began yet.
     pub fn new(
         hands: &'a mut Hands<'h>,
-        nodes: &'a [SocketAddr],
+        nodes: &'a Servers,
         shared: &'a Shared<'s>,
         report: &'a mut RunReport,
     ) -> Play<'a, 'h, 's> {

@@ -12,8 +12,10 @@ use super::play::{self, LOOK_EVERY, Play};
 use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
 use super::topic::{QUEUE_MEMORY, Traffic};
-use crate::cluster::{Cluster, ClusterConfig, Keep};
-use crate::load::{self, Go, LoadConfig, LoadError, LoadReport, Owners, Patience, Progress};
+use crate::cluster::{Cluster, ClusterConfig, Keep, Servers};
+use crate::load::{
+    self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Patience, Progress,
+};
 use crate::report::ScenarioReport;
 use crate::scenario::{CONTENDED_NAMES, Scenario};
 use std::fs;
@@ -55,6 +57,8 @@ pub struct RunConfig {
     pub data_dir: PathBuf,
     /// Whether data and logs stay in any case.
     pub keep: Keep,
+    /// True if the nodes require TLS and tokens.
+    pub is_secure: bool,
 }
 
 /// The directory of a run; removed when this is dropped, unless it is to be kept.
@@ -182,13 +186,14 @@ fn stage(
     interrupted: &AtomicBool,
     progress: &mut (dyn FnMut(f64) + Send),
 ) -> Result<RunReport, ChaosError> {
-    let mut cluster = Cluster::start(cluster_config(config, means))?;
-    let addresses = cluster.addresses();
-    let holders = Holders::start(&addresses, &config.data_dir)?;
-    let near = NearCaches::start(&addresses, &config.data_dir)?;
-    let traffic = Traffic::start(&addresses, &config.data_dir, config.length)?;
-    let http_ports: Vec<_> = cluster.nodes().iter().map(|node| node.http).collect();
-    let http = Workers::start(&http_ports, config.seed);
+    let nodes = cluster_config(config, means);
+    let mut cluster = Cluster::start(if config.is_secure { nodes.secured()? } else { nodes })?;
+    let servers = cluster.servers();
+    let holders = Holders::start(&servers, &config.data_dir)?;
+    let near = NearCaches::start(&servers, &config.data_dir)?;
+    let traffic = Traffic::start(&servers, &config.data_dir, config.length)?;
+    let addresses = cluster.nodes().iter().map(|node| node.http).collect();
+    let http = Workers::start(&Servers { addresses, ..servers.clone() }, config.seed);
     let shared = Shared {
         interrupted,
         stop: AtomicBool::new(false),
@@ -202,13 +207,13 @@ fn stage(
         let shared = &shared;
         let threads: Vec<ScopedJoinHandle<'_, Result<LoadReport, LoadError>>> = (0..LOADS.len())
             .map(|at| {
-                let (load, addresses) = (&loads[at], &addresses);
-                scope.spawn(move || load::run(load, addresses, &mut |it| listen(shared, at, it)))
+                let (load, access) = (&loads[at], Access::of(&servers));
+                scope.spawn(move || load::run_with(load, &access, &mut |it| listen(shared, at, it)))
             })
             .collect();
         let (network, disks) = (means.network.as_mut(), means.disks.as_ref());
         let mut hands = Hands::new(&mut cluster, network, disks, SHARDS);
-        let did = Play::new(&mut hands, &addresses, shared, &mut report).run(schedule);
+        let did = Play::new(&mut hands, &servers, shared, &mut report).run(schedule);
         if did.is_err() {
             shared.stop.store(true, Ordering::Relaxed);
         }
@@ -273,6 +278,7 @@ fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
         cpus: Vec::new(),
         homes: means.network.as_ref().map_or_else(Vec::new, Network::homes),
         files_max: Some(NODE_FILES_MAX),
+        secret: None,
     }
 }
 

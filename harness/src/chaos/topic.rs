@@ -17,13 +17,13 @@
 use super::ChaosError;
 use super::schedule::SESSION_TTL_MS;
 use crate::checks::{GroupCheck, Handed, Outcome, Violation, Violations};
+use crate::cluster::Servers;
 use crate::cluster::weigh::disk_bytes;
 use crate::load::lines::{spell, spelled};
 use client::topic::{Consume, Fate, Outgoing, Policy, Received, Topic, Verdict};
 use client::{Client, Config, Error};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{JoinHandle, sleep};
@@ -144,16 +144,12 @@ impl Traffic {
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
-    pub fn start(
-        nodes: &[SocketAddr],
-        dir: &Path,
-        length: Duration,
-    ) -> Result<Traffic, ChaosError> {
+    pub fn start(servers: &Servers, dir: &Path, length: Duration) -> Result<Traffic, ChaosError> {
         let failed = |why| ChaosError::Tool {
             what: "making a topic".into(),
             why: std::io::Error::other::<Error>(why),
         };
-        let config = Config::new(nodes.iter().map(ToString::to_string)).name("topic");
+        let config = servers.config().name("topic");
         let config = config.session_ttl(Duration::from_millis(SESSION_TTL_MS.into()));
         let client = config.clone().connect().map_err(failed)?;
         let policy = Policy { partitions: PARTITIONS_FIRST, deliveries_max: 0, ..Policy::DEFAULT };

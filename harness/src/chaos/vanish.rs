@@ -15,14 +15,14 @@
 use super::ChaosError;
 use super::namespaces::Network;
 use super::schedule::SESSION_TTL_MS;
-use crate::cluster::CLIENTS_PORT;
 use crate::cluster::ask::{Ask, AskError};
+use crate::cluster::{CLIENTS_PORT, Servers};
 use crate::load::names::Names;
 use crate::load::router;
 use node::host::environment::random_seed;
 use serde::Serialize;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::sleep;
@@ -153,12 +153,12 @@ impl Watch {
     /// [`ChaosError`].
     pub fn begin(
         network: &mut Network,
-        addresses: &[SocketAddr],
+        servers: &Servers,
         shards: u32,
         pids: &[Option<u32>],
     ) -> Result<Option<Watch>, ChaosError> {
         let machine = network.machine()?;
-        let clients = machine.within(|| seat(addresses, shards))?;
+        let clients = machine.within(|| seat(servers, shards))?;
         if clients.held.is_empty() {
             return Ok(None);
         }
@@ -176,7 +176,7 @@ impl Watch {
         let stop = Arc::new(AtomicBool::new(false));
         for held in &clients.held {
             let (granted, stop) = (granted.clone(), Arc::clone(&stop));
-            let (shard, name, nodes) = (held.shard, held.name.clone(), addresses.to_vec());
+            let (shard, name, nodes) = (held.shard, held.name.clone(), servers.clone());
             let inherit = move || {
                 if let Some(at) = inherit(&nodes, shard, &name, &stop) {
                     // Whoever is not interested any more has ended.
@@ -323,7 +323,7 @@ impl Drop for Watch {
 }
 
 /// The machine's clients take what they will leave behind.
-fn seat(addresses: &[SocketAddr], shards: u32) -> Clients {
+fn seat(servers: &Servers, shards: u32) -> Clients {
     let mut clients = Clients::default();
     let until = Instant::now() + SEATED_MAX;
     let mut names = Names::new(shards);
@@ -332,7 +332,7 @@ fn seat(addresses: &[SocketAddr], shards: u32) -> Clients {
         let lock = names.add_in(&format!("chaos/vanish-{run:x}"), shard);
         let name = names.get(lock).to_vec();
         while Instant::now() < until {
-            match hold(addresses, shard, &name, &mut clients.open) {
+            match hold(servers, shard, &name, &mut clients.open) {
                 Ok((holder_seen, waiter_seen)) => {
                     clients.held.push(Held { shard, name, holder_seen, waiter_seen });
                     break;
@@ -341,8 +341,16 @@ fn seat(addresses: &[SocketAddr], shards: u32) -> Clients {
             }
         }
     }
-    for address in addresses {
-        let hello = || Ask::connect(*address, 0, Random::new(random_seed()).id(), ASK_MAX);
+    for address in &servers.addresses {
+        let hello = || {
+            Ask::connect_as(
+                *address,
+                &servers.credentials,
+                0,
+                Random::new(random_seed()).id(),
+                ASK_MAX,
+            )
+        };
         // A node that is dead or full has none.
         clients.open.extend((0..IDLE_EACH).map_while(|_| hello().ok()).map(|(ask, _)| ask));
     }
@@ -351,15 +359,15 @@ fn seat(addresses: &[SocketAddr], shards: u32) -> Clients {
 
 /// A session takes a lock, another waits for it and for a message. Gives their last signs of life.
 fn hold(
-    addresses: &[SocketAddr],
+    servers: &Servers,
     shard: u32,
     name: &[u8],
     open: &mut Vec<Ask>,
 ) -> Result<(Instant, Instant), AskError> {
-    let (mut holder, session) = opened(addresses, shard)?;
+    let (mut holder, session) = opened(servers, shard)?;
     let holder_seen = Instant::now();
     acquire(&mut holder, shard, session, 1, 0, name)?;
-    let (mut waiter, session) = opened(addresses, shard)?;
+    let (mut waiter, session) = opened(servers, shard)?;
     let wait = lock(session, 1, WAIT_MS, name);
     waiter.tell(LockAcquire::KIND, shard, |out| wait.encode(out))?;
     let pop = QueuePop {
@@ -377,11 +385,12 @@ fn hold(
 }
 
 /// A connection to the leader of a shard, with a session that is open there.
-fn opened(addresses: &[SocketAddr], shard: u32) -> Result<(Ask, [u8; 16]), AskError> {
+fn opened(servers: &Servers, shard: u32) -> Result<(Ask, [u8; 16]), AskError> {
     let session = Random::new(random_seed()).id();
-    let nobody = AskError::Nonsense { address: addresses[0], what: "no node answers".into() };
-    let topology = router::topology(addresses).ok_or(nobody)?;
-    let (mut ask, _) = router::leader(&topology, shard, session)?;
+    let nobody =
+        AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
+    let topology = router::topology(servers).ok_or(nobody)?;
+    let (mut ask, _) = router::leader(&topology, &servers.credentials, shard, session)?;
     let open = SessionOpen { session, ttl_ms: SESSION_TTL_MS };
     ask.call(SessionOpen::KIND, shard, |out| open.encode(out))?;
     Ok((ask, session))
@@ -405,14 +414,9 @@ fn acquire(
 }
 
 /// Tries to get a lock until it is granted or nobody is interested any more. Gives when it was.
-fn inherit(
-    addresses: &[SocketAddr],
-    shard: u32,
-    name: &[u8],
-    stop: &AtomicBool,
-) -> Option<Instant> {
+fn inherit(servers: &Servers, shard: u32, name: &[u8], stop: &AtomicBool) -> Option<Instant> {
     while !stop.load(Ordering::Relaxed) {
-        let Ok((mut ask, session)) = opened(addresses, shard) else {
+        let Ok((mut ask, session)) = opened(servers, shard) else {
             sleep(TRY_EVERY);
             continue;
         };

@@ -6,7 +6,7 @@ use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
 use crate::cluster::place::{Placement, place};
 use crate::cluster::weigh::Weight;
-use crate::cluster::{Cluster, ClusterConfig, file_system};
+use crate::cluster::{Cluster, ClusterConfig, Servers, file_system};
 use crate::floor::{Floor, FloorMeter, frame_bytes};
 use crate::load::clients::library;
 use crate::load::names::Names;
@@ -18,7 +18,6 @@ use indicatif::{ProgressBar, ProgressStyle};
 use node::storage::wal::Writer;
 use node::storage::wal::trial::trial;
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -90,6 +89,7 @@ pub(super) fn cluster_config(
         cpus: placement.nodes.clone(),
         homes: Vec::new(),
         files_max: None,
+        secret: None,
     };
     (config, placement)
 }
@@ -101,6 +101,8 @@ pub(super) enum Runner<'a> {
     Nothing,
     /// As processes of this machine.
     Local,
+    /// As processes of this machine that require TLS and tokens.
+    Secure,
     /// In containers of this image.
     Docker(&'a str),
 }
@@ -113,7 +115,7 @@ pub(super) struct Bench {
     cluster: Option<Cluster>,
     // After the cluster, which stops its nodes in order.
     _containers: Option<Containers>,
-    addresses: Vec<SocketAddr>,
+    servers: Servers,
     prefix: String,
     has_keys: bool,
     generator_cpus: Vec<usize>,
@@ -165,6 +167,7 @@ impl Bench {
         let (cluster, _containers) = match runner {
             Runner::Nothing => (None, None),
             Runner::Local => (Some(Cluster::start(config)?), None),
+            Runner::Secure => (Some(Cluster::start(config.secured()?)?), None),
             Runner::Docker(image) => {
                 report.placement += &format!("; nodes in containers of {image}");
                 let containers = Containers::new(image)?;
@@ -175,7 +178,7 @@ impl Bench {
             describe(cluster, &mut report);
         }
         Ok(Bench {
-            addresses: cluster.as_ref().map(Cluster::addresses).unwrap_or_default(),
+            servers: cluster.as_ref().map(Cluster::servers).unwrap_or_default(),
             cluster,
             _containers,
             floors: Some(floors),
@@ -188,7 +191,7 @@ impl Bench {
 
     /// Prepares to load a cluster that runs already.
     pub fn attach(existing: &Existing, flags: Vec<String>) -> Bench {
-        let Existing { addresses, prefix, topology } = existing;
+        let Existing { servers, prefix, topology } = existing;
         let report = ClusterReport {
             nodes: topology.nodes.len() as u32,
             cores: topology.nodes.iter().map(|node| node.engines).max().unwrap_or(0),
@@ -199,7 +202,7 @@ impl Bench {
         let bench = Bench::new(report, flags, interrupts());
         let (nodes, shards) = (bench.report.nodes, bench.report.shards);
         eprintln!("loading {nodes} nodes with {shards} shards under the prefix {prefix}");
-        Bench { addresses: addresses.clone(), prefix: prefix.clone(), ..bench }
+        Bench { servers: servers.clone(), prefix: prefix.clone(), ..bench }
     }
 
     fn new(report: ClusterReport, flags: Vec<String>, interrupted: Arc<AtomicBool>) -> Bench {
@@ -207,7 +210,7 @@ impl Bench {
             floors: None,
             cluster: None,
             _containers: None,
-            addresses: Vec::new(),
+            servers: Servers::default(),
             prefix: Access::new(&[]).prefix.into(),
             has_keys: false,
             generator_cpus: Vec::new(),
@@ -235,7 +238,7 @@ impl Bench {
 
     /// Writes the keys once for all later loads, which must have the same number of keys and the same payload size.
     pub fn write_keys(&mut self, keys: usize, value_bytes: usize) -> Result<(), Failure> {
-        let access = Access { prefix: &self.prefix, ..Access::new(&self.addresses) };
+        let access = Access { prefix: &self.prefix, ..Access::of(&self.servers) };
         let written = library::write_keys(&access, keys, value_bytes);
         written.map_err(|why| self.failure(Scenario::CachePut, why))?;
         self.has_keys = true;
@@ -314,9 +317,9 @@ impl Bench {
         on_progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<LoadReport, LoadError> {
         let config = LoadConfig { cpus: self.generator_cpus.clone(), ..config.clone() };
-        let Bench { addresses, prefix, has_keys, interrupted, .. } = self;
+        let Bench { servers, prefix, has_keys, interrupted, .. } = self;
         let bar = bar(via, &config);
-        let access = Access { addresses, via, prefix, has_keys: *has_keys };
+        let access = Access { via, prefix, has_keys: *has_keys, ..Access::of(servers) };
         let loaded = load::run_with(&config, &access, &mut |progress| {
             on_progress(progress);
             bar.set_position((progress.done * BAR_STEPS) as u64);
@@ -378,7 +381,7 @@ impl Bench {
         let Some(cluster) = &mut self.cluster else { return Ok(()) };
         let mut names = Names::new(self.report.shards);
         let key = names.add_in("bench/election", 0);
-        let client = library::connect(&self.addresses).map_err(Failure::Election)?;
+        let client = library::connect(&self.servers).map_err(Failure::Election)?;
         let write = || client.cache().put(names.get(key), "").wait().map_err(Failure::Election);
         write()?;
         let leader = cluster.wait_leaders()?.leader_of(0).expect("every shard has a leader");

@@ -124,6 +124,9 @@ pub(super) struct ChaosArguments {
     /// none succeeded.
     #[arg(long, default_value_t = 0, value_name = "N")]
     kills: u32,
+    /// Have the nodes require TLS and tokens, from each other and from every worker.
+    #[arg(long)]
+    tls: bool,
     #[command(flatten)]
     place: PlaceArguments,
     /// Write the report here.
@@ -164,6 +167,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
             tercetd: arguments.place.tercetd.clone(),
             data_dir: data_dir.clone(),
             keep: arguments.place.keep(),
+            is_secure: arguments.tls,
         };
         let bar = bar("faults and load");
         let ran =
@@ -177,7 +181,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
         let place = (arguments.place.tercetd.clone(), data_dir.join("kills"));
         let bar = bar("kills of the leader");
         let (nodes, trials, seed) = (arguments.nodes, arguments.kills, arguments.seed);
-        let killed = kills(nodes, trials, seed, place, &interrupted, &mut |done| {
+        let killed = kills(nodes, trials, seed, place, arguments.tls, &interrupted, &mut |done| {
             bar.set_position((done * BAR_STEPS) as u64);
         });
         bar.finish_and_clear();

@@ -4,42 +4,54 @@
 //! that prefix are deleted, and nothing else. The loads release their locks themselves, by closing their sessions.
 
 use super::Failure;
-use crate::cluster::ask::Topology;
+use crate::cluster::ask::{Ask, Topology};
+use crate::cluster::{Credentials, Servers};
 use crate::load::clients::library::delete_all;
-use crate::load::{Access, LoadError, Via, router};
+use crate::load::{Access, LoadError, Via};
 use crate::scenario::Scenario;
+use client::ConnectionString;
 use std::hash::{BuildHasher, RandomState};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 use wire::text::{PORT, address};
+
+/// The time that a node has to answer.
+const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// A cluster that this program did not start.
 pub(super) struct Existing {
     /// The addresses at which a node answered.
-    pub addresses: Vec<SocketAddr>,
+    pub servers: Servers,
     pub prefix: String,
     pub topology: Topology,
 }
 
 impl Existing {
-    /// Finds the cluster. Each of `servers` is `host:port`, or a host for the default port.
-    pub fn find(servers: &[String]) -> Result<Existing, Failure> {
+    /// Finds the cluster. Each of `given` is `host:port`, or a host for the default port. Together they may also be a
+    /// connection string that was split at its commas, or `@FILE`.
+    pub fn find(given: &[String]) -> Result<Existing, Failure> {
+        let invalid = |why: client::Error| Failure::Servers(why.to_string());
+        let string = ConnectionString::parse(&given.join(",")).map_err(invalid)?;
+        let (names, credentials) = (string.addresses(), Credentials::of(&string).map_err(invalid)?);
         let (mut addresses, mut topology) = (Vec::new(), None);
-        for server in servers {
-            let server = address(server, PORT).map_err(Failure::Servers)?;
-            let unknown = |why| Failure::Servers(format!("{server} cannot be resolved: {why}"));
-            let mut resolved = server.to_socket_addrs().map_err(unknown)?;
-            match resolved.find_map(|it| Some((it, router::topology(&[it])?))) {
-                Some((address, known)) => {
-                    addresses.push(address);
-                    topology = Some(known);
+        let ask = |it| Ask::connect_as(it, &credentials, 0, [0; 16], ASK_MAX)?.0.topology();
+        for name in names {
+            let name = address(name, PORT).map_err(Failure::Servers)?;
+            let unknown = |why| Failure::Servers(format!("{name} cannot be resolved: {why}"));
+            for it in credentials.resolve(&name).map_err(unknown)? {
+                match ask(it) {
+                    Ok(known) => {
+                        addresses.push(it);
+                        topology = Some(known);
+                        break;
+                    }
+                    Err(why) => eprintln!("warning: no node answers at {name}: {why}"),
                 }
-                None => eprintln!("warning: no node answers at {server}"),
             }
         }
-        let silent = || Failure::Servers(format!("no node answers at {}", servers.join(", ")));
+        let silent = || Failure::Servers(format!("no node answers at {}", names.join(", ")));
         let topology = topology.ok_or_else(silent)?;
-        let prefix = format!("bench-{:08x}/", RandomState::new().hash_one(servers) as u32);
-        Ok(Existing { addresses, prefix, topology })
+        let prefix = format!("bench-{:08x}/", RandomState::new().hash_one(names) as u32);
+        Ok(Existing { servers: Servers { addresses, credentials }, prefix, topology })
     }
 
     /// Refuses a scenario that cannot stay under the prefix, or that uses no cluster.
@@ -55,7 +67,7 @@ impl Existing {
     /// Deletes what the run has written.
     pub fn clean_up(&self) -> Result<(), Failure> {
         let prefix = &self.prefix;
-        let deleted = delete_all(&Access { prefix, ..Access::new(&self.addresses) });
+        let deleted = delete_all(&Access { prefix, ..Access::of(&self.servers) });
         let failed = |why| Failure::CleanUp { prefix: prefix.clone(), why: Box::new(why) };
         let (keys, queues) = deleted.map_err(failed)?;
         eprintln!("deleted {keys} keys and {queues} queues under {prefix}");

@@ -13,11 +13,13 @@ mod pair;
 mod run;
 mod restarts;
 mod suite;
+mod tls;
 mod traces;
 
 use crate::chaos::ChaosError;
 use crate::chaos::agent::{READ, read_lines};
 use crate::chaos::holder::{HOLD, hold};
+use crate::cluster::ask::AskError;
 use crate::cluster::launch::{LAUNCH, become_program};
 use crate::cluster::place::Pin;
 use crate::cluster::{ClusterError, Keep};
@@ -140,6 +142,8 @@ enum Command {
     Library(library::LibraryArguments),
     /// Compare HTTP, loaded by wrk, with the load generator; or soak locks and keyed writes.
     Http(http::HttpArguments),
+    /// Compare TLS with plain TCP, and a tenant's latency with and without a noisy neighbour, in alternating rounds.
+    Tls(tls::TlsArguments),
     /// Compare throughput and failover with and without near caches, measured in turns.
     Near(near::NearArguments),
     /// Have very many wait for a lock, hold locks, or fall silent at one moment.
@@ -242,11 +246,15 @@ struct RunArguments {
     via: Via,
     /// Load this existing cluster instead of starting nodes. All names begin with a random prefix, under which the keys and
     /// queues are deleted at the end, also after Ctrl-C. The load slows other clients, and a full cache evicts their keys.
+    /// A secure cluster takes a connection string, or @FILE to keep its token out of the process list.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT[,...]")]
     #[arg(conflicts_with_all = [
-        "docker", "nodes", "cores", "shards", "pin", "wal", "reads", "tercetd", "data_dir", "keep", "node_flag",
+        "docker", "nodes", "cores", "shards", "pin", "wal", "reads", "tercetd", "data_dir", "keep", "node_flag", "tls",
     ])]
     servers: Vec<String>,
+    /// Have the local nodes require TLS and tokens.
+    #[arg(long, conflicts_with = "docker")]
+    tls: bool,
     /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for queue-push-delivery]
     #[arg(long, value_name = "C")]
     connections: Option<usize>,
@@ -410,6 +418,9 @@ enum Failure {
         /// The cause.
         why: Box<client::Error>,
     },
+    /// The noisy tenant's connection failed.
+    #[error("the noisy tenant: {0}")]
+    Flood(AskError),
     /// A write failed before or after a leader was killed.
     #[error("measuring an election: {0}")]
     Election(client::Error),
@@ -419,6 +430,13 @@ enum Failure {
     /// Ctrl-C.
     #[error("interrupted")]
     Interrupted,
+}
+
+/// Removes the token from an argument that is a connection string, because reports record the command line.
+fn without_token(word: String) -> String {
+    let parts =
+        word.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.split_once('@')?.1)));
+    parts.map(|(scheme, rest)| format!("{scheme}://{rest}")).unwrap_or(word)
 }
 
 /// Runs `tercet-bench`.
@@ -446,12 +464,14 @@ pub fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let arguments = Arguments::parse();
+    let words = words.into_iter().map(without_token).collect();
     let done = match &arguments.command {
         Command::Run(run) => run::run(run, words),
         Command::Suite(suite) => suite::suite(suite, words),
         Command::Pair(pair) => pair::pair(pair),
         Command::Library(arguments) => library::library(arguments),
         Command::Http(arguments) => http::http(arguments),
+        Command::Tls(arguments) => tls::tls(arguments),
         Command::Near(arguments) => near::near(arguments),
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
@@ -504,6 +524,13 @@ mod tests {
         assert_eq!(run.scenario, [Scenario::Locks, Scenario::CachePut]);
         assert_eq!(run.cluster.pin, Pin::Cpus(vec![0, 1]));
         assert_eq!(run.cluster.node_flag, ["--log=debug"]);
+    }
+
+    #[test]
+    fn a_report_records_no_token() {
+        let word = "--servers=tercets://tercet_abc@a:1,b:2?ca=00".into();
+        assert_eq!(without_token(word), "--servers=tercets://a:1,b:2?ca=00");
+        assert_eq!(without_token("@admin.tercet".into()), "@admin.tercet");
     }
 
     #[test]

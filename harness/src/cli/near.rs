@@ -89,7 +89,7 @@ fn throughput(arguments: &NearArguments, cluster: &Cluster) -> Result<u64, Failu
             for side in order(round) {
                 let scenario = [Scenario::NearCacheOff, Scenario::NearCache][side];
                 let config = load_config(arguments, scenario, round);
-                let load = near::run(&config, mix, &cluster.addresses(), &mut |_| Go::On);
+                let load = near::run(&config, mix, &cluster.servers(), &mut |_| Go::On);
                 let load = load.map_err(|why| Failure::Load { scenario, why })?;
                 pair[side] = load.record.ops_per_s();
                 hits.extend(load.hits.map(near::Hits::rate));

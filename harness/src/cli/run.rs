@@ -21,6 +21,7 @@ pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, F
         let runner = match &arguments.docker {
             _ if loads.iter().all(|it| it.scenario == Scenario::Floor) => Runner::Nothing,
             Some(image) => Runner::Docker(image),
+            None if arguments.tls => Runner::Secure,
             None => Runner::Local,
         };
         let bench = Bench::start(&arguments.cluster, flags, runner, FLOOR_LENGTH)?;

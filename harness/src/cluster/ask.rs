@@ -1,7 +1,8 @@
-//! Asking a node something, one question at a time: plain blocking sockets, every wait bounded.
+//! Asking a node something, one question at a time: blocking sockets, every wait bounded.
 
+use super::{Credentials, Socket};
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::Duration;
 use wire::message::{self, Hello, Welcome};
 use wire::topology::{Node, Placement};
@@ -72,7 +73,7 @@ impl Topology {
 /// A connection that waits for each answer.
 pub struct Ask {
     address: SocketAddr,
-    stream: TcpStream,
+    stream: Socket,
     buffer: Vec<u8>,
     request: u64,
 }
@@ -88,12 +89,21 @@ impl Ask {
         client: [u8; 16],
         wait_max: Duration,
     ) -> Result<(Ask, Welcome), AskError> {
-        let unreachable = |why| AskError::Unreachable { address, why };
-        let stream = TcpStream::connect_timeout(&address, wait_max).map_err(unreachable)?;
-        stream.set_nodelay(true).map_err(unreachable)?;
-        stream.set_read_timeout(Some(wait_max)).map_err(unreachable)?;
-        stream.set_write_timeout(Some(wait_max)).map_err(unreachable)?;
-        let mut ask = Ask { address, stream, buffer: Vec::new(), request: 0 };
+        Ask::connect_as(address, Credentials::none(), engine, client, wait_max)
+    }
+
+    /// Like [`Ask::connect`], with credentials.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn connect_as(
+        address: SocketAddr,
+        credentials: &Credentials,
+        engine: u32,
+        client: [u8; 16],
+        wait_max: Duration,
+    ) -> Result<(Ask, Welcome), AskError> {
+        let mut ask = Ask::without_hello(address, credentials, wait_max)?;
         let hello = Hello {
             cluster: [0; 16],
             client,
@@ -101,11 +111,25 @@ impl Ask {
             version_min: wire::header::VERSION,
             version_max: wire::header::VERSION,
             name: b"tercet-bench",
-            credentials: b"",
+            credentials: credentials.token().as_bytes(),
         };
         let welcome = ask.call(Hello::KIND, 0, |out| hello.encode(out))?;
         let welcome = ask.decoded(Welcome::KIND, &welcome, Welcome::decode)?;
         Ok((ask, welcome))
+    }
+
+    /// Connects, with TLS if `credentials` have it, and sends nothing.
+    ///
+    /// # Errors
+    /// [`AskError::Unreachable`].
+    pub fn without_hello(
+        address: SocketAddr,
+        credentials: &Credentials,
+        wait_max: Duration,
+    ) -> Result<Ask, AskError> {
+        let stream = credentials.connect(address, wait_max);
+        let stream = stream.map_err(|why| AskError::Unreachable { address, why })?;
+        Ok(Ask { address, stream, buffer: Vec::new(), request: 0 })
     }
 
     /// Sends one frame and waits for its answer: the kind and the body.
@@ -170,8 +194,7 @@ impl Ask {
     /// # Errors
     /// [`AskError::Unreachable`].
     pub fn wait_at_most(&self, wait_max: Duration) -> Result<(), AskError> {
-        self.stream.set_read_timeout(Some(wait_max)).map_err(|why| self.unreachable(why))?;
-        self.stream.set_write_timeout(Some(wait_max)).map_err(|why| self.unreachable(why))
+        self.stream.wait_at_most(wait_max).map_err(|why| self.unreachable(why))
     }
 
     /// The number of the last request. Each has the next one.
@@ -235,7 +258,7 @@ impl Ask {
     ///
     /// # Errors
     /// [`AskError::Nonsense`] when the node said something that nobody asked.
-    pub fn into_stream(self) -> Result<TcpStream, AskError> {
+    pub fn into_socket(self) -> Result<Socket, AskError> {
         if self.buffer.is_empty() {
             return Ok(self.stream);
         }

@@ -1,5 +1,6 @@
 //! What a cluster is made of, and why it may not run.
 
+use super::Secret;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -30,6 +31,19 @@ pub struct ClusterConfig {
     pub homes: Vec<Home>,
     /// How many files each node may open; none = as many as this process.
     pub files_max: Option<u64>,
+    /// The node secret, with which the nodes require TLS and credentials; none = an open cluster.
+    pub secret: Option<Secret>,
+}
+
+impl ClusterConfig {
+    /// Returns the configuration with a new node secret, which it writes into the data directory.
+    ///
+    /// # Errors
+    /// [`ClusterError::Io`].
+    pub fn secured(self) -> Result<ClusterConfig, ClusterError> {
+        let io = |why| ClusterError::Io { what: "writing the node secret".into(), why };
+        Ok(ClusterConfig { secret: Some(Secret::create(&self.data_dir).map_err(io)?), ..self })
+    }
 }
 
 /// An address of a node's own, and how to start a program there.

@@ -1,12 +1,16 @@
 //! A caller of a node's HTTP port: one connection, one request at a time, every wait bounded.
 
+use super::{Credentials, Socket};
 use serde_json::Value;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// A connection.
-pub struct Http(BufReader<TcpStream>);
+pub struct Http {
+    socket: BufReader<Socket>,
+    credentials: Credentials,
+}
 
 /// An answer.
 #[derive(Clone, Debug)]
@@ -25,11 +29,20 @@ impl Http {
     /// # Errors
     /// When nobody listens. All that follows fails when nobody answers, or not with HTTP.
     pub fn connect(address: SocketAddr, wait_max: Duration) -> io::Result<Http> {
-        let stream = TcpStream::connect_timeout(&address, wait_max)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(wait_max))?;
-        stream.set_write_timeout(Some(wait_max))?;
-        Ok(Http(BufReader::new(stream)))
+        Http::connect_as(address, Credentials::none(), wait_max)
+    }
+
+    /// Like [`Http::connect`], with credentials. Each request carries their token, if they have one.
+    ///
+    /// # Errors
+    /// When nobody listens.
+    pub fn connect_as(
+        address: SocketAddr,
+        credentials: &Credentials,
+        wait_max: Duration,
+    ) -> io::Result<Http> {
+        let socket = BufReader::new(credentials.connect(address, wait_max)?);
+        Ok(Http { socket, credentials: credentials.clone() })
     }
 
     /// Asks, and reads the whole answer. `line` is the method and the target, and perhaps further lines of headers.
@@ -43,13 +56,16 @@ impl Http {
         let mut lines = line.lines();
         let (first, length) = (lines.next().unwrap_or_default(), body.len());
         let mut head = format!("{first} HTTP/1.1\r\nHost: node\r\nContent-Length: {length}\r\n");
+        if !self.credentials.token().is_empty() {
+            head.extend(["Authorization: Bearer ", self.credentials.token(), "\r\n"]);
+        }
         lines.for_each(|header| head.extend([header, "\r\n"]));
         self.write(&[head.as_bytes(), b"\r\n", body].concat())
     }
 
     /// Sends bytes as they are.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.get_mut().write_all(bytes)
+        self.socket.get_mut().write_all(bytes)
     }
 
     /// Reads the next answer.
@@ -88,7 +104,7 @@ impl Http {
 
     fn line(&mut self) -> io::Result<String> {
         let mut line = String::new();
-        match self.0.read_line(&mut line)? {
+        match self.socket.read_line(&mut line)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(line.trim_end_matches(['\r', '\n']).into()),
         }
@@ -96,7 +112,7 @@ impl Http {
 
     fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
-        self.0.read_exact(&mut bytes).map(|()| bytes)
+        self.socket.read_exact(&mut bytes).map(|()| bytes)
     }
 }
 

@@ -6,6 +6,8 @@
 //! own under one directory. A node is ready when `GET /readyz` says 200; the cluster is ready when the
 //! topology names a leader for every shard.
 //!
+//! A cluster with a [`Secret`] requires TLS and credentials, and its helpers act as the administrator.
+//!
 //! # Invariants
 //!
 //! - No process outlives its [`Cluster`]: dropping it stops them, and the kernel stops them when the
@@ -14,20 +16,28 @@
 
 pub mod ask;
 mod config;
+mod credentials;
 mod homes;
 pub mod http;
 pub mod containers;
 pub mod launch;
 pub mod place;
+mod secret;
+mod socket;
 mod system;
+mod tenants;
 #[cfg(test)]
 mod tests;
 pub mod weigh;
 
 pub use config::{ClusterConfig, ClusterError, Home, Keep};
+pub use credentials::{Credentials, Servers};
+pub use secret::Secret;
+pub use socket::Socket;
 pub use system::{CLIENTS_PORT, file_system};
 
 use ask::{Ask, Topology};
+use http::{Answer, Http};
 use launch::{Launch, beside_us};
 use rustix::process::Signal;
 use std::fs;
@@ -159,6 +169,26 @@ impl Cluster {
         self.nodes.iter().map(|node| node.address).collect()
     }
 
+    /// Returns the administrator's credentials, which are empty for an open cluster.
+    pub fn credentials(&self) -> &Credentials {
+        self.config.secret.as_ref().map_or(Credentials::none(), |secret| &secret.admin)
+    }
+
+    /// Returns the client ports with the administrator's credentials.
+    pub fn servers(&self) -> Servers {
+        Servers { addresses: self.addresses(), credentials: self.credentials().clone() }
+    }
+
+    /// Returns the node secret of a secure cluster.
+    pub fn secret(&self) -> Option<&Secret> {
+        self.config.secret.as_ref()
+    }
+
+    /// Starts nodes with this secret from now on, and acts as its administrator.
+    pub fn secure_with(&mut self, secret: Secret) {
+        self.config.secret = Some(secret);
+    }
+
     /// Where the nodes' data and logs are.
     pub fn data_dir(&self) -> &Path {
         &self.config.data_dir
@@ -171,8 +201,13 @@ impl Cluster {
 
     /// What a node says of itself, if it answers: the document of `GET /status`.
     pub fn status(&self, node: u32) -> Option<serde_json::Value> {
-        let (status, body) = ask::http_get(self.process(node).http, "/status", ASK_MAX).ok()?;
-        serde_json::from_slice(&body).ok().filter(|_| status == 200)
+        let answer = self.ask_status(node).ok()?;
+        serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)
+    }
+
+    fn ask_status(&self, node: u32) -> std::io::Result<Answer> {
+        Http::connect_as(self.process(node).http, self.credentials(), ASK_MAX)?
+            .ask("GET /status", b"")
     }
 
     /// From now on nodes are started with another server.
@@ -347,7 +382,9 @@ impl Cluster {
     /// # Errors
     /// When the node is not reached.
     pub fn topology_of(&self, node: u32) -> Result<Topology, ask::AskError> {
-        Ask::connect(self.process(node).address, 0, [0; 16], ASK_MAX)?.0.topology()
+        Ask::connect_as(self.process(node).address, self.credentials(), 0, [0; 16], ASK_MAX)?
+            .0
+            .topology()
     }
 
     /// The leader of a shard, as the first living node that knows a living one says.
@@ -373,8 +410,8 @@ impl Cluster {
     pub fn witness(&mut self) -> &Path {
         self.config.keep = Keep::Data;
         for node in &self.nodes {
-            let said = ask::http_get(node.http, "/status", ASK_MAX);
-            let said = said.map_or_else(|error| error.to_string().into_bytes(), |(_, body)| body);
+            let said = self.ask_status(node.node);
+            let said = said.map_or_else(|error| error.to_string().into_bytes(), |it| it.body);
             let file = self.config.data_dir.join(format!("node-{}.status.json", node.node));
             if let Err(error) = fs::write(&file, said) {
                 eprintln!("{} can't be written: {error}", file.display());
@@ -452,6 +489,9 @@ impl Cluster {
         if let Some(shards) = self.config.shards {
             set("--shards", shards.to_string());
         }
+        if let Some(secret) = &self.config.secret {
+            set("--node-secret", secret.file.to_string_lossy().into_owned());
+        }
         // Several nodes share this machine: where they run is for us to say.
         let cpus = self.config.cpus.get(process.node as usize - 1);
         set("--pin", cpus.filter(|c| !c.is_empty()).map_or("none".into(), |c| place::list(c)));
@@ -501,6 +541,7 @@ impl Drop for Cluster {
             }
         }
         if self.config.keep == Keep::Nothing {
+            let _ = fs::remove_file(self.config.data_dir.join(secret::FILE_NAME));
             let _ = fs::remove_dir(&self.config.data_dir);
         }
     }

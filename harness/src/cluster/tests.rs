@@ -13,6 +13,7 @@ fn cluster() -> Cluster {
         cpus: vec![vec![0], vec![1]],
         homes: Vec::new(),
         files_max: None,
+        secret: None,
     };
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
     let node = |node| Process {

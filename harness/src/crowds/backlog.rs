@@ -235,7 +235,7 @@ impl Lane {
     fn open(cluster: &Cluster, at: u64, shards: u32) -> Result<Lane, CrowdError> {
         let (shard, oldest) = (at as u32 % shards, at << 40);
         let name = name_in(shard, shards, &format!("backlog/{at}")).into_bytes();
-        let mut bulk = Bulk::new(&cluster.addresses(), shard, u128::from(at + 1).to_le_bytes());
+        let mut bulk = Bulk::new(&cluster.servers(), shard, u128::from(at + 1).to_le_bytes());
         let mut payload = [0; PAYLOAD_BYTES];
         spell(oldest, &mut payload);
         bulk.send(&name, &Draft { delay_ms: DELAY_MS_MAX, ..Draft::of(&payload) }.to_bytes())?;

@@ -5,8 +5,8 @@
 use super::SessionId;
 use super::parcels::{ack, receive};
 use super::router::{leader, topology};
+use crate::cluster::Servers;
 use crate::cluster::ask::{Ask, AskError};
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use wire::limits::{RECEIVE_MESSAGES_MAX, SESSION_TTL_MS_MAX};
 use wire::message::{QueueReceive, QueueRows, QueueSend, SessionClose, SessionOpen};
@@ -29,7 +29,7 @@ const PASSING: [Code; 6] = [
 
 /// The session. Dropping it closes it.
 pub struct Bulk {
-    addresses: Vec<SocketAddr>,
+    servers: Servers,
     shard: u32,
     session: SessionId,
     sequence_next: u64,
@@ -40,15 +40,8 @@ pub struct Bulk {
 
 impl Bulk {
     /// It connects with its first request.
-    pub fn new(addresses: &[SocketAddr], shard: u32, session: SessionId) -> Bulk {
-        Bulk {
-            addresses: addresses.to_vec(),
-            shard,
-            session,
-            sequence_next: 1,
-            ask: None,
-            retries: 0,
-        }
+    pub fn new(servers: &Servers, shard: u32, session: SessionId) -> Bulk {
+        Bulk { servers: servers.clone(), shard, session, sequence_next: 1, ask: None, retries: 0 }
     }
 
     /// Sends rows of drafts.
@@ -133,8 +126,8 @@ impl Bulk {
     }
 
     fn connect(&self) -> Result<Ask, AskError> {
-        let topology = topology(&self.addresses).ok_or_else(|| self.nonsense("no node answers"))?;
-        let mut ask = leader(&topology, self.shard, self.session)?.0;
+        let topology = topology(&self.servers).ok_or_else(|| self.nonsense("no node answers"))?;
+        let mut ask = leader(&topology, &self.servers.credentials, self.shard, self.session)?.0;
         ask.wait_at_most(ANSWER_MAX)?;
         let open = SessionOpen { session: self.session, ttl_ms: SESSION_TTL_MS_MAX };
         ask.call(SessionOpen::KIND, self.shard, |out| open.encode(out))?;
@@ -154,7 +147,7 @@ impl Bulk {
     }
 
     fn nonsense(&self, what: impl std::fmt::Display) -> AskError {
-        AskError::Nonsense { address: self.addresses[0], what: what.to_string() }
+        AskError::Nonsense { address: self.servers.addresses[0], what: what.to_string() }
     }
 }
 

@@ -1,15 +1,16 @@
 //! The generator's loop: the ring's turns, the phases, the arrivals of an open loop.
 
+use super::ciphers::Ciphers;
 use super::core::{Core, Phase};
 use super::finish::{abandon, finish};
 use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
 use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress, Via};
+use crate::cluster::Servers;
 use crate::cluster::launch::take_cpus;
 use node::bench::streams::{Event, Streams};
 use node::io::ring::{CORE_SIZES, Park};
 use std::hash::{BuildHasher, RandomState};
-use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -33,6 +34,7 @@ struct Drive<'a> {
     config: &'a LoadConfig,
     core: Core,
     streams: Streams,
+    ciphers: Ciphers,
     router: Router,
     since: Instant,
     down: usize,
@@ -49,21 +51,18 @@ pub(super) fn run(
     access: &Access<'_>,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
-    let addresses = access.addresses;
+    let servers = &access.servers();
     take_cpus(&config.cpus)?;
     // A kernel that refuses makes an open loop a little coarser.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
-    let shards = shards(addresses)?;
+    let shards = shards(servers)?;
     let run = RandomState::new().hash_one(config.seed);
     let mut drive = Drive {
         config,
         core: Core::new(config, access, shards, run),
         streams: Streams::new(CORE_SIZES, config.connections)?,
-        router: Router::start(
-            addresses.to_vec(),
-            config.connections,
-            config.patience.session_ttl_ms,
-        ),
+        ciphers: Ciphers::new(config.connections),
+        router: Router::start(servers.clone(), config.connections, config.patience.session_ttl_ms),
         since: Instant::now(),
         down: config.connections,
         phase_end_ns: 0,
@@ -76,8 +75,8 @@ pub(super) fn run(
     let Drive { mut core, streams, .. } = drive;
     let enters = streams.stats().enters;
     drop(streams);
-    driven.inspect_err(|_| abandon(&mut core, addresses))?;
-    let drained = finish(&mut core, addresses)?;
+    driven.inspect_err(|_| abandon(&mut core, servers))?;
+    let drained = finish(&mut core, servers)?;
     Ok(LoadReport {
         via: Via::Wire,
         record: core.record,
@@ -92,10 +91,10 @@ pub(super) fn run(
     })
 }
 
-fn shards(addresses: &[SocketAddr]) -> Result<u32, LoadError> {
+fn shards(servers: &Servers) -> Result<u32, LoadError> {
     let since = Instant::now();
     while since.elapsed() < CONNECT_MAX {
-        if let Some(topology) = topology(addresses).filter(|topology| topology.shards > 0) {
+        if let Some(topology) = topology(servers).filter(|topology| topology.shards > 0) {
             return Ok(topology.shards);
         }
         sleep(TURN_MAX);
@@ -161,7 +160,9 @@ impl Drive<'_> {
 
     fn seat(&mut self, found: Found) -> Result<(), LoadError> {
         let Some(stream) = found.stream else { return Err(LoadError::NoCluster) };
+        let (stream, session) = stream.into_parts();
         self.streams.attach(found.conn, stream.into())?;
+        self.ciphers.attach(found.conn, session);
         self.down -= 1;
         self.core.on_up(found.conn);
         Ok(())
@@ -367,7 +368,7 @@ impl Drive<'_> {
         for number in dirty.drain(..) {
             let conn = &mut self.core.conns[number as usize];
             conn.dirty = false;
-            self.streams.send(number as usize, &mut conn.out)?;
+            self.ciphers.send(&mut self.streams, number as usize, &mut conn.out)?;
         }
         self.core.dirty = dirty;
         if self.core.fresh.is_empty() {
@@ -389,7 +390,7 @@ impl Drive<'_> {
         let left = Duration::from_nanos(until_ns.saturating_sub(self.core.now_ns));
         let mut closed = Vec::new();
         let mut broken = Vec::new();
-        let (core, since) = (&mut self.core, self.since);
+        let (core, ciphers, since) = (&mut self.core, &mut self.ciphers, self.since);
         let mut timed = false;
         self.streams.turn(Park::Watch, left.min(turn_max), |conn, event| {
             if !std::mem::replace(&mut timed, true) {
@@ -398,7 +399,8 @@ impl Drive<'_> {
             match event {
                 Event::Received(bytes) => {
                     core.conns[conn].heard_ns = core.now_ns;
-                    if core.on_bytes(conn, bytes).is_err() {
+                    let bytes = ciphers.receive(conn, bytes);
+                    if bytes.is_none_or(|bytes| core.on_bytes(conn, bytes).is_err()) {
                         core.record.error("nonsense");
                         broken.push(conn);
                     }

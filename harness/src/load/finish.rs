@@ -6,10 +6,10 @@ use super::SessionId;
 use super::bulk::Bulk;
 use super::core::Core;
 use super::router::{leader, topology};
+use crate::cluster::Servers;
 use crate::cluster::ask::{Ask, AskError};
 use crate::scenario::Scenario;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::message::{Delivery, QueueAck, QueuePop, SessionClose, SessionOpen};
@@ -27,28 +27,28 @@ const TRY_EVERY: Duration = Duration::from_millis(20);
 
 /// Closes the sessions of a load that was cut short, which releases what they hold. A session that cannot be closed now
 /// ends when its TTL expires.
-pub(super) fn abandon(core: &mut Core, addresses: &[SocketAddr]) {
+pub(super) fn abandon(core: &mut Core, servers: &Servers) {
     for (shard, sessions) in sessions_by_shard(core) {
-        let ask = leader_of(addresses, shard, drainer(core));
+        let ask = leader_of(servers, shard, drainer(core));
         let _ = ask.and_then(|mut ask| close(&mut ask, shard, &sessions));
     }
 }
 
 /// Closes all sessions and drains the queues. Gives the number of messages that were left.
-pub(super) fn finish(core: &mut Core, addresses: &[SocketAddr]) -> Result<u64, LoadError> {
+pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadError> {
     let until = Instant::now() + FINISH_MAX;
     let mut drained = 0;
     for (shard, mut sessions) in sessions_by_shard(core) {
         loop {
             // A drain that broke off began calls under its session: the next one closes it.
             let drainer = drainer(core);
-            let tried = leader_of(addresses, shard, drainer).and_then(|mut ask| {
+            let tried = leader_of(servers, shard, drainer).and_then(|mut ask| {
                 close(&mut ask, shard, &sessions)?;
                 match core.scenario.pushes() {
                     true if core.scenario == Scenario::QueuePush
                         || core.scenario.sends().is_some() =>
                     {
-                        drain_in_bulk(Bulk::new(addresses, shard, drainer), core, shard)
+                        drain_in_bulk(Bulk::new(servers, shard, drainer), core, shard)
                     }
                     true => drain(&mut ask, core, shard, drainer),
                     false => Ok(0),
@@ -93,10 +93,11 @@ fn drainer(core: &mut Core) -> SessionId {
     id
 }
 
-fn leader_of(addresses: &[SocketAddr], shard: u32, id: SessionId) -> Result<Ask, AskError> {
-    let nobody = AskError::Nonsense { address: addresses[0], what: "no node answers".into() };
-    let topology = topology(addresses).ok_or(nobody)?;
-    Ok(leader(&topology, shard, id)?.0)
+fn leader_of(servers: &Servers, shard: u32, id: SessionId) -> Result<Ask, AskError> {
+    let nobody =
+        AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
+    let topology = topology(servers).ok_or(nobody)?;
+    Ok(leader(&topology, &servers.credentials, shard, id)?.0)
 }
 
 fn close(ask: &mut Ask, shard: u32, sessions: &[SessionId]) -> Result<(), AskError> {

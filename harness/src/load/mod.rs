@@ -15,6 +15,8 @@
 //! until every slot holds nothing; then sessions are closed and queues drained ([`finish`]).
 //! The checks run in all of them.
 //!
+//! With TLS, the router does the handshake, and the generator encrypts and decrypts the records (`ciphers.rs`).
+//!
 //! A connection that breaks, or whose node does not lead any more, is given to the [`router`]; when it
 //! comes back all that was under way is sent again under the same sequences. Only what no retry
 //! makes good is an error. A session whose guard ran out meanwhile is never opened again: a shard may
@@ -37,10 +39,12 @@
 //! A second generator thread: one drives millions of requests a second, and the nodes need the CPUs.
 
 pub mod bulk;
+mod ciphers;
 pub mod clients;
 mod core;
 mod drive;
 mod finish;
+pub mod flood;
 pub mod keys;
 pub mod lines;
 mod locks;
@@ -58,6 +62,7 @@ pub use lines::Lines;
 
 use crate::checks::Violations;
 use crate::cluster::ask::AskError;
+use crate::cluster::{Credentials, Servers};
 use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
 use clients::near::Hits;
 use node::io::ring::RingError;
@@ -113,6 +118,8 @@ pub struct LoadConfig {
 pub struct Access<'a> {
     /// The client ports of some nodes.
     pub addresses: &'a [SocketAddr],
+    /// The credentials that the cluster requires.
+    pub credentials: &'a Credentials,
     /// The interface.
     pub via: Via,
     /// The prefix of all names. The scenarios of near caches and watches ignore it.
@@ -274,7 +281,17 @@ const CONNECT_MAX: Duration = Duration::from_secs(20);
 impl<'a> Access<'a> {
     /// Returns the generator's access to a cluster that exists only for the benchmark.
     pub fn new(addresses: &'a [SocketAddr]) -> Access<'a> {
-        Access { addresses, via: Via::Wire, prefix: "bench/", has_keys: false }
+        let credentials = Credentials::none();
+        Access { addresses, credentials, via: Via::Wire, prefix: "bench/", has_keys: false }
+    }
+
+    /// Like [`Access::new`], for a cluster that may require credentials.
+    pub fn of(servers: &'a Servers) -> Access<'a> {
+        Access { credentials: &servers.credentials, ..Access::new(&servers.addresses) }
+    }
+
+    fn servers(&self) -> Servers {
+        Servers { addresses: self.addresses.to_vec(), credentials: self.credentials.clone() }
     }
 }
 
@@ -403,7 +420,7 @@ pub fn run_with(
         return Ok(LoadReport { via, ..report });
     }
     if config.scenario.is_by_clients() {
-        let report = clients::run(config, access.addresses, progress)?;
+        let report = clients::run(config, &access.servers(), progress)?;
         return Ok(LoadReport { via: Via::Library, ..report });
     }
     // A thread of its own, so that the CPUs it takes stay its own.

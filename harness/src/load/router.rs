@@ -3,7 +3,8 @@
 
 use super::SessionId;
 use crate::cluster::ask::{Ask, AskError, Topology};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use crate::cluster::{Credentials, Servers, Socket};
+use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub struct Found {
     /// The connection.
     pub conn: usize,
     /// The socket, past the hello; none = a session has ended, and can't be opened again.
-    pub stream: Option<TcpStream>,
+    pub stream: Option<Socket>,
 }
 
 /// The thread and its two queues, both bounded by the number of connections.
@@ -45,11 +46,11 @@ pub struct Router {
 
 impl Router {
     /// Starts the thread for at most `connections` jobs at a time.
-    pub fn start(addresses: Vec<SocketAddr>, connections: usize, session_ttl_ms: u32) -> Router {
+    pub fn start(servers: Servers, connections: usize, session_ttl_ms: u32) -> Router {
         let (jobs, to_do) = sync_channel(connections);
         let (done, found) = sync_channel(connections);
         let thread = std::thread::Builder::new().name("router".into());
-        let thread = thread.spawn(move || work(addresses, session_ttl_ms, &to_do, &done));
+        let thread = thread.spawn(move || work(servers, session_ttl_ms, &to_do, &done));
         let thread = thread.expect("a process may have one more thread");
         Router { jobs: Some(jobs), found, thread: Some(thread) }
     }
@@ -82,7 +83,7 @@ impl Drop for Router {
 }
 
 fn work(
-    mut addresses: Vec<SocketAddr>,
+    mut servers: Servers,
     session_ttl_ms: u32,
     to_do: &Receiver<Job>,
     done: &SyncSender<Found>,
@@ -103,18 +104,22 @@ fn work(
             }
         }
         let before = pending.len();
-        if let Some(topology) = topology(&addresses) {
-            pending.retain(|job| match connect(&topology, job, session_ttl_ms) {
-                Ok(stream) => done.send(Found { conn: job.conn, stream: Some(stream) }).is_err(),
-                Err(AskError::Refused { code: Some(Code::SessionUnknown), .. }) => {
-                    done.send(Found { conn: job.conn, stream: None }).is_err()
+        if let Some(topology) = topology(&servers) {
+            pending.retain(|job| {
+                match connect(&topology, &servers.credentials, job, session_ttl_ms) {
+                    Ok(stream) => {
+                        done.send(Found { conn: job.conn, stream: Some(stream) }).is_err()
+                    }
+                    Err(AskError::Refused { code: Some(Code::SessionUnknown), .. }) => {
+                        done.send(Found { conn: job.conn, stream: None }).is_err()
+                    }
+                    Err(_) => true,
                 }
-                Err(_) => true,
             });
         }
         if pending.len() == before {
             // A node that is cut off may name leaders of long ago: ask another first.
-            addresses.rotate_left(1);
+            servers.addresses.rotate_left(1);
             sleep(ROUND_EVERY);
         }
     }
@@ -122,10 +127,12 @@ fn work(
 
 /// Where everything is, as the first node that answers sees it. One that knows every leader is
 /// preferred.
-pub fn topology(addresses: &[SocketAddr]) -> Option<Topology> {
-    let ask = |address: &SocketAddr| Ask::connect(*address, 0, [0; 16], ASK_MAX)?.0.topology();
+pub fn topology(servers: &Servers) -> Option<Topology> {
+    let ask = |address: &SocketAddr| {
+        Ask::connect_as(*address, &servers.credentials, 0, [0; 16], ASK_MAX)?.0.topology()
+    };
     let mut best = None;
-    for address in addresses {
+    for address in &servers.addresses {
         match ask(address) {
             Ok(topology) if topology.complete() => return Some(topology),
             Ok(topology) => best = Some(topology),
@@ -136,8 +143,13 @@ pub fn topology(addresses: &[SocketAddr]) -> Option<Topology> {
 }
 
 /// Connects to the engine that leads `job.shard` and opens the sessions there.
-fn connect(topology: &Topology, job: &Job, ttl_ms: u32) -> Result<TcpStream, AskError> {
-    let (mut ask, _) = leader(topology, job.shard, job.sessions[0])?;
+fn connect(
+    topology: &Topology,
+    credentials: &Credentials,
+    job: &Job,
+    ttl_ms: u32,
+) -> Result<Socket, AskError> {
+    let (mut ask, _) = leader(topology, credentials, job.shard, job.sessions[0])?;
     for some in job.sessions.chunks(OPENS_AT_ONCE) {
         for session in some {
             let open = SessionOpen { session: *session, ttl_ms };
@@ -148,7 +160,7 @@ fn connect(topology: &Topology, job: &Job, ttl_ms: u32) -> Result<TcpStream, Ask
             debug_assert_eq!(kind, Done::KIND);
         }
     }
-    ask.into_stream()
+    ask.into_socket()
 }
 
 /// A connection to the engine that leads `shard`.
@@ -157,6 +169,7 @@ fn connect(topology: &Topology, job: &Job, ttl_ms: u32) -> Result<TcpStream, Ask
 /// [`AskError`], also when no leader is known.
 pub fn leader(
     topology: &Topology,
+    credentials: &Credentials,
     shard: u32,
     client: SessionId,
 ) -> Result<(Ask, wire::message::Welcome), AskError> {
@@ -166,8 +179,8 @@ pub fn leader(
     let node = node.ok_or_else(|| unknown("no leader is known"))?;
     let engine = engine_of_group(shard + 1, node.engines);
     let mut tried = Err(unknown("the leader's address cannot be resolved"));
-    for address in node.address.to_socket_addrs().into_iter().flatten() {
-        tried = tried.or_else(|_| Ask::connect(address, engine, client, ASK_MAX));
+    for address in credentials.resolve(&node.address).into_iter().flatten() {
+        tried = tried.or_else(|_| Ask::connect_as(address, credentials, engine, client, ASK_MAX));
     }
     tried
 }

@@ -33,6 +33,7 @@ pub fn three_nodes(test: &str) -> ClusterConfig {
         cpus: Vec::new(),
         homes: Vec::new(),
         files_max: None,
+        secret: None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! A round robin over the nodes' HTTP ports, without health checks.
 
+use crate::cluster::Servers;
 use crate::cluster::http::{Answer, Http};
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -9,19 +9,20 @@ use std::time::Duration;
 const ATTEMPT_MAX: Duration = Duration::from_millis(1_500);
 
 pub struct Balancer {
-    nodes: Vec<SocketAddr>,
+    nodes: Servers,
     next: AtomicUsize,
 }
 
 impl Balancer {
-    pub fn new(nodes: &[SocketAddr]) -> Balancer {
-        Balancer { nodes: nodes.to_vec(), next: AtomicUsize::new(0) }
+    pub fn new(nodes: &Servers) -> Balancer {
+        Balancer { nodes: nodes.clone(), next: AtomicUsize::new(0) }
     }
 
     /// Sends a request to the next node. Returns `None` if the outcome is unknown or the request should be retried.
     pub fn attempt(&self, line: &str, body: &[u8]) -> Option<Answer> {
-        let node = self.nodes[self.next.fetch_add(1, Ordering::Relaxed) % self.nodes.len()];
-        let answer = Http::connect(node, ATTEMPT_MAX).ok()?.ask(line, body).ok()?;
+        let Servers { addresses, credentials } = &self.nodes;
+        let node = addresses[self.next.fetch_add(1, Ordering::Relaxed) % addresses.len()];
+        let answer = Http::connect_as(node, credentials, ATTEMPT_MAX).ok()?.ask(line, body).ok()?;
         (![408, 429, 503, 504].contains(&answer.status)).then_some(answer)
     }
 }

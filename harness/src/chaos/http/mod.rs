@@ -14,8 +14,8 @@ mod shared;
 
 pub use report::HttpReport;
 
+use crate::cluster::Servers;
 use shared::{Phase, Shared, Worker};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -27,7 +27,7 @@ pub struct Workers {
 
 impl Workers {
     /// Starts the workers against the nodes' HTTP addresses.
-    pub fn start(nodes: &[SocketAddr], seed: u64) -> Workers {
+    pub fn start(nodes: &Servers, seed: u64) -> Workers {
         let shared = Arc::new(Shared::new(nodes, locks::NAMES));
         let roles: [fn(Worker); 8] = [
             locks::without_session,

@@ -3,8 +3,8 @@
 use super::balancer::Balancer;
 use super::report::HttpReport;
 use crate::checks::{FenceCheck, PushCheck, VIOLATIONS_KEPT_MAX, Violation, Violations};
+use crate::cluster::Servers;
 use crate::cluster::http::Answer;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ pub struct Book {
 }
 
 impl Shared {
-    pub fn new(nodes: &[SocketAddr], locks: u32) -> Shared {
+    pub fn new(nodes: &Servers, locks: u32) -> Shared {
         Shared { balancer: Balancer::new(nodes), book: Mutex::new(Book::new(locks)) }
     }
 

@@ -127,7 +127,8 @@ pub(in crate::load) fn run(
     access: &Access<'_>,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
-    let client = library::connect(access.addresses)?;
+    let servers = access.servers();
+    let client = library::connect(&servers)?;
     let workload = Workload::new(config, access.prefix, library::shards(&client));
     if workload.scenario.uses_lines() && !access.has_keys {
         library::write_all(&client, &workload.lines)?;
@@ -135,7 +136,7 @@ pub(in crate::load) fn run(
     let workers = config.connections * config.depth;
     if access.via == Via::Http {
         client.close();
-        return workload.run(http::connect(access.addresses, workers)?, progress);
+        return workload.run(http::connect(&servers, workers)?, progress);
     }
     let style = if config.depth == 1 { library::Style::Blocking } else { library::Style::Async };
     let callers = (0..workers).map(|_| library::LibraryCaller::new(&client, style));

@@ -3,11 +3,14 @@
 use super::super::slot::POP_WAIT_MS;
 use super::callers::Caller;
 use super::{DEADLINE, LoadError};
+use crate::cluster::ask::Ask;
 use crate::cluster::http::{Answer, Http};
+use crate::cluster::{Credentials, Servers};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_encode};
 use std::io;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use wire::message::{Status, StatusReply};
 
 /// The bytes that are escaped when a name is a segment of a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
@@ -23,21 +26,26 @@ pub(super) struct HttpCaller {
 }
 
 /// Opens `count` connections, spread evenly over the nodes.
-pub(super) fn connect(
-    addresses: &[SocketAddr],
-    count: usize,
-) -> Result<Vec<HttpCaller>, LoadError> {
-    let ports: Vec<_> = addresses.iter().map(port_of).collect::<Result<_, _>>()?;
+pub(super) fn connect(servers: &Servers, count: usize) -> Result<Vec<HttpCaller>, LoadError> {
+    let Servers { addresses, credentials } = servers;
+    let ports = addresses.iter().map(|address| port_of(*address, credentials));
+    let ports: Vec<_> = ports.collect::<Result<_, _>>()?;
     let open = |port: &SocketAddr| {
-        HttpCaller::new(*port).map_err(|why| LoadError::Http { address: *port, why })
+        HttpCaller::new(*port, credentials).map_err(|why| LoadError::Http { address: *port, why })
     };
     ports.iter().cycle().take(count).map(open).collect()
 }
 
 /// Asks a node for the address of its HTTP port.
-fn port_of(address: &SocketAddr) -> Result<SocketAddr, LoadError> {
-    let status = client::probe(&address.to_string())?.status.unwrap_or_default();
-    let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+fn port_of(address: SocketAddr, credentials: &Credentials) -> Result<SocketAddr, LoadError> {
+    let asked =
+        Ask::connect_as(address, credentials, 0, [0; 16], DEADLINE).and_then(|(mut ask, _)| {
+            ask.call(Status::KIND, 0, |out| Status { reserved: 0 }.encode(out))
+        });
+    let (_, reply) =
+        asked.map_err(|why| LoadError::Http { address, why: io::Error::other(why) })?;
+    let status = StatusReply::decode(&reply).map(|it| it.json).unwrap_or_default();
+    let status: serde_json::Value = serde_json::from_slice(status).unwrap_or_default();
     let port = status["http"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
     let port = port
         .ok_or_else(|| LoadError::Config(format!("{address} does not say where it serves HTTP")))?;
@@ -45,8 +53,8 @@ fn port_of(address: &SocketAddr) -> Result<SocketAddr, LoadError> {
 }
 
 impl HttpCaller {
-    fn new(port: SocketAddr) -> io::Result<HttpCaller> {
-        let mut http = Http::connect(port, DEADLINE)?;
+    fn new(port: SocketAddr, credentials: &Credentials) -> io::Result<HttpCaller> {
+        let mut http = Http::connect_as(port, credentials, DEADLINE)?;
         let opened = http.ask("POST /v1/sessions?ttl=10m", b"")?;
         if opened.status != 201 {
             return Err(io::Error::other(opened.text("/detail")));

@@ -7,9 +7,9 @@ use super::super::record::Record;
 use super::{Course, connect, since};
 use super::{Listener, LoadConfig, LoadError, LoadReport};
 use crate::checks::{SeenCheck, Violations};
+use crate::cluster::Servers;
 use crate::scenario::{Span, Step};
 use client::{Cache, Client, Error, NearCache};
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// Agents that share a client.
@@ -26,10 +26,10 @@ const LINE: &str = "invalidation";
 /// Runs it.
 pub(super) fn run(
     config: &LoadConfig,
-    addresses: &[SocketAddr],
+    servers: &Servers,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
-    let clients = connect(config, addresses, 1 + config.connections.div_ceil(AGENTS_A_CLIENT))?;
+    let clients = connect(config, servers, 1 + config.connections.div_ceil(AGENTS_A_CLIENT))?;
     let (writer, readers) = clients.split_first().expect("there is the writer");
     let near = |client: &Client| client.near_cache(COPY_BYTES + config.payload_bytes);
     let agents = readers.iter().cycle().take(config.connections).map(near);

@@ -5,11 +5,11 @@ use super::super::slot::{ACQUIRE_WAIT_MS, POP_WAIT_MS, VISIBILITY_MS};
 use super::super::{Access, Lines};
 use super::callers::Caller;
 use super::{DEADLINE, LoadError, name_of};
-use client::{Cache, Client, Config, Error, LockGuard, Message, Pending, Queue};
+use crate::cluster::Servers;
+use client::{Cache, Client, Error, LockGuard, Message, Pending, Queue};
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsString;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The number of calls in flight while keys are written or deleted in bulk.
@@ -46,7 +46,7 @@ pub(super) enum Received {
 /// # Errors
 /// The error of the first write that failed.
 pub fn write_keys(access: &Access<'_>, keys: usize, value_bytes: usize) -> Result<(), LoadError> {
-    let client = connect(access.addresses)?;
+    let client = connect(&access.servers())?;
     let keys = Keys::numbered(access.prefix, keys, shards(&client));
     write_all(&client, &Lines::new(keys, 0, value_bytes))?;
     client.close();
@@ -59,7 +59,7 @@ pub fn write_keys(access: &Access<'_>, keys: usize, value_bytes: usize) -> Resul
 /// The error of the first call that failed.
 pub fn delete_all(access: &Access<'_>) -> Result<(usize, usize), Error> {
     assert!(access.prefix.ends_with('/'), "only a namespace of the benchmark is emptied");
-    let client = connect(access.addresses)?;
+    let client = connect(&access.servers())?;
     let cache = client.cache();
     let entries: Vec<_> = cache.list().prefix(access.prefix).each().collect::<Result<_, _>>()?;
     pipeline(entries.iter().map(|entry| cache.delete(&entry.key).send()))?;
@@ -81,7 +81,7 @@ pub fn threads_added(access: &Access<'_>) -> Result<usize, LoadError> {
         std::fs::read_dir("/proc/self/task")?.map(|task| Ok(task?.file_name())).collect()
     };
     let before = threads()?;
-    let client = connect(access.addresses)?;
+    let client = connect(&access.servers())?;
     let keys = Keys::numbered(access.prefix, 0, shards(&client));
     for key in 0..keys.len() as u32 {
         client.cache().get(keys.name(key)).wait()?;
@@ -95,9 +95,8 @@ pub fn threads_added(access: &Access<'_>) -> Result<usize, LoadError> {
 ///
 /// # Errors
 /// When no node answers.
-pub fn connect(addresses: &[SocketAddr]) -> Result<Client, Error> {
-    let config = Config::new(addresses.iter().map(ToString::to_string));
-    config.name("bench").deadline(DEADLINE).connect()
+pub fn connect(servers: &Servers) -> Result<Client, Error> {
+    servers.config().name("bench").deadline(DEADLINE).connect()
 }
 
 pub(super) fn shards(client: &Client) -> u32 {

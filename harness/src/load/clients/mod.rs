@@ -17,9 +17,9 @@ pub mod near;
 pub mod watch;
 
 use super::{Go, Listener, LoadConfig, LoadError, LoadReport, Progress};
+use crate::cluster::Servers;
 use crate::scenario::Scenario;
-use client::{Client, Config};
-use std::net::SocketAddr;
+use client::Client;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
@@ -40,15 +40,15 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(50);
 /// Runs a load whose scenario has no slots.
 pub(super) fn run(
     config: &LoadConfig,
-    addresses: &[SocketAddr],
+    servers: &Servers,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
     match config.scenario {
         Scenario::NearCache | Scenario::NearCacheOff => {
-            near::run(config, near::Mix::DEFAULT, addresses, progress)
+            near::run(config, near::Mix::DEFAULT, servers, progress)
         }
-        Scenario::Invalidation => invalidation::run(config, addresses, progress),
-        Scenario::Watch => watch::run(config, addresses, progress),
+        Scenario::Invalidation => invalidation::run(config, servers, progress),
+        Scenario::Watch => watch::run(config, servers, progress),
         _ => unreachable!("it has slots"),
     }
 }
@@ -77,14 +77,9 @@ pub(super) fn check(config: &LoadConfig) -> Result<(), String> {
 }
 
 /// Clients of the cluster.
-fn connect(
-    config: &LoadConfig,
-    addresses: &[SocketAddr],
-    count: usize,
-) -> Result<Vec<Client>, LoadError> {
+fn connect(config: &LoadConfig, servers: &Servers, count: usize) -> Result<Vec<Client>, LoadError> {
     let ttl = Duration::from_millis(u64::from(config.patience.session_ttl_ms));
-    let client = Config::new(addresses.iter().map(ToString::to_string));
-    let client = client.name("bench").session_ttl(ttl).deadline(DEADLINE);
+    let client = servers.config().name("bench").session_ttl(ttl).deadline(DEADLINE);
     Ok((0..count).map(|_| client.clone().connect()).collect::<Result<_, _>>()?)
 }
 

@@ -14,11 +14,11 @@ use super::super::record::Record;
 use super::{Course, TOGETHER, connect, name_of, since};
 use super::{Listener, LoadConfig, LoadError, LoadReport};
 use crate::checks::{SeenCheck, Violation, Violations};
+use crate::cluster::Servers;
 use crate::scenario::{Scenario, Step};
 use crate::zipf::Zipf;
 use client::{Client, Error, NearCache};
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use wire::random::Random;
 
@@ -103,10 +103,10 @@ struct Work {
 pub fn run(
     config: &LoadConfig,
     mix: Mix,
-    addresses: &[SocketAddr],
+    servers: &Servers,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
-    let clients = connect(config, addresses, config.connections)?;
+    let clients = connect(config, servers, config.connections)?;
     let mut keys = Names::new(1);
     for key in 0..config.keys {
         keys.add(format!("near/{key}").as_bytes());

@@ -7,10 +7,10 @@ use super::super::record::Record;
 use super::{Course, TOGETHER, connect, name_of, since};
 use super::{Listener, LoadConfig, LoadError, LoadReport};
 use crate::checks::{ChangeCheck, Violations};
+use crate::cluster::Servers;
 use crate::scenario::{Span, Step};
 use client::lines::Watch;
 use client::{Cache, Client, Error, Pending};
-use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -41,10 +41,10 @@ struct Heard {
 /// Runs it.
 pub(super) fn run(
     config: &LoadConfig,
-    addresses: &[SocketAddr],
+    servers: &Servers,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
-    let mut clients = connect(config, addresses, config.connections + 1)?;
+    let mut clients = connect(config, servers, config.connections + 1)?;
     let writer = clients.pop().expect("there is the writer");
     let watches = clients.iter().map(|client| client.cache().watch(PREFIX).wait());
     let watches: Vec<Watch> = watches.collect::<Result<_, _>>()?;

@@ -1,0 +1,198 @@
+//! `tercet-bench tls`: the cost of security, as paired ratios.
+//!
+//! An open and a secure cluster run side by side, and the generator loads them in turns. On the secure one it is a tenant whose
+//! rights are limited to a prefix, so the figures include the permission checks. Two clusters of one build differ in speed for as
+//! long as they run, so both are started anew for each round.
+//!
+//! The noisy rows use only the secure cluster. They compare a tenant's latency alone with its latency while another tenant
+//! sends far more than its quota to the same engine.
+
+use super::bench::{cluster_config, data_dir, interrupts};
+use super::library::{Goal, Sample, measure, print_line, print_row};
+use super::{ClusterArguments, Failure};
+use crate::cluster::{Cluster, Servers};
+use crate::load::clients::library::write_keys;
+use crate::load::flood::{self, Flood};
+use crate::load::{Access, LoadConfig, LoadError};
+use crate::report::grouped;
+use crate::scenario::{PAYLOAD_BYTES, Scenario};
+use clap::{Args, ValueEnum};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use wire::auth::{Permission, Quota, Verb};
+
+/// The noisy tenant's quota, in requests a second.
+const NOISY_QUOTA: u32 = 200;
+/// The rate at which the noisy tenant sends.
+const NOISY_RATE: u32 = 100 * NOISY_QUOTA;
+const NOISY_PREFIX: &str = "noisy/";
+
+#[derive(Args, Debug)]
+pub(super) struct TlsArguments {
+    #[command(flatten)]
+    cluster: ClusterArguments,
+    /// The rows to measure [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "ROW[,ROW...]")]
+    rows: Vec<Row>,
+    /// The number of times that each row is measured, each time on new clusters.
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// The length of each measurement. A warm-up of half of that comes first.
+    #[arg(long, default_value_t = 1.0, value_name = "T")]
+    seconds: f64,
+    /// The number of keys.
+    #[arg(long, default_value_t = 20_000, value_name = "N")]
+    keys: usize,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+enum Row {
+    /// Puts a second at 64 x 16.
+    Puts,
+    /// Gets a second at 64 x 16.
+    Gets,
+    /// The p50 of puts, one at a time.
+    PutOne,
+    /// The p50 of puts and of gets, one at a time, beside a tenant that sends 100 times its quota.
+    Noisy,
+}
+
+struct Comparison {
+    row: Row,
+    label: &'static str,
+    scenario: Scenario,
+    shape: (usize, usize),
+    goal: Goal,
+}
+
+#[rustfmt::skip]
+const COMPARISONS: [Comparison; 5] = {
+    use {Goal::*, Row::*, Scenario::{CacheGet as Get, CachePut as Put}};
+    [
+        Comparison { row: Puts, label: "puts/s, 64 x 16", scenario: Put, shape: (64, 16), goal: RateAtLeast(0.85) },
+        Comparison { row: Gets, label: "gets/s, 64 x 16", scenario: Get, shape: (64, 16), goal: RateAtLeast(0.85) },
+        Comparison { row: PutOne, label: "put, one at a time, p50", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.1) },
+        Comparison { row: Noisy, label: "put, one at a time, p50", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.2) },
+        Comparison { row: Noisy, label: "get, one at a time, p50", scenario: Get, shape: (1, 1), goal: LatencyAtMost(1.2) },
+    ]
+};
+
+/// The clusters of one round.
+struct Round<'a> {
+    arguments: &'a TlsArguments,
+    interrupted: &'a AtomicBool,
+    /// The open cluster and the secure one, each with the servers that the generator loads.
+    sides: [(Cluster, Servers); 2],
+    noisy: Servers,
+}
+
+/// Prints the tables, and returns the number of violated guarantees. A missed goal is only reported.
+pub(super) fn tls(arguments: &TlsArguments) -> Result<u64, Failure> {
+    let (interrupted, dir) = (interrupts(), data_dir(&arguments.cluster)?);
+    let is_wanted = |row: Row| arguments.rows.is_empty() || arguments.rows.contains(&row);
+    let rows: Vec<_> = COMPARISONS.iter().filter(|it| is_wanted(it.row)).collect();
+    load_config(arguments, &COMPARISONS[0]).check().map_err(failed)?;
+    let (mut samples, mut floods) = (vec![Vec::new(); rows.len()], Vec::new());
+    for number in 0..arguments.rounds as usize {
+        let round = Round::start(arguments, &dir, &interrupted)?;
+        for (row, samples) in rows.iter().zip(&mut samples) {
+            let mut pair = [Sample::default(); 2];
+            for side in [number % 2, 1 - number % 2] {
+                pair[side] = match (row.row, side) {
+                    (Row::Noisy, 0) => round.measure(row, 1)?,
+                    (Row::Noisy, _) => round.measure_beside_noise(row, &mut floods)?,
+                    _ => round.measure(row, side)?,
+                };
+            }
+            samples.push(pair);
+        }
+        eprintln!("round {} of {}", number + 1, arguments.rounds);
+    }
+    // This fails, as it should, if --keep has left data there.
+    let _ = std::fs::remove_dir(&dir);
+    for (is_noisy, [left, right]) in [(false, ["plain", "TLS"]), (true, ["alone", "noisy"])] {
+        let table = rows.iter().zip(&samples).filter(|(it, _)| (it.row == Row::Noisy) == is_noisy);
+        for (line, (row, samples)) in table.enumerate() {
+            if line == 0 {
+                print_line(["", left, right, "ratio", "range", "nodes' CPU us", "goal"]);
+            }
+            print_row(row.label, row.goal, samples);
+        }
+    }
+    print_floods(&floods);
+    Ok(samples.iter().flatten().flatten().map(|sample| sample.violations).sum())
+}
+
+impl<'a> Round<'a> {
+    fn start(
+        arguments: &'a TlsArguments,
+        dir: &Path,
+        interrupted: &'a AtomicBool,
+    ) -> Result<Round<'a>, Failure> {
+        let config = |name| cluster_config(&arguments.cluster, &dir.join(name)).0;
+        let open = Cluster::start(config("plain"))?;
+        let secure = Cluster::start(config("tls").secured()?)?;
+        let tenant = |name, prefix, quota| -> Result<Servers, Failure> {
+            let rights = [Verb::CacheRead, Verb::CacheWrite].map(|it| Permission::new(it, prefix));
+            Ok(Servers {
+                credentials: secure.add_tenant(name, &rights, quota)?,
+                ..secure.servers()
+            })
+        };
+        let quiet = tenant("quiet", Access::new(&[]).prefix, Quota::default())?;
+        let quota = Quota { requests_per_second: NOISY_QUOTA, ..Quota::default() };
+        let noisy = tenant("noisy", NOISY_PREFIX, quota)?;
+        let plain = open.servers();
+        for servers in [&plain, &quiet] {
+            write_keys(&Access::of(servers), arguments.keys, PAYLOAD_BYTES).map_err(failed)?;
+        }
+        Ok(Round { arguments, interrupted, sides: [(open, plain), (secure, quiet)], noisy })
+    }
+
+    fn measure(&self, row: &Comparison, side: usize) -> Result<Sample, Failure> {
+        let (cluster, servers) = &self.sides[side];
+        let cpu = || cluster.weights().iter().map(|weight| weight.cpu_seconds).sum();
+        let access = Access { has_keys: true, ..Access::of(servers) };
+        measure(&load_config(self.arguments, row), &access, row.goal, &cpu, self.interrupted)
+    }
+
+    fn measure_beside_noise(
+        &self,
+        row: &Comparison,
+        floods: &mut Vec<Flood>,
+    ) -> Result<Sample, Failure> {
+        let (stop, noisy) = (AtomicBool::new(false), &self.noisy);
+        std::thread::scope(|scope| {
+            let flood = scope.spawn(|| flood::run(noisy, NOISY_PREFIX, NOISY_RATE, &stop));
+            let sample = self.measure(row, 1);
+            stop.store(true, Ordering::Relaxed);
+            let flood = flood.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            floods.push(flood.map_err(Failure::Flood)?);
+            sample
+        })
+    }
+}
+
+fn load_config(arguments: &TlsArguments, row: &Comparison) -> LoadConfig {
+    let measure = Duration::from_secs_f64(arguments.seconds.clamp(0.01, 1e6));
+    let keys = arguments.keys;
+    LoadConfig { measure, warmup: measure / 2, keys, ..LoadConfig::new(row.scenario, row.shape) }
+}
+
+fn failed(why: LoadError) -> Failure {
+    Failure::Load { scenario: Scenario::CachePut, why }
+}
+
+fn print_floods(floods: &[Flood]) {
+    if floods.is_empty() {
+        return;
+    }
+    let seconds: f64 = floods.iter().map(|flood| flood.seconds).sum();
+    let rate =
+        |count: fn(&Flood) -> u64| grouped(floods.iter().map(count).sum::<u64>() as f64 / seconds);
+    let (sent, served) = (rate(|it| it.served + it.refused), rate(|it| it.served));
+    println!(
+        "The noisy tenant sent {sent} requests a second, and {served} were served. Its quota is {NOISY_QUOTA}."
+    );
+}

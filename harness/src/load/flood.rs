@@ -1,0 +1,65 @@
+//! A noisy tenant: gets at a fixed rate on one connection, which ignores the delay that `busy` asks for.
+
+use super::names::Names;
+use super::router::{leader, topology};
+use crate::cluster::Servers;
+use crate::cluster::ask::AskError;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use wire::Code;
+use wire::message::CacheGet;
+
+/// The pause between two bursts.
+const BURST_EVERY: Duration = Duration::from_millis(1);
+/// The maximum number of requests in a burst. It limits catching up after a stall.
+const BURST_MAX: u64 = 256;
+/// The time that the node has for each answer.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// The answers that a flood got.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Flood {
+    /// The number of requests that were served.
+    pub served: u64,
+    /// The number of requests that were refused with `busy`.
+    pub refused: u64,
+    /// The duration of the flood.
+    pub seconds: f64,
+}
+
+/// Sends `rate` gets a second, of a key under `prefix`, to the leader of shard 0 until `stop` is set.
+///
+/// # Errors
+/// When the connection fails, or the node answers with an unexpected error.
+pub fn run(
+    servers: &Servers,
+    prefix: &str,
+    rate: u32,
+    stop: &AtomicBool,
+) -> Result<Flood, AskError> {
+    let silent =
+        AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
+    let topology = topology(servers).ok_or(silent)?;
+    let (mut ask, _) = leader(&topology, &servers.credentials, 0, [0; 16])?;
+    ask.wait_at_most(ANSWER_MAX)?;
+    let mut names = Names::new(topology.shards);
+    let key = names.add_in(&format!("{prefix}flood"), 0);
+    let get = CacheGet { key: names.get(key) };
+    let (mut flood, since) = (Flood::default(), Instant::now());
+    while !stop.load(Ordering::Relaxed) {
+        let due = (since.elapsed().as_secs_f64() * f64::from(rate)) as u64;
+        let burst = due.saturating_sub(flood.served + flood.refused).min(BURST_MAX);
+        for _ in 0..ask.tell_all(0, (0..burst).map(|_| get.into()))? {
+            match ask.hear() {
+                Ok(_) | Err(AskError::Refused { code: Some(Code::KeyUnknown), .. }) => {
+                    flood.served += 1
+                }
+                Err(AskError::Refused { code: Some(Code::Busy), .. }) => flood.refused += 1,
+                Err(other) => return Err(other),
+            }
+        }
+        sleep(BURST_EVERY);
+    }
+    Ok(Flood { seconds: since.elapsed().as_secs_f64(), ..flood })
+}

@@ -1,0 +1,100 @@
+//! What the audit log records, and what no output may contain.
+
+use super::secure::{Secure, said, tercet, until};
+use crate::common::program;
+use serde_json::Value;
+use std::fs;
+use std::process::Command;
+use wire::auth::{Permission, Quota, Verb};
+
+/// The number of denied requests, of which the log must have only a sample.
+const DENIALS: usize = 300;
+
+/// All nodes append to this file.
+fn audit_log(secure: &Secure) -> String {
+    fs::read_to_string(secure.dir.join("audit.jsonl")).expect("the audit log exists")
+}
+
+/// Waits for a record whose object contains `object`.
+#[track_caller]
+fn await_record(secure: &Secure, [principal, action, object, outcome]: [&str; 4]) {
+    let matches = |line: &str| {
+        let record: Value = serde_json::from_str(line).expect("each line is JSON");
+        [&record["principal"], &record["action"], &record["outcome"]]
+            == [principal, action, outcome]
+            && record["object"].as_str().is_some_and(|it| it.contains(object))
+    };
+    let is_there =
+        || audit_log(secure).split_inclusive('\n').filter(|it| it.ends_with('\n')).any(matches);
+    until(&format!("the audit log has {principal}: {action} {object}: {outcome}"), is_there);
+}
+
+pub fn records_what_matters(secure: &Secure) {
+    let rights =
+        [Permission::new(Verb::LockForce, "audit/"), Permission::new(Verb::ClusterBackup, "")];
+    let operator = secure.principal("operator", &rights, Quota::default());
+    await_record(secure, ["admin", "change policy", "operator", "done"]);
+
+    let admin = secure.client(secure.admin());
+    let _guard = admin.lock("audit/lock").acquire().wait().expect("the lock is free");
+    secure.is(200, &operator, "POST /v1/locks/audit%2Flock/break?reason=stuck", "");
+    await_record(secure, ["operator", "revoke lock", "audit/lock", "done"]);
+
+    secure.is(200, &operator, "GET /v1/cluster/backup", "");
+    await_record(secure, ["operator", "begin backup", "", "done"]);
+
+    let client = secure.client(&operator);
+    for _ in 0..DENIALS {
+        client.cache().get("audit/denied").wait().expect_err("the operator may not read");
+    }
+    // Denials are sampled, and other tests cause some too.
+    until("a denial is recorded", || {
+        client.cache().get("audit/denied").wait().is_err()
+            && audit_log(secure).contains("audit/denied")
+    });
+    await_record(secure, ["operator", "get", "audit/denied", "denied"]);
+    assert!(audit_log(secure).matches("audit/denied").count() < DENIALS / 2);
+}
+
+pub fn no_secret_is_shown(secure: &Secure) {
+    let (admin, unknown) = (secure.admin(), secure.admin().with_token(&tls::new_token()));
+    let file = &secure.cluster.secret().expect("the cluster is secure").file;
+    let mut check = Command::new(program("tercetd"));
+    let check =
+        check.arg("--check-config").arg("--node-secret").arg(file).output().expect("it starts");
+    assert!(check.status.success(), "{}", said(&check));
+    let [as_admin, as_unknown] = [admin, &unknown].map(|it| secure.servers(it).connection_string());
+    let body =
+        |credentials, line| secure.ask(credentials, line, "").body.escape_ascii().to_string();
+    let mut outputs = vec![
+        ("--check-config", said(&check)),
+        ("a refused request", body(&unknown, "GET /status")),
+        ("a refused command", said(&tercet(&secure.dir, &as_unknown, "cache get a"))),
+        ("a malformed string", said(&tercet(&secure.dir, &format!("{as_admin}&what=1"), "status"))),
+        ("--help", said(&tercet(&secure.dir, &as_admin, "--help"))),
+        ("tercet status", said(&tercet(&secure.dir, &as_admin, "status --json"))),
+        ("the token list", secure.tool("auth token list --json")),
+        (
+            "Debug",
+            format!("{:?} {:?}", secure.cluster.servers(), secure.cluster.servers().config()),
+        ),
+        ("the audit log", audit_log(secure)),
+    ];
+    for line in ["GET /status", "GET /metrics", "GET /v1/cluster", "GET /console/node"] {
+        outputs.push((line, body(admin, line)));
+    }
+    outputs.extend((1..=3).map(|node| ("a node's log", secure.log(node))));
+
+    let mut secrets = secure.tokens.lock().expect("no test has failed").clone();
+    secrets.extend([admin, &unknown].map(|it| it.token().to_owned()));
+    let pem = fs::read_to_string(file).expect("the node secret is readable");
+    let key = pem.lines().skip_while(|line| !line.contains("BEGIN PRIVATE KEY")).nth(1);
+    secrets.push(key.expect("the node secret has a key").into());
+    for (name, output) in outputs {
+        assert!(!output.is_empty(), "{name} is empty");
+        assert!(!secrets.iter().any(|secret| output.contains(secret)), "{name} shows a secret");
+    }
+    let backup = secure.is(200, admin, "GET /v1/cluster/backup", "").body;
+    let backup = String::from_utf8_lossy(&backup);
+    assert!(!secrets.iter().any(|secret| backup.contains(secret)), "a backup contains a secret");
+}

@@ -1,0 +1,105 @@
+//! Client certificates and JWTs as credentials.
+
+use super::secure::{Secure, credentials, nodes, replace, unix_ms, until, within, write_pair};
+use harness::cluster::Credentials;
+use serde_json::{Value, json};
+use tls::testing::{Ca, JwtIssuer};
+use wire::Code;
+
+const ISSUER: &str = "https://issuer.example";
+
+#[test]
+fn certificates_and_jwts_identify_principals() {
+    within(|| {
+        let (config, ca) = (nodes("security-identities", 1), Ca::generate());
+        let issuer = JwtIssuer::generate("ES256", "first");
+        replace(&config.data_dir.join("clients.pem"), ca.pem());
+        replace(&config.data_dir.join("jwks.json"), issuer.jwks());
+        let flags = [
+            "--client-ca={dir}/clients.pem",
+            "--jwt-keys={dir}/jwks.json",
+            "--jwt-issuer",
+            ISSUER,
+            "--jwt-audience=tercet",
+        ];
+        let secure = Secure::start_with(config, &flags);
+        secure.tenant("app");
+        a_certificate_names_its_principal(&secure, &ca);
+        a_jwt_names_its_principal(&secure, &issuer);
+    });
+}
+
+/// Checks that the credentials have exactly the rights of the principal `app`, on both ports.
+#[track_caller]
+fn assert_is_app(secure: &Secure, credentials: &Credentials) {
+    let cache = secure.client(credentials).cache();
+    cache.put("app/key", "x").wait().expect("the principal may write there");
+    let denied = cache.get("other/key").wait().expect_err("the principal may not read there");
+    assert_eq!(denied.code(), Some(Code::NotAllowed));
+    secure.is(200, credentials, "GET /v1/cache/app/key", "");
+    secure.is(403, credentials, "GET /v1/cache/other/key", "");
+}
+
+#[track_caller]
+fn assert_refused(secure: &Secure, credentials: &Credentials, code: Code) {
+    assert_eq!(secure.refusal(credentials), Some(code));
+    assert_eq!(
+        secure.is(401, credentials, "GET /v1/cache/app/key", "").text("/title"),
+        code.slug()
+    );
+}
+
+fn a_certificate_names_its_principal(secure: &Secure, ca: &Ca) {
+    let trust = secure.servers(&secure.admin().with_token("")).connection_string();
+    let presenting = |file: &str, pair| {
+        write_pair(&secure.dir, file, pair);
+        let stem = secure.dir.join(file);
+        credentials(&format!("{trust}&cert={0}.pem&key={0}.key", stem.display()))
+    };
+    assert_is_app(secure, &presenting("app", ca.issue("app", &[], 3_600)));
+    for name in ["stranger", "admin"] {
+        assert_refused(
+            secure,
+            &presenting(name, ca.issue(name, &[], 3_600)),
+            Code::CredentialRevoked,
+        );
+    }
+    for (file, pair, cause) in [
+        ("expired", ca.issue("app", &[], -3_600), "expired"),
+        ("foreign", Ca::generate().issue("app", &[], 3_600), "certificate"),
+    ] {
+        let failure = secure.hello(1, &presenting(file, pair)).err().expect("it is refused");
+        assert!(failure.to_string().contains(cause), "{file}: {failure}");
+    }
+}
+
+fn a_jwt_names_its_principal(secure: &Secure, issuer: &JwtIssuer) {
+    let now_s = unix_ms() / 1_000;
+    let signed = |issuer: &JwtIssuer, change: Option<(&str, Value)>| {
+        let mut claims =
+            json!({ "iss": ISSUER, "aud": "tercet", "sub": "app", "exp": now_s + 3_600 });
+        change.into_iter().for_each(|(claim, value)| claims[claim] = value);
+        secure.admin().with_token(&issuer.sign(&claims))
+    };
+    assert_is_app(secure, &signed(issuer, None));
+    assert_refused(
+        secure,
+        &signed(issuer, Some(("exp", json!(now_s - 3_600)))),
+        Code::CredentialExpired,
+    );
+    for (claim, value) in
+        [("iss", "https://other.example"), ("aud", "other"), ("sub", "stranger"), ("sub", "admin")]
+    {
+        assert_refused(
+            secure,
+            &signed(issuer, Some((claim, json!(value)))),
+            Code::CredentialRevoked,
+        );
+    }
+
+    let next = JwtIssuer::generate("EdDSA", "second");
+    assert_refused(secure, &signed(&next, None), Code::CredentialRevoked);
+    replace(&secure.dir.join("jwks.json"), next.jwks());
+    until("the new key is loaded", || secure.refusal(&signed(&next, None)).is_none());
+    assert_refused(secure, &signed(issuer, None), Code::CredentialRevoked);
+}

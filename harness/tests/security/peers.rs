@@ -1,0 +1,113 @@
+//! Only a node with a certificate of the cluster's CA, for its own id, is treated as a peer.
+
+use super::requests::Examples;
+use super::secure::{PATIENCE, Secure, replace, until, within};
+use super::steady::Steady;
+use harness::cluster::ask::{Ask, http_status};
+use harness::cluster::{Credentials, Secret, Socket};
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::path::PathBuf;
+use tls::{Security, Settings};
+use wire::message::Error;
+use wire::peer::{PEER_FIRST, RollCall, RollCallReply};
+use wire::{Code, Header, Kind, catalog};
+
+#[test]
+fn a_plain_or_wrongly_signed_peer_is_refused() {
+    within(|| {
+        let mut secure = Secure::start("security-peers", 3, &[]);
+        let mut steady = Steady::begin(&secure.servers(&secure.tenant("app")), "steady");
+        no_peer_frame_is_answered_without_a_node_certificate(&secure);
+        a_certificate_must_be_the_clusters_and_for_the_senders_id(&secure);
+
+        let foreign = Secret::create(&secure.dir.join("foreign")).expect("it is written").file;
+        let foreign = format!("--node-secret={}", foreign.display());
+        for (flag, remedy) in [("--security=open", "--node-secret"), (&*foreign, "CA")] {
+            secure.cluster.stop_node(3).expect("the node stops");
+            let before = secure.log(3).len();
+            secure.cluster.spawn(3, &[flag]).expect("the node starts");
+            let names_remedy = |line: &str| line.contains("WARN") && line.contains(remedy);
+            until(&format!("the log names {remedy}"), || {
+                secure.log(3)[before..].lines().any(names_remedy)
+            });
+            steady.assert_goes_on();
+            let ready = http_status(secure.cluster.nodes()[2].http, "/readyz", PATIENCE);
+            assert_eq!(ready.expect("it answers"), 503, "{flag}");
+        }
+        secure.restart(3, &[]);
+        steady.end();
+    });
+}
+
+/// Sends one frame, and returns the kind of the answer, or `None` if the node closes the connection without one.
+fn answer_to(mut socket: Socket, kind: Kind, body: &[u8]) -> Option<Kind> {
+    let (mut frame, mut header) = (Vec::new(), [0; wire::header::HEADER_BYTES]);
+    wire::frame(&mut frame, &Header::new(kind, 1), |out| out.extend(body));
+    match socket.write_all(&frame).and_then(|()| socket.read_exact(&mut header)) {
+        Ok(()) => Some(Header::parse(&header).expect("it is a frame").0.kind),
+        Err(why) => {
+            assert_ne!(why.kind(), std::io::ErrorKind::WouldBlock, "the connection stays open");
+            None
+        }
+    }
+}
+
+fn no_peer_frame_is_answered_without_a_node_certificate(secure: &Secure) {
+    let target = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = target.local_addr().expect("it is bound").to_string();
+    let examples = Examples { caller: [1; 16], named: [1; 16], address };
+    for message in catalog::all().filter(|it| it.kind.0 >= PEER_FIRST.0) {
+        for credentials in [Credentials::none(), &secure.admin().with_token("")] {
+            let socket = credentials.connect(secure.cluster.addresses()[0], PATIENCE);
+            let answer =
+                answer_to(socket.expect("it listens"), message.kind, &examples.body(message));
+            assert!(answer.is_none_or(|kind| kind == Error::KIND), "{}: {answer:?}", message.name);
+        }
+    }
+    target.set_nonblocking(true).expect("it is open");
+    assert!(target.accept().is_err(), "the node followed a `Reach` without a credential");
+    // Only a gateway may act for a principal.
+    assert_eq!(
+        secure.refusal(&secure.admin().with_token("principal:1")),
+        Some(Code::CredentialRevoked)
+    );
+}
+
+fn a_certificate_must_be_the_clusters_and_for_the_senders_id(secure: &Secure) {
+    let address = secure.cluster.addresses()[0];
+    let (_, welcome) =
+        Ask::connect_as(address, secure.admin(), 0, [0; 16], PATIENCE).expect("it answers");
+    let mut call = Vec::new();
+    RollCall { cluster: welcome.cluster, from: 2, to: 1 }.encode(&mut call);
+    let is_answered = |node_secret: &PathBuf, node| {
+        let (node_secret, names) = (node_secret.clone(), Vec::new());
+        let settings = Settings {
+            required: true,
+            node_secret,
+            names,
+            certificate: None,
+            client_ca: None,
+            jwt: None,
+        };
+        let connector =
+            Security::load(settings, node).expect("the secret is valid").peer_connector();
+        let (tcp, _) =
+            Credentials::none().connect(address, PATIENCE).expect("it listens").into_parts();
+        let stream =
+            tls::Stream::new(connector.connect("127.0.0.1").expect("it is an address"), tcp);
+        answer_to(Socket::Tls(Box::new(stream)), RollCall::KIND, &call) == Some(RollCallReply::KIND)
+    };
+    let own = &secure.cluster.secret().expect("the cluster is secure").file;
+    assert!(is_answered(own, 2));
+    assert!(!is_answered(own, 3), "the certificate is for another id");
+
+    // This secret trusts the cluster's CA, but issues certificates with one that the cluster does not know.
+    let mut secret = tls::NodeSecret::from_bytes(&std::fs::read(own).expect("it is readable"))
+        .expect("it is valid");
+    secret.add_ca();
+    secret.promote_ca().expect("it has two CAs");
+    let file = secure.dir.join("unknown-ca.pem");
+    replace(&file, secret.to_pem());
+    assert!(!is_answered(&file, 2), "the certificate is from another CA");
+}

@@ -1,0 +1,125 @@
+//! Each kind of quota refuses its tenant with `busy`, and nobody else.
+
+use super::secure::{PATIENCE, Secure, code_of, everything_under, until};
+use harness::cluster::Credentials;
+use harness::cluster::ask::Ask;
+use harness::load::flood;
+use harness::load::router::{leader, topology};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use wire::auth::Quota;
+use wire::message::{CacheGet, LockAcquire, LockMode, SessionOpen};
+use wire::{Call, Code};
+
+pub fn limit_only_their_tenant(secure: &Secure) {
+    connections(secure);
+    requests(secure);
+    bytes(secure);
+    locks(secure);
+    waiters(secure);
+}
+
+fn tenant(secure: &Secure, name: &str, quota: Quota) -> Credentials {
+    secure.principal(name, &everything_under("quota/"), quota)
+}
+
+/// Connects to the leader of the only shard. Unlike the library, the connection does not retry after `busy`.
+fn to_leader(secure: &Secure, credentials: &Credentials) -> Ask {
+    let topology = topology(&secure.cluster.servers()).expect("a node answers");
+    let (ask, _) = leader(&topology, credentials, 0, [0; 16]).expect("the leader answers");
+    ask.wait_at_most(PATIENCE).expect("the socket is open");
+    ask
+}
+
+fn with_session(secure: &Secure, credentials: &Credentials, session: [u8; 16]) -> Ask {
+    let (mut ask, open) = (to_leader(secure, credentials), SessionOpen { session, ttl_ms: 60_000 });
+    ask.call(SessionOpen::KIND, 0, |out| open.encode(out)).expect("the session is opened");
+    ask
+}
+
+fn send_acquire(ask: &mut Ask, session: [u8; 16], sequence: u64, name: &str, wait_ms: u32) {
+    let (call, name) = (Call { session, sequence, answered_below: 1 }, name.as_bytes());
+    let acquire = LockAcquire { call, wait_ms, lease_ms: 0, mode: LockMode::Exclusive, name };
+    ask.tell(LockAcquire::KIND, 0, |out| acquire.encode(out)).expect("the node reads");
+}
+
+fn connections(secure: &Secure) {
+    let limited = tenant(secure, "connections", Quota { connections: 2, ..Quota::default() });
+    let open = [(); 2].map(|()| secure.hello(1, &limited).expect("it is within the quota"));
+    assert_eq!(secure.refusal(&limited), Some(Code::Busy));
+    assert_eq!(secure.refusal(secure.admin()), None);
+    drop(open);
+    until("a connection is accepted again", || secure.refusal(&limited).is_none());
+
+    let mut open = [(); 3].map(|()| secure.http(1, &limited));
+    let answers =
+        open.each_mut().map(|it| it.ask("GET /v1/cache/quota/none", b"").expect("it answers"));
+    assert_eq!(answers.map(|it| it.text("/title")), ["key-unknown", "key-unknown", "busy"]);
+}
+
+fn requests(secure: &Secure) {
+    const RATE: u32 = 50;
+    let limited =
+        tenant(secure, "requests", Quota { requests_per_second: RATE, ..Quota::default() });
+    let (noisy, other) = (secure.servers(&limited), secure.client(&secure.tenant("unlimited")));
+    let stop = AtomicBool::new(false);
+    let flood = std::thread::scope(|scope| {
+        let flood = scope.spawn(|| flood::run(&noisy, "quota/", 40 * RATE, &stop));
+        let put = |_| {
+            std::thread::sleep(Duration::from_millis(10));
+            other.cache().put("unlimited/key", "x").wait().map(drop)
+        };
+        let served = (0..100).try_for_each(put);
+        stop.store(true, Ordering::Relaxed);
+        served.expect("the other tenant is served");
+        flood.join().expect("it does not panic").expect("its connection stays open")
+    });
+    // A tenant may save up one second of its quota.
+    let most = f64::from(RATE) * (flood.seconds + 1.5);
+    assert!(
+        flood.served > 0 && (flood.served as f64) < most && flood.refused > flood.served,
+        "{flood:?}"
+    );
+}
+
+fn bytes(secure: &Secure) {
+    let limited = tenant(secure, "bytes", Quota { bytes_per_second: 10_000, ..Quota::default() });
+    secure.is(200, secure.admin(), "PUT /v1/cache/quota/large", &"x".repeat(100_000));
+    let get = |ask: &mut Ask| {
+        code_of(ask.call(CacheGet::KIND, 0, |out| CacheGet { key: b"quota/large" }.encode(out)))
+    };
+    let (mut limited, mut other) = (to_leader(secure, &limited), to_leader(secure, secure.admin()));
+    assert_eq!([get(&mut limited), get(&mut limited)], [None, Some(Code::Busy)]);
+    assert_eq!([get(&mut other), get(&mut other)], [None, None]);
+}
+
+fn locks(secure: &Secure) {
+    let limited = tenant(secure, "locks", Quota { locks: 2, ..Quota::default() });
+    let mut ask = with_session(secure, &limited, [1; 16]);
+    let codes = [1, 2, 3].map(|number| {
+        send_acquire(&mut ask, [1; 16], number, &format!("quota/{number}"), 0);
+        code_of(ask.hear())
+    });
+    assert_eq!(codes, [None, None, Some(Code::Busy)]);
+    // The quota is the principal's, so a second session does not add to it.
+    let mut ask = with_session(secure, &limited, [2; 16]);
+    send_acquire(&mut ask, [2; 16], 1, "quota/3", 0);
+    assert_eq!(code_of(ask.hear()), Some(Code::Busy));
+    let admin = secure.client(secure.admin());
+    drop(admin.lock("quota/3").acquire().wait().expect("others are not limited"));
+}
+
+fn waiters(secure: &Secure) {
+    let limited = tenant(secure, "waiters", Quota { waiters: 1, ..Quota::default() });
+    let admin = secure.client(secure.admin());
+    let guard = admin.lock("quota/awaited").acquire().wait().expect("the lock is free");
+    let [mut first, mut second] = [3, 4].map(|id| with_session(secure, &limited, [id; 16]));
+    send_acquire(&mut first, [3; 16], 1, "quota/awaited", 60_000);
+    until("it waits", || {
+        admin.locks().show("quota/awaited").wait().is_ok_and(|it| it.waiters == 1)
+    });
+    send_acquire(&mut second, [4; 16], 1, "quota/awaited", 60_000);
+    assert_eq!(code_of(second.hear()), Some(Code::Busy));
+    guard.release().wait().expect("the lock is released");
+    assert_eq!(code_of(first.hear()), None);
+}

@@ -1,0 +1,257 @@
+//! Every kind of request in the catalog, sent without a credential, with another tenant's, and with the right one.
+//!
+//! Each request is the catalog's example, with its names moved under `a/`. The right principal has only the verbs that
+//! [`expectation`] lists, on that prefix. The other tenant has every verb on `b/`.
+
+use super::secure::{PATIENCE, Secure, code_of, within};
+use harness::cluster::Credentials;
+use harness::cluster::ask::Ask;
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use wire::auth::{Permission, Quota, Verb};
+use wire::catalog::{self, Message, Value};
+use wire::message::{CachePut, SessionOpen};
+use wire::{Code, batch};
+
+/// Who may make a request.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Expectation {
+    /// Every principal.
+    Anyone,
+    /// The principal that owns the session that the request names.
+    Owner,
+    /// A principal with these verbs.
+    Needs(&'static [Verb]),
+    /// A principal with these verbs on any name. The request names nothing, and its reply is filtered.
+    Filtered(&'static [Verb]),
+    /// No client.
+    Nobody,
+}
+
+#[rustfmt::skip]
+fn expectation(name: &str) -> Expectation {
+    use {Expectation::*, Verb::*};
+    match name {
+        "Hello" | "Topology" | "Watch" | "PushesRead" | "AuthWho" => Anyone,
+        "Heartbeat" | "SessionOpen" | "SessionClose" | "CallCancel" | "OwnerRenew" | "LockListOwned" => Owner,
+        "SessionOpenFor" => Nobody,
+        "LockAcquire" | "LockAcquireIn" | "LockAcquireFor" | "LockAcquireAs" | "LockConvert" | "LockConvertAs" | "LockRelease"
+        | "LockReleaseWith" | "LockReleaseAs" | "LockValue" | "LockWatch" | "LockResume" | "LockHandOver" => Needs(&[LockUse]),
+        "LockGuarded" => Needs(&[LockUse, CacheWrite]),
+        "LockShow" | "LockList" | "LockJournal" => Needs(&[LockInspect]),
+        "LockTake" => Needs(&[LockForce]),
+        "QueuePush" | "QueueSend" | "QueueSendKeyed" => Needs(&[QueuePush]),
+        "QueueShow" | "QueueList" => Needs(&[QueueInspect]),
+        "QueuePop" | "QueueAck" | "QueueNack" | "QueueReceive" | "QueueReceiveAs" | "QueueSettle" | "QueueSettleAs" | "QueuePeek"
+        | "QueueMark" => Needs(&[QueuePop]),
+        "QueueChange" | "QueueConfigure" | "QueueQuota" => Needs(&[QueueManage]),
+        "QueueSchedule" => Needs(&[QueueManage, QueuePush]),
+        "CacheGet" | "CacheRead" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck" | "CacheShow" => Needs(&[CacheRead]),
+        "CachePut" | "CacheDelete" | "CacheTouch" | "CacheIncrement" | "CacheAppend" | "CacheBatch" | "CacheOwn" | "CacheWriteBack"
+        | "CacheUpdate" | "CacheOnce" => Needs(&[CacheWrite]),
+        "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
+        "CacheFollow" | "CacheAnnounce" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
+        "Status" => Needs(&[ClusterRead]),
+        "BackupBegin" | "BackupRead" => Needs(&[ClusterBackup]),
+        "NodeAdd" | "NodeDrain" | "NodeForget" | "LeaderMove" | "AuthRead" | "AuthWrite" => Needs(&[ClusterAdmin]),
+        _ => panic!("the request {name} has no expectation here: decide who may make it"),
+    }
+}
+
+/// Builds request bodies from the catalog's examples.
+pub struct Examples {
+    /// The session that makes the calls.
+    pub caller: [u8; 16],
+    /// The session that the other session fields name.
+    pub named: [u8; 16],
+    /// The value of address fields. A node may connect to it.
+    pub address: String,
+}
+
+impl Examples {
+    pub fn body(&self, message: &Message) -> Vec<u8> {
+        let (mut example, mut strings, mut fixed) = (Vec::new(), Vec::new(), Vec::new());
+        (message.example)(&mut example);
+        let is_call = message.fields.iter().any(|field| field.word == "call");
+        let mut pointers = Vec::new();
+        let mut write = |field: &str, value: Value<'_>| match value {
+            Value::U8(number) => fixed.push(number),
+            Value::U16(number) => fixed.extend(number.to_le_bytes()),
+            Value::U32(_) if ["wait_ms", "group"].contains(&field) => fixed.extend([0; 4]),
+            Value::U32(number) => fixed.extend(number.to_le_bytes()),
+            Value::U64(number) => fixed.extend(number.to_le_bytes()),
+            Value::Id(_) if field == "session" && is_call => fixed.extend(self.caller),
+            Value::Id(_) if ["session", "owner", "agent", "from"].contains(&field) => {
+                fixed.extend(self.named)
+            }
+            Value::Id(id) => fixed.extend(id),
+            Value::Bytes(bytes) => {
+                let bytes = self.bytes(message.name, field).unwrap_or_else(|| bytes.to_vec());
+                pointers.push((fixed.len(), strings.len()));
+                fixed.extend([[0; 4], (bytes.len() as u32).to_le_bytes()].concat());
+                strings.extend(bytes);
+            }
+        };
+        (message.decode)(&example, &mut |field, value| write(field, value))
+            .expect("the example is valid");
+        for (at, target) in pointers {
+            let offset = target as i32 - (strings.len() + at) as i32;
+            fixed[at..at + 4].copy_from_slice(&offset.to_le_bytes());
+        }
+        [strings, fixed].concat()
+    }
+
+    /// Returns the replacement for a byte string of an example, if it needs one.
+    fn bytes(&self, message: &str, field: &str) -> Option<Vec<u8>> {
+        let enclosed =
+            |name| self.body(catalog::all().find(|it| it.name == name).expect("it is declared"));
+        Some(match (message, field) {
+            ("QueueSendKeyed", "prefix" | "key") => Vec::new(),
+            (_, "name" | "key" | "lock") => b"a/{name}".into(),
+            (_, "prefix") => b"a/".into(),
+            (_, "namespace") => b"a".into(),
+            (_, "more") => Vec::new(),
+            (_, "address") => self.address.clone().into(),
+            ("LockGuarded", "request") => enclosed("CachePut"),
+            ("LockAcquireAs", "request") => enclosed("LockAcquireFor"),
+            ("QueueReceiveAs", "request") => enclosed("QueueReceive"),
+            ("QueueSettleAs", "request") => enclosed("QueueSettle"),
+            ("CacheOnce", "request") => enclosed("CacheIncrement"),
+            ("CacheBatch", "writes") => {
+                let mut writes = Vec::new();
+                batch::put(CachePut::KIND, &enclosed("CachePut"), &mut writes);
+                writes
+            }
+            _ => return None,
+        })
+    }
+}
+
+struct Trials {
+    secure: Secure,
+    other: Credentials,
+    principals: BTreeMap<&'static [Verb], Credentials>,
+    sessions: u128,
+    /// A port that the examples name instead of their made-up address.
+    listener: TcpListener,
+}
+
+impl Trials {
+    /// Returns the principal that has exactly these verbs on `a/`.
+    fn principal(&mut self, verbs: &'static [Verb]) -> Credentials {
+        let name = format!("right-{}", self.principals.len());
+        let on_a =
+            |verb: &Verb| Permission::new(*verb, if verb.takes_prefix() { "a/" } else { "" });
+        let add = || {
+            self.secure.principal(&name, &Vec::from_iter(verbs.iter().map(on_a)), Quota::default())
+        };
+        self.principals.entry(verbs).or_insert_with(add).clone()
+    }
+
+    /// Returns a connection and a new session of its principal.
+    fn session(&mut self, credentials: &Credentials) -> (Ask, [u8; 16]) {
+        self.sessions += 1;
+        let open = SessionOpen { session: self.sessions.to_le_bytes(), ttl_ms: 60_000 };
+        let mut ask = self.secure.hello(1, credentials).expect("the token is valid");
+        ask.call(SessionOpen::KIND, 0, |out| open.encode(out)).expect("the session is opened");
+        (ask, open.session)
+    }
+
+    fn body(&self, message: &Message, caller: [u8; 16], named: [u8; 16]) -> Vec<u8> {
+        let address = self.listener.local_addr().expect("it is bound").to_string();
+        Examples { caller, named, address }.body(message)
+    }
+
+    /// Returns the ways in which a kind of request differs from its expectation.
+    fn mismatches(&mut self, message: &'static Message) -> Vec<String> {
+        use Expectation::*;
+        let expected = expectation(message.name);
+        let verbs = match expected {
+            Needs(verbs) | Filtered(verbs) => verbs,
+            Anyone | Owner => &[Verb::LockUse],
+            Nobody => &[Verb::ClusterAdmin],
+        };
+        let (right, other, powerless) =
+            (self.principal(verbs), self.other.clone(), self.principal(&[]));
+        let (mut as_right, owned) = self.session(&right);
+        let mut found = Vec::new();
+        let mut expect = |who: &str, code: Option<Code>, is_expected: bool| {
+            found.extend(
+                (!is_expected)
+                    .then(|| format!("{} {who}: {code:?}, but {expected:?}", message.name)),
+            );
+        };
+        let send = |ask: &mut Ask, body: Vec<u8>| {
+            code_of(ask.call(message.kind, 0, |out| out.extend(body)))
+        };
+
+        // A hello without a credential is refused, so the request is sent in its place.
+        let address = self.secure.cluster.addresses()[0];
+        for (who, credentials) in
+            [("in plain text", Credentials::none()), ("without a token", &right.with_token(""))]
+        {
+            let mut ask = Ask::without_hello(address, credentials, PATIENCE).expect("it listens");
+            let code = send(&mut ask, self.body(message, owned, owned));
+            expect(
+                who,
+                code,
+                matches!(code, Some(Code::CredentialMissing | Code::BadMessage | Code::BadFrame)),
+            );
+        }
+        if message.name == "Hello" {
+            return found;
+        }
+        for (who, credentials, has_some_name) in
+            [("of another tenant", other, true), ("without rights", powerless, false)]
+        {
+            let (mut ask, own) = self.session(&credentials);
+            let named = if expected == Owner { owned } else { own };
+            let caller = if message.name == "CallCancel" { owned } else { own };
+            let code = send(&mut ask, self.body(message, caller, named));
+            let is_allowed =
+                expected == Anyone || (has_some_name && matches!(expected, Filtered(_)));
+            let refusal = if expected == Nobody { Code::BadMessage } else { Code::NotAllowed };
+            expect(who, code, if is_allowed { is_admitted(code) } else { code == Some(refusal) });
+        }
+        let code = send(&mut as_right, self.body(message, owned, owned));
+        expect("with the right token", code, is_admitted(code) != (expected == Nobody));
+        found
+    }
+}
+
+/// Whether a request got past the checks of its form and its rights. It may still fail: the example's lock is not held.
+fn is_admitted(code: Option<Code>) -> bool {
+    use Code::*;
+    !matches!(
+        code,
+        Some(
+            NotAllowed
+                | CredentialMissing
+                | CredentialExpired
+                | CredentialRevoked
+                | BadMessage
+                | UnknownKind
+                | LevelTooLow
+        )
+    )
+}
+
+#[test]
+fn every_kind_of_request_needs_the_right_credential() {
+    within(|| {
+        let secure = Secure::start("security-requests", 1, &[]);
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let mut trials = Trials {
+            other: secure.tenant("b"),
+            secure,
+            principals: BTreeMap::new(),
+            sessions: 0,
+            listener,
+        };
+        let requests: Vec<_> = catalog::all().filter(|message| message.kind.0 < 0x80).collect();
+        assert!(requests.len() > 70);
+        let mismatches: Vec<_> =
+            requests.into_iter().flat_map(|it| trials.mismatches(it)).collect();
+        assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+    });
+}

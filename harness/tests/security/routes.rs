@@ -1,0 +1,258 @@
+//! Every HTTP operation, sent without a credential, with another tenant's, and with the right one.
+//!
+//! The operations are those of the node's OpenAPI document, and the other paths that it lists. Each gets names of its own
+//! under `alpha/`, on which the right tenant has every verb. The other tenant has every verb on `beta/`.
+
+use super::secure::{Secure, within};
+use harness::cluster::Credentials;
+use harness::cluster::http::Answer;
+use std::collections::BTreeSet;
+use wire::auth::{Permission, Quota, Verb};
+
+/// Who may use an operation.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Access {
+    /// Everybody, without a credential.
+    Public,
+    /// Every principal.
+    Anyone,
+    /// The tenant whose names or session the request contains.
+    Tenant,
+    /// Every tenant, which sees only its own names.
+    Filtered,
+    /// A principal with this verb.
+    Cluster(Verb),
+}
+
+/// An operation, who may use it, and the query and body of a valid request.
+type Operation = (&'static str, Access, &'static str, &'static str);
+
+#[rustfmt::skip]
+const OPERATIONS: &[Operation] = {
+    use {Access::*, Verb::*};
+    &[
+        ("POST /v1/locks/{name}", Tenant, "?session={session}", ""),
+        ("POST /v1/locks/{name}/renew", Tenant, "?token={token}", ""),
+        ("POST /v1/locks/{name}/release", Tenant, "?token={token}", ""),
+        ("POST /v1/locks/{name}/upgrade", Tenant, "?token={token}", ""),
+        ("POST /v1/locks/{name}/downgrade", Tenant, "?token={token}", ""),
+        ("POST /v1/locks/{name}/break", Tenant, "?reason=test", ""),
+        ("GET /v1/locks/{name}", Tenant, "", ""),
+        ("GET /v1/locks/{name}/watch", Tenant, "", ""),
+        ("GET /v1/locks/{name}/why", Tenant, "", ""),
+        ("GET /v1/locks", Filtered, "", ""),
+        ("GET /v1/locks/-/graph", Filtered, "", ""),
+        ("POST /v1/sessions", Anyone, "", ""),
+        ("POST /v1/sessions/{session}/renew", Tenant, "", ""),
+        ("POST /v1/sessions/{session}/transactions", Tenant, "", ""),
+        ("GET /v1/sessions/{session}/locks", Tenant, "", ""),
+        ("DELETE /v1/sessions/{session}", Tenant, "", ""),
+        ("POST /v1/queues/{topic}/push", Tenant, "", "payload"),
+        ("POST /v1/queues/{topic}/pop", Tenant, "", ""),
+        ("POST /v1/queues/{topic}/ack", Tenant, "?receipt={receipt}", ""),
+        ("POST /v1/queues/{topic}/ack-batch", Tenant, "", r#"{"receipts": ["{receipt}"]}"#),
+        ("POST /v1/queues/{topic}/nack", Tenant, "?receipt={receipt}", ""),
+        ("POST /v1/queues/{topic}/give-back", Tenant, "?receipt={receipt}", ""),
+        ("POST /v1/queues/{topic}/extend", Tenant, "?receipt={receipt}&visibility=1m", ""),
+        ("POST /v1/queues/{topic}/reject", Tenant, "?receipt={receipt}", ""),
+        ("GET /v1/queues/{topic}/messages", Tenant, "", ""),
+        ("GET /v1/queues/{topic}/dead-letters", Tenant, "", ""),
+        ("GET /v1/queues/{topic}/replay", Tenant, "", ""),
+        ("POST /v1/queues/{topic}/redrive", Tenant, "", ""),
+        ("POST /v1/queues/{topic}/purge", Tenant, "", ""),
+        ("POST /v1/queues/{topic}/cancel", Tenant, "?tag=a", ""),
+        ("POST /v1/queues/{topic}/reschedule", Tenant, "?tag=a&delay=1s", ""),
+        ("POST /v1/queues/{topic}/pause", Tenant, "", ""),
+        ("POST /v1/queues/{topic}/resume", Tenant, "", ""),
+        ("GET /v1/queues/{topic}", Tenant, "", ""),
+        ("PUT /v1/queues/{topic}", Tenant, "", "{}"),
+        ("DELETE /v1/queues/{topic}", Tenant, "", ""),
+        ("GET /v1/queues/{topic}/schedules", Tenant, "", ""),
+        ("PUT /v1/queues/{topic}/schedules/{label}", Tenant, "", SCHEDULE),
+        ("DELETE /v1/queues/{topic}/schedules/{label}", Tenant, "", ""),
+        ("GET /v1/queues", Filtered, "", ""),
+        ("GET /v1/metrics/queues", Filtered, "", ""),
+        ("GET /v1/cache/{key}", Tenant, "", ""),
+        ("PUT /v1/cache/{key}", Tenant, "", "2"),
+        ("DELETE /v1/cache/{key}", Tenant, "", ""),
+        ("POST /v1/cache/{key}/increment", Tenant, "", ""),
+        ("POST /v1/cache/{key}/append", Tenant, "", "2"),
+        ("POST /v1/cache/{key}/touch", Tenant, "?ttl=1h", ""),
+        ("POST /v1/cache/-/get", Tenant, "", r#"{"keys": ["{plain}"]}"#),
+        ("POST /v1/cache/-/batch", Tenant, "", r#"{"writes": [{"op": "put", "key": "{plain}", "value": "2"}]}"#),
+        ("GET /v1/cache/-/watch", Tenant, "?prefix={key}", ""),
+        ("DELETE /v1/cache", Tenant, "?prefix={key}", ""),
+        ("GET /v1/cache", Filtered, "", ""),
+        ("PUT /v1/cache/-/namespaces/{namespace}", Tenant, "", r#"{"ttl": "1h"}"#),
+        ("GET /v1/cache/-/namespaces", Filtered, "", ""),
+        ("GET /v1/cache/-/namespaces/{namespace}", Tenant, "", ""),
+        ("DELETE /v1/cache/-/namespaces/{namespace}", Tenant, "", ""),
+        ("GET /v1/cluster", Cluster(ClusterRead), "", ""),
+        ("GET /v1/cluster/members", Cluster(ClusterRead), "", ""),
+        ("GET /v1/cluster/moves", Cluster(ClusterRead), "", ""),
+        ("GET /v1/cluster/events", Cluster(ClusterRead), "", ""),
+        ("POST /v1/cluster/moves", Cluster(ClusterAdmin), "?group=1&to=1", ""),
+        ("GET /v1/cluster/backup", Cluster(ClusterBackup), "", ""),
+    ]
+};
+
+/// For each path outside the API, as the document's `x-other-paths` lists it: who may get it, and examples.
+#[rustfmt::skip]
+const PAGES: &[(&str, Access, &[&str])] = &[
+    ("/livez", Access::Public, &["/livez"]),
+    ("/readyz", Access::Public, &["/readyz"]),
+    ("/status", Access::Cluster(Verb::ClusterRead), &["/status"]),
+    ("/metrics", Access::Cluster(Verb::ClusterRead), &["/metrics"]),
+    ("/docs", Access::Anyone, &["/docs"]),
+    ("/openapi.json", Access::Anyone, &["/openapi.json"]),
+    ("/console/login", Access::Public, &["/console/login"]),
+    // It takes only a POST, which `console.rs` tests.
+    ("/console/logout", Access::Public, &[]),
+    ("/console/assets/*", Access::Public, &["/console/assets/console.css"]),
+    ("/console/*", Access::Cluster(Verb::ClusterRead), &[
+        "/console/cluster", "/console/locks", "/console/lock?name=a", "/console/graph", "/console/queues", "/console/queue?name=a",
+        "/console/cache", "/console/line?name=a", "/console/performance", "/console/node", "/console/live/cluster",
+    ]),
+];
+
+const SCHEDULE: &str = r#"{"when": "0 0 1 1 *", "payload": "tick"}"#;
+
+struct Trials {
+    secure: Secure,
+    alpha: Credentials,
+    beta: Credentials,
+    /// A principal for each verb on the cluster.
+    operators: [(Verb, Credentials); 3],
+    mismatches: Vec<String>,
+}
+
+impl Trials {
+    /// Creates what the operation refers to, and returns its request line and its body.
+    fn prepare(&self, number: usize, &(operation, _, query, body): &Operation) -> (String, String) {
+        let (name, plain) = (format!("alpha%2F{number}"), format!("alpha/{number}"));
+        let make = |line: String, body| {
+            let answer = self.secure.ask(&self.alpha, &line, body);
+            assert!(answer.status < 300, "{line}: {}", answer.body.escape_ascii());
+            answer
+        };
+        let mut values =
+            vec![("{plain}", plain), ("{namespace}", "alpha".into()), ("{label}", "label".into())];
+        values.extend(["{name}", "{topic}", "{key}"].map(|it| (it, name.clone())));
+        let mut texts = [format!("{operation}{query}"), body.into()];
+        if texts[0].contains("{session}") {
+            values
+                .push(("{session}", make("POST /v1/sessions?ttl=5m".into(), "").text("/session")));
+        } else if operation.contains("/locks") {
+            let mode = if operation.ends_with("upgrade") { "shared" } else { "exclusive" };
+            values.push((
+                "{token}",
+                make(format!("POST /v1/locks/{name}?ttl=5m&mode={mode}"), "").text("/token"),
+            ));
+        } else if operation.contains("/queues") {
+            make(format!("PUT /v1/queues/{name}/schedules/label"), SCHEDULE);
+            make(format!("POST /v1/queues/{name}/push"), "payload");
+            if query.contains("{receipt}") || body.contains("{receipt}") {
+                let popped = make(format!("POST /v1/queues/{name}/pop"), "");
+                values.push(("{receipt}", popped.text("/messages/0/receipt")));
+            }
+        } else if operation.contains("/cache") {
+            make(format!("PUT /v1/cache/{name}"), "1");
+        }
+        for (placeholder, value) in values {
+            texts = texts.map(|text| text.replace(placeholder, &value));
+        }
+        texts.into()
+    }
+
+    /// Returns the answer, without the body of an event stream.
+    fn ask(&self, credentials: &Credentials, line: &str, body: &str) -> Answer {
+        let mut http = self.secure.http(1, credentials);
+        http.send(line, body.as_bytes()).expect("the node reads");
+        let is_stream = ["/watch", "/events", "/live/"].iter().any(|it| line.contains(it));
+        if is_stream { http.head() } else { http.answer() }.expect("the node answers")
+    }
+
+    fn try_all(&mut self, access: Access, line: &str, body: &str) {
+        use Access::*;
+        let (nobody, unknown) =
+            (self.alpha.with_token(""), self.alpha.with_token(&tls::new_token()));
+        let unless_public = |status| if access == Public { None } else { Some(status) };
+        let is_probe = ["GET /livez", "GET /readyz"].contains(&line);
+        let mut trials = vec![
+            ("in plain text", Credentials::none(), (!is_probe).then_some(400)),
+            ("without a token", &nobody, unless_public(401)),
+            ("with an unknown token", &unknown, unless_public(401)),
+            ("of another tenant", &self.beta, matches!(access, Tenant | Cluster(_)).then_some(403)),
+        ];
+        match access {
+            Cluster(needed) => trials.extend(self.operators.iter().map(|(verb, operator)| {
+                (
+                    verb.slug(),
+                    operator,
+                    (![needed, Verb::ClusterAdmin].contains(verb)).then_some(403),
+                )
+            })),
+            _ => trials.push(("with the right token", &self.alpha, None)),
+        }
+        let mut mismatches = Vec::new();
+        for (who, credentials, refusal) in trials {
+            let answer = self.ask(credentials, line, body);
+            let text = String::from_utf8_lossy(&answer.body);
+            let has_status = refusal.map_or(answer.status < 300, |status| answer.status == status);
+            let lacks_challenge =
+                answer.status == 401 && answer.header("www-authenticate").is_none();
+            let shows_alpha = text.contains("alpha");
+            let is_filtered = match who {
+                "of another tenant" if access == Filtered => !shows_alpha,
+                // No lock has a waiter, so the graph is empty.
+                "with the right token" if access == Filtered => {
+                    shows_alpha || line.ends_with("graph")
+                }
+                _ => true,
+            };
+            if !has_status || lacks_challenge || !is_filtered {
+                mismatches
+                    .push(format!("{line} {who}: {} {text:.300}, but {access:?}", answer.status));
+            }
+        }
+        self.mismatches.extend(mismatches);
+    }
+}
+
+#[test]
+fn every_http_operation_needs_the_right_credential() {
+    within(|| {
+        let secure = Secure::start("security-routes", 1, &[]);
+        let document = secure.is(200, secure.admin(), "GET /openapi.json", "").json();
+        let keys = |of: &serde_json::Value| {
+            Vec::from_iter(of.as_object().expect("it is an object").keys().cloned())
+        };
+        let methods = |path: String| {
+            keys(&document["paths"][&path])
+                .into_iter()
+                .map(move |it| format!("{} {path}", it.to_uppercase()))
+        };
+        let operations = keys(&document["paths"]).into_iter().flat_map(methods);
+        let documented: BTreeSet<String> =
+            operations.chain(keys(&document["x-other-paths"])).collect();
+        let expected = OPERATIONS.iter().map(|it| it.0).chain(PAGES.iter().map(|it| it.0));
+        let expected: BTreeSet<String> = expected.map(String::from).collect();
+        let differing: Vec<_> = documented.symmetric_difference(&expected).collect();
+        assert!(differing.is_empty(), "each route needs an expectation here: {differing:?}");
+
+        let operators = [Verb::ClusterRead, Verb::ClusterBackup, Verb::ClusterAdmin].map(|verb| {
+            let name = verb.slug().replace(':', "-");
+            (verb, secure.principal(&name, &[Permission::new(verb, "")], Quota::default()))
+        });
+        let (alpha, beta) = (secure.tenant("alpha"), secure.tenant("beta"));
+        let mut trials = Trials { secure, alpha, beta, operators, mismatches: Vec::new() };
+        for (number, operation) in OPERATIONS.iter().enumerate() {
+            let (line, body) = trials.prepare(number, operation);
+            trials.try_all(operation.1, &line, &body);
+        }
+        for (_, access, paths) in PAGES {
+            paths.iter().for_each(|path| trials.try_all(*access, &format!("GET {path}"), ""));
+        }
+        assert!(trials.mismatches.is_empty(), "{}", trials.mismatches.join("\n"));
+    });
+}

@@ -1,0 +1,113 @@
+//! Very many TLS handshakes at once, as after a network outage.
+
+use super::secure::{PATIENCE, Secure, within};
+use super::steady::{Steady, assert_held};
+use harness::cluster::Credentials;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Barrier;
+use std::time::{Duration, Instant};
+use tls::{Connector, Session, Stream, Trust};
+use wire::Header;
+use wire::header::{HEADER_BYTES, VERSION};
+use wire::message::{Hello, Welcome};
+
+const CLIENTS: usize = 10_000;
+const THREADS: usize = 4;
+/// The TTL of the session that must survive. It is shorter than the storm.
+const TTL: Duration = Duration::from_secs(2);
+
+#[test]
+#[ignore = "it opens 10,000 connections; make tls-storm runs it"]
+fn ten_thousand_reconnects_at_once_cost_no_lease_and_no_election() {
+    within(|| {
+        let most = getrlimit(Resource::Nofile).maximum;
+        setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
+            .expect("it may be raised");
+        let mut secure = Secure::start("security-storm", 3, &[]);
+        let app = secure.tenant("app");
+        let steady = Steady::begin(&secure.servers(&app), "steady");
+        let holder = secure.servers(&app).config().session_ttl(TTL).connect().expect("it connects");
+        let guard = holder.lock("app/held").lease(TTL).acquire().wait().expect("the lock is free");
+        // Leadership moves to the preferred replicas in a cluster's first seconds.
+        std::thread::sleep(Duration::from_secs(5));
+        let leader =
+            secure.cluster.wait_leaders().expect("it has one").leader_of(0).expect("it has one");
+        let campaigns = || [1, 2, 3].map(|node| campaigns(&secure, node));
+        let before = campaigns();
+
+        let ca = std::fs::read(secure.dir.join("ca.pem")).expect("init wrote it");
+        let connector = Connector::new(Trust::CaPem(ca), None).expect("the CA is valid");
+        let (address, ready) =
+            (secure.cluster.addresses()[leader as usize - 1], Barrier::new(THREADS));
+        let since = Instant::now();
+        let connections: Vec<_> = std::thread::scope(|scope| {
+            let threads =
+                [(); THREADS].map(|()| scope.spawn(|| storm(address, &connector, &app, &ready)));
+            threads.into_iter().flat_map(|thread| thread.join().expect("all connect")).collect()
+        });
+        println!("{} clients connected in {:?}", connections.len(), since.elapsed());
+
+        assert_held(&holder, &guard);
+        assert_eq!(campaigns(), before);
+        steady.end();
+    });
+}
+
+fn campaigns(secure: &Secure, node: u32) -> f64 {
+    let metrics = secure.http(node, secure.admin()).ask("GET /metrics", b"").expect("it answers");
+    let metrics = String::from_utf8_lossy(&metrics.body);
+    let series = metrics.lines().filter(|line| line.contains("\"campaign_begun\""));
+    let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.reduce(|sum, value| sum + value).expect("the metric exists")
+}
+
+/// Sends all ClientHellos of one thread before it finishes any handshake. A client that the node turns away tries again.
+fn storm(
+    address: SocketAddr,
+    connector: &Connector,
+    app: &Credentials,
+    ready: &Barrier,
+) -> Vec<Stream<TcpStream>> {
+    let session = || connector.connect("127.0.0.1").expect("it is an address");
+    let sessions: Vec<_> = (0..CLIENTS / THREADS).map(|_| session()).collect();
+    ready.wait();
+    let begun: Vec<_> = sessions.into_iter().map(|session| begin(address, session)).collect();
+    let finish = |mut begun: io::Result<Stream<TcpStream>>| {
+        let since = Instant::now();
+        loop {
+            match begun.and_then(|stream| greet(stream, app)) {
+                Ok(stream) => return stream,
+                Err(why) => assert!(since.elapsed() < PATIENCE, "a client cannot connect: {why}"),
+            }
+            begun = begin(address, session());
+        }
+    };
+    begun.into_iter().map(finish).collect()
+}
+
+fn begin(address: SocketAddr, mut session: Session) -> io::Result<Stream<TcpStream>> {
+    let (mut tcp, _) = Credentials::none().connect(address, PATIENCE)?.into_parts();
+    let mut client_hello = Vec::new();
+    session.take_output(&mut client_hello);
+    tcp.write_all(&client_hello).map(|()| Stream::new(session, tcp))
+}
+
+fn greet(mut stream: Stream<TcpStream>, app: &Credentials) -> io::Result<Stream<TcpStream>> {
+    let (none, credentials) = ([0; 16], app.token().as_bytes());
+    let hello = Hello {
+        cluster: none,
+        client: none,
+        engine: 0,
+        version_min: VERSION,
+        version_max: VERSION,
+        name: b"storm",
+        credentials,
+    };
+    let (mut frame, mut header) = (Vec::new(), [0; HEADER_BYTES]);
+    wire::frame(&mut frame, &Header::new(Hello::KIND, 1), |out| hello.encode(out));
+    stream.write_all(&frame).and_then(|()| stream.read_exact(&mut header))?;
+    let is_welcome = Header::parse(&header).is_ok_and(|(header, _)| header.kind == Welcome::KIND);
+    if is_welcome { Ok(stream) } else { Err(io::Error::other("the hello was refused")) }
+}

@@ -1,0 +1,64 @@
+//! Turning security on in a cluster that serves.
+
+use super::secure::{PATIENCE, Secure, nodes, secret_in, tercet_ok, within};
+use super::steady::{Steady, assert_held, fences};
+use harness::cluster::{Cluster, ClusterConfig, Credentials};
+use wire::Code;
+
+const LOCK: &str = "app/held";
+
+#[test]
+fn a_cluster_goes_from_open_to_required_with_no_failed_call_and_no_lost_lock() {
+    within(|| {
+        let config = ClusterConfig { shards: Some(3), ..nodes("security-switch", 3) };
+        let mut secure = Secure::of(Cluster::start(config).expect("the nodes start"));
+        let plain = Credentials::none();
+        let mut anonymous = Steady::begin(&secure.servers(plain), "anonymous");
+        let holder = secure.client(plain);
+        let guard = holder.lock(LOCK).acquire().wait().expect("the lock is free");
+
+        tercet_ok(&secure.dir, "", "init --dir .");
+        let secret = secret_in(&secure.dir);
+        let file = secret.file.to_string_lossy().into_owned();
+        for node in 1..=3 {
+            secure.restart(node, &["--security", "optional", "--node-secret", &file]);
+            anonymous.assert_goes_on();
+            assert_held(&holder, &guard);
+            assert_every_gateway_serves(&secure, plain);
+        }
+
+        secure.cluster.secure_with(secret);
+        let app = secure.tenant("app");
+        let mut authenticated = Steady::begin(&secure.servers(&app), "authenticated");
+        anonymous.end();
+        let (session, fence) = (holder.session(), guard.fence());
+        guard.detach();
+        holder.detach();
+        let resumed = secure.servers(&app).config().deadline(PATIENCE).resume(session).connect();
+        let holder = resumed.expect("the session is resumed with a token");
+
+        for node in 1..=3 {
+            assert_eq!(secure.security(node)["mode"], "optional");
+            secure.restart(node, &[]);
+            assert_eq!(secure.security(node)["mode"], "required");
+            authenticated.assert_goes_on();
+            assert_eq!(fences(&holder, LOCK), [fence]);
+            assert_every_gateway_serves(&secure, &app);
+        }
+        authenticated.end();
+        holder.release_lock(LOCK, fence).wait().expect("the session still holds the lock");
+        assert_eq!(secure.refusal(plain), Some(Code::CredentialMissing));
+    });
+}
+
+/// Each gateway must reach the leaders of all shards, whichever mode their nodes are in.
+#[track_caller]
+fn assert_every_gateway_serves(secure: &Secure, credentials: &Credentials) {
+    for node in 1..=3 {
+        let mut http = secure.http(node, credentials);
+        for key in 0..8 {
+            let answer = http.ask(&format!("PUT /v1/cache/app/{key}"), b"x").expect("it answers");
+            assert_eq!(answer.status, 200, "node {node}: {}", answer.body.escape_ascii());
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The rotation, revocation and expiry of tokens, and the ownership of sessions.
+
+use super::secure::{PATIENCE, Secure, code_of, credentials, replace, unix_ms, until};
+use super::steady::{assert_held, fences};
+use client::Error;
+use harness::cluster::http::Http;
+use std::time::{Duration, Instant};
+use wire::Code;
+use wire::auth::{Permission, Verb};
+
+/// The TTL of sessions whose end a test waits for.
+const TTL: Duration = Duration::from_secs(5);
+
+pub fn are_rotated_and_revoked(secure: &Secure) {
+    std::thread::scope(|scope| {
+        scope.spawn(|| rotating_a_token_file_loses_no_lock(secure));
+        scope.spawn(|| revocation_ends_a_wait_and_a_stream(secure));
+        scope.spawn(|| revocation_refuses_renewals_and_frees_no_lock_early(secure));
+        scope.spawn(|| a_removed_permission_ends_a_wait(secure));
+        scope.spawn(|| an_expired_token_is_named_as_such(secure));
+        scope.spawn(|| a_session_cannot_be_resumed_by_another_principal(secure));
+    });
+}
+
+fn rotating_a_token_file_loses_no_lock(secure: &Secure) {
+    let (old, file) = (secure.tenant("rotating"), secure.dir.join("rotating.token"));
+    replace(&file, old.token());
+    let trust = secure.servers(&old.with_token("")).connection_string();
+    let servers = secure.servers(&credentials(&format!("{trust}&token-file={}", file.display())));
+    let client =
+        servers.config().deadline(PATIENCE).session_ttl(TTL).connect().expect("it connects");
+    let guard = client.lock("rotating/lock").acquire().wait().expect("the lock is free");
+
+    let new = secure.add_token("rotating", 0);
+    replace(&file, format!("{}\n", new.token()));
+    secure.revoke(&old);
+    let revoked = Instant::now();
+    while revoked.elapsed() < TTL + Duration::from_secs(1) {
+        client.cache().put("rotating/key", "x").wait().expect("no call fails");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(secure.refusal(&old), Some(Code::CredentialRevoked));
+    assert_held(&client, &guard);
+    guard.release().wait().expect("the lock is released with the new token");
+}
+
+/// Reads a stream to its end, which must come before a read times out.
+#[track_caller]
+fn rest_of(mut stream: Http) -> String {
+    let (mut rest, since) = (Vec::new(), Instant::now());
+    while let Ok(Some(chunk)) = stream.chunk() {
+        assert!(since.elapsed() < PATIENCE, "the stream goes on");
+        rest.extend(chunk);
+    }
+    assert!(since.elapsed() < PATIENCE, "the stream stays open");
+    String::from_utf8_lossy(&rest).into_owned()
+}
+
+fn revocation_ends_a_wait_and_a_stream(secure: &Secure) {
+    let (tenant, admin) = (secure.tenant("waiting"), secure.client(secure.admin()));
+    let guard = admin.lock("waiting/lock").acquire().wait().expect("the lock is free");
+    let client = secure.client(&tenant);
+    let wait = client.lock("waiting/lock").wait(10 * PATIENCE).acquire();
+    let [mut stream, mut http_wait] = [2, 3].map(|node| secure.http(node, &tenant));
+    stream.send("GET /v1/cache/-/watch?prefix=waiting/", b"").expect("the node reads");
+    assert_eq!(stream.head().expect("the node answers").status, 200);
+    http_wait.send("POST /v1/locks/waiting%2Flock?wait=55s", b"").expect("the node reads");
+    until("both wait", || {
+        admin.locks().show("waiting/lock").wait().is_ok_and(|it| it.waiters == 2)
+    });
+
+    secure.revoke(&tenant);
+    let revoked = Instant::now();
+    let failure = wait.wait().expect_err("the wait fails");
+    assert_eq!(failure.code(), Some(Code::CredentialRevoked), "{failure}");
+    let answer = http_wait.answer().expect("the node answers");
+    assert_eq!((answer.status, &*answer.text("/title")), (401, "credential-revoked"));
+    let rest = rest_of(stream);
+    assert!(rest.contains("credential-revoked"), "{rest}");
+    assert!(revoked.elapsed() < Duration::from_secs(10), "{:?}", revoked.elapsed());
+    assert_held(&admin, &guard);
+}
+
+fn revocation_refuses_renewals_and_frees_no_lock_early(secure: &Secure) {
+    let (tenant, admin) = (secure.tenant("holding"), secure.client(secure.admin()));
+    let client = secure.servers(&tenant).config().session_ttl(TTL).connect().expect("it connects");
+    let guard = client.lock("holding/lock").acquire().wait().expect("the lock is free");
+    let token = secure.is(200, &tenant, "POST /v1/locks/holding%2Flease?ttl=5m", "").text("/token");
+    let next = admin.lock("holding/lock").wait(PATIENCE).acquire();
+
+    // A client that gives up reports the loss at once, so the time that the holder was promised is taken before.
+    let promised_until = Instant::now() + guard.remaining();
+    secure.revoke(&tenant);
+    let next = next.wait().expect("the lock is free once the session has expired");
+    assert!(Instant::now() >= promised_until, "the lock was freed early");
+    assert!(!guard.is_valid() && next.fence() > guard.fence());
+    let renewal =
+        secure.is(401, &tenant, &format!("POST /v1/locks/holding%2Flease/renew?token={token}"), "");
+    assert_eq!(renewal.text("/title"), "credential-revoked");
+    assert_eq!(fences(&admin, "holding/lease").len(), 1, "the lease runs to its end");
+}
+
+fn a_removed_permission_ends_a_wait(secure: &Secure) {
+    let (tenant, admin) = (secure.tenant("shrinking"), secure.client(secure.admin()));
+    let _guard = admin.lock("shrinking/a").acquire().wait().expect("the lock is free");
+    let client = secure.client(&tenant);
+    let kept = client.lock("shrinking/b").acquire().wait().expect("the lock is free");
+    let wait = client.lock("shrinking/a").wait(10 * PATIENCE).acquire();
+    until("it waits", || admin.locks().show("shrinking/a").wait().is_ok_and(|it| it.waiters == 1));
+    let fewer = [Permission::new(Verb::LockUse, "shrinking/b")];
+    secure
+        .cluster
+        .change_policy(|it| it.set_role("shrinking", fewer.to_vec()))
+        .expect("it changes");
+    let failure = wait.wait().expect_err("the wait fails");
+    assert_eq!(failure.code(), Some(Code::NotAllowed), "{failure}");
+    assert_held(&client, &kept);
+}
+
+fn an_expired_token_is_named_as_such(secure: &Secure) {
+    secure.tenant("expiring");
+    let expires_unix_ms = unix_ms() + 6_000;
+    let brief = secure.add_token("expiring", expires_unix_ms);
+    let mut connection = secure.hello(1, &brief).expect("the token is still valid");
+    assert_eq!(code_of(connection.hear()), Some(Code::CredentialExpired));
+    assert!(unix_ms() >= expires_unix_ms);
+    assert_eq!(secure.refusal(&brief), Some(Code::CredentialExpired));
+    let answer = secure.is(401, &brief, "GET /v1/cache/expiring/key", "");
+    assert_eq!(answer.text("/title"), "credential-expired");
+}
+
+fn a_session_cannot_be_resumed_by_another_principal(secure: &Secure) {
+    let owner = secure.client(&secure.tenant("owner"));
+    let guard = owner.lock("owner/lock").acquire().wait().expect("the lock is free");
+    let same_rights = [Permission::new(Verb::LockUse, "owner/")];
+    let other = secure.principal("colleague", &same_rights, Default::default());
+    let release = |client: client::Client| {
+        let released = client.release_lock("owner/lock", guard.fence()).wait();
+        client.close();
+        released
+    };
+    let resumed = secure.servers(&other).config().resume(owner.session()).connect();
+    let failure: Error = resumed.and_then(release).expect_err("the session is not the colleague's");
+    assert_eq!(failure.code(), Some(Code::NotAllowed), "{failure}");
+    let taken = secure.client(&other).lock("owner/lock").resume(guard.resume_token()).wait();
+    assert_eq!(taken.expect_err("the grant is not the colleague's").code(), Some(Code::NotAllowed));
+    assert_held(&owner, &guard);
+}
