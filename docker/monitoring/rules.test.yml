@@ -60,3 +60,27 @@ tests:
       - { series: 'tercet_cache_lines_lost_total{group="1"}', values: '0x40 1+1x40' }
     alert_rule_test: [{ eval_time: 9m, alertname: TercetOwnedLinesLost, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetOwnedLinesLost", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_tls_certificate_expiry_timestamp_seconds{kind="server"}', values: '1210200x80' }
+      - { series: 'tercet_tls_certificate_expiry_timestamp_seconds{kind="node"}', values: '2592000x80' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetCertificateExpiring, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetCertificateExpiring", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_auth_policy_staleness_seconds{instance="a"}', values: '0x40 15+15x40' }
+      - { series: 'tercet_security_info{instance="a", mode="required"}', values: '1x80' }
+      - { series: 'tercet_auth_policy_staleness_seconds{instance="b"}', values: '15+15x80' }
+      - { series: 'tercet_security_info{instance="b", mode="open"}', values: '1x80' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetPolicyStale, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetPolicyStale", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_tls_reload_failing', values: '0x40 1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetSecurityReloadFailing, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetSecurityReloadFailing", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_audit_records_lost_total', values: '0x40 1+1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetAuditRecordsLost, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetAuditRecordsLost", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

@@ -98,3 +98,35 @@ groups:
         annotations:
           summary: "Lines of group {{ $labels.group }} are gone with their owner."
           description: A client died or was cut off. What it had not written back is lost.
+
+      - alert: TercetCertificateExpiring
+        # A node renews its own certificate at half its life, so that one gets this close only if renewal fails.
+        expr: tercet_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} certificate of {{ $labels.instance }} expires within 14 days."
+          description: Replace the file that holds it, which the node then reloads. For a node CA, rotate the CA with tercet init.
+
+      - alert: TercetPolicyStale
+        expr: tercet_auth_policy_staleness_seconds > 30 and on (instance) tercet_security_info{mode!="open"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not hear the meta shard, so revocations do not reach it."
+          description: It enforces the last policy that it knows. Run tercet status, and restore the meta shard's majority or the network.
+
+      - alert: TercetSecurityReloadFailing
+        expr: tercet_tls_reload_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot load a changed node secret, certificate or key."
+          description: It uses the last valid content, and would not start again. Its log names the file.
+
+      - alert: TercetAuditRecordsLost
+        expr: increase(tercet_audit_records_lost_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has lost audit records."
+          description: Check the free space and the speed of the disk that holds --audit-log.

@@ -20,6 +20,12 @@ const FILES_OF_GATEWAY: u64 = 5;
 const HTTP_ONE_IN: u64 = 8;
 /// Beyond the first, gateway threads have at most one in so many descriptors.
 const GATEWAYS_ONE_IN: u64 = 32;
+/// The gateways of principals have at most one in so many descriptors, beyond [`PRINCIPALS_MIN`] for each thread.
+const PRINCIPALS_ONE_IN: u64 = 8;
+/// The least number of principals for which a thread can keep a gateway.
+const PRINCIPALS_MIN: u64 = 4;
+/// The highest such number. Each gateway has a client, and may have a near cache.
+const PRINCIPALS_MAX: u64 = 256;
 /// Descriptors that a thread needs: its rings and doorbells.
 const FILES_OF_THREAD: u64 = 24;
 /// Descriptors that an engine needs beside its segments: snapshots, directories, and links that are being made.
@@ -54,6 +60,8 @@ pub struct Needs {
     pub peers: usize,
     /// Connections of the HTTP port.
     pub http: u32,
+    /// Whether HTTP callers can authenticate, so that each principal needs its own gateways.
+    pub has_principals: bool,
 }
 
 impl Needs {
@@ -81,6 +89,15 @@ pub fn gateway_threads(files: u64, needs: Needs) -> u32 {
     affordable.clamp(1, needs.threads)
 }
 
+/// The number of principals for which each gateway thread, and the console, may keep a gateway.
+pub fn principals(files: u64, needs: Needs) -> u64 {
+    if !needs.has_principals {
+        return 0;
+    }
+    let threads = u64::from(gateway_threads(files, needs)) + 1;
+    (files / PRINCIPALS_ONE_IN / threads / needs.of_gateway()).clamp(PRINCIPALS_MIN, PRINCIPALS_MAX)
+}
+
 /// How many connections each thread has seats for, when the process may open `files` and `needs` is kept back.
 ///
 /// # Errors
@@ -90,7 +107,7 @@ pub fn seats(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> 
     let links = LINKS_MIN.max(2 * needs.peers as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
     // The console has a gateway too.
-    let gateways = u64::from(gateway_threads(files, needs)) + 1;
+    let gateways = (u64::from(gateway_threads(files, needs)) + 1) * (principals(files, needs) + 1);
     let of_http = u64::from(needs.http) + gateways * needs.of_gateway();
     let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
@@ -110,7 +127,14 @@ mod tests {
 
     #[test]
     fn connections_get_what_files_leave_and_peers_their_share_first() {
-        let needs = Needs { engines: 2, threads: 2, segments_max: 12, peers: 2, http: 64 };
+        let needs = Needs {
+            engines: 2,
+            threads: 2,
+            segments_max: 12,
+            peers: 2,
+            http: 64,
+            has_principals: false,
+        };
         assert_eq!(seats(1 << 20, needs), Ok(ConnectionLimits::MOST));
         for files in [300, 400, 1024, 4096, 20_000] {
             let seats = seats(files, needs).unwrap();
@@ -123,8 +147,30 @@ mod tests {
     }
 
     #[test]
+    fn the_gateways_of_principals_follow_the_file_limit_and_are_kept_back_from_clients() {
+        let open = Needs {
+            engines: 2,
+            threads: 2,
+            segments_max: 12,
+            peers: 2,
+            http: 64,
+            has_principals: false,
+        };
+        let secure = Needs { has_principals: true, ..open };
+        assert_eq!([1_024, 16_384, 1 << 20].map(|files| principals(files, secure)), [4, 62, 256]);
+        assert!(seats(1_024, secure).unwrap().clients < seats(1_024, open).unwrap().clients);
+    }
+
+    #[test]
     fn a_low_file_limit_reduces_the_gateway_threads_instead_of_stopping_the_node() {
-        let needs = Needs { engines: 64, threads: 64, segments_max: 12, peers: 2, http: 1_024 };
+        let needs = Needs {
+            engines: 64,
+            threads: 64,
+            segments_max: 12,
+            peers: 2,
+            http: 1_024,
+            has_principals: false,
+        };
         assert_eq!(gateway_threads(1 << 19, needs), 64);
         assert_eq!(gateway_threads(65_536, needs), 10);
         assert!(seats(8_192, needs).is_ok());

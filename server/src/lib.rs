@@ -9,7 +9,8 @@
 //! | `router` | dispatch of all other HTTP requests to `api` or `console` |
 //! | `api` | the HTTP API and its OpenAPI document |
 //! | `console` | the web console |
-//! | `gateway` | each thread's client of the node's own cluster, used by both |
+//! | `gateway` | each thread's clients of the node's own cluster, one per principal, used by both |
+//! | `security` | authentication of HTTP callers, each path's access rule, and the audit log |
 //! | [`telemetry`] | logs, metrics, spans and the status document |
 //! | `restore` | `tercetd restore` and `tercetd recover` |
 //! | `manifest` | the encoding of the `MANIFEST` file |
@@ -28,4 +29,5 @@ mod http;
 mod manifest;
 mod restore;
 mod router;
+mod security;
 pub mod telemetry;

@@ -6,4 +6,5 @@ mod deploy;
 mod docs;
 mod input;
 mod restart;
+mod security;
 mod server;

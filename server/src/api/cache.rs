@@ -11,6 +11,7 @@ use super::sessions::{self, Key};
 use super::values::{Cursor, Decimal, Encoding, Name, Prefix, Span, millis, textual};
 use crate::gateway::Problem;
 use crate::http::{Answer, nothing, respond};
+use crate::security::Access;
 use client::Cache;
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
@@ -29,6 +30,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cache/{key}",
             "get",
+            Access::Engine,
             "Reads a cache entry. The response is the raw value, or a JSON document with Accept: \
              application/json.",
             get,
@@ -36,22 +38,31 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "PUT /v1/cache/{key}",
             "put",
+            Access::Engine,
             "Writes a cache entry. With If-Match or If-None-Match, the write is a compare-and-set. \
              An Idempotency-Key can be combined only with one version in If-Match, or with \
              If-None-Match: *.",
             put,
         )
         .leads_to(&["get", "delete", "increment"], Some(("key", "/key"))),
-        Route::new("DELETE /v1/cache/{key}", "delete", "Deletes a cache entry.", delete),
+        Route::new(
+            "DELETE /v1/cache/{key}",
+            "delete",
+            Access::Engine,
+            "Deletes a cache entry.",
+            delete,
+        ),
         Route::new(
             "POST /v1/cache/{key}/increment",
             "increment",
+            Access::Engine,
             "Adds to the integer stored under a key. A missing key counts as 0.",
             increment,
         ),
         Route::new(
             "POST /v1/cache/{key}/append",
             "append",
+            Access::Engine,
             "Appends to an entry's value. A missing entry is created, and an existing one keeps \
              its TTL.",
             append,
@@ -59,12 +70,14 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/cache/{key}/touch",
             "touch",
+            Access::Engine,
             "Replaces an entry's TTL without changing its value. The entry gets a new version.",
             touch,
         ),
         Route::new(
             "GET /v1/cache",
             "scan",
+            Access::Engine,
             "Lists cache entries, one page at a time. An entry may appear on two pages.",
             scan,
         ),

@@ -5,8 +5,9 @@ use super::route::{Ask, Document, Plain, RAW, Reply, Route};
 use super::values::{Count, Decimal, Within};
 use crate::gateway::Problem;
 use crate::http::{Answer, Body, respond, spawn};
+use crate::security::Access;
+use client::backup;
 use client::survey::{self, State, View, Vote};
-use client::{admin, backup};
 use futures_lite::{StreamExt, stream};
 use hyper::StatusCode;
 use hyper::body::Bytes;
@@ -25,20 +26,29 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cluster",
             "status",
+            Access::ClusterRead,
             "Returns the cluster's status, collected from all nodes. It works even without a \
              majority.",
             status,
         ),
-        Route::new("GET /v1/cluster/members", "members", "Lists the cluster's nodes.", members),
+        Route::new(
+            "GET /v1/cluster/members",
+            "members",
+            Access::ClusterRead,
+            "Lists the cluster's nodes.",
+            members,
+        ),
         Route::new(
             "GET /v1/cluster/moves",
             "moves",
+            Access::ClusterRead,
             "Lists the shards whose replicas are not yet on their assigned nodes.",
             moves,
         ),
         Route::new(
             "POST /v1/cluster/moves",
             "transfer_leader",
+            Access::Admin,
             "Transfers a shard's leadership to another node. Leadership returns to the preferred \
              node after a few seconds.",
             transfer,
@@ -46,6 +56,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cluster/backup",
             "backup",
+            Access::Backup,
             "Streams a backup for tercetd restore. If the backup fails midway, the connection is \
              aborted. A node streams one backup at a time.",
             back_up,
@@ -53,6 +64,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cluster/events",
             "events",
+            Access::ClusterRead,
             "Streams this node's view of the cluster as server-sent events. A cluster event is \
              sent immediately, and again whenever a leader, a member or the node's readiness \
              changes.",
@@ -140,9 +152,10 @@ impl From<&survey::Group> for Group {
 async fn view(ask: &Ask) -> Result<View, Problem> {
     let cluster = ask.gateway.serving()?.facts.cluster.0;
     let mut addresses = ask.gateway.addresses().await?;
+    let transport = ask.gateway.transport();
     let look = move || {
-        admin::topology_of(cluster, &mut addresses)
-            .map(|it| View::new(&it, &survey::look(&it.nodes)))
+        let topology = transport.topology_of(cluster, &mut addresses);
+        topology.map(|it| View::new(&it, &transport.probe_all(&it.nodes)))
     };
     Ok(ask.gateway.blocking(look).await??)
 }
@@ -191,8 +204,8 @@ async fn transfer(ask: Ask, Transfer { group, to }: Transfer, (): ()) -> Result<
     if group.0 > shards {
         return Err(Problem::unfit(format!("group must be from 0 to {shards}")));
     }
-    let addresses = ask.gateway.addresses().await?;
-    Ok(ask.gateway.blocking(move || admin::leader_move(&addresses, group.0, to.0)).await??)
+    let (addresses, transport) = (ask.gateway.addresses().await?, ask.gateway.transport());
+    Ok(ask.gateway.blocking(move || transport.leader_move(&addresses, group.0, to.0)).await??)
 }
 
 /// A backup whose first bytes are there.
@@ -214,7 +227,7 @@ impl Reply for Backup {
 
 async fn back_up(ask: Ask, _: Plain, (): ()) -> Result<Backup, Problem> {
     let gateway = ask.gateway;
-    let addresses = gateway.addresses().await?;
+    let (addresses, transport) = (gateway.addresses().await?, gateway.transport());
     let taken =
         || Problem::of(Code::Busy, "this node is already streaming a backup. Use another node");
     let turn = ask.api.limits.backups.try_lock_arc().ok_or_else(taken)?;
@@ -227,7 +240,7 @@ async fn back_up(ask: Ask, _: Plain, (): ()) -> Result<Backup, Problem> {
             put.send_blocking(Ok(Bytes::copy_from_slice(bytes)))
                 .map_err(|_| io::ErrorKind::BrokenPipe.into())
         };
-        backup::stream(&addresses, &mut out, BACKUP_PATIENCE)
+        transport.stream_backup(&addresses, &mut out, BACKUP_PATIENCE)
     };
     spawn(async move {
         let problem = match gateway.blocking(take).await {

@@ -10,6 +10,7 @@ use super::route::{Ask, Document, Route};
 use super::sessions::{self, Key, SessionId};
 use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis};
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::gateway::{Granted, LockOrder};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/locks/{name}",
             "acquire",
+            Access::Engine,
             "Acquires a lock. Without a session, the lock is held for its ttl after each \
              renewal. With a session, it is held while that session is open. A caller that \
              disconnects leaves the wait queue.",
@@ -34,6 +36,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/locks/{name}/renew",
             "renew_lock",
+            Access::Engine,
             "Renews a lock's lease or session, and checks that the lock is still held. A 404 or 409 means \
              that the lock is lost: stop the work that it protects.",
             renew,
@@ -41,12 +44,14 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/locks/{name}/release",
             "release",
+            Access::Engine,
             "Releases a lock. A 404 or 409 means that it was already lost or released.",
             release,
         ),
         Route::new(
             "POST /v1/locks/{name}/upgrade",
             "upgrade",
+            Access::Engine,
             "Converts a shared lock to an exclusive one, ahead of other waiters. The response \
              has a new fencing token and a new token. After a refusal the lock is still shared.",
             upgrade,
@@ -54,12 +59,14 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/locks/{name}/downgrade",
             "downgrade",
+            Access::Engine,
             "Converts an exclusive lock to a shared one without releasing it. Its token stays valid.",
             downgrade,
         ),
         Route::new(
             "POST /v1/locks/{name}/break",
             "break_lock",
+            Access::Engine,
             "Revokes a lock from its holder. The next waiter is granted the lock.",
             take,
         ),

@@ -6,6 +6,7 @@
 //! is a few calls of the client library, by the node's [`Gateway`].
 //!
 //! # Invariants
+//! - Every route has an [`Access`] rule, which is applied before the request's body is read.
 //! - Every error is a problem document with a code of the wire.
 //!
 //! # Left out
@@ -24,11 +25,14 @@ mod cache;
 mod namespaces;
 mod cluster;
 mod events;
+#[cfg(test)]
+mod tests;
 
 pub use values::wait_applied;
 
-use crate::gateway::{Gateway, Problem};
-use crate::http::{Answer, nothing, respond};
+use crate::gateway::{self, Gateway, Problem, Tenants};
+use crate::http::{Answer, Site, nothing, respond};
+use crate::security::{Access, Caller};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::http::request::Parts;
@@ -42,6 +46,8 @@ use wire::Code;
 
 /// A page of a list ends once it has so many rows.
 const PAGE_ROWS: usize = 1_000;
+/// The paths of the API's documentation.
+const REFERENCE_PATHS: [&str; 2] = ["/openapi.json", "/docs"];
 
 /// The limits that the APIs of all gateway threads share.
 #[derive(Default)]
@@ -52,57 +58,85 @@ pub struct Limits {
     backups: Arc<async_lock::Mutex<()>>,
 }
 
-/// What one thread's API keeps between requests.
-pub struct Api {
-    gateway: Rc<Gateway>,
+/// One thread's table of routes, and its API for each principal.
+pub struct Apis {
     routes: Vec<Route>,
     reference: OnceCell<openapi::Reference>,
+    tenants: Rc<Tenants<Api>>,
+}
+
+/// What one thread's API keeps between the requests of one principal.
+pub struct Api {
+    gateway: Rc<Gateway>,
     limits: Arc<Limits>,
     events: events::Events,
 }
 
-impl Api {
+fn routes() -> Vec<Route> {
+    let routes = [
+        locks::routes(),
+        sessions::routes(),
+        queues::routes(),
+        cache::routes(),
+        namespaces::routes(),
+        cluster::routes(),
+    ];
+    routes.into_iter().flatten().collect()
+}
+
+impl Apis {
     /// Builds the table of routes.
-    pub fn new(gateway: Rc<Gateway>, limits: Arc<Limits>) -> Api {
-        let routes = [
-            locks::routes(),
-            sessions::routes(),
-            queues::routes(),
-            cache::routes(),
-            namespaces::routes(),
-            cluster::routes(),
-        ];
-        let (reference, events) = Default::default();
-        let routes = routes.into_iter().flatten().collect();
-        Api { gateway, routes, reference, limits, events }
+    pub fn new(site: Arc<Site>, shared: Arc<gateway::Shared>, limits: Arc<Limits>) -> Apis {
+        let make =
+            move |gateway| Api { gateway, limits: Arc::clone(&limits), events: Default::default() };
+        Apis {
+            routes: routes(),
+            reference: OnceCell::new(),
+            tenants: Tenants::new(site, shared, make),
+        }
+    }
+
+    /// The gateway of anonymous callers.
+    pub fn gateway(&self) -> &Gateway {
+        &self.tenants.gateway
+    }
+
+    /// Answers a request for any path that is not the console's.
+    pub async fn answer(
+        &self,
+        head: Parts,
+        body: Incoming,
+        caller: &Caller,
+    ) -> Result<Answer, Problem> {
+        let (path, guard) = (head.uri.path(), self.gateway().guard());
+        let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
+        if let Some(route) = self.routes.iter().find(|it| it.method == method && it.matches(path)) {
+            guard.permit(caller, route.access, (method, route.path))?;
+            return route.serve(&self.tenants.of(caller)?, head, body).await;
+        }
+        // A browser's preflight request never has a credential.
+        let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };
+        let is_reference = REFERENCE_PATHS.contains(&path);
+        guard.permit(caller, access, (method, if is_reference { path } else { "(no route)" }))?;
+        if is_reference {
+            return Ok(match *method {
+                Method::GET => reference(self, path),
+                _ => other_method(&head, [&Method::GET]),
+            });
+        }
+        let here = || self.routes.iter().filter(|route| route.matches(path));
+        if here().next().is_some() {
+            return Ok(other_method(&head, here().map(|route| &route.method)));
+        }
+        let why = format!(
+            "no route matches {path}. See /docs, and write a / in the name of a lock or a queue as %2F"
+        );
+        Err(Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, why))
     }
 }
 
-/// Answers a request for any path that is not the console's.
-pub async fn answer(api: &Rc<Api>, head: Parts, body: Incoming) -> Result<Answer, Problem> {
-    let path = head.uri.path();
-    let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
-    if path == "/openapi.json" || path == "/docs" {
-        return Ok(match *method {
-            Method::GET => reference(api, path),
-            _ => other_method(&head, [&Method::GET]),
-        });
-    }
-    let here = || api.routes.iter().filter(|route| route.matches(path));
-    if let Some(route) = api.routes.iter().find(|it| it.method == method && it.matches(path)) {
-        return route.serve(api, head, body).await;
-    }
-    if here().next().is_some() {
-        return Ok(other_method(&head, here().map(|route| &route.method)));
-    }
-    let why = format!(
-        "no route matches {path}. See /docs, and write a / in the name of a lock or a queue as %2F"
-    );
-    Err(Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, why))
-}
-
-fn reference(api: &Api, path: &str) -> Answer {
-    let reference = api.reference.get_or_init(|| openapi::Reference::of(&api.routes));
+fn reference(apis: &Apis, path: &str) -> Answer {
+    let reference = apis.reference.get_or_init(|| openapi::Reference::of(&apis.routes));
     if path != "/docs" {
         return respond(StatusCode::OK, route::JSON, reference.document.clone());
     }

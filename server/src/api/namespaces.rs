@@ -3,6 +3,7 @@
 use super::route::{Ask, Document, Json, Plain, Route};
 use super::values::{Decimal, Name, Prefix, Span, choice, millis};
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::namespaces::{self, OnFull};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cache/-/namespaces",
             "list_namespaces",
+            Access::Engine,
             "Lists the cache namespaces that have a policy. A key's namespace is the part before \
              its first /.",
             list,
@@ -21,12 +23,14 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "GET /v1/cache/-/namespaces/{namespace}",
             "show_namespace",
+            Access::Engine,
             "Returns the policy of a cache namespace, or the default policy if it has none.",
             show,
         ),
         Route::new(
             "DELETE /v1/cache/-/namespaces/{namespace}",
             "reset_namespace",
+            Access::Engine,
             "Removes the policy of a cache namespace, and keeps its entries. A policy with a \
              budget cannot be removed. After a failure some shards may still have the policy: \
              send the request again.",
@@ -35,6 +39,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "PUT /v1/cache/-/namespaces/{namespace}",
             "configure_namespace",
+            Access::Engine,
             "Changes the policy of a cache namespace. Omitted members keep their values. After a \
              failure some shards may have the new policy: send it again.",
             configure,

@@ -4,6 +4,8 @@ use super::params::{Place, placeholder};
 use super::route::Route;
 use crate::gateway::Problem;
 use crate::gateway::problem::status_of;
+use crate::http::WATCHED;
+use crate::security::{Access, browser};
 use askama::Template;
 use hyper::body::Bytes;
 use schemars::SchemaGenerator;
@@ -17,11 +19,17 @@ const ABOUT: &str = "Distributed locks, durable queues and a coherent cache. Any
     decimal strings. Durations are written as 250ms, 10s, 5m or 2h. A cache key in a path may \
     contain a plain /, unless it starts with -/. No operation ignores If-Match, If-None-Match, \
     Tercet-Lock or Tercet-Fence: every GET evaluates them, and any other operation returns 422 \
-    for one that is not among its parameters.";
+    for one that is not among its parameters. A node that requires security takes only HTTPS, \
+    with a token or a JWT in the header Authorization: Bearer, or with a client certificate.";
 /// What any operation may fail with.
-const FAILURES: [(&str, &str); 11] = [
+const FAILURES: [(&str, &str); 12] = [
     ("400", "The request does not match its schema."),
-    ("403", "A cross-origin write came from an origin that is not in --cors-origins."),
+    ("401", "The credential is missing, expired or revoked."),
+    (
+        "403",
+        "The caller lacks a permission, the session belongs to another principal, or a \
+        cross-origin write came from an origin that is not in --cors-origins.",
+    ),
     ("404", "The route or the object does not exist."),
     ("408", "The request did not arrive in time."),
     (
@@ -68,7 +76,7 @@ impl Reference {
     }
 }
 
-fn document(routes: &[Route]) -> Value {
+pub(super) fn document(routes: &[Route]) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|it| it.definitions_path = SCHEMAS.into());
     let mut taken =
         settings.clone().for_deserialize().with(|it| it.inline_subschemas = true).into_generator();
@@ -89,8 +97,31 @@ fn document(routes: &[Route]) -> Value {
         "openapi": "3.1.0",
         "info": { "title": "Tercet", "version": env!("CARGO_PKG_VERSION"), "description": ABOUT },
         "paths": paths,
-        "components": { "schemas": schemas, "responses": Map::from_iter(FAILURES.map(failure)) },
+        "x-other-paths": other_paths(),
+        // The empty alternative is for nodes that do not require security.
+        "security": [{ "bearer": [] }, { "clientCertificate": [] }, { "consoleCookie": [] }, {}],
+        "components": {
+            "schemas": schemas,
+            "responses": Map::from_iter(FAILURES.map(failure)),
+            "securitySchemes": security_schemes(),
+        },
     })
+}
+
+fn security_schemes() -> Value {
+    json!({
+        "bearer": { "type": "http", "scheme": "bearer", "description": "A token from tercet auth token create, or a JWT." },
+        "clientCertificate": { "type": "mutualTLS", "description": "A certificate from a CA in --client-ca, whose common name is the principal's name." },
+        "consoleCookie": { "type": "apiKey", "in": "cookie", "name": browser::COOKIE_NAME, "description": "The console's login. Only the console's own pages may write with it." },
+    })
+}
+
+/// The access rules of the paths that are not operations.
+fn other_paths() -> Map<String, Value> {
+    let reference = super::REFERENCE_PATHS.map(|path| (path, Access::Authenticated));
+    let all =
+        WATCHED.into_iter().chain(reference).chain([("/console/cluster", Access::ClusterRead)]);
+    all.map(|(path, access)| (path.into(), access.slug().into())).collect()
 }
 
 fn operation(
@@ -126,6 +157,7 @@ fn operation(
         "description": rest,
         "parameters": parameters(route, taken),
         "responses": responses,
+        "x-access": route.access.slug(),
     });
     if let Some(body) = (route.content)(taken) {
         operation["requestBody"] = body;
@@ -186,6 +218,8 @@ struct Operation {
     method: String,
     path: &'static str,
     about: &'static str,
+    /// The permission on the cluster that it needs.
+    permission: Option<&'static str>,
     curl: String,
     tables: Vec<Table>,
 }
@@ -271,6 +305,7 @@ impl Operation {
             method: route.method.to_string(),
             path: route.path,
             about: route.about,
+            permission: route.access.verb().map(|verb| verb.slug()),
             curl: format!("curl -X {} 'localhost:7480{url}'{data}", route.method),
             tables: tables.map(|(title, rows)| Table { title: title.into(), rows }).collect(),
         }

@@ -5,6 +5,7 @@ use super::params::{AroundKey, Params, placeholder};
 use super::{Api, values};
 use crate::gateway::{Gateway, Problem};
 use crate::http::{Answer, Later, nothing, respond, sleep};
+use crate::security::Access;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName};
@@ -19,6 +20,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use wire::Code;
+use wire::auth::PrincipalId;
 use wire::limits::VALUE_BYTES_MAX;
 
 /// The media type of documents.
@@ -39,6 +41,8 @@ pub struct Route {
     pub path: &'static str,
     /// Its name in the OpenAPI document.
     pub id: &'static str,
+    /// The requirement on its callers.
+    pub access: Access,
     /// What it does: a sentence, and perhaps more.
     pub about: &'static str,
     /// The operations that may follow it.
@@ -112,6 +116,7 @@ impl Route {
     pub fn new<P, C, R>(
         line: &'static str,
         id: &'static str,
+        access: Access,
         about: &'static str,
         function: impl AsyncFn(Ask, P, C) -> Result<R, Problem> + Copy + 'static,
     ) -> Route
@@ -136,6 +141,7 @@ impl Route {
             method: method.parse().expect("a route has a method"),
             path,
             id,
+            access,
             about,
             links: Vec::new(),
             params: P::json_schema,
@@ -177,7 +183,8 @@ impl Route {
         let mut share = Share { all: &api.limits.bodies_bytes, bytes: 0 };
         let body = share.read(body).await?;
         let undeclared = Undeclared::of(&head, &self.undeclared)?;
-        let (trace, fingerprint) = (trace_id(&head), fingerprint(&head, &body));
+        let (trace, fingerprint) =
+            (trace_id(&head), fingerprint(api.gateway.principal(), &head, &body));
         let ask = Ask { gateway: Rc::clone(&api.gateway), api: Rc::clone(api), head, fingerprint };
         let mut run = (self.run)(ask, body);
         let answer =
@@ -272,8 +279,8 @@ fn trace_id(head: &Parts) -> [u8; 16] {
     id().unwrap_or(0).to_be_bytes()
 }
 
-/// The same key with another request is another fingerprint. Every node makes the same one.
-fn fingerprint(head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
+/// The same key with another request, or from another principal, is another fingerprint. Every node makes the same one.
+pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
     use siphasher::sip128::{Hasher128, SipHasher13};
     use std::hash::Hasher;
     let header = |name| head.headers.get(name).map(|value| value.as_bytes());
@@ -284,6 +291,10 @@ fn fingerprint(head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
     for part in parts.into_iter().chain(conditions.map(Option::unwrap_or_default)) {
         hasher.write(&(part.len() as u64).to_be_bytes());
         hasher.write(part);
+    }
+    // Anonymous fingerprints must stay those of older nodes.
+    if principal != PrincipalId::ANONYMOUS {
+        hasher.write(&principal.0.to_be_bytes());
     }
     Some(hasher.finish128().as_u128().to_be_bytes())
 }

@@ -3,6 +3,7 @@
 use super::route::{Ask, Document, Route};
 use super::values::{Bytes, Span, millis, textual};
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::core::Numbering;
 use client::proxy::ProxiedSession;
 use client::topic::Topic;
@@ -29,6 +30,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/sessions",
             "open_session",
+            Access::Engine,
             "Opens a session. If it is not renewed within its TTL, it expires and its locks and \
              messages are released.",
             open,
@@ -47,6 +49,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "POST /v1/sessions/{session}/renew",
             "renew_session",
+            Access::Engine,
             "Renews a session. It stays open for at least its TTL, counted from when this \
              request was sent. A 404 means that it has ended and lost its locks and messages.",
             renew,
@@ -54,6 +57,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(
             "DELETE /v1/sessions/{session}",
             "close_session",
+            Access::Engine,
             "Closes a session. Its locks are released, and its unacknowledged messages return to \
              their queues.",
             close,
@@ -61,7 +65,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// A session's id. Whoever knows it may act for the session.
+/// A session's id. Only the principal that opened the session may use it, or anybody if none did.
 #[derive(Clone, Copy)]
 pub struct SessionId(pub [u8; 16]);
 textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["687474709b3d4c2e8a6f7b1d0e9c3a45"] });
@@ -178,7 +182,8 @@ struct Open {
 /// An open session.
 #[derive(Serialize, JsonSchema)]
 struct Session {
-    /// The session's id. Keep it secret: anyone who knows it can act for the session.
+    /// The session's id. Keep it secret: any caller with the same principal can act for the session,
+    /// and anyone at all if it was opened without a credential.
     session: SessionId,
     /// The session's TTL, counted from each renewal.
     ttl: Span,

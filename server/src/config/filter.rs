@@ -6,9 +6,9 @@
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The crates that log.
-const CRATES: [&str; 2] = ["node", "server"];
-/// Further roots of targets, which a directive may abbreviate. `engine` stands for both [`CRATES`].
+/// The crates that log, and the target of the audit log.
+const CRATES: [&str; 3] = ["node", "server", "audit"];
+/// Further roots of targets, which a directive may abbreviate. `engine` stands for `node` and `server`.
 const ROOTS: [&str; 3] = ["engine", "tercetd", "glommio"];
 
 /// The filter to use for `text`. A directive that can match nothing is left out, with a warning.

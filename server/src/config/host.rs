@@ -109,6 +109,7 @@ mod tests {
         for files in [1024, 4096, 20_000, 1 << 19] {
             let config = config(&Host { files, ..host(384) }, "");
             let needs = Needs {
+                has_principals: true,
                 engines: config.engines,
                 threads: config.cores,
                 segments_max: SEGMENTS_MAX_DEFAULT,

@@ -9,18 +9,21 @@
 //! - An empty environment variable counts as unset.
 //! - After [`Config::load`], every value that the server needs is present.
 
+mod check;
 mod collector;
 mod filter;
 mod host;
+mod security;
 mod sources;
 mod values;
 
 pub use collector::Collector;
 pub use host::Host;
 use node::host::interfaces;
-pub use values::{Bytes, Io, LogFormat, Peers, Pin, ReadMode, Wal};
+pub use security::SecurityConfig;
+pub use values::{Bytes, Io, LogFormat, Peers, Pin, ReadMode, SecurityMode, Wal};
 
-use crate::descriptors::{self, CONNECTIONS_MIN};
+use crate::descriptors;
 use clap::{Parser, Subcommand};
 use engine::ids::NodeId;
 use engine::level::Level;
@@ -31,7 +34,7 @@ use serde::Serialize;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
-use wire::text::{Address, HTTP_PORT, PORT};
+use wire::text::{HTTP_PORT, PORT};
 
 pub use engine::cluster::limits::*;
 
@@ -84,6 +87,9 @@ EXAMPLES:
       tercetd --node 1 --data-dir ./data1 --listen 127.0.0.1:7401 --http 127.0.0.1:7481 \\
               --peers 1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403 --pin none
 
+  Run a node that requires TLS and tokens, with the secret that `tercet init` wrote:
+      tercetd --data-dir ./data --node-secret node-secret.pem
+
   Print the effective settings without starting the node:
       tercetd --config /etc/tercet.toml --check-config
 
@@ -103,7 +109,7 @@ EXIT CODES:
    2  a flag is unknown, or the value of a flag or environment variable is malformed
   28  the disk is full (E202; also E127, E153 and E306 when a full disk causes them)
   65  restore, recover: a backup is damaged or from another version or cluster (E125, E126, E154)
-  66  restore, recover: a backup cannot be read (E124)
+  66  restore, recover: a backup cannot be read or decrypted (E124, E129)
   69  the node cannot listen on an address (E130, E131)
   71  the host lacks a requirement: kernel version, io_uring, locked memory, threads or open files
       (E132, E30x except E306)
@@ -135,7 +141,8 @@ pub struct Arguments {
     /// image uses this for its settings.
     #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
     pub defaults: Option<PathBuf>,
-    /// Validate the configuration, print the effective settings as TOML, and exit.
+    /// Validate the configuration and the keys and certificates that it names, print the effective settings as TOML,
+    /// and exit. No secret is printed.
     #[arg(long)]
     pub check_config: bool,
     /// Ask the running node at the --http address whether it is ready, and exit with 0 if it is. For health checks.
@@ -214,6 +221,9 @@ pub struct RestoreArguments {
     /// A backup file written by `tercet cluster backup` or `tercetd recover`.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
+    /// Decrypt the backup with a private key from this age identity file. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub identity: Vec<PathBuf>,
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -299,8 +309,8 @@ settings! {
     /// the listen address]
     #[arg(long, env = "TERCET_ADVERTISE", value_name = "HOST:PORT", help_heading = "Network")]
     advertise: String,
-    /// The address to listen on for HTTP: the API, the console, metrics and health probes. There is no authentication,
-    /// so anyone who can connect has full access [default: 127.0.0.1:7480]
+    /// The address to listen on for HTTP: the API, the console, metrics and health probes. Unless --security is
+    /// required, anyone who can connect has access to all data [default: 127.0.0.1:7480]
     #[arg(long, env = "TERCET_HTTP", value_name = "ADDR:PORT", help_heading = "Network")]
     http: SocketAddr = values::listen::<HTTP_PORT>,
     /// The maximum number of HTTP connections, of which 16 are reserved for health probes and metrics [default: 10016,
@@ -310,6 +320,42 @@ settings! {
     /// The origins whose web pages may call the HTTP API (CORS), such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
+    /// The security mode of both ports: open (no TLS and no credentials), optional (TLS and credentials are accepted,
+    /// and callers without one have access to all data) or required. To switch a serving cluster, restart each node as
+    /// optional, and then each as required [default: required if --node-secret is set, otherwise open]
+    #[arg(long, env = "TERCET_SECURITY", value_name = "open|optional|required", help_heading = "Security")]
+    security: SecurityMode,
+    /// The file that `tercet init` wrote, the same on all nodes. The node issues its own certificate from it, and
+    /// reloads it when it changes. It must be outside the data directory
+    #[arg(long, env = "TERCET_NODE_SECRET", value_name = "FILE", help_heading = "Security")]
+    node_secret: PathBuf,
+    /// Further host names and IP addresses for the node's own certificate, such as a load balancer's. The advertised
+    /// host and localhost are always included
+    #[arg(long, env = "TERCET_TLS_NAMES", value_name = "NAME,...", help_heading = "Security")]
+    tls_names: String,
+    /// A PEM certificate chain to present to clients and HTTP callers instead of the node's own certificate. It is
+    /// reloaded when it changes
+    #[arg(long, env = "TERCET_TLS_CERT", value_name = "FILE", help_heading = "Security")]
+    tls_cert: PathBuf,
+    /// The PEM private key of --tls-cert. It must be outside the data directory
+    #[arg(long, env = "TERCET_TLS_KEY", value_name = "FILE", help_heading = "Security")]
+    tls_key: PathBuf,
+    /// The PEM certificates of the CAs whose client certificates are accepted as credentials
+    #[arg(long, env = "TERCET_CLIENT_CA", value_name = "FILE", help_heading = "Security")]
+    client_ca: PathBuf,
+    /// A JWKS file with the public keys whose JWTs are accepted as credentials. It is reloaded when it changes
+    #[arg(long, env = "TERCET_JWT_KEYS", value_name = "FILE", help_heading = "Security")]
+    jwt_keys: PathBuf,
+    /// The issuer (iss) that a JWT must name
+    #[arg(long, env = "TERCET_JWT_ISSUER", value_name = "ISSUER", help_heading = "Security")]
+    jwt_issuer: String,
+    /// The audience (aud) that a JWT must name
+    #[arg(long, env = "TERCET_JWT_AUDIENCE", value_name = "AUDIENCE", help_heading = "Security")]
+    jwt_audience: String,
+    /// The file to append the audit log to, as JSON lines. It is reopened after a rotation [default: the node's log,
+    /// under the target audit; in open mode, no audit log]
+    #[arg(long, env = "TERCET_AUDIT_LOG", value_name = "FILE", help_heading = "Security")]
+    audit_log: PathBuf,
     /// The number of data-plane threads. The node uses at most one per engine [default: the number of available CPUs;
     /// a new cluster uses at most 32, and one per 512MiB of memory and per 512 open files]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
@@ -410,6 +456,8 @@ pub struct Config {
     pub http_connections: Option<u32>,
     /// The origins whose pages may call the API, with commas between them.
     pub cors_origins: Option<String>,
+    /// The security mode and its files.
+    pub security: SecurityConfig,
     /// Data-plane threads in a new cluster.
     pub cores: u32,
     /// The limit on data-plane threads. By default it exceeds `cores` on a large host, for a cluster with more engines.
@@ -486,6 +534,19 @@ pub enum ConfigError {
     /// The settings do not fit the backup or the data directory.
     #[error("E142 {0}")]
     Invalid(String),
+    /// A node secret, certificate or key cannot be loaded.
+    #[error("E143 {0}")]
+    Security(tls::Error),
+    /// The audit log cannot be opened.
+    #[error(
+        "E144 the audit log {path:?} cannot be opened: {why}. Create its directory and make it writable, or change --audit-log"
+    )]
+    AuditLog {
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        why: std::io::Error,
+    },
 }
 
 impl Config {
@@ -498,6 +559,7 @@ impl Config {
     }
 
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
+        let security = SecurityConfig::resolve(&s)?;
         let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
         // Each engine keeps at least one shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
@@ -534,6 +596,7 @@ impl Config {
             http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
             http_connections: s.http_connections,
             cors_origins: s.cors_origins,
+            security,
             cores,
             threads_max: s.cores.unwrap_or_else(|| host.cores(Some(ENGINES_MAX))),
             pin: s.pin.unwrap_or_default(),
@@ -644,105 +707,8 @@ impl Config {
             slow_ms: ms(self.slow_after),
             otlp: self.otlp.clone(),
             trace_one_in: Some(self.trace_one_in),
+            ..self.security.settings()
         }
-    }
-
-    fn check(&self) -> Result<(), ConfigError> {
-        let within = |name: &'static str, value: u64, min: u64, max: u64| {
-            if (min..=max).contains(&value) {
-                return Ok(());
-            }
-            Err(invalid(name, format!("{name} is {value}; it must be {min} to {max}")))
-        };
-        within("node", u64::from(self.node.0), 1, u64::from(u32::MAX))?;
-        within("engines", u64::from(self.engines), 1, u64::from(ENGINES_MAX))?;
-        within("cores", u64::from(self.cores), 1, u64::from(ENGINES_MAX))?;
-        within("shards", u64::from(self.shards), 1, u64::from(SHARDS_MAX))?;
-        if self.engines > self.shards {
-            return Err(invalid(
-                "engines",
-                format!(
-                    "engines is {}, but shards is {}, and each engine needs at least one shard. Lower --engines or raise --shards",
-                    self.engines, self.shards
-                ),
-            ));
-        }
-        within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
-        within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
-        let cache_bytes = self.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT);
-        let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
-        within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
-        within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
-        within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
-        within("cache-size", cache_bytes, CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
-        let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
-        within("heartbeat-ms", millis(self.heartbeat), 1, 60_000)?;
-        let (min, max) = (millis(self.election_timeout_min), millis(self.election_timeout_max));
-        within("election-timeout-min-ms", min, 2 * millis(self.heartbeat), 600_000)?;
-        within("election-timeout-max-ms", max, min + 1, 1_200_000)?;
-        let newest = u64::from(Level::NEWEST.0);
-        within("level-max", u64::from(self.level_max.0), u64::from(Level::OLDEST.0), newest)?;
-        if !self.segment_bytes.is_multiple_of(4096) {
-            let why = format!(
-                "segment-size is {}; it must be a multiple of 4096, such as any whole number of MiB",
-                self.segment_bytes
-            );
-            return Err(invalid("segment-size", why));
-        }
-        if let Pin::Cpus(cpus) = &self.pin {
-            let threads = self.cores.min(self.engines) as usize;
-            if cpus.len() < threads {
-                let why = format!(
-                    "pin lists {} CPUs for {threads} threads; list one CPU per thread",
-                    cpus.len()
-                );
-                return Err(invalid("pin", why));
-            }
-        }
-        self.check_addresses()
-    }
-
-    fn check_addresses(&self) -> Result<(), ConfigError> {
-        let refuse = |key, why| Err(invalid(key, why));
-        if self.peers.len() > FOUNDERS_MAX {
-            return refuse(
-                "peers",
-                format!(
-                    "peers lists {} nodes, but a cluster has at most {FOUNDERS_MAX} initial members. Bootstrap it with {FOUNDERS_MAX} or fewer. Then start each further node with --peers listing itself and some of the members, and run: tercet cluster add-node HOST:PORT",
-                    self.peers.len()
-                ),
-            );
-        }
-        if !self.peers.is_empty() && self.peers.address(self.node).is_none() {
-            return refuse(
-                "peers",
-                format!(
-                    "peers does not name this node, {}. List this node with all other initial members or, to join an existing cluster, with some of its nodes",
-                    self.node
-                ),
-            );
-        }
-        if self.listen == self.http && self.listen.port() != 0 {
-            return refuse(
-                "http",
-                format!("listen and http are both {}; give them different ports", self.http),
-            );
-        }
-        // Clients are sent to the address that a node advertises, so that must name a host.
-        let advertised = self.advertised(self.listen);
-        if let Ok(address) = Address::parse(&advertised)
-            && address.ip().is_some_and(|ip| ip.is_unspecified())
-        {
-            let key = if self.advertise.is_some() { "advertise" } else { "peers" };
-            let port = address.port().unwrap_or(PORT);
-            return refuse(
-                key,
-                format!(
-                    "{advertised} is a wildcard address, which clients cannot connect to. Set --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all clients and nodes run on this host"
-                ),
-            );
-        }
-        Ok(())
     }
 }
 

@@ -148,7 +148,7 @@ pub(super) fn as_flag(key: &str, value: &Value) -> Result<String, String> {
         other => Err(format!("expected a string or an integer, found {}", other.type_str())),
     };
     let items: Result<Vec<String>, String> = match (key, value) {
-        ("peers" | "pin" | "cors-origins", Value::Array(items)) => {
+        ("peers" | "pin" | "cors-origins" | "tls-names", Value::Array(items)) => {
             items.iter().map(scalar).collect()
         }
         ("peers", Value::Table(peers)) => {

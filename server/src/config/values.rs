@@ -227,6 +227,19 @@ as_text!(Pin);
 as_text!(Bytes);
 
 words! {
+    /// The security mode of a node's ports.
+    SecurityMode {
+        /// No TLS and no credentials.
+        #[default]
+        "open" Open,
+        /// TLS and credentials are accepted, and so are callers without them.
+        "optional" Optional,
+        /// Only TLS with a credential is accepted.
+        "required" Required,
+    }
+}
+
+words! {
     /// The I/O backend.
     Io {
         /// io_uring where it is available, otherwise epoll.

@@ -5,6 +5,7 @@
 //! | `/console/PAGE` | a whole page, which needs no script to be read |
 //! | `/console/live/PAGE` | the same page again and again, as server-sent events |
 //! | `/console/assets/FILE` | the style sheet, the script and the icon |
+//! | `/console/login`, `/console/logout` | the forms that set and delete the cookie, unless the node is open |
 //!
 //! # How it works
 //! The [`mod@pulse`] asks all nodes for their status twice a second. A page ([`pages`]) takes the newest pulse, asks the cluster for
@@ -15,10 +16,11 @@
 //! - Nothing runs while nobody looks. All who look at one page share one [`feed`], and [`limits`] bounds what that costs.
 //! - No name becomes markup: templates escape all text, and the policy lets no script or style run that is not an asset.
 //! - The console changes nothing itself.
+//! - Pages need the permission `cluster:read`. Each principal has its own [`Console`], whose pages are made with its rights.
 //! - Every link to this node is relative, so the console works under a proxy's path prefix.
 //!
 //! # Left out
-//! Who may look, and who may act: whoever reaches the HTTP port. History beyond a minute: that is Prometheus' work.
+//! History beyond a minute: that is Prometheus' work.
 
 mod limits;
 mod feed;
@@ -30,11 +32,13 @@ mod sheet;
 mod draw;
 mod pages;
 mod settings;
+pub mod login;
 
 pub use settings::Configured;
 
-use crate::gateway::{Gateway, Problem, events};
+use crate::gateway::{Gateway, Problem, Tenants, events};
 use crate::http::{Answer, nothing, respond, sleep};
+use crate::security::{Access, Caller, browser};
 use askama::Template;
 use feed::Feed;
 use futures_lite::{StreamExt, future};
@@ -63,7 +67,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-/// What those share who look.
+/// The feeds that the viewers of one principal share.
 pub struct Console {
     gateway: Rc<Gateway>,
     settings: Rc<Configured>,
@@ -84,29 +88,60 @@ struct Frame<'a> {
     page: &'a Page,
     pulse: &'a Pulse,
     sheet: &'a str,
+    /// The warning of a node that other hosts can use without a credential.
+    warning: Option<&'a str>,
+    viewer: Viewer<'a>,
+}
+
+/// The viewer's login, as the header bar shows it.
+enum Viewer<'a> {
+    /// The node is open.
+    Anybody,
+    /// The viewer has not logged in, and may.
+    Anonymous,
+    /// The principal of a client certificate or a header.
+    Named(&'a str),
+    /// The principal of the cookie.
+    LoggedIn(&'a str),
 }
 
 impl Console {
     /// One at which nobody looks yet.
-    pub fn new(gateway: Rc<Gateway>, settings: Configured) -> Console {
-        Console {
-            gateway,
-            settings: Rc::new(settings),
-            pulse: RefCell::default(),
-            pages: RefCell::default(),
-        }
+    pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>) -> Console {
+        Console { gateway, settings, pulse: RefCell::default(), pages: RefCell::default() }
     }
 }
 
-/// Answers a GET of `/`, or of what begins with `/console`.
-pub async fn answer(console: &Console, head: &Parts) -> Result<Answer, Problem> {
-    let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
-    let path = path.strip_prefix("/console").unwrap_or(path).trim_start_matches('/');
+/// The access rule of `/`, or of a path that begins with `/console`. The login page needs the redirect and the assets.
+pub fn access(path: &str) -> Access {
+    match relative(path) {
+        path if path.is_empty() || path.starts_with("assets/") => Access::Public,
+        _ => Access::ClusterRead,
+    }
+}
+
+fn relative(path: &str) -> &str {
+    path.strip_prefix("/console").unwrap_or(path).trim_start_matches('/')
+}
+
+/// Answers a GET of `/`, or of what begins with `/console`, for a caller who meets its [`access`] rule.
+pub async fn answer(
+    consoles: &Tenants<Console>,
+    caller: &Caller,
+    head: &Parts,
+) -> Result<Answer, Problem> {
+    let (path, query) = (relative(head.uri.path()), head.uri.query().unwrap_or_default());
+    let viewer = match caller.identity() {
+        Some(it) if browser::token(&head.headers).is_some() => Viewer::LoggedIn(&it.name),
+        Some(it) => Viewer::Named(&it.name),
+        None if consoles.gateway.guard().tls().is_some() => Viewer::Anonymous,
+        None => Viewer::Anybody,
+    };
     let mut answer = match path.split_once('/') {
         _ if path.is_empty() => Ok(to_first_page(head.uri.path())),
         Some(("assets", name)) => asset(name),
-        Some(("live", page)) => live(console, page, query),
-        _ => whole(console, path, query).await,
+        Some(("live", page)) => live(&*consoles.of(caller)?, page, query),
+        _ => whole(&*consoles.of(caller)?, path, query, viewer).await,
     }?;
     answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     Ok(answer)
@@ -125,11 +160,17 @@ fn asset(name: &str) -> Result<Answer, Problem> {
     Ok(respond(StatusCode::OK, kind, *text))
 }
 
-async fn whole(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
+async fn whole(
+    console: &Console,
+    page: &str,
+    query: &str,
+    viewer: Viewer<'_>,
+) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
     let (pulse, sheet) = (pulse(console)?, sheet(console, &page)?);
     let sheet = sheet.newest().await;
-    let frame = Frame { page: &page, pulse: &*pulse.newest().await, sheet: &sheet.html };
+    let (pulse, warning) = (pulse.newest().await, console.gateway.guard().warning());
+    let frame = Frame { page: &page, pulse: &pulse, sheet: &sheet.html, warning, viewer };
     Ok(respond(StatusCode::OK, HTML, frame.to_string()))
 }
 

@@ -8,6 +8,7 @@ use crate::gateway::{Gateway, events};
 use crate::http::sleep;
 use crate::telemetry::status::{Facts, Gathered};
 use askama::Template;
+use client::Transport;
 use client::admin::Topology;
 use client::survey::{self, State, View};
 use client::words::ranges;
@@ -41,6 +42,8 @@ pub struct Said {
     pub unready: Option<String>,
     /// Where its console is.
     pub http: String,
+    /// The URL scheme of its console.
+    pub scheme: &'static str,
     pub connections: u64,
     /// What its journals' segments and its queues' files take.
     pub journal_bytes: u64,
@@ -107,9 +110,9 @@ impl Taker {
         let gathered = (serving.gather)().await;
         let (at, spreads) = (Instant::now(), Spreads::of(&gathered));
         let topology = topology(&self.facts, &gathered);
-        let asked = topology.clone();
+        let (asked, transport) = (topology.clone(), self.gateway.transport());
         let (view, nodes) =
-            self.gateway.blocking(move || look(&asked)).await.unwrap_or_else(|why| {
+            self.gateway.blocking(move || look(&transport, &asked)).await.unwrap_or_else(|why| {
                 let unasked = client::Error::Connect { tried: format!("it was not asked: {why}") };
                 (View::new(&topology, &vec![Err(unasked); topology.nodes.len()]), BTreeMap::new())
             });
@@ -223,8 +226,8 @@ fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
 }
 
 /// Asks all nodes, and blocks.
-fn look(topology: &Topology) -> (View, BTreeMap<u32, Said>) {
-    let probes = survey::look(&topology.nodes);
+fn look(transport: &Transport, topology: &Topology) -> (View, BTreeMap<u32, Said>) {
+    let probes = transport.probe_all(&topology.nodes);
     let statuses = topology.nodes.iter().zip(survey::statuses(&probes));
     let said = statuses.filter_map(|(node, it)| Some((node.id, Said::of(&it?, &node.address))));
     (View::new(topology, &probes), said.collect())
@@ -281,6 +284,10 @@ impl Said {
             uptime: Duration::from_millis(number(&status["uptime_ms"])),
             unready: text("not_ready_because"),
             http: reached_at(&text("http").unwrap_or_default(), address),
+            scheme: match status["security"]["mode"].as_str() {
+                None | Some("open") => "http",
+                Some(_) => "https",
+            },
             connections: sum("cores", "/connections"),
             journal_bytes: rows(status, "journals").map(journal).sum(),
             queue_file_bytes: sum("groups", "/pages/file_bytes"),

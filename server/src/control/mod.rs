@@ -21,6 +21,7 @@ mod timings;
 mod writers;
 
 use crate::http::{self, Port, Serving, Site};
+use crate::security::Guard;
 use crate::telemetry::otlp::Tally;
 use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
@@ -61,6 +62,8 @@ const REDIRECTS_FOR: Duration = Duration::from_millis(100);
 const ANSWERS_FOR: Duration = Duration::from_secs(1);
 /// How often it looks whether the node has started, or has handed its groups over.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The interval at which the node secret, certificates and keys are checked for changes.
+const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
 const PAGE_DAMAGED: &str = "a page of messages is missing or damaged; fetching it from another replica. Check the disk. If no replica has the page, its messages are removed and logged as lost (from feature level 14 on)";
 const MESSAGES_LOST: &str = "are LOST and were removed: no replica can read their page. Check the disks, then push the messages again or take them from a backup";
@@ -122,6 +125,8 @@ pub struct Setup {
     pub resign_within: Duration,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
+    /// The maximum number of principals for which one thread keeps a gateway.
+    pub principals_max: usize,
 }
 
 /// The running control plane.
@@ -158,6 +163,7 @@ async fn attend(http: Port, given: Receiver<Setup>) -> Option<Fatal> {
     let site = Arc::clone(&http.site);
     let answering = executor::spawn(http.serve());
     let telling = executor::spawn(systemd::keep_told(Arc::clone(&site)));
+    let reloading = executor::spawn(reload(Arc::clone(&site.guard)));
     let ended = loop {
         match given.try_recv() {
             Ok(setup) => break run(setup, &site).await.err(),
@@ -166,17 +172,26 @@ async fn attend(http: Port, given: Receiver<Setup>) -> Option<Fatal> {
         }
     };
     telling.cancel().await;
+    reloading.cancel().await;
     answering.cancel().await;
+    site.guard.audit.flush();
     ended
 }
 
+async fn reload(guard: Arc<Guard>) {
+    while guard.tls().is_some() {
+        executor::sleep(RELOAD_EVERY).await;
+        guard.reload();
+    }
+}
+
 async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
-    let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers);
+    let tls = site.guard.tls().cloned();
+    let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
     let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
-    let Setup { resign_within, gateway_threads, .. } = setup;
-    let node = facts.node;
-    let cores = Cores(plane);
-    let state = Rc::new(State::new(facts, cores.clone(), nodes));
+    let Setup { resign_within, gateway_threads, principals_max, .. } = setup;
+    let (node, cores) = (facts.node, Cores(plane));
+    let state = Rc::new(State::new(facts, cores.clone(), nodes, Arc::clone(&site.guard)));
     let Manifest { writer, segment_bytes, .. } = manifest;
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let (segments, maker) = writers
@@ -188,7 +203,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
     let (jobs, snapshots) = writers.start_snapshots(Rc::clone(&state));
     let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
-    site.serving.get_or_init(|| Serving { facts, gather, gateway_threads });
+    site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
     let observer = timings::observe(&state);
 
     let mut bell = doorbell(&inbox)?;
@@ -209,17 +224,16 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 }
                 ToControl::Page { engine, job } => pagers.send(engine, job),
                 ToControl::Note { engine, note } => state.tell(engine, note, &mut leaders),
+                ToControl::Audit { event, .. } => site.guard.audit.record(&event),
                 ToControl::Nodes { nodes } => {
                     if state.learn(&nodes) {
                         roll.on_members(state.nodes.borrow().clone());
                         deliver(&manifests, nodes).await;
                     }
                 }
-                ToControl::Reach { asker, question, .. } => {
-                    state.prober.send(asker.into(), question)
-                }
+                ToControl::Reach { asker, question, .. } => state.prober.send(asker, question),
                 ToControl::RollCall { caller, call, .. } => {
-                    roll.on_call(caller.into(), &call).unwrap_or_else(|it| state.halt(&dir, it))
+                    roll.on_call(caller, &call).unwrap_or_else(|it| state.halt(&dir, it))
                 }
                 ToControl::Linked(peers) => roll.on_links(peers),
                 ToControl::Report { engine } => report(&state, engine),
@@ -227,14 +241,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
             }
         }
         tell_leaders(node, &mut leaders);
-        // Whoever sets it rings after that: either it is seen here, or the doorbell is.
-        if let Some((_, reason)) = cores.broken() {
-            state.fatal.borrow_mut().get_or_insert(reason);
-        } else if state.leave.get() != Leave::Done
-            && let Err(e) = wait_for_ring(&mut bell).await
-        {
-            state.fail(0, Fatal::Ring(format!("waiting for a wake-up event: {e}")));
-        }
+        wait_for_mail(&state, &mut bell).await;
     }
 
     cores.stop();
@@ -252,6 +259,18 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
 fn doorbell(inbox: &Inbox<ToControl>) -> Result<Async<File>, Fatal> {
     let bell = inbox.bell().try_clone_to_owned().and_then(|bell| Async::new(File::from(bell)));
     bell.map_err(|e| Fatal::Ring(format!("cannot watch the control plane's wake-up event: {e}")))
+}
+
+/// Waits for the next message, unless the node is to end.
+async fn wait_for_mail(state: &State, bell: &mut Async<File>) {
+    // Whoever sets it rings after that: either it is seen here, or the doorbell is.
+    if let Some((_, reason)) = state.cores.broken() {
+        state.fatal.borrow_mut().get_or_insert(reason);
+    } else if state.leave.get() != Leave::Done
+        && let Err(e) = wait_for_ring(bell).await
+    {
+        state.fail(0, Fatal::Ring(format!("waiting for a wake-up event: {e}")));
+    }
 }
 
 async fn wait_for_ring(bell: &mut Async<File>) -> io::Result<()> {
@@ -397,10 +416,12 @@ struct State {
     leave: Cell<Leave>,
     /// The cluster's nodes.
     nodes: RefCell<Meta>,
+    guard: Arc<Guard>,
 }
 
 impl State {
-    fn new(facts: Facts, cores: Cores, nodes: Meta) -> State {
+    fn new(facts: Facts, cores: Cores, nodes: Meta, guard: Arc<Guard>) -> State {
+        guard.set_policy(nodes.policy());
         State {
             facts: Arc::new(facts),
             cores,
@@ -408,11 +429,12 @@ impl State {
             spans: Arc::default(),
             fatal: RefCell::default(),
             queries: Queries::default(),
-            prober: Prober::default(),
+            prober: Prober::new(guard.tls().cloned()),
             long_way_told: Cell::default(),
             was_whole: Cell::default(),
             leave: Cell::new(Leave::Stays),
             nodes: RefCell::new(nodes),
+            guard,
         }
     }
 
@@ -428,7 +450,10 @@ impl State {
             Standing::Drained => format!("{}@{} (drained)", node.node, node.address),
         };
         let rows: Vec<String> = newer.nodes().map(row).collect();
-        info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
+        if newer.policy().version == nodes.policy().version || !newer.nodes().eq(nodes.nodes()) {
+            info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
+        }
+        self.guard.set_policy(newer.policy());
         *nodes = newer;
         true
     }
@@ -571,6 +596,7 @@ impl State {
             },
             fatal,
             nodes: self.nodes.borrow().clone(),
+            security: self.guard.status(),
         }
     }
 }

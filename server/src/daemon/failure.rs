@@ -62,12 +62,16 @@ impl Failure {
             Failure::Restore(RestoreError::Damaged { .. } | RestoreError::OtherVersion { .. }) => {
                 65
             }
-            Failure::Restore(RestoreError::Unreadable { .. }) => 66,
+            Failure::Restore(RestoreError::Unreadable { .. } | RestoreError::Encrypted { .. }) => {
+                66
+            }
             Failure::Restore(RestoreError::Dir(_)) => 73,
             Failure::Restore(RestoreError::Write { .. }) => 74,
             Failure::Recover(RecoverError::Io { why, .. }) if is_disk_full(why) => EXIT_DISK_FULL,
             Failure::Recover(RecoverError::Io { .. }) => 74,
-            Failure::Recover(RecoverError::With(RestoreError::Unreadable { .. })) => 66,
+            Failure::Recover(RecoverError::With(
+                RestoreError::Unreadable { .. } | RestoreError::Encrypted { .. },
+            )) => 66,
             Failure::Recover(RecoverError::With(_) | RecoverError::OtherCluster { .. }) => 65,
             Failure::Recover(_) => 73,
             Failure::Dir(_) | Failure::Join(_) | Failure::Start(_) => 73,

@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::control::{self, ControlPlane, Stop};
 use crate::http::Port;
 use crate::manifest::CODEC;
+use crate::security::Guard;
 use crate::{console, router};
 use node::bootstrap::{self, JoinError, JoinPlan};
 use node::host::environment;
@@ -43,11 +44,16 @@ pub(super) struct Node {
     pub post: Post<ToControl>,
     pub inbox: Inbox<ToControl>,
     pub stop: Stop,
+    pub security: Option<Arc<tls::Security>>,
 }
 
 /// Takes the data directory and the addresses, and waits until the node belongs to a cluster; `None`
 /// when it is told to stop before.
-pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Failure> {
+pub(super) fn join(
+    config: Config,
+    guard: Guard,
+    started: Instant,
+) -> Result<Option<Node>, Failure> {
     let take = || -> Result<_, Failure> {
         let dir = DataDir::take(&config.data_dir, CODEC)?;
         let manifest = dir.read(config.node)?;
@@ -67,12 +73,8 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
     tell_what_is_kept(&config, &manifest);
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it is contacting its peers to find its cluster");
-    let origins = config.cors_origins.clone().unwrap_or_default();
-    let settings = console::Configured::of(&config);
-    let connections = config.http_connections_max() as usize;
-    let port = Port::open(asked, connections, startup.clone(), router::handlers(origins, settings))
-        .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
-    let control = control::start(port).map_err(Failure::System)?;
+    let security = guard.tls().cloned();
+    let control = start_control(&config, asked, startup.clone(), guard)?;
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
@@ -92,6 +94,7 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
         level_max: config.level_max,
         stop: stop.flag(),
         startup: startup.clone(),
+        security: security.clone(),
     };
     let manifest = match bootstrap::join_cluster(plan) {
         Err(JoinError::Stopped) => return Ok(None),
@@ -111,7 +114,26 @@ pub(super) fn join(config: Config, started: Instant) -> Result<Option<Node>, Fai
         post,
         inbox,
         stop,
+        security,
     }))
+}
+
+/// Starts the control plane, which serves HTTP on `listener`.
+fn start_control(
+    config: &Config,
+    listener: TcpListener,
+    startup: Startup,
+    guard: Guard,
+) -> Result<ControlPlane, Failure> {
+    if let Some(warning) = guard.warning() {
+        warn!(target: LOG_TARGET, "{warning}");
+    }
+    let origins = config.cors_origins.clone().unwrap_or_default();
+    let handlers = router::handlers(origins, console::Configured::of(config));
+    let connections = config.http_connections_max() as usize;
+    let port = Port::open(listener, connections, startup, Arc::new(guard), handlers)
+        .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
+    control::start(port).map_err(Failure::System)
 }
 
 /// Says what to do when the cluster sends clients elsewhere than where this node is.

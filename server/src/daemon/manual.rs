@@ -24,7 +24,7 @@ pub fn completions(shell: Shell) -> Result<(), Unwritten> {
 
 /// Prints the effective settings as TOML, and their warnings to the standard error.
 pub fn settings(config: &Config) -> Result<(), Unwritten> {
-    for warning in &config.warnings {
+    for warning in config.warnings.iter().chain(&config.exposure()) {
         crate::telemetry::logs::last_line(&format!("tercetd: warning: {warning}"));
     }
     print(toml::to_string(&config.settings()).expect("settings are plain values").as_bytes())

@@ -14,6 +14,7 @@ mod serve;
 
 use crate::config::{Arguments, Command, Config, Io};
 use crate::restore::recover;
+use crate::security::Guard;
 use crate::telemetry::logs;
 use failure::Failure;
 use node::host::{allocator, environment};
@@ -73,6 +74,7 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
         return Ok(health::check(config.http)?);
     }
     if arguments.check_config {
+        config.load_security()?;
         return Ok(manual::settings(&config)?);
     }
     logs::start(&config);
@@ -80,17 +82,25 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     allocator::start().map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
     if let Some(Command::Restore(arguments)) = &arguments.command {
         choose_backend(&config)?;
-        return restore::restore(&config, &arguments.file);
+        return restore::restore(&config, arguments);
     }
     if let Some(Command::Recover(arguments)) = &arguments.command {
         let make = |manifest: &Manifest| plan::make_config(&config, manifest);
-        return Ok(recover::recover(&config.data_dir, arguments, make, &mut |text| {
-            // A report that nobody reads must not abort the recovery.
-            let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
-        })?);
+        let security = if arguments.others_are_gone { None } else { config.load_security()? };
+        return Ok(recover::recover(
+            &config.data_dir,
+            arguments,
+            security.as_deref(),
+            make,
+            &mut |text| {
+                // A report that nobody reads must not abort the recovery.
+                let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
+            },
+        )?);
     }
     choose_backend(&config)?;
-    match join::join(config, started)? {
+    let guard = Guard::load(&config)?;
+    match join::join(config, guard, started)? {
         Some(node) => serve::serve(node),
         None => {
             info!(target: LOG_TARGET, "stopped before the node joined a cluster");

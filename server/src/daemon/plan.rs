@@ -2,7 +2,7 @@
 
 use super::LOG_TARGET;
 use super::failure::Failure;
-use crate::config::{Config, Host, Pin, REPLICATION};
+use crate::config::{Config, Host, Pin, REPLICATION, SecurityMode};
 use crate::descriptors;
 use engine::engine::EngineConfig;
 use engine::level::Kinds;
@@ -30,19 +30,20 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
     }
 }
 
-/// The connection limits of each data thread and the number of gateway threads that the open-file limit allows.
+/// The limits that the open-file limit allows: connections of each data thread, gateway threads, and principals per gateway thread.
 pub(super) fn divide_files(
     config: &Config,
     manifest: &Manifest,
     threads: u32,
     nodes: usize,
-) -> Result<(ConnectionLimits, usize), Failure> {
+) -> Result<(ConnectionLimits, usize, usize), Failure> {
     let needs = descriptors::Needs {
         engines: manifest.engines,
         threads,
         segments_max: config.segments_max,
         peers: nodes.saturating_sub(1),
         http: config.http_connections_max(),
+        has_principals: config.security.mode != SecurityMode::Open,
     };
     let files = descriptors::files_max();
     let seats = descriptors::seats(files, needs)?;
@@ -66,7 +67,7 @@ pub(super) fn divide_files(
             "the open-file limit allows only {gateways} of {threads} gateway threads for HTTP. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
         );
     }
-    Ok((seats, gateways as usize))
+    Ok((seats, gateways as usize, descriptors::principals(files, needs) as usize))
 }
 
 pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plane::MakeConfig> {

@@ -3,18 +3,17 @@
 use super::LOG_TARGET;
 use super::data_dir::blank;
 use super::failure::Failure;
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, RestoreArguments};
 use crate::manifest::CODEC;
 use crate::restore::Backup;
 use engine::cluster::Origin;
 use engine::ids::ClusterId;
 use node::storage::data_dir::{DataDir, DirError, Manifest};
-use std::path::Path;
 use tracing::warn;
 
 /// Makes a data directory from a backup.
-pub(super) fn restore(config: &Config, file: &Path) -> Result<(), Failure> {
-    let backup = Backup::open(file)?;
+pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(), Failure> {
+    let backup = Backup::open(&arguments.file, &arguments.identity)?;
     let kept = backup.head().cache_bytes_max;
     if let Some(asked) = config.cache_bytes_max.filter(|asked| *asked != kept) {
         let path = config.data_dir.clone();

@@ -18,7 +18,7 @@ use node::storage::snapshots;
 use node::storage::wal::segments;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::{error, info, warn};
@@ -47,7 +47,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let make_config = make_config(&node.config, &node.manifest);
     let nodes = make_config(0).known_nodes();
     let Manifest { writer, segment_bytes, .. } = node.manifest;
-    let (seats, gateway_threads) =
+    let (seats, gateway_threads, principals_max) =
         divide_files(&node.config, &node.manifest, threads, nodes.nodes().count())?;
     let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
     let plan = Plan {
@@ -64,15 +64,10 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         seats,
         load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
         repair: Some(Arc::clone(&repair)),
+        security: node.security,
     };
     let plane = Arc::new(data_plane::start(plan).map_err(Failure::Start)?);
-    for (engine, engine_dir) in (0..).zip(&engine_dirs) {
-        let named = named.lock().expect("nobody panics while holding it");
-        let of_engine = named.iter().filter(|(e, _, _)| *e == engine);
-        let of_engine = of_engine.map(|(_, group, index)| (*group, *index)).collect();
-        snapshots::keep_only(engine_dir, &of_engine)
-            .map_err(|e| snapshots_failed(engine_dir, &e))?;
-    }
+    remove_unnamed_snapshots(&engine_dirs, &named)?;
     let manifest = repair.manifest();
     facts.renewed = manifest.renewed.clone();
     facts.startup = node.started.elapsed();
@@ -88,6 +83,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         peers: node.config.peers.addresses(),
         stop: node.stop,
         gateway_threads,
+        principals_max,
         // One for the hand-over, and one for an election if that fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
@@ -109,6 +105,18 @@ fn load_snapshot(data_dir: &Path, named: Named) -> Box<data_plane::LoadSnapshot>
         named.lock().expect("nobody panics while holding it").insert((engine, group, index));
         snapshots::load(&segments::engine_dir(&data_dir, engine), group, index, each)
     })
+}
+
+/// Removes the snapshots that no engine asked for when it was opened.
+fn remove_unnamed_snapshots(engine_dirs: &[PathBuf], named: &Named) -> Result<(), Failure> {
+    for (engine, engine_dir) in (0..).zip(engine_dirs) {
+        let named = named.lock().expect("nobody panics while holding it");
+        let of_engine = named.iter().filter(|(e, _, _)| *e == engine);
+        let of_engine = of_engine.map(|(_, group, index)| (*group, *index)).collect();
+        snapshots::keep_only(engine_dir, &of_engine)
+            .map_err(|e| snapshots_failed(engine_dir, &e))?;
+    }
+    Ok(())
 }
 
 fn snapshots_failed(engine_dir: &Path, e: &io::Error) -> Failure {

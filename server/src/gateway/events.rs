@@ -2,6 +2,7 @@
 //!
 //! All streams of a node share one limit. A stream sends a comment when it is idle, and ends when the node stops.
 
+use super::shares::STREAMS_MAX;
 use super::{Gateway, Problem};
 use crate::http::{Answer, Body, respond, sleep};
 use futures_lite::future::or;
@@ -13,8 +14,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use wire::Code;
 
-/// Streams of one node. Those that watch lines have a call open in each shard.
-pub const STREAMS_MAX: usize = 2_048;
 /// How long a stream is silent at most: a proxy would end it, and a reader that is gone is noticed.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The media type of a stream.
@@ -32,9 +31,10 @@ pub fn stream(
     events: impl stream::Stream<Item = Bytes> + 'static,
     within: Option<Duration>,
 ) -> Result<Answer, Problem> {
-    let Some(seat) = gateway.shared.streams.try_acquire_arc() else {
-        let why =
-            format!("this node is at its limit of {STREAMS_MAX} event streams. Use another node");
+    let Some(seat) = gateway.share.stream() else {
+        let why = format!(
+            "this node is at its limit of {STREAMS_MAX} event streams, or the caller at its share of them. Use another node"
+        );
         return Err(Problem::of(Code::Busy, why));
     };
     let until = within.and_then(|span| Instant::now().checked_add(span));

@@ -4,67 +4,66 @@
 //! of its own, and does the client's I/O itself (`driver`). The console has one more, on the control thread. To the data plane,
 //! each is just one more client.
 //!
+//! Each principal has separate gateways (`tenants`). Their clients connect with the node's certificate and name the principal, so
+//! the engines enforce the caller's rights and quotas.
+//!
 //! # Invariants
 //!
 //! - Nothing here blocks its thread.
 //! - The gateway keeps no state that a caller needs later. Sessions, tokens and receipts are valid at every node.
+//! - A gateway has no rights of its own, and shares no cached data with another principal's.
 
 mod driver;
 pub mod events;
 mod owners;
 pub mod problem;
+mod shares;
+mod tenants;
+#[cfg(test)]
+mod tests;
 
 pub use problem::Problem;
+pub use tenants::Tenants;
 
 use crate::http::{self, Serving, Site};
-use async_lock::{OnceCell, Semaphore};
+use crate::security::Guard;
+use async_lock::OnceCell;
 use client::gateway::Delegate;
 use client::topic::Topic;
-use client::{Client, NearCache};
+use client::{Client, NearCache, Transport};
 use owners::Legacy;
+use shares::{Share, Shares};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::mem::ManuallyDrop;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use wire::Code;
+use wire::auth::PrincipalId;
 use wire::limits::SESSION_TTL_MS_MAX;
 
-/// Threads that make blocking calls at a time.
-const BLOCKING_MAX: usize = 8;
-/// What the node's copies of lines may take, in bytes.
+/// The memory of the node's near cache for anonymous callers, in bytes.
 const NEAR_BYTES_MAX: usize = 16 << 20;
-/// Sessions that all gateways of a cluster open in a second. A shard remembers 500,000, each for 20 minutes past its end.
-pub const SESSIONS_PER_SECOND: f64 = 200.0;
-/// Those that one node opens at once, after a quiet time.
-pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
+/// The memory of the near cache of each principal's gateway, in bytes.
+const OWN_NEAR_BYTES_MAX: usize = 1 << 20;
 
 /// The resources that all gateways of a node share, because their limits are the node's.
+#[derive(Default)]
 pub struct Shared {
-    /// Each open event stream holds a permit.
-    streams: Arc<Semaphore>,
-    /// Each blocking call holds a permit.
-    threads: Arc<Semaphore>,
-    /// It uses the client of the gateway that needed it first.
+    shares: Shares,
+    /// For anonymous callers only. It uses the client of the gateway that needed it first.
     near: OnceCell<NearCache>,
     legacy: OnceCell<Legacy>,
-    /// The number of sessions that the node may open, and the time at which that was computed.
-    sessions: Mutex<(f64, Instant)>,
 }
 
-impl Default for Shared {
-    fn default() -> Shared {
-        let [streams, threads] =
-            [events::STREAMS_MAX, BLOCKING_MAX].map(Semaphore::new).map(Arc::new);
-        let sessions = Mutex::new((SESSIONS_AT_ONCE, Instant::now()));
-        Shared { streams, threads, near: OnceCell::new(), legacy: OnceCell::new(), sessions }
-    }
-}
-
-/// One thread's gateway.
+/// One thread's gateway for one principal.
 pub struct Gateway {
     site: Arc<Site>,
     shared: Arc<Shared>,
+    principal: PrincipalId,
+    share: Share,
+    /// The near cache, unless the principal is anonymous.
+    near: OnceCell<NearCache>,
     link: OnceCell<Link>,
     topics: RefCell<HashMap<Vec<u8>, Topic>>,
     /// Whether the cluster is known to be at feature level 15 or above.
@@ -72,17 +71,20 @@ pub struct Gateway {
 }
 
 struct Link {
-    /// It is never closed, because that would wait for engines that have stopped. Its sessions own nothing, and expire.
+    /// A stopping node does not close it, because that would wait for engines that have stopped. Its sessions own nothing, and expire.
     client: ManuallyDrop<Client>,
     delegate: Delegate,
 }
 
 impl Gateway {
     /// A gateway that connects to its cluster on the first request.
-    pub fn new(site: Arc<Site>, shared: Arc<Shared>) -> Gateway {
+    fn new(site: Arc<Site>, shared: Arc<Shared>, principal: PrincipalId) -> Gateway {
         Gateway {
             site,
+            share: shared.shares.of(principal),
             shared,
+            principal,
+            near: OnceCell::new(),
             link: OnceCell::new(),
             is_upgraded: Cell::new(false),
             topics: RefCell::default(),
@@ -95,15 +97,33 @@ impl Gateway {
         self.site.serving.get().ok_or_else(starts)
     }
 
+    /// The node's access control.
+    pub fn guard(&self) -> &Guard {
+        &self.site.guard
+    }
+
+    /// The principal for which this gateway acts.
+    pub fn principal(&self) -> PrincipalId {
+        self.principal
+    }
+
+    /// The means to call any node with the principal's rights.
+    pub fn transport(&self) -> Transport {
+        self.transport_for(self.principal)
+    }
+
     /// This gateway's client. The first request makes it.
     pub async fn client(&self) -> Result<Client, Problem> {
         Ok(Client::clone(&self.link().await?.client))
     }
 
-    /// The node's copies of lines.
+    /// The near cache. Anonymous callers share the node's.
     pub async fn near_cache(&self) -> Result<&NearCache, Problem> {
-        let make = async || Ok(self.client().await?.near_cache(NEAR_BYTES_MAX)?);
-        self.shared.near.get_or_try_init(make).await
+        let (near, bytes_max) = match self.principal {
+            PrincipalId::ANONYMOUS => (&self.shared.near, NEAR_BYTES_MAX),
+            _ => (&self.near, OWN_NEAR_BYTES_MAX),
+        };
+        near.get_or_try_init(async || Ok(self.client().await?.near_cache(bytes_max)?)).await
     }
 
     /// Its policy has changed.
@@ -120,15 +140,10 @@ impl Gateway {
     /// Counts a session that is about to be opened, unless too many were lately.
     pub async fn admit_session(&self) -> Result<(), Problem> {
         let nodes = self.client().await?.topology().0.len().max(1);
-        let mut sessions = self.shared.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-        let (left, at) = *sessions;
-        let earned = at.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
-        let left = SESSIONS_AT_ONCE.min(left + earned);
-        if left < 1.0 {
+        if !self.share.session(nodes) {
             let why = "too many sessions were opened recently. Reuse a session, or use none: from feature level 15 on, locks without a session and keyed writes open none";
             return Err(Problem::of(Code::Busy, why));
         }
-        *sessions = (left - 1.0, Instant::now());
         Ok(())
     }
 
@@ -137,7 +152,7 @@ impl Gateway {
         &self,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        let turn = self.shared.threads.acquire_arc().await;
+        let turn = self.share.thread().await;
         let (tell, told) = async_channel::bounded(1);
         let thread = std::thread::Builder::new().name("tercet-call".into()).spawn(move || {
             let _turn = turn;
@@ -165,18 +180,41 @@ impl Gateway {
         if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
     }
 
-    fn client_config(&self) -> Result<client::Config, Problem> {
+    fn transport_for(&self, principal: PrincipalId) -> Transport {
+        match self.site.guard.tls().filter(|_| principal != PrincipalId::ANONYMOUS) {
+            Some(tls) => Transport::tls(tls.peer_connector(), format!("principal:{}", principal.0)),
+            None => Transport::plain(),
+        }
+    }
+
+    fn client_config(&self, principal: PrincipalId) -> Result<client::Config, Problem> {
         let facts = &self.serving()?.facts;
         Ok(client::Config::new([&facts.listen, &facts.advertise])
+            .transport(self.transport_for(principal))
             .name(format!("http of node {}", facts.node))
             .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into())))
     }
 
     async fn link(&self) -> Result<&Link, Problem> {
         let connect = async || {
-            let client = driver::connect(self.client_config()?).await?;
+            let client = driver::connect(self.client_config(self.principal)?).await?;
             Ok(Link { delegate: client.delegate(), client: ManuallyDrop::new(client) })
         };
         self.link.get_or_try_init(connect).await
+    }
+}
+
+impl Drop for Gateway {
+    /// Closes a principal's client in the background. Dropping it here would block the thread that does its I/O.
+    fn drop(&mut self) {
+        if self.principal != PrincipalId::ANONYMOUS
+            && let Some(Link { client, delegate }) = self.link.take()
+        {
+            let handles = (delegate, self.near.take(), self.topics.take());
+            http::spawn(async move {
+                ManuallyDrop::into_inner(client).close_async().await;
+                drop(handles);
+            });
+        }
     }
 }

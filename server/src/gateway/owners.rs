@@ -11,6 +11,8 @@ use client::proxy::ProxiedSession;
 use client::topic::Topic;
 use engine::level::Level;
 use std::mem::ManuallyDrop;
+use wire::Code;
+use wire::auth::PrincipalId;
 
 /// The number of topic handles that a gateway keeps. Each caches its topic's policy.
 const TOPICS_MAX: usize = 1024;
@@ -68,8 +70,14 @@ impl Gateway {
     }
 
     async fn legacy(&self) -> Result<&Legacy, Problem> {
+        // Below feature level 16 only the built-in principals exist. Both may use all data, so they can share this client.
+        if self.principal > PrincipalId::ADMIN {
+            return Err(Problem::of(Code::LevelTooLow, Code::LevelTooLow.advice()));
+        }
+        let principal =
+            if self.guard().is_required() { PrincipalId::ADMIN } else { PrincipalId::ANONYMOUS };
         let connect = async || {
-            let client = self.client_config()?.start().await?;
+            let client = self.client_config(principal)?.start().await?;
             let proxy = client.gateway(self.serving()?.facts.node.0);
             Ok(Legacy { proxy, client: ManuallyDrop::new(client) })
         };

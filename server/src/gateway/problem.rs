@@ -3,6 +3,7 @@
 
 use super::Gateway;
 use crate::http::{Answer, problem};
+use crate::security::Refusal;
 use client::Detail;
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -125,6 +126,12 @@ impl Problem {
     }
 }
 
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Problem {
+        Problem::of(refusal.code, refusal.detail)
+    }
+}
+
 impl From<client::Error> for Problem {
     fn from(error: client::Error) -> Problem {
         let problem = match &error {
@@ -158,6 +165,8 @@ pub fn status_of(code: Code) -> StatusCode {
     use Code::*;
     match code {
         BadFrame => StatusCode::BAD_REQUEST,
+        CredentialMissing | CredentialExpired | CredentialRevoked => StatusCode::UNAUTHORIZED,
+        NotAllowed => StatusCode::FORBIDDEN,
         SessionUnknown | OwnerUnknown | MessageUnknown | KeyUnknown | NodeUnknown
         | TopicUnknown | ScheduleUnknown | QueueEmpty => StatusCode::NOT_FOUND,
         LockHeld | LockTimeout | NotHolder | StaleFence | Deadlock | HeldShared | HeldAgain

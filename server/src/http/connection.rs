@@ -1,8 +1,11 @@
 //! One HTTP connection, from accept to close.
 
+use super::revocation::while_valid;
 use super::slots::{HEAD_WITHIN, Ousted, Slot};
 use super::socket::Socket;
-use super::{Answer, Body, CLOGGED, Front, Site, WATCHED, problem, sleep};
+use super::stream::{Handshakes, Stream};
+use super::{Answer, Body, CLOGGED, Front, Site, monitoring, problem, refused, sleep};
+use crate::security::{Access, Caller, Visitor};
 use futures_lite::future::or;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{CONNECTION, HeaderValue};
@@ -24,15 +27,37 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 const SMALL_BYTES_MAX: usize = 32 << 10;
 /// How long what still comes is read and thrown away before a close. Unread bytes would reset the connection, and the last answer with it.
 const LINGER: Duration = Duration::from_secs(1);
+const USE_TLS: &str =
+    "this node requires TLS. Use https://, with the cluster's CA file (ca.pem) and a token";
 
 /// Serves a connection until it ends, or is ousted.
-pub async fn converse(stream: TcpStream, slot: &Arc<Slot>, site: &Site, front: &Front) {
+pub async fn converse(
+    tcp: TcpStream,
+    slot: &Arc<Slot>,
+    site: &Site,
+    front: &Front,
+    handshakes: &Handshakes,
+) {
     // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
-    let _ = stream.set_nodelay(true);
+    let _ = tcp.set_nodelay(true);
+    let guard = &*site.guard;
+    let address = guard.tls().and_then(|_| tcp.peer_addr().ok());
+    let too_late = async {
+        if slot.ousted().await == Ousted::Slow {
+            guard.on_handshake_failed(
+                address,
+                &format!("it was not complete within {HEAD_WITHIN:?}"),
+            );
+        }
+        None
+    };
+    let opened = async { Stream::open(tcp, slot, guard, handshakes).await.ok() };
+    let Some(stream) = or(too_late, opened).await else { return };
+    let visitor = &Visitor::new(guard, address, stream.remote());
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
         Box::pin(async move {
-            let answer = answer(slot, site, front, request).await;
+            let answer = answer(slot, site, front, visitor, request).await;
             slot.weigh(answer.body().bytes().map_or(0, Bytes::len));
             Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
@@ -62,13 +87,35 @@ pub async fn converse(stream: TcpStream, slot: &Arc<Slot>, site: &Site, front: &
         (Ok(_), None) => None,
     };
     slot.rest();
+    visitor.uncount();
     let closed = async { drop(close(socket.stream, last).await) };
     or(or(closed, sleep(LINGER)), async { _ = slot.ousted().await }).await;
 }
 
-async fn answer(slot: &Slot, site: &Site, front: &Front, request: Request<Incoming>) -> Answer {
-    if WATCHED.contains(&request.uri().path()) {
-        return site.forward(request.into_parts().0).await;
+async fn answer(
+    slot: &Slot,
+    site: &Site,
+    front: &Front,
+    visitor: &Visitor<'_>,
+    request: Request<Incoming>,
+) -> Answer {
+    let watched = monitoring::access(request.uri().path());
+    if watched == Some(Access::Public) {
+        return site.forward(request.into_parts().0, Caller::ANONYMOUS).await;
+    }
+    if visitor.lacks_tls() {
+        site.guard.on_plain_text();
+        return closing(problem(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS, []));
+    }
+    let caller = match visitor.identify(request.method(), request.headers()) {
+        Ok(caller) => caller,
+        Err(refusal) => return closing(refused(&refusal)),
+    };
+    if let Some(access) = watched {
+        return match site.guard.permit(&caller, access, (request.method(), request.uri().path())) {
+            Ok(()) => site.forward(request.into_parts().0, caller).await,
+            Err(refusal) => refused(&refusal),
+        };
     }
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
     // The slot is occupied first: a stopping node then either waits for this request, or has refused it.
@@ -83,7 +130,12 @@ async fn answer(slot: &Slot, site: &Site, front: &Front, request: Request<Incomi
         );
     }
     let is_safe = request.method().is_safe();
-    let answer = front(request).await;
+    let answer = match caller.identity().cloned() {
+        None => front(request, caller).await,
+        Some(identity) => {
+            Box::pin(while_valid(&site.guard, &identity, front(request, caller))).await
+        }
+    };
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
     match () {
         () if is_large && is_safe && site.is_clogged() => busy(CLOGGED),
@@ -99,7 +151,7 @@ fn closing(mut answer: Answer) -> Answer {
 }
 
 /// Says a last word that hyper does not, and waits for the other side to close.
-async fn close(mut stream: TcpStream, last: Option<Answer>) -> io::Result<()> {
+async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
     if let Some(answer) = last.map(closing) {
         let body = answer.body().bytes().expect("a problem is whole");
         let mut head =

@@ -4,6 +4,7 @@
 
 use super::response::{Answer, Body, problem};
 use super::{Later, spawn};
+use crate::security::Caller;
 use async_channel::{Receiver, Sender};
 use futures_lite::future::or;
 use http_body_util::BodyExt;
@@ -21,6 +22,7 @@ pub struct Requests(Receiver<Forwarded>);
 
 struct Forwarded {
     head: Parts,
+    caller: Caller,
     reply: Sender<Response<SentBody>>,
 }
 
@@ -38,10 +40,10 @@ pub fn channel() -> (Forwarder, Requests) {
 
 impl Forwarder {
     /// Returns the control thread's response.
-    pub async fn forward(&self, head: Parts) -> Answer {
+    pub async fn forward(&self, head: Parts, caller: Caller) -> Answer {
         let (reply, replied) = async_channel::bounded(1);
         // If the control thread has ended, `reply` is dropped here.
-        drop(self.0.try_send(Forwarded { head, reply }));
+        drop(self.0.try_send(Forwarded { head, caller, reply }));
         let Ok(response) = replied.recv().await else {
             let why = Code::Stopping.advice();
             return problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []);
@@ -55,9 +57,9 @@ impl Forwarder {
 
 impl Requests {
     /// Answers each request in a task of its own.
-    pub async fn serve(self, answer: impl Fn(Parts) -> Later<Answer>) {
-        while let Ok(Forwarded { head, reply }) = self.0.recv().await {
-            let answer = answer(head);
+    pub async fn serve(self, answer: impl Fn(Parts, Caller) -> Later<Answer>) {
+        while let Ok(Forwarded { head, caller, reply }) = self.0.recv().await {
+            let answer = answer(head, caller);
             spawn(async move {
                 let respond = async { drop(reply.try_send(answer.await.map(sendable))) };
                 or(reply.closed(), respond).await;

@@ -14,7 +14,8 @@
 //! Errors are RFC 9457 problem documents. During startup every path but `/livez` responds with 503 and names what the node is
 //! waiting for.
 //!
-//! There is no TLS and no authentication, so the default address is loopback. HTTP/2 is not supported.
+//! Unless the node is open, the port also speaks TLS (`stream`), and each request is authenticated before it is dispatched. The
+//! two probes never need TLS or a credential. HTTP/2 is not supported.
 //!
 //! # Invariants
 //!
@@ -24,23 +25,26 @@
 
 mod response;
 mod slots;
+mod stream;
 mod socket;
 mod forward;
 mod site;
 mod monitoring;
+mod revocation;
 mod connection;
 mod threads;
 
-pub use response::{Answer, Body, nothing, problem, respond};
+pub use monitoring::WATCHED;
+pub use response::{Answer, Body, nothing, problem, refused, respond};
 pub use site::{Gather, Serving, Site};
 pub use threads::{is_gateway_thread, sleep, spawn};
 
+use crate::security::{Caller, Guard};
 use forward::Requests;
 use futures_lite::future::or;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
-use monitoring::WATCHED;
 use node::io::executor::Async;
 use node::startup::Startup;
 use slots::Slots;
@@ -61,10 +65,10 @@ const ACCEPT_REST: Duration = Duration::from_millis(100);
 
 /// What is awaited on this thread.
 pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
-/// Answers all other paths, on a gateway thread. Its future is dropped when the caller goes away.
-pub type Front = Box<dyn Fn(Request<Incoming>) -> Later<Answer>>;
+/// Answers all other paths, on a gateway thread, and applies their access rules. Its future is dropped when the caller goes away.
+pub type Front = Box<dyn Fn(Request<Incoming>, Caller) -> Later<Answer>>;
 /// Answers the requests that a front passes to [`Site::forward`], on the control thread.
-pub type Pages = Box<dyn Fn(Parts) -> Later<Answer>>;
+pub type Pages = Box<dyn Fn(Parts, Caller) -> Later<Answer>>;
 type MakeFront = Arc<dyn Fn(Arc<Site>) -> Front + Send + Sync>;
 
 /// The constructors of the request handlers. Each is called on the thread that runs its handler.
@@ -91,12 +95,13 @@ impl Port {
         listener: TcpListener,
         connections: usize,
         startup: Startup,
+        guard: Arc<Guard>,
         Handlers { front, pages }: Handlers,
     ) -> io::Result<Port> {
         // A crowd that connects at once is not to wait for its SYNs to be repeated. If this fails, it does.
         let _ = rustix::net::listen(&listener, i32::try_from(connections).unwrap_or(-1));
         let (forwarder, forwarded) = forward::channel();
-        let site = Arc::new(Site::new(startup, connections, forwarder));
+        let site = Arc::new(Site::new(startup, guard, connections, forwarder));
         let threads = Threads::start(Arc::clone(&site), front)?;
         Ok(Port { site, listener: Async::new(listener)?, threads, forwarded, pages })
     }
@@ -105,9 +110,9 @@ impl Port {
     pub async fn serve(self) {
         let Port { site, listener, threads, forwarded, pages } = self;
         let (slots, pages) = (Slots::new(Arc::clone(&site.usage)), pages(Arc::clone(&site)));
-        let answer = forwarded.serve(|head| {
-            if !WATCHED.contains(&head.uri.path()) {
-                return pages(head);
+        let answer = forwarded.serve(|head, caller| {
+            if monitoring::access(head.uri.path()).is_none() {
+                return pages(head, caller);
             }
             let site = Arc::clone(&site);
             Box::pin(async move { monitoring::answer(&site, &head).await })
@@ -142,4 +147,6 @@ async fn accept(listener: &Async<TcpListener>, slots: &Slots, mut threads: Threa
 }
 
 #[cfg(test)]
-mod tests;
+pub mod tests;
+#[cfg(test)]
+mod tests_tls;

@@ -2,6 +2,7 @@
 
 use super::response::{Answer, nothing, problem, respond};
 use super::site::Site;
+use crate::security::Access;
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::status::Report;
 use hyper::header::{ACCEPT, ALLOW, HeaderValue};
@@ -9,9 +10,19 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use wire::Code;
 
-/// The monitoring paths.
-pub const WATCHED: [&str; 4] = ["/status", "/metrics", "/livez", "/readyz"];
+/// The monitoring paths, and their access rules.
+pub const WATCHED: [(&str, Access); 4] = [
+    ("/status", Access::ClusterRead),
+    ("/metrics", Access::ClusterRead),
+    ("/livez", Access::Public),
+    ("/readyz", Access::Public),
+];
 const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The access rule of a path, if it is one of [`WATCHED`].
+pub fn access(path: &str) -> Option<Access> {
+    WATCHED.iter().find(|(watched, _)| *watched == path).map(|(_, access)| *access)
+}
 
 /// Answers one of [`WATCHED`].
 pub async fn answer(site: &Site, head: &Parts) -> Answer {

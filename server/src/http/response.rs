@@ -1,9 +1,10 @@
 //! HTTP responses: their bodies, and problem documents.
 
-use futures_lite::{Stream, StreamExt};
+use crate::security::Refusal;
+use futures_lite::{Stream, StreamExt, stream};
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::header::{
-    CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS,
+    CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
@@ -37,6 +38,22 @@ impl Body {
     /// The same. An error breaks the connection off, so that nobody takes a part for the whole.
     pub fn fallible(pieces: impl Stream<Item = io::Result<Bytes>> + 'static) -> Body {
         Body(Pieces::Stream(Box::pin(pieces)))
+    }
+
+    /// Ends a stream early, with the last piece or the error that `end` returns.
+    pub(super) fn until(self, end: impl Future<Output = io::Result<Bytes>> + 'static) -> Body {
+        let Pieces::Stream(mut pieces) = self.0 else { return self };
+        let mut end = Some(Box::pin(end));
+        Body::fallible(stream::poll_fn(move |context| {
+            match end.as_mut().map(|end| end.as_mut().poll(context)) {
+                None => Poll::Ready(None),
+                Some(Poll::Pending) => pieces.as_mut().poll_next(context),
+                Some(Poll::Ready(last)) => {
+                    end = None;
+                    Poll::Ready(Some(last))
+                }
+            }
+        }))
     }
 
     /// Its bytes, if they are all there.
@@ -109,5 +126,24 @@ pub fn problem(
     if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
         answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
+    if status == StatusCode::UNAUTHORIZED {
+        // RFC 6750: a request without a credential gets no error attribute.
+        let challenge = match code {
+            Code::CredentialMissing => r#"Bearer realm="tercet""#,
+            _ => r#"Bearer realm="tercet", error="invalid_token""#,
+        };
+        answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    }
     answer
+}
+
+/// The problem document for a caller who is refused.
+pub fn refused(Refusal { code, detail }: &Refusal) -> Answer {
+    let status = match code {
+        Code::NotAllowed => StatusCode::FORBIDDEN,
+        Code::Busy => StatusCode::TOO_MANY_REQUESTS,
+        Code::NotReady => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::UNAUTHORIZED,
+    };
+    problem(status, *code, detail, [])
 }

@@ -4,6 +4,7 @@ use super::Later;
 use super::forward::Forwarder;
 use super::response::Answer;
 use super::slots::Usage;
+use crate::security::{Caller, Guard};
 use crate::telemetry::status::{Facts, Gathered};
 use async_channel::{Receiver, Sender};
 use hyper::http::request::Parts;
@@ -18,6 +19,8 @@ pub type Gather = Box<dyn Fn() -> Later<Gathered> + Send + Sync>;
 pub struct Site {
     /// What the node waits for.
     pub startup: Startup,
+    /// Its access control.
+    pub guard: Arc<Guard>,
     /// Set once it has started.
     pub serving: OnceLock<Serving>,
     pub(super) usage: Arc<Usage>,
@@ -34,12 +37,19 @@ pub struct Serving {
     pub gather: Gather,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
+    /// The maximum number of principals for which one thread keeps a gateway.
+    pub principals_max: usize,
 }
 
 impl Site {
-    pub(super) fn new(startup: Startup, connections: usize, control: Forwarder) -> Site {
+    pub(super) fn new(
+        startup: Startup,
+        guard: Arc<Guard>,
+        connections: usize,
+        control: Forwarder,
+    ) -> Site {
         let (serving, usage) = (OnceLock::new(), Arc::new(Usage::new(connections)));
-        Site { startup, serving, usage, control, stop: async_channel::bounded(1) }
+        Site { startup, guard, serving, usage, control, stop: async_channel::bounded(1) }
     }
 
     /// The node stops: each connection ends after its answer.
@@ -67,8 +77,8 @@ impl Site {
         self.usage.busy() > 0
     }
 
-    /// Has the control thread answer a request.
-    pub async fn forward(&self, head: Parts) -> Answer {
-        self.control.forward(head).await
+    /// Has the control thread answer a request whose access rule was applied.
+    pub async fn forward(&self, head: Parts, caller: Caller) -> Answer {
+        self.control.forward(head, caller).await
     }
 }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 /// How long a connection may ask nothing. Proxies end theirs after a minute.
 pub const IDLE_MAX: Duration = Duration::from_secs(75);
-/// How long a request's head may take from its first byte on.
+/// How long a TLS handshake, or a request's head, may take from its first byte on.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
 /// How long a caller may take no byte of its answer.
 pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
@@ -176,6 +176,13 @@ impl Slot {
         if state.exchange == Exchange::None {
             state.exchange = Exchange::Head(Instant::now());
         }
+    }
+
+    /// The TLS handshake is complete. The first request's head has its own time limit.
+    pub fn on_handshake(&self) {
+        let mut state = self.state();
+        state.exchange = Exchange::None;
+        state.rest(&self.usage);
     }
 
     /// A head is whole.

@@ -1,13 +1,13 @@
 //! Adapts a socket to hyper's I/O traits, and reports its traffic to the connection's slot.
 
 use super::slots::Slot;
+use super::stream::Stream;
 use hyper::StatusCode;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use std::io::Result;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
 /// How much is read at a time, in bytes.
 const READ_BYTES: usize = 4096;
@@ -16,7 +16,7 @@ const STATUS_AT: std::ops::Range<usize> = 9..12;
 
 /// A socket that hyper can read and write.
 pub struct Socket<'a> {
-    pub stream: TcpStream,
+    pub stream: Stream,
     /// hyper answers a head that it can't read by itself, and without a body. That answer is not sent: this is its status.
     pub withheld: Option<StatusCode>,
     slot: &'a Slot,
@@ -26,7 +26,7 @@ pub struct Socket<'a> {
 
 impl Socket<'_> {
     /// Takes a stream over.
-    pub fn new(stream: TcpStream, slot: &Slot) -> Socket<'_> {
+    pub fn new(stream: Stream, slot: &Slot) -> Socket<'_> {
         Socket { stream, withheld: None, slot, buffer: Box::new([0; READ_BYTES]) }
     }
 }
@@ -62,7 +62,12 @@ impl Write for Socket<'_> {
         wrote
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        if self.stream.has_unsent() {
+            let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+            self.slot.on_write(&flushed);
+            ready!(flushed)?;
+        }
         self.slot.on_flushed();
         Poll::Ready(Ok(()))
     }

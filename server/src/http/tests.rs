@@ -2,6 +2,7 @@ use super::slots::HEAD_WITHIN;
 use super::*;
 use crate::config::{Config, Settings};
 use crate::descriptors::{CONNECTIONS_MIN, SLOTS_RESERVED};
+use crate::security::testing;
 use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::machine::meta::{self, Meta};
@@ -99,6 +100,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         }],
         reads: ReadMode::Lease,
         latencies: vec![],
+        access: Default::default(),
     };
     let counters = Counters::default();
     counters.sync_us.record(100);
@@ -110,6 +112,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         phase: Phase::Running,
         fatal: None,
         lacking: 0,
+        security: Default::default(),
         nodes: Meta::founded(ClusterId([0xab; 16]), 1, [1, 2].map(node).into_iter()),
     }
 }
@@ -133,7 +136,7 @@ const SLOTS: usize = CONNECTIONS_MIN as usize;
 const THREADS: usize = 3;
 
 /// Answers with a stream that says one thing and never ends.
-fn front(_: Request<Incoming>) -> Later<Answer> {
+fn front(_: Request<Incoming>, _: Caller) -> Later<Answer> {
     use futures_lite::{StreamExt, stream};
     let pieces = stream::once("begun".into()).chain(stream::pending());
     Box::pin(async { Answer::new(Body::stream(pieces)) })
@@ -150,22 +153,38 @@ fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
 
 /// A site on an executor of its own, as long as the test runs.
 fn site(leader: Option<u32>) -> SocketAddr {
-    let pages = |_| -> Pages { Box::new(|_| unreachable!("this front forwards nothing")) };
+    let pages = |_| -> Pages { Box::new(|_, _| unreachable!("this front forwards nothing")) };
     site_of(leader, Handlers { front: Arc::new(|_| Box::new(front)), pages: Box::new(pages) })
 }
 
 fn site_of(leader: Option<u32>, handlers: Handlers) -> SocketAddr {
+    start(leader, testing::open(), handlers).0
+}
+
+/// The state of a node that has started, for tests that make no request.
+pub fn serving_site(guard: Arc<Guard>) -> Arc<Site> {
+    let pages = |_| -> Pages { Box::new(|_, _| unreachable!("this front forwards nothing")) };
+    start(None, guard, Handlers { front: Arc::new(|_| Box::new(front)), pages: Box::new(pages) }).1
+}
+
+pub(super) fn start(
+    leader: Option<u32>,
+    guard: Arc<Guard>,
+    handlers: Handlers,
+) -> (SocketAddr, Arc<Site>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let port = Port::open(listener, SLOTS, Startup::default(), handlers).unwrap();
+    let port = Port::open(listener, SLOTS, Startup::default(), guard, handlers).unwrap();
     let gather: Gather = Box::new(move || Box::pin(async move { gathered(leader) }));
     port.site.serving.get_or_init(|| Serving {
         facts: facts().into(),
         gather,
         gateway_threads: THREADS,
+        principals_max: 2,
     });
+    let site = Arc::clone(&port.site);
     executor::start("control", move || port.serve()).unwrap();
-    address
+    (address, site)
 }
 
 /// Sends bytes and reads until the other side closes.
@@ -179,7 +198,7 @@ fn exchange(to: SocketAddr, bytes: &[u8]) -> String {
     String::from_utf8(heard).unwrap()
 }
 
-fn get(to: SocketAddr, path: &str) -> String {
+pub(super) fn get(to: SocketAddr, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
     exchange(to, request.as_bytes())
 }
@@ -319,7 +338,7 @@ fn a_front_that_has_all_its_slots_refuses_more_and_probes_are_answered() {
     assert!(streams.iter().all(|(_, line)| line == "HTTP/1.1 200"));
     let refused: Vec<_> = (0..SLOTS).map(|_| held(to, "/events")).collect();
     assert!(refused.iter().all(|(_, line)| line == "HTTP/1.1 429"));
-    assert!(WATCHED.iter().all(|path| get(to, path).starts_with("HTTP/1.1 200")));
+    assert!(WATCHED.iter().all(|(path, _)| get(to, path).starts_with("HTTP/1.1 200")));
     drop(streams);
     let until = Instant::now() + HEAD_WITHIN;
     while held(to, "/events").1 != "HTTP/1.1 200" {
@@ -332,12 +351,12 @@ fn connections_are_spread_evenly_over_the_gateway_threads() {
     let (seen, threads) = std::sync::mpsc::channel();
     let recording = move |_| -> Front {
         let seen = seen.clone();
-        Box::new(move |request| {
+        Box::new(move |request, caller| {
             seen.send(std::thread::current().id()).unwrap();
-            front(request)
+            front(request, caller)
         })
     };
-    let pages = |_| -> Pages { Box::new(|_| unreachable!("this front forwards nothing")) };
+    let pages = |_| -> Pages { Box::new(|_, _| unreachable!("this front forwards nothing")) };
     let to = site_of(None, Handlers { front: Arc::new(recording), pages: Box::new(pages) });
     let _open: Vec<_> = (0..4 * THREADS).map(|_| held(to, "/events")).collect();
     let mut counts = std::collections::HashMap::new();
@@ -347,12 +366,12 @@ fn connections_are_spread_evenly_over_the_gateway_threads() {
 
 /// A front that answers `/api` itself, and forwards all other paths.
 fn forwarding(site: Arc<Site>) -> Front {
-    Box::new(move |request| {
+    Box::new(move |request, caller| {
         let site = Arc::clone(&site);
         Box::pin(async move {
             match request.uri().path() {
                 "/api" => nothing(hyper::StatusCode::NO_CONTENT),
-                _ => site.forward(request.into_parts().0).await,
+                _ => site.forward(request.into_parts().0, caller).await,
             }
         })
     })
@@ -362,7 +381,7 @@ fn forwarding(site: Arc<Site>) -> Front {
 fn a_page_that_blocks_the_control_thread_does_not_delay_the_api() {
     let barrier = Arc::new(std::sync::Barrier::new(2));
     let theirs = Arc::clone(&barrier);
-    let blocking: Box<dyn Fn(Parts) -> Later<Answer> + Send> = Box::new(move |_| {
+    let blocking: Box<dyn Fn(Parts, Caller) -> Later<Answer> + Send> = Box::new(move |_, _| {
         theirs.wait();
         theirs.wait();
         Box::pin(async { Answer::new(Body::whole("page")) })
@@ -385,7 +404,7 @@ fn a_forwarded_stream_is_dropped_when_its_reader_hangs_up() {
     let (alive, dropped) = std::sync::mpsc::channel();
     let pages = move |_| -> Pages {
         let alive = std::cell::Cell::new(Some(alive));
-        Box::new(move |_| {
+        Box::new(move |_, _| {
             let alive = alive.take().unwrap();
             let pieces = stream::once("begun".into()).chain(stream::pending());
             let pieces = pieces.inspect(move |_| alive.send(()).unwrap());

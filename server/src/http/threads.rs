@@ -9,6 +9,7 @@ use super::MakeFront;
 use super::connection::converse;
 use super::site::Site;
 use super::slots::Slot;
+use super::stream::Handshakes;
 use async_channel::{Receiver, Sender};
 use node::io::executor;
 use std::io;
@@ -97,13 +98,13 @@ impl Thread {
 }
 
 async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accepted>) {
-    let front = Rc::new(make_front(Arc::clone(&site)));
+    let shared = Rc::new((make_front(Arc::clone(&site)), Handshakes::default()));
     while let Ok(Accepted { stream, slot, load }) = accepted.recv().await {
-        let (site, front) = (Arc::clone(&site), Rc::clone(&front));
+        let (site, shared) = (Arc::clone(&site), Rc::clone(&shared));
         spawn(async move {
-            let _load = load;
+            let (_load, (front, handshakes)) = (load, &*shared);
             match tokio::net::TcpStream::from_std(stream) {
-                Ok(stream) => converse(stream, &slot, &site, &front).await,
+                Ok(stream) => converse(stream, &slot, &site, front, handshakes).await,
                 Err(why) => {
                     tracing::debug!("cannot watch an HTTP connection, so it is closed: {why}")
                 }

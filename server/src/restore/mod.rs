@@ -21,6 +21,8 @@
 //! - The new cluster's id is random, so no client or node mistakes it for the old cluster.
 
 pub mod recover;
+mod source;
+
 use engine::engine::Founder;
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use engine::machine::meta::{Node, Standing};
@@ -33,7 +35,7 @@ use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
 use node::storage::files::sync_dir;
 use node::storage::wal::{high_water, segments};
 use node::storage::{pages, snapshots};
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Read};
 use std::mem::take;
 use std::os::unix::fs::FileExt;
@@ -56,6 +58,14 @@ pub enum RestoreError {
         file: PathBuf,
         /// What the system says.
         why: io::Error,
+    },
+    /// The file is encrypted, and no key for it is available.
+    #[error("E129 cannot decrypt the backup {file:?}: {what}")]
+    Encrypted {
+        /// The file.
+        file: PathBuf,
+        /// The cause and the remedy.
+        what: String,
     },
     /// It is not what was written.
     #[error("E125 {file:?} is not a valid backup: {what}. Use another copy or another backup")]
@@ -94,6 +104,7 @@ pub enum RestoreError {
 #[derive(Debug)]
 pub struct Backup {
     file: PathBuf,
+    identities: Vec<PathBuf>,
     head: Head,
     bytes: u64,
 }
@@ -106,13 +117,13 @@ struct Restored {
 }
 
 impl Backup {
-    /// Reads a backup, all of it.
+    /// Reads a backup, all of it. `identities` are age identity files, for a backup that is encrypted.
     ///
     /// # Errors
     /// [`RestoreError`] when it can't be read, is damaged or not whole, or of another version.
-    pub fn open(file: &Path) -> Result<Backup, RestoreError> {
+    pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
         let (mut head, mut bytes) = (None, 0);
-        read(file, &mut |part| {
+        read(file, identities, &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
                 Part::Bytes(piece) => bytes += piece.len() as u64,
@@ -121,7 +132,7 @@ impl Backup {
             Ok(())
         })?;
         let head = head.expect("a whole backup has a head");
-        Ok(Backup { file: file.to_owned(), head, bytes })
+        Ok(Backup { file: file.to_owned(), identities: identities.to_vec(), head, bytes })
     }
 
     /// What it is of.
@@ -213,7 +224,7 @@ impl Backup {
             (None::<Section>, Vec::new(), Carried::default());
         let engines = u32::try_from(engine_dirs.len()).expect("engines are limited");
         let dir_of = |group: GroupId| &engine_dirs[engine_of_group(group.0, engines) as usize];
-        read(&self.file, &mut |part| {
+        read(&self.file, &self.identities, &mut |part| {
             match part {
                 Part::Head(head) if head != self.head => {
                     return Err(self.damaged("it changed while it was being read"));
@@ -273,9 +284,9 @@ impl Backup {
 /// Hands out a file's parts, and says at the end that it was whole.
 pub(super) fn read(
     path: &Path,
+    identities: &[PathBuf],
     each: &mut dyn FnMut(Part<'_>) -> Result<(), RestoreError>,
 ) -> Result<(), RestoreError> {
-    let unreadable = |why| RestoreError::Unreadable { file: path.to_owned(), why };
     let refused = |why: BackupError| {
         let (file, what) = (path.to_owned(), why.to_string());
         match why {
@@ -283,18 +294,14 @@ pub(super) fn read(
             _ => RestoreError::Damaged { file, what },
         }
     };
-    if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
-        let why = "it is not a regular file, and a restore reads the backup twice. Save it to a file first";
-        return Err(unreadable(io::Error::other(why)));
-    }
-    let mut file = File::open(path).map_err(unreadable)?;
+    let mut file = source::open(path, identities)?;
     let (mut parser, mut piece) = (Parser::default(), vec![0; READ_BYTES]);
     loop {
         let count = match file.read(&mut piece) {
             Ok(0) => break,
             Ok(count) => count,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-            Err(e) => return Err(unreadable(e)),
+            Err(e) => return Err(source::failed(path, e)),
         };
         let mut done = Ok(());
         let fed = parser.feed(&piece[..count], &mut |part| {

@@ -69,7 +69,7 @@ fn blank(engines: u32) -> Manifest {
 }
 
 fn restore(file: &Path, data_dir: &Path, engines: u32) -> Result<Manifest, RestoreError> {
-    let backup = Backup::open(file)?;
+    let backup = Backup::open(file, &[])?;
     let dir = DataDir::take(data_dir, CODEC)?;
     dir.begin_restore()?;
     backup.restore(&dir, blank(engines), "a.example:7400".to_owned())
@@ -238,4 +238,53 @@ fn damage_to_a_journal_that_was_just_begun_is_noticed() {
     let slices: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
     let opened = Journal::recover(config, 1, &slices, said, &mut |_| {});
     assert!(matches!(opened, Err(JournalError::Lost { .. })), "a witness was made with it");
+}
+
+/// A backup that is encrypted to a new key, and the identity file of that key.
+fn encrypted_backup(dir: &Path) -> (PathBuf, PathBuf) {
+    use age::secrecy::ExposeSecret;
+    let (file, key) = (whole_backup(dir), age::x25519::Identity::generate());
+    fs::write(&file, age::encrypt(&key.to_public(), &fs::read(&file).unwrap()).unwrap()).unwrap();
+    let identity = dir.join("key.txt");
+    fs::write(&identity, format!("# a comment\n{}\n", key.to_string().expose_secret())).unwrap();
+    (file, identity)
+}
+
+#[test]
+fn an_encrypted_backup_is_restored_with_its_key() {
+    let place = TempDir::new();
+    let (file, identity) = encrypted_backup(place.path());
+    let backup = Backup::open(&file, &[identity]).unwrap();
+    let dir = DataDir::take(&place.path().join("data"), CODEC).unwrap();
+    dir.begin_restore().unwrap();
+    assert_eq!(backup.restore(&dir, blank(1), "a.example:7400".into()).unwrap().shards, SHARDS);
+}
+
+#[test]
+fn an_encrypted_backup_without_its_key_is_refused_with_the_remedy() {
+    let (place, other) = (TempDir::new(), TempDir::new());
+    let ((file, _), (_, wrong)) = (encrypted_backup(place.path()), encrypted_backup(other.path()));
+    for (identities, says) in [
+        (vec![], "no key was given"),
+        (vec![wrong], "encrypted to none of the keys"),
+        (vec![file.clone()], "is not an identity file"),
+        (vec![place.path().join("absent")], "cannot be read"),
+    ] {
+        let why = Backup::open(&file, &identities).unwrap_err().to_string();
+        assert!(why.starts_with("E129 ") && why.contains(says), "{why}");
+    }
+}
+
+#[test]
+fn an_encrypted_backup_that_is_truncated_or_altered_is_damaged() {
+    let place = TempDir::new();
+    let (file, identity) = encrypted_backup(place.path());
+    let whole = fs::read(&file).unwrap();
+    let mut altered = whole.clone();
+    altered[whole.len() - 40] ^= 1;
+    for bytes in [&altered[..], &whole[..whole.len() - 1], &whole[..40]] {
+        fs::write(&file, bytes).unwrap();
+        let why = Backup::open(&file, std::slice::from_ref(&identity)).unwrap_err();
+        assert!(matches!(why, RestoreError::Damaged { .. }), "{why}");
+    }
 }

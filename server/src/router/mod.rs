@@ -4,10 +4,11 @@
 
 mod origins;
 
-use crate::api::{self, Api};
-use crate::console::{self, Configured, Console};
-use crate::gateway::{self, Gateway, Problem};
+use crate::api::{self, Apis};
+use crate::console::{self, Configured, Console, login};
+use crate::gateway::{self, Problem, Tenants};
 use crate::http::{Answer, Front, Handlers, Pages, Site};
+use crate::security::Caller;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request};
@@ -19,8 +20,7 @@ use std::sync::Arc;
 struct Router {
     site: Arc<Site>,
     origins: Origins,
-    gateway: Rc<Gateway>,
-    api: Rc<Api>,
+    apis: Apis,
 }
 
 /// The handlers for every path that the transport does not answer itself. `origins` is the value of `--cors-origins`.
@@ -28,53 +28,67 @@ pub fn handlers(origins: String, settings: Configured) -> Handlers {
     let (shared, limits) = (Arc::<gateway::Shared>::default(), Arc::<api::Limits>::default());
     let for_console = Arc::clone(&shared);
     let front = move |site: Arc<Site>| -> Front {
-        let gateway = Rc::new(Gateway::new(Arc::clone(&site), Arc::clone(&shared)));
-        let api = Rc::new(Api::new(Rc::clone(&gateway), Arc::clone(&limits)));
-        let router = Rc::new(Router { site, origins: Origins::new(&origins), gateway, api });
-        Box::new(move |request| {
+        let apis = Apis::new(Arc::clone(&site), Arc::clone(&shared), Arc::clone(&limits));
+        let router = Rc::new(Router { site, origins: Origins::new(&origins), apis });
+        Box::new(move |request, caller| {
             let router = Rc::clone(&router);
-            Box::pin(async move { router.answer(request).await })
+            Box::pin(async move { router.answer(request, &caller).await })
         })
     };
-    let pages = move |site| console_pages(Rc::new(Gateway::new(site, for_console)), settings);
+    let pages = move |site| console_pages(site, for_console, Rc::new(settings));
     Handlers { front: Arc::new(front), pages: Box::new(pages) }
 }
 
-fn console_pages(gateway: Rc<Gateway>, settings: Configured) -> Pages {
-    let console = Rc::new(Console::new(Rc::clone(&gateway), settings));
-    Box::new(move |head| {
-        let (console, gateway) = (Rc::clone(&console), Rc::clone(&gateway));
+fn console_pages(site: Arc<Site>, shared: Arc<gateway::Shared>, settings: Rc<Configured>) -> Pages {
+    let consoles = Tenants::new(site, shared, move |it| Console::new(it, Rc::clone(&settings)));
+    Box::new(move |head, caller| {
+        let consoles = Rc::clone(&consoles);
         Box::pin(async move {
-            match console::answer(&console, &head).await {
+            match console::answer(&consoles, &caller, &head).await {
                 Ok(answer) => answer,
-                Err(problem) => problem.with_what_is_known(&gateway).await.answer(),
+                Err(problem) => problem.with_what_is_known(&consoles.gateway).await.answer(),
             }
         })
     })
 }
 
 impl Router {
-    async fn answer(&self, request: Request<Incoming>) -> Answer {
+    async fn answer(&self, request: Request<Incoming>, caller: &Caller) -> Answer {
         let (head, body) = request.into_parts();
         let allowed = self.origins.allowed(&head);
         let wait_applied = api::wait_applied(&head);
-        let mut answer = match self.dispatch(head, body).await {
+        let mut answer = match self.dispatch(head, body, caller).await {
             Ok(answer) => answer,
-            Err(problem) => problem.with_what_is_known(&self.gateway).await.answer(),
+            Err(problem) => problem.with_what_is_known(self.apis.gateway()).await.answer(),
         };
         origins::grant(allowed, &mut answer);
         answer.headers_mut().extend(wait_applied);
         answer
     }
 
-    async fn dispatch(&self, head: Parts, body: Incoming) -> Result<Answer, Problem> {
+    async fn dispatch(
+        &self,
+        head: Parts,
+        body: Incoming,
+        caller: &Caller,
+    ) -> Result<Answer, Problem> {
         self.origins.vet(&head)?;
-        let path = head.uri.path();
-        let is_console = path == "/" || path == "/console" || path.starts_with("/console/");
-        match head.method {
-            _ if !is_console => api::answer(&self.api, head, body).await,
-            Method::GET | Method::HEAD => Ok(self.site.forward(head).await),
-            _ => Ok(api::other_method(&head, [&Method::GET])),
+        let (path, guard) = (head.uri.path(), &self.site.guard);
+        if !(path == "/" || path == "/console" || path.starts_with("/console/")) {
+            return self.apis.answer(head, body, caller).await;
         }
+        if guard.tls().is_some() && (path == login::LOGIN || path == login::LOGOUT) {
+            let methods = [&Method::POST, &Method::GET].into_iter();
+            let methods = methods.take(if path == login::LOGIN { 2 } else { 1 });
+            let answer = Box::pin(login::answer(guard, caller, &head, body)).await;
+            return answer.unwrap_or_else(|| Ok(api::other_method(&head, methods)));
+        }
+        if !matches!(head.method, Method::GET | Method::HEAD) {
+            return Ok(api::other_method(&head, [&Method::GET]));
+        }
+        Ok(match guard.permit(caller, console::access(path), (&head.method, "/console")) {
+            Ok(()) => self.site.forward(head, caller.clone()).await,
+            Err(refusal) => login::refuse(&head, &refusal),
+        })
     }
 }

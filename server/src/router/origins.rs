@@ -10,7 +10,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use wire::Code;
 
-const TAKEN: &str = "Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, Prefer, Tercet-Fence, Tercet-Lock, traceparent";
+const TAKEN: &str = "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, Prefer, Tercet-Fence, Tercet-Lock, traceparent";
 
 /// The origins that are named.
 pub struct Origins(Vec<String>);

@@ -72,6 +72,7 @@ fn scraped() -> String {
         phase: Phase::Running,
         fatal: None,
         lacking: 0,
+        security: Default::default(),
         nodes: Meta::founded(ClusterId([1; 16]), 1, [].into_iter()),
     };
     metrics::text(&facts, &gathered) + &TopicScrape::default().text()
@@ -138,7 +139,7 @@ fn the_server_ends_with_the_exit_code_that_its_number_has_in_the_page() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let taken = taken.local_addr().map(|at| (taken, at)).expect("it has an address");
     let address = taken.1.to_string();
-    let cases: [(&str, &[&str]); 8] = [
+    let cases: [(&str, &[&str]); 10] = [
         ("E110", &["--data-dir", "wrong.toml"]),
         ("E124", &["restore", "no-such-file", "--data-dir", "a"]),
         ("E125", &["restore", "wrong.toml", "--data-dir", "b"]),
@@ -146,6 +147,8 @@ fn the_server_ends_with_the_exit_code_that_its_number_has_in_the_page() {
         ("E140", &["--config", "no-such-file"]),
         ("E141", &["--config", "wrong.toml"]),
         ("E142", &["--engines", "2", "--shards", "1"]),
+        ("E143", &["--node-secret", "no-such-file", "--check-config"]),
+        ("E144", &["--audit-log", "no-such-dir/audit", "--data-dir", "f"]),
         ("E150", &["recover", "d", "--data-dir", "e"]),
     ];
     let rows = numbered(&read(PAGE).text);

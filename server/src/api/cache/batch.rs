@@ -6,6 +6,7 @@ use crate::api::route::{Ask, Json, Route};
 use crate::api::sessions::Key;
 use crate::api::values::{Decimal, Encoding, Name, Span};
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::{Batch, Cache, Detail};
 use engine::limits::BATCH_WRITES_MAX;
 use schemars::JsonSchema;
@@ -19,6 +20,7 @@ pub fn route() -> Route {
     Route::new(
         "POST /v1/cache/-/batch",
         "batch",
+        Access::Engine,
         "Applies up to 64 writes atomically. All keys must have the same {tag}, each key may \
          appear once, and the values may total 1 MiB. If one write is refused, none is applied, \
          and the problem's write member is its index.",

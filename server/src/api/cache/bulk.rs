@@ -5,6 +5,7 @@ use crate::api::PAGE_ROWS;
 use crate::api::route::{Ask, Document, Json, Route};
 use crate::api::values::{Cursor, Name};
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::Cache;
 use client::cache::{List, Listed};
 use schemars::JsonSchema;
@@ -21,6 +22,7 @@ pub fn routes() -> [Route; 2] {
         Route::new(
             "POST /v1/cache/-/get",
             "get_many",
+            Access::Engine,
             "Reads up to 64 cache entries. Their values may total 1 MiB. Keys with the same {tag} \
              are read as one snapshot.",
             get_many,
@@ -28,6 +30,7 @@ pub fn routes() -> [Route; 2] {
         Route::new(
             "DELETE /v1/cache",
             "delete_prefix",
+            Access::Engine,
             "Deletes the cache entries with a prefix, about 1,000 per request. Repeat it with the \
              returned cursor until that is null. It is not atomic: an entry that is written \
              meanwhile may be deleted or may remain.",

@@ -8,6 +8,7 @@ use crate::api::values::{Decimal, Encoding, Name, Prefix, Span};
 use crate::gateway::Problem;
 use crate::gateway::events::{MEDIA_TYPE, event};
 use crate::http::sleep;
+use crate::security::Access;
 use client::cache::{self, Change, Position};
 use futures_lite::{StreamExt, future, stream};
 use hyper::body::Bytes;
@@ -24,6 +25,7 @@ pub fn route() -> Route {
     Route::new(
         "GET /v1/cache/-/watch",
         "watch",
+        Access::Engine,
         "Streams changes to cache entries as server-sent events. Wait for the initial ready \
          event, and read the current values unless its resumed member is true. Each change then \
          arrives as a change event, in order. Events have ids, and a quiet stream also sends ids \

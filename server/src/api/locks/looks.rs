@@ -9,6 +9,7 @@ use crate::api::values::{Cursor, Decimal, Encoding, Label, Name, Prefix, Span, c
 use crate::gateway::Problem;
 use crate::gateway::events::event;
 use crate::http::sleep;
+use crate::security::Access;
 use client::locks::{self, Hop, Seen};
 use futures_lite::{StreamExt, future, stream};
 use hyper::body::Bytes;
@@ -30,12 +31,14 @@ pub fn routes() -> [Route; 5] {
         Route::new(
             "GET /v1/locks/{name}",
             "show_lock",
+            Access::Engine,
             "Shows a lock's holders and waiters. A free lock has neither.",
             show,
         ),
         Route::new(
             "GET /v1/locks/{name}/watch",
             "watch_lock",
+            Access::Engine,
             "Streams a lock's state as server-sent events, for example to follow an elected \
              leader. Each lock event contains the whole state, as show_lock returns it. One is \
              sent at once, and another when the holders or the value have changed or a minimum \
@@ -46,6 +49,7 @@ pub fn routes() -> [Route; 5] {
         Route::new(
             "GET /v1/locks/{name}/why",
             "why",
+            Access::Engine,
             "Explains why a lock is not free. It follows the locks that the holders wait for, \
              across all shards.",
             why,
@@ -53,12 +57,14 @@ pub fn routes() -> [Route; 5] {
         Route::new(
             "GET /v1/locks",
             "list_locks",
+            Access::Engine,
             "Lists held locks, one page at a time. A lock may appear on two pages.",
             list,
         ),
         Route::new(
             "GET /v1/locks/-/graph",
             "graph",
+            Access::Engine,
             "Shows the wait-for graph and its deadlock cycles.",
             graph,
         ),

@@ -6,6 +6,7 @@ use crate::api::route::{Ask, Document, Route};
 use crate::api::sessions::SessionId;
 use crate::api::values::{Cursor, Decimal, Name, millis};
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::locks::Listed;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ pub fn routes() -> [Route; 2] {
         Route::new(
             "POST /v1/sessions/{session}/transactions",
             "begin_transaction",
+            Access::Engine,
             "Issues the id of a new lock transaction, and renews the session. A transaction \
              needs no commit: it ends when its locks are released.",
             begin,
@@ -23,6 +25,7 @@ pub fn routes() -> [Route; 2] {
         Route::new(
             "GET /v1/sessions/{session}/locks",
             "list_session_locks",
+            Access::Engine,
             "Lists the locks that a session holds, with their tokens. Use it to find a grant \
              whose response was lost.",
             list,

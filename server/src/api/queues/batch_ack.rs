@@ -4,6 +4,7 @@ use super::{MessageId, Receipt};
 use crate::api::route::{Ask, Json, Route};
 use crate::api::values::Name;
 use crate::gateway::Problem;
+use crate::security::Access;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -14,6 +15,7 @@ pub fn route() -> Route {
     Route::new(
         "POST /v1/queues/{topic}/ack-batch",
         "ack_batch",
+        Access::Engine,
         "Acknowledges up to 256 deliveries. Each succeeds or fails independently. If any fails, \
          the problem's failed member lists those receipts, and all others were acknowledged.",
         ack_batch,

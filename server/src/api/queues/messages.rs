@@ -5,6 +5,7 @@ use super::{Message, MessageId, Stage};
 use crate::api::route::{Ask, Document, Route};
 use crate::api::values::{Label, Name, Priority, Span, Within, textual};
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::topic::{self, Reader, Selection, SubQueue, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,18 +23,21 @@ pub fn routes() -> [Route; 7] {
         Route::new(
             "GET /v1/queues/{topic}/messages",
             "peek",
+            Access::Engine,
             "Reads messages without consuming them, one page at a time.",
             async |ask, it, ()| peek(ask, it, SubQueue::Live).await,
         ),
         Route::new(
             "GET /v1/queues/{topic}/dead-letters",
             "dead_letters",
+            Access::Engine,
             "Reads dead letters without removing them, one page at a time.",
             async |ask, it, ()| peek(ask, it, SubQueue::Dead).await,
         ),
         Route::new(
             "GET /v1/queues/{topic}/replay",
             "replay",
+            Access::Engine,
             "Reads acknowledged messages, one page at a time. A topic keeps them for the retain \
              time of its policy. Each partition is read in the order of acknowledgement.",
             replay,
@@ -41,18 +45,21 @@ pub fn routes() -> [Route; 7] {
         Route::new(
             "POST /v1/queues/{topic}/redrive",
             "redrive",
+            Access::Engine,
             "Moves dead letters back to the end of their queue.",
             redrive,
         ),
         Route::new(
             "POST /v1/queues/{topic}/purge",
             "purge",
+            Access::Engine,
             "Deletes messages, including those in flight.",
             purge,
         ),
         Route::new(
             "POST /v1/queues/{topic}/cancel",
             "cancel",
+            Access::Engine,
             "Deletes ready or delayed messages, but none in flight. At least one of id, group, \
              tag and state is required.",
             cancel,
@@ -60,6 +67,7 @@ pub fn routes() -> [Route; 7] {
         Route::new(
             "POST /v1/queues/{topic}/reschedule",
             "reschedule",
+            Access::Engine,
             "Changes the delay or the priority of ready or delayed messages. At least one of id, \
              group, tag and state is required.",
             reschedule,

@@ -4,6 +4,7 @@ use crate::api::route::{Ask, Reply, Route};
 use crate::api::values::{Name, Prefix};
 use crate::gateway::Problem;
 use crate::http::{Answer, respond};
+use crate::security::Access;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::metrics::topics::{ScrapedTopic, TopicScrape};
 use hyper::StatusCode;
@@ -18,6 +19,7 @@ pub fn route() -> Route {
     Route::new(
         "GET /v1/metrics/queues",
         "queue_metrics",
+        Access::Engine,
         "Returns Prometheus metrics for each queue and topic in the shards that this node leads. \
          The output stops after 2,000 partitions; use a prefix to narrow it.",
         scrape,

@@ -7,6 +7,7 @@ use crate::api::values::{
     textual,
 };
 use crate::gateway::Problem;
+use crate::security::Access;
 use client::topic::{self, Halt, Standing};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,12 +27,14 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "GET /v1/queues",
             "list_queues",
+            Access::Engine,
             "Lists queues and topics by name, in pages of 1,000.",
             list,
         ),
         Route::new(
             "GET /v1/queues/{topic}",
             "stats",
+            Access::Engine,
             "Returns the statistics of a queue or a topic. A plain queue exists only while it \
              has messages or consumers.",
             stats,
@@ -39,6 +42,7 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "PUT /v1/queues/{topic}",
             "configure",
+            Access::Engine,
             "Creates a topic or changes its policy. Omitted fields keep their current values. A \
              new topic starts from the default policy of its namespace. A plain queue that has \
              messages or consumers starts from its own behavior: one partition, so that it stays \
@@ -48,18 +52,21 @@ fn of_topics() -> [Route; 6] {
         Route::new(
             "DELETE /v1/queues/{topic}",
             "delete_topic",
+            Access::Engine,
             "Deletes a topic with all its messages and schedules.",
             delete,
         ),
         Route::new(
             "POST /v1/queues/{topic}/pause",
             "pause",
+            Access::Engine,
             "Pauses delivery. Pushes are still accepted.",
             async |ask, it, ()| pause(ask, it, true).await,
         ),
         Route::new(
             "POST /v1/queues/{topic}/resume",
             "resume",
+            Access::Engine,
             "Resumes delivery.",
             async |ask, it, ()| pause(ask, it, false).await,
         ),
@@ -71,12 +78,14 @@ fn of_schedules() -> [Route; 3] {
         Route::new(
             "GET /v1/queues/{topic}/schedules",
             "list_schedules",
+            Access::Engine,
             "Lists a queue's schedules by label.",
             schedules,
         ),
         Route::new(
             "PUT /v1/queues/{topic}/schedules/{label}",
             "set_schedule",
+            Access::Engine,
             "Sets a schedule that pushes a recurring message. It replaces any schedule with the \
              same label.",
             schedule,
@@ -84,6 +93,7 @@ fn of_schedules() -> [Route; 3] {
         Route::new(
             "DELETE /v1/queues/{topic}/schedules/{label}",
             "delete_schedule",
+            Access::Engine,
             "Deletes a schedule.",
             unschedule,
         ),

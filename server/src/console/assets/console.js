@@ -49,6 +49,8 @@ function keepLive() {
     if (document.hidden || $('freeze').ariaPressed === 'true') return;
     events = new EventSource(`live/${location.pathname.split('/').pop()}${location.search}`);
     events.onerror = () => lost(true);
+    // The credential is no longer valid, or has fewer rights. The node then shows the login form, or the page anew.
+    events.addEventListener('problem', () => location.reload());
     for (const part of ['health', 'sheet']) {
       events.addEventListener(part, ({ data }) => {
         const parsed = document.createElement('template');

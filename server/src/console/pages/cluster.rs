@@ -43,7 +43,7 @@ fn nodes(pulse: &Pulse) -> Card {
         let mut name =
             Cell::of_kind("title", format!("Node {}{this}", node.id)).note(&node.address);
         if let Some(said) = said.filter(|it| !it.http.is_empty()) {
-            name = name.href(format!("http://{}/console/node", said.http));
+            name = name.href(format!("{}://{}/console/node", said.scheme, said.http));
         }
         let state = match (&node.error, said.and_then(|it| it.unready.as_ref())) {
             (Some(_), _) => Cell::badge("down", Tone::Bad),

@@ -133,6 +133,7 @@ pub struct Plan(BTreeMap<GroupId, (Merged, u64)>);
 pub fn recover(
     data_dir: &Path,
     arguments: &RecoverArguments,
+    security: Option<&tls::Security>,
     make_config: impl FnOnce(&Manifest) -> Box<MakeConfig>,
     say: &mut dyn FnMut(&str),
 ) -> Result<(), RecoverError> {
@@ -147,7 +148,7 @@ pub fn recover(
     let config = make_config(&manifest);
     let mut survivor = Survivor::open(dir.path(), manifest, &config)?;
     if !arguments.others_are_gone {
-        survivor.check_lost(&survivor.ask())?;
+        survivor.check_lost(&survivor.ask(security))?;
     }
     for file in &arguments.with {
         survivor.add(file)?;
@@ -193,7 +194,7 @@ impl Survivor {
     }
 
     /// The other nodes that answer as nodes of this cluster.
-    fn ask(&self) -> BTreeSet<NodeId> {
+    fn ask(&self, security: Option<&tls::Security>) -> BTreeSet<NodeId> {
         let manifest = &self.manifest;
         let others: Vec<(NodeId, String)> = match manifest.known_nodes() {
             Some(nodes) => nodes.nodes().map(|node| (node.node, node.address.clone())).collect(),
@@ -202,7 +203,7 @@ impl Survivor {
         std::thread::scope(|scope| {
             let others = others.iter().filter(|(node, _)| *node != manifest.node);
             let asked = others.map(|(node, address)| {
-                let ask = || bootstrap::is_there(manifest, address, ANSWER_WITHIN);
+                let ask = || bootstrap::is_there(manifest, address, ANSWER_WITHIN, security);
                 (*node, scope.spawn(ask))
             });
             // All are asked before the first answer is waited for.

@@ -32,7 +32,7 @@ struct GroupIndex {
 impl OtherSurvivor {
     pub(super) fn open(path: &Path) -> Result<OtherSurvivor, RestoreError> {
         let (mut head, mut sections) = (None, Vec::new());
-        restore::read(path, &mut |part| {
+        restore::read(path, &[], &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
                 Part::Section(it) => sections.push(it),

@@ -24,7 +24,7 @@ static TAIL: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
 /// Starts logging as the configuration says, and logs the configuration's warnings.
 pub fn start(config: &Config) {
-    let filter = EnvFilter::builder().parse(released::extend(&config.log));
+    let filter = EnvFilter::builder().parse(released::extend(&with_audit(&config.log)));
     let filter = filter.expect("the configuration checked it");
     let logs = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -35,6 +35,12 @@ pub fn start(config: &Config) {
         LogFormat::Json => logs.json().flatten_event(true).finish().with(kept()).init(),
     }
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+}
+
+/// Adds the audit log to a filter, unless the filter is `off` or names it. A quiet log level must not drop audit records.
+fn with_audit(filter: &str) -> String {
+    let is_decided = filter == "off" || filter.split(',').any(|it| it.starts_with("audit"));
+    if is_decided { filter.into() } else { format!("{filter},audit=info") }
 }
 
 /// The last lines, the oldest first: each a time, a level and what happened.
@@ -74,6 +80,13 @@ impl io::Write for Tail {
 mod tests {
     use super::*;
     use std::io::Write;
+
+    #[test]
+    fn audit_records_are_logged_at_every_level_but_off() {
+        assert_eq!(with_audit("warn"), "warn,audit=info");
+        assert_eq!(with_audit("warn,audit=off"), "warn,audit=off");
+        assert_eq!(with_audit("off"), "off");
+    }
 
     #[test]
     fn the_tail_keeps_the_beginnings_of_the_last_lines() {

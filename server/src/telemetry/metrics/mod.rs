@@ -5,6 +5,7 @@
 //! queue are in [`topics`].
 
 mod exposition;
+mod security;
 pub mod topics;
 
 pub use exposition::Exposition;
@@ -47,7 +48,8 @@ impl Collector for Scrape {
         self.cores(&mut families)?;
         self.requests(&mut families)?;
         self.journals(&mut families)?;
-        self.groups(&mut families)
+        self.groups(&mut families)?;
+        security::encode(&self.gathered, &mut families)
     }
 }
 

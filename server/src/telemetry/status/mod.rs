@@ -4,6 +4,9 @@
 //! its name and meaning.
 
 mod brief;
+mod security;
+
+pub use security::{Certificate, HttpCounts, SecurityStatus};
 
 use crate::config::Settings;
 use engine::ids::{ClusterId, Incarnation, NodeId};
@@ -89,6 +92,8 @@ pub struct Gathered {
     pub nodes: Meta,
     /// How many groups the node is to keep and does not yet, or not all of; none once it has had all of them since its start.
     pub lacking: usize,
+    /// The security mode, the certificates, and the counters of the HTTP port.
+    pub security: SecurityStatus,
 }
 
 /// How often the control plane was told what.
@@ -209,6 +214,7 @@ pub struct Report<'a> {
     nodes_epoch: u64,
     level: u32,
     level_max: u32,
+    security: security::SecurityRow,
     /// The other nodes, as each engine sees its twin there.
     twins: Vec<TwinRow>,
     groups: Vec<GroupRow>,
@@ -439,6 +445,7 @@ impl<'a> Report<'a> {
             nodes_epoch: gathered.nodes.epoch(),
             level: gathered.nodes.level().0,
             level_max: facts.settings.level_max.unwrap_or(Level::NEWEST.0),
+            security: security::SecurityRow::of(gathered),
             twins: engines
                 .iter()
                 .flat_map(|e| e.peers.iter().map(|twin| twin_row(e.engine, twin)))

@@ -1,0 +1,112 @@
+//! The validation of a complete configuration: the range of each setting, and conflicts between settings.
+
+use super::{
+    CACHE_BYTES_DEFAULT, CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, ENGINES_MAX,
+    FOUNDERS_MAX, Pin, QUEUE_DISK_MIN, QUEUE_MEMORY_MAX, QUEUE_MEMORY_MIN, SEGMENT_BYTES_MAX,
+    SEGMENT_BYTES_MIN, SEGMENTS_MIN, SHARDS_MAX, invalid,
+};
+use crate::descriptors::CONNECTIONS_MIN;
+use engine::level::Level;
+use std::time::Duration;
+use wire::text::{Address, PORT};
+
+impl Config {
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        let within = |name: &'static str, value: u64, min: u64, max: u64| {
+            if (min..=max).contains(&value) {
+                return Ok(());
+            }
+            Err(invalid(name, format!("{name} is {value}; it must be {min} to {max}")))
+        };
+        within("node", u64::from(self.node.0), 1, u64::from(u32::MAX))?;
+        within("engines", u64::from(self.engines), 1, u64::from(ENGINES_MAX))?;
+        within("cores", u64::from(self.cores), 1, u64::from(ENGINES_MAX))?;
+        within("shards", u64::from(self.shards), 1, u64::from(SHARDS_MAX))?;
+        if self.engines > self.shards {
+            return Err(invalid(
+                "engines",
+                format!(
+                    "engines is {}, but shards is {}, and each engine needs at least one shard. Lower --engines or raise --shards",
+                    self.engines, self.shards
+                ),
+            ));
+        }
+        within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
+        within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
+        let cache_bytes = self.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT);
+        let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
+        within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
+        within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
+        within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
+        within("cache-size", cache_bytes, CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
+        let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
+        within("heartbeat-ms", millis(self.heartbeat), 1, 60_000)?;
+        let (min, max) = (millis(self.election_timeout_min), millis(self.election_timeout_max));
+        within("election-timeout-min-ms", min, 2 * millis(self.heartbeat), 600_000)?;
+        within("election-timeout-max-ms", max, min + 1, 1_200_000)?;
+        let newest = u64::from(Level::NEWEST.0);
+        within("level-max", u64::from(self.level_max.0), u64::from(Level::OLDEST.0), newest)?;
+        if !self.segment_bytes.is_multiple_of(4096) {
+            let why = format!(
+                "segment-size is {}; it must be a multiple of 4096, such as any whole number of MiB",
+                self.segment_bytes
+            );
+            return Err(invalid("segment-size", why));
+        }
+        if let Pin::Cpus(cpus) = &self.pin {
+            let threads = self.cores.min(self.engines) as usize;
+            if cpus.len() < threads {
+                let why = format!(
+                    "pin lists {} CPUs for {threads} threads; list one CPU per thread",
+                    cpus.len()
+                );
+                return Err(invalid("pin", why));
+            }
+        }
+        self.security.check_outside(&self.data_dir)?;
+        self.check_addresses()
+    }
+
+    fn check_addresses(&self) -> Result<(), ConfigError> {
+        let refuse = |key, why| Err(invalid(key, why));
+        if self.peers.len() > FOUNDERS_MAX {
+            return refuse(
+                "peers",
+                format!(
+                    "peers lists {} nodes, but a cluster has at most {FOUNDERS_MAX} initial members. Bootstrap it with {FOUNDERS_MAX} or fewer. Then start each further node with --peers listing itself and some of the members, and run: tercet cluster add-node HOST:PORT",
+                    self.peers.len()
+                ),
+            );
+        }
+        if !self.peers.is_empty() && self.peers.address(self.node).is_none() {
+            return refuse(
+                "peers",
+                format!(
+                    "peers does not name this node, {}. List this node with all other initial members or, to join an existing cluster, with some of its nodes",
+                    self.node
+                ),
+            );
+        }
+        if self.listen == self.http && self.listen.port() != 0 {
+            return refuse(
+                "http",
+                format!("listen and http are both {}; give them different ports", self.http),
+            );
+        }
+        // Clients are sent to the address that a node advertises, so that must name a host.
+        let advertised = self.advertised(self.listen);
+        if let Ok(address) = Address::parse(&advertised)
+            && address.ip().is_some_and(|ip| ip.is_unspecified())
+        {
+            let key = if self.advertise.is_some() { "advertise" } else { "peers" };
+            let port = address.port().unwrap_or(PORT);
+            return refuse(
+                key,
+                format!(
+                    "{advertised} is a wildcard address, which clients cannot connect to. Set --advertise HOST:{port}, or --advertise 127.0.0.1:{port} if all clients and nodes run on this host"
+                ),
+            );
+        }
+        Ok(())
+    }
+}

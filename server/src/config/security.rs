@@ -1,0 +1,274 @@
+//! The security settings: their validation, and the loading of the files that they name.
+
+use super::{Config, ConfigError, SecurityMode, Settings, invalid};
+use std::net::SocketAddr;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use wire::text::{self, Address};
+
+/// The validated security settings. They name files, and hold no secret.
+#[derive(Clone, PartialEq, Debug)]
+pub struct SecurityConfig {
+    /// The mode. In open mode none of the files but the audit log is used.
+    pub mode: SecurityMode,
+    /// The node secret. It is set unless the mode is open.
+    pub node_secret: Option<PathBuf>,
+    /// Further host names and addresses for the node's own certificate.
+    pub names: Vec<String>,
+    /// The operator's certificate chain, and its key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+    /// The CAs that issue client certificates.
+    pub client_ca: Option<PathBuf>,
+    /// The JWKS file, the issuer and the audience of accepted JWTs.
+    pub jwt: Option<(PathBuf, String, String)>,
+    /// The audit log's file.
+    pub audit_log: Option<PathBuf>,
+}
+
+impl SecurityConfig {
+    pub(super) fn resolve(s: &Settings) -> Result<SecurityConfig, ConfigError> {
+        let default = s.node_secret.as_ref().map_or(SecurityMode::Open, |_| SecurityMode::Required);
+        let config = SecurityConfig {
+            mode: s.security.unwrap_or(default),
+            node_secret: s.node_secret.clone(),
+            names: names(s.tls_names.as_deref().unwrap_or_default())?,
+            certificate: s.tls_cert.clone().zip(s.tls_key.clone()),
+            client_ca: s.client_ca.clone(),
+            jwt: (s.jwt_keys.clone().zip(s.jwt_issuer.clone()).zip(s.jwt_audience.clone()))
+                .map(|((keys, issuer), audience)| (keys, issuer, audience)),
+            audit_log: s.audit_log.clone(),
+        };
+        let pair = [("tls-cert", s.tls_cert.is_some()), ("tls-key", s.tls_key.is_some())];
+        let jwt = [
+            ("jwt-keys", s.jwt_keys.is_some()),
+            ("jwt-issuer", s.jwt_issuer.is_some()),
+            ("jwt-audience", s.jwt_audience.is_some()),
+        ];
+        all_or_none(&pair)?;
+        all_or_none(&jwt)?;
+        let needs_secret = [
+            ("security", config.mode != SecurityMode::Open),
+            ("client-ca", s.client_ca.is_some()),
+            pair[0],
+            jwt[0],
+        ];
+        // Only an explicit `--security open` switches TLS off. A forgotten node secret must not.
+        if s.node_secret.is_none()
+            && s.security != Some(SecurityMode::Open)
+            && let Some((key, _)) = needs_secret.into_iter().find(|(_, is_set)| *is_set)
+        {
+            let why = format!(
+                "{key} needs a node secret, with which the nodes authenticate each other. Run `tercet init` once for the cluster, and pass --node-secret FILE"
+            );
+            return Err(invalid(key, why));
+        }
+        Ok(config)
+    }
+
+    /// Refuses private keys inside the data directory, where a copy of the disk would include them.
+    pub(super) fn check_outside(&self, data_dir: &Path) -> Result<(), ConfigError> {
+        let tls_key = self.certificate.as_ref().map(|(_, key)| key);
+        for (key, file) in [("node-secret", self.node_secret.as_ref()), ("tls-key", tls_key)] {
+            if let Some(file) = file
+                && self.mode != SecurityMode::Open
+                && resolved(file).starts_with(resolved(data_dir))
+            {
+                let why = format!(
+                    "{key} {file:?} is inside the data directory {data_dir:?}, so every copy of the data would include a private key. Move the file elsewhere, such as to /etc/tercet"
+                );
+                return Err(invalid(key, why));
+            }
+        }
+        Ok(())
+    }
+
+    /// These settings, with all others unset.
+    pub(super) fn settings(&self) -> Settings {
+        let (tls_cert, tls_key) = self.certificate.clone().unzip();
+        Settings {
+            security: Some(self.mode),
+            node_secret: self.node_secret.clone(),
+            tls_names: (!self.names.is_empty()).then(|| self.names.join(",")),
+            tls_cert,
+            tls_key,
+            client_ca: self.client_ca.clone(),
+            jwt_keys: self.jwt.clone().map(|(keys, ..)| keys),
+            jwt_issuer: self.jwt.clone().map(|(_, issuer, _)| issuer),
+            jwt_audience: self.jwt.clone().map(|(.., audience)| audience),
+            audit_log: self.audit_log.clone(),
+            ..Settings::default()
+        }
+    }
+}
+
+impl Config {
+    /// Loads the node secret, certificates and keys. Returns `None` in open mode.
+    ///
+    /// # Errors
+    /// [`ConfigError::Security`] if a file is unreadable or invalid.
+    pub fn load_security(&self) -> Result<Option<Arc<tls::Security>>, ConfigError> {
+        let config = &self.security;
+        let secret = config.node_secret.clone().filter(|_| config.mode != SecurityMode::Open);
+        let Some(node_secret) = secret else { return Ok(None) };
+        let jwt = |(keys, issuer, audience)| tls::JwtSettings { keys, issuer, audience };
+        let settings = tls::Settings {
+            required: config.mode == SecurityMode::Required,
+            node_secret,
+            names: self.certificate_names(),
+            certificate: config.certificate.clone(),
+            client_ca: config.client_ca.clone(),
+            jwt: config.jwt.clone().map(jwt),
+        };
+        let security = tls::Security::load(settings, self.node.0).map_err(ConfigError::Security)?;
+        Ok(Some(Arc::new(security)))
+    }
+
+    /// The warning for a node that gives anonymous callers access from other hosts.
+    pub fn exposure(&self) -> Option<String> {
+        let (mode, ports) = (self.security.mode, [self.listen, self.http]);
+        let exposed = ports.iter().filter(|it| !it.ip().to_canonical().is_loopback());
+        let exposed = exposed.map(SocketAddr::to_string).collect::<Vec<_>>().join(" or ");
+        let remedy = match mode {
+            SecurityMode::Open => "Run `tercet init`, and start each node with --node-secret",
+            SecurityMode::Optional => "Once every client has a token, set --security required",
+            SecurityMode::Required => return None,
+        };
+        (!exposed.is_empty()).then(|| {
+            format!(
+                "security is {mode}: anyone who can reach {exposed} can read and change all data without a credential. {remedy}"
+            )
+        })
+    }
+
+    /// The names under which clients may reach this node.
+    fn certificate_names(&self) -> Vec<String> {
+        let advertised = self.advertised(self.listen);
+        let host = Address::parse(&advertised).ok().map(|it| it.host().to_owned());
+        let bound = [self.listen.ip(), self.http.ip()].into_iter();
+        let bound = bound.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
+        let local = ["localhost", "127.0.0.1", "::1"].map(String::from);
+        let mut names = Vec::new();
+        for name in host.into_iter().chain(bound).chain(local).chain(self.security.names.clone()) {
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        names
+    }
+}
+
+fn names(list: &str) -> Result<Vec<String>, ConfigError> {
+    let name = |name: &str| {
+        let labels = name.strip_prefix("*.").unwrap_or(name);
+        let is_label = |label: &str| {
+            !label.is_empty()
+                && label.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'-' | b'_'))
+        };
+        if name.parse::<std::net::IpAddr>().is_ok() || labels.split('.').all(is_label) {
+            return Ok(name.to_owned());
+        }
+        let why = format!(
+            "tls-names lists {name:?}, which is neither a host name nor an IP address. Write it without a scheme or a port"
+        );
+        Err(invalid("tls-names", why))
+    };
+    text::items(list).map(name).collect()
+}
+
+/// Refuses a group of settings of which only some are given.
+fn all_or_none(group: &[(&'static str, bool)]) -> Result<(), ConfigError> {
+    let first = |wanted: bool| group.iter().find(|(_, is_set)| *is_set == wanted);
+    match (first(true), first(false)) {
+        (Some((set, _)), Some((unset, _))) => {
+            Err(invalid(set, format!("{set} is set, but {unset} is not. Pass --{unset} too")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The absolute path, with symbolic links resolved as far as the path exists.
+fn resolved(path: &Path) -> PathBuf {
+    let mut real = PathBuf::new();
+    for part in std::path::absolute(path).as_deref().unwrap_or(path).components() {
+        if part == Component::ParentDir {
+            real.pop();
+        } else {
+            real.push(part);
+            real = real.canonicalize().unwrap_or(real);
+        }
+    }
+    real
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Arguments;
+    use clap::Parser;
+    use node::testing::TempDir;
+
+    fn resolve(flags: &str) -> Result<Config, String> {
+        let line = format!("tercetd {flags}");
+        let settings = Arguments::try_parse_from(line.split_whitespace()).unwrap().settings;
+        Config::resolve(settings).map_err(|why| why.to_string())
+    }
+
+    #[test]
+    fn a_node_secret_makes_security_required_unless_a_mode_is_given() {
+        for (flags, mode) in [
+            ("", SecurityMode::Open),
+            ("--node-secret /s", SecurityMode::Required),
+            ("--node-secret /s --security optional", SecurityMode::Optional),
+            ("--node-secret /s --security open", SecurityMode::Open),
+        ] {
+            assert_eq!(resolve(flags).unwrap().security.mode, mode, "{flags}");
+        }
+    }
+
+    #[test]
+    fn an_incomplete_set_of_settings_is_refused_with_the_missing_one() {
+        for (flags, missing) in [
+            ("--security required", "--node-secret"),
+            ("--tls-cert /c --tls-key /k", "--node-secret"),
+            ("--client-ca /c", "--node-secret"),
+            ("--node-secret /s --tls-cert /c", "--tls-key"),
+            ("--node-secret /s --jwt-keys /k --jwt-issuer i", "--jwt-audience"),
+            ("--node-secret /s --tls-names a.example:7400", "without a scheme or a port"),
+        ] {
+            let why = resolve(flags).unwrap_err();
+            assert!(why.contains(missing), "{flags}: {why}");
+        }
+    }
+
+    #[test]
+    fn a_node_secret_inside_the_data_directory_is_refused_however_it_is_spelt() {
+        let dir = TempDir::new();
+        std::fs::create_dir(dir.path().join("data")).unwrap();
+        std::os::unix::fs::symlink("data", dir.path().join("link")).unwrap();
+        let at = dir.path().display();
+        let with = |file| resolve(&format!("--data-dir {at}/data --node-secret {at}/{file}"));
+        for file in ["data/s.pem", "link/s.pem", "other/../data/new/s.pem"] {
+            assert!(with(file).unwrap_err().contains("inside the data directory"), "{file}");
+        }
+        for file in ["s.pem", "data-keys/s.pem", "data/../s.pem"] {
+            assert!(with(file).is_ok(), "{file}");
+        }
+    }
+
+    #[test]
+    fn only_anonymous_access_from_other_hosts_is_warned_of() {
+        let warning = |flags: &str| resolve(flags).unwrap().exposure();
+        assert_eq!(warning(""), None);
+        assert_eq!(warning("--http 0.0.0.0 --node-secret /s"), None);
+        assert!(warning("--http 0.0.0.0").unwrap().contains("0.0.0.0:7480"));
+        let optional = warning("--advertise a --node-secret /s --security optional").unwrap();
+        assert!(optional.contains("0.0.0.0:7400") && optional.contains("--security required"));
+    }
+
+    #[test]
+    fn the_certificate_names_the_advertised_host_and_loopback_once_each() {
+        let config = resolve("--advertise a.example --tls-names lb.example,a.example").unwrap();
+        let names = ["a.example", "127.0.0.1", "localhost", "::1", "lb.example"];
+        assert_eq!(config.certificate_names(), names);
+    }
+}

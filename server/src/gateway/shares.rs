@@ -1,0 +1,156 @@
+//! The node's limits on event streams, blocking calls and new sessions, and each principal's share of them.
+//!
+//! A principal gets at most three quarters of each, so it cannot lock the others out. Anonymous callers have no share, and
+//! are bound only by the node's limits.
+
+use async_lock::{Semaphore, SemaphoreGuardArc};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+use wire::auth::PrincipalId;
+
+/// Event streams of one node. Those that watch cache entries have a call open in each shard.
+pub const STREAMS_MAX: usize = 2_048;
+/// Threads that make blocking calls at a time.
+const BLOCKING_MAX: usize = 8;
+/// Sessions that all gateways of a cluster open in a second. A shard remembers 500,000, each for 20 minutes past its end.
+pub const SESSIONS_PER_SECOND: f64 = 200.0;
+/// Those that one node opens at once, after a quiet time.
+pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
+/// The fraction of a limit that one principal may use.
+const SHARE: f64 = 0.75;
+
+/// The use of the limits by the whole node, or by one principal.
+pub struct Usage {
+    fraction: f64,
+    streams: AtomicUsize,
+    threads: Arc<Semaphore>,
+    /// The number of sessions that may be opened, and the time at which that was computed.
+    sessions: Mutex<(f64, Instant)>,
+}
+
+/// The usage of the node, and of each principal that has a gateway or has recently opened sessions.
+pub struct Shares {
+    node: Arc<Usage>,
+    principals: Mutex<HashMap<PrincipalId, Arc<Usage>>>,
+}
+
+/// The limits that apply to one gateway.
+#[derive(Clone)]
+pub struct Share {
+    node: Arc<Usage>,
+    own: Option<Arc<Usage>>,
+}
+
+/// The permit for one open event stream.
+pub struct StreamPermit(Share);
+
+impl Usage {
+    fn new(fraction: f64) -> Arc<Usage> {
+        Arc::new(Usage {
+            fraction,
+            streams: AtomicUsize::new(0),
+            threads: Arc::new(Semaphore::new((BLOCKING_MAX as f64 * fraction) as usize)),
+            sessions: Mutex::new((SESSIONS_AT_ONCE * fraction, Instant::now())),
+        })
+    }
+
+    /// Takes `count` sessions from this node's part of the cluster's rate. Returns the number that were available.
+    fn take_sessions(&self, count: f64, nodes: usize) -> f64 {
+        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let earned = sessions.1.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
+        let left = (SESSIONS_AT_ONCE * self.fraction).min(sessions.0 + earned * self.fraction);
+        *sessions = (if left >= count { left - count } else { left }, Instant::now());
+        left
+    }
+
+    /// Whether forgetting this usage would give its principal nothing.
+    fn is_rested(&self) -> bool {
+        let (left, at) = *self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let slowest = SESSIONS_PER_SECOND * self.fraction / engine::limits::NODES_MAX as f64;
+        left + at.elapsed().as_secs_f64() * slowest >= SESSIONS_AT_ONCE * self.fraction
+    }
+}
+
+impl Default for Shares {
+    fn default() -> Shares {
+        Shares { node: Usage::new(1.0), principals: Mutex::default() }
+    }
+}
+
+impl Shares {
+    /// The limits for a principal's gateways on all threads.
+    pub fn of(&self, principal: PrincipalId) -> Share {
+        let own = (principal != PrincipalId::ANONYMOUS).then(|| {
+            let mut all = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|_, usage| Arc::strong_count(usage) > 1 || !usage.is_rested());
+            Arc::clone(all.entry(principal).or_insert_with(|| Usage::new(SHARE)))
+        });
+        Share { node: Arc::clone(&self.node), own }
+    }
+}
+
+impl Share {
+    /// A permit for a stream. A principal may use three quarters of what the others leave.
+    pub fn stream(&self) -> Option<StreamPermit> {
+        let all = self.node.streams.fetch_add(1, Relaxed);
+        let own = self.own.as_ref().map(|own| own.streams.fetch_add(1, Relaxed));
+        let permit = StreamPermit(self.clone());
+        let left = |own: usize| STREAMS_MAX.saturating_sub(all.saturating_sub(own)) as f64;
+        (all < STREAMS_MAX && own.is_none_or(|own| (own as f64) < left(own) * SHARE))
+            .then_some(permit)
+    }
+
+    /// Waits for the right to run a blocking call.
+    pub async fn thread(&self) -> (Option<SemaphoreGuardArc>, SemaphoreGuardArc) {
+        let own = match &self.own {
+            Some(own) => Some(own.threads.acquire_arc().await),
+            None => None,
+        };
+        (own, self.node.threads.acquire_arc().await)
+    }
+
+    /// Counts a session that is about to be opened in a cluster of `nodes`. Returns false if too many were opened recently.
+    pub fn session(&self, nodes: usize) -> bool {
+        self.own.iter().chain([&self.node]).all(|usage| usage.take_sessions(1.0, nodes) >= 1.0)
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        for usage in self.0.own.iter().chain([&self.0.node]) {
+            usage.streams.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all_streams(share: &Share) -> Vec<StreamPermit> {
+        std::iter::from_fn(|| share.stream()).collect()
+    }
+
+    #[test]
+    fn a_principal_at_its_limit_of_streams_leaves_some_to_each_other() {
+        let shares = Shares::default();
+        let held = [2, 3, 4].map(|id| all_streams(&shares.of(PrincipalId(id))));
+        assert_eq!(held.each_ref().map(Vec::len), [1_536, 384, 96]);
+        drop(held);
+        assert_eq!(all_streams(&shares.of(PrincipalId::ANONYMOUS)).len(), STREAMS_MAX);
+    }
+
+    #[test]
+    fn a_principal_that_opens_too_many_sessions_stays_refused_and_others_are_not() {
+        let (shares, nodes) = (Shares::default(), engine::limits::NODES_MAX);
+        let opened = |id| {
+            let share = shares.of(PrincipalId(id));
+            std::iter::repeat_with(|| share.session(nodes)).take_while(|it| *it).count()
+        };
+        assert!((3_750..3_800).contains(&opened(2)));
+        assert!(opened(2) < 50, "a new gateway has the same share");
+        assert!(opened(3) > 1_000);
+    }
+}

@@ -1,0 +1,131 @@
+//! One thread's gateways: one for anonymous callers, and one for each principal that has called recently.
+//!
+//! Each has its own client, topics and near cache, and its own `T`: the state of the API or of the console. A principal's
+//! gateway is replaced when the principal loses a permission, so that nothing it has cached outlasts the right to read it.
+
+use super::{Gateway, Problem, Shared};
+use crate::http::{Site, sleep, spawn};
+use crate::security::{Caller, Identity, Standing};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use wire::Code;
+use wire::auth::PrincipalId;
+
+/// How long a principal's gateway is kept without use.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The interval at which idle gateways, and those of removed principals, are closed.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// The gateways of one thread, each with a `T`.
+pub struct Tenants<T> {
+    /// The gateway of anonymous callers. It connects only if one calls.
+    pub gateway: Rc<Gateway>,
+    anonymous: Rc<T>,
+    known: RefCell<HashMap<PrincipalId, Tenant<T>>>,
+    make: Box<dyn Fn(Rc<Gateway>) -> T>,
+}
+
+struct Tenant<T> {
+    gateway: Rc<Gateway>,
+    state: Rc<T>,
+    /// The number of references to `gateway` while nothing uses it.
+    references: usize,
+    /// The latest rights under which the gateway was used.
+    identity: Arc<Identity>,
+    used: Instant,
+}
+
+impl<T> Tenant<T> {
+    /// Whether a request, a stream or a console feed uses it.
+    fn is_in_use(&self) -> bool {
+        Rc::strong_count(&self.state) > 1 || Rc::strong_count(&self.gateway) > self.references
+    }
+}
+
+impl<T: 'static> Tenants<T> {
+    /// `make` creates the state that goes with each gateway.
+    pub fn new(
+        site: Arc<Site>,
+        shared: Arc<Shared>,
+        make: impl Fn(Rc<Gateway>) -> T + 'static,
+    ) -> Rc<Tenants<T>> {
+        let is_open = site.guard.tls().is_none();
+        let gateway = Rc::new(Gateway::new(site, shared, PrincipalId::ANONYMOUS));
+        let (anonymous, make) = (Rc::new(make(Rc::clone(&gateway))), Box::new(make));
+        let tenants = Rc::new(Tenants { gateway, anonymous, known: RefCell::default(), make });
+        if !is_open {
+            let weak = Rc::downgrade(&tenants);
+            spawn(async move {
+                while weak.upgrade().inspect(|it| it.sweep(Instant::now())).is_some() {
+                    sleep(SWEEP_EVERY).await;
+                }
+            });
+        }
+        tenants
+    }
+
+    /// The state that acts with a caller's rights.
+    pub fn of(&self, caller: &Caller) -> Result<Rc<T>, Problem> {
+        match &caller.standing {
+            Standing::Anonymous => Ok(Rc::clone(&self.anonymous)),
+            Standing::Known(identity) => self.of_principal(identity),
+            Standing::Refused(refusal) => Err(refusal.clone().into()),
+        }
+    }
+
+    fn of_principal(&self, identity: &Arc<Identity>) -> Result<Rc<T>, Problem> {
+        let (mut known, principal) = (self.known.borrow_mut(), identity.principal);
+        if let Some(tenant) = known.get_mut(&principal) {
+            if tenant.identity.generation != identity.generation
+                && identity.rights.include(&tenant.identity.rights)
+            {
+                tenant.identity = Arc::clone(identity);
+            }
+            if tenant.identity.generation == identity.generation {
+                tenant.used = Instant::now();
+                return Ok(Rc::clone(&tenant.state));
+            }
+            known.remove(&principal);
+        }
+        let most = self.gateway.serving()?.principals_max;
+        if known.len() >= most {
+            let idle = known.iter().filter(|(_, tenant)| !tenant.is_in_use());
+            let oldest = idle.min_by_key(|(_, tenant)| tenant.used).map(|(id, _)| *id);
+            known.remove(&oldest.ok_or_else(|| too_many(most))?);
+        }
+        let (site, shared) = (Arc::clone(&self.gateway.site), Arc::clone(&self.gateway.shared));
+        let gateway = Rc::new(Gateway::new(site, shared, principal));
+        let state = Rc::new((self.make)(Rc::clone(&gateway)));
+        let (references, identity) = (Rc::strong_count(&gateway), Arc::clone(identity));
+        let tenant = Tenant {
+            gateway,
+            state: Rc::clone(&state),
+            references,
+            identity,
+            used: Instant::now(),
+        };
+        known.insert(principal, tenant);
+        Ok(state)
+    }
+
+    /// Drops the gateways of removed principals, and those that have been idle for [`IDLE_MAX`].
+    pub(super) fn sweep(&self, now: Instant) {
+        self.known.borrow_mut().retain(|principal, tenant| {
+            if tenant.is_in_use() {
+                tenant.used = now;
+            }
+            now.saturating_duration_since(tenant.used) < IDLE_MAX
+                && self.gateway.site.guard.knows(*principal)
+        });
+    }
+}
+
+fn too_many(most: usize) -> Problem {
+    let why = format!(
+        "{most} other principals have requests in progress on this gateway thread. Retry, use another node, or raise the node's open-file limit"
+    );
+    Problem::of(Code::Busy, why)
+}

@@ -1,0 +1,66 @@
+//! Ends the waits and streams of a caller whose credential is revoked or expires.
+//!
+//! Engines cannot do that, because the gateway's connections belong to the principal, not to one of its tokens.
+
+use super::response::{Answer, refused};
+use super::sleep;
+use crate::security::{Guard, Identity, Refusal};
+use futures_lite::future::or;
+use hyper::header::CONTENT_TYPE;
+use serde_json::json;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::Code;
+
+/// The interval at which the credential of a request in progress is checked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const REDUCED: &str = "the caller's permissions were reduced. Open the stream again";
+
+/// Awaits a response for as long as the credential is valid. A streamed response also ends when the caller loses a permission.
+pub async fn while_valid(
+    guard: &Arc<Guard>,
+    identity: &Arc<Identity>,
+    answer: impl Future<Output = Answer>,
+) -> Answer {
+    // A wait outlasts a loss of permissions, because the engine checks it again.
+    let cancelled = async {
+        let Refusal { code, detail } = withdrawn(guard, identity, |_| true).await;
+        let detail = format!("{detail}. The request was in progress, and may have had an effect");
+        refused(&Refusal { code, detail })
+    };
+    let answer = or(answer, cancelled).await;
+    if answer.body().bytes().is_some() {
+        return answer;
+    }
+    let has_events = answer.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
+    let (guard, identity) = (Arc::clone(guard), Arc::clone(identity));
+    answer.map(|body| {
+        body.until(async move {
+            let Refusal { code, detail } =
+                withdrawn(&guard, &identity, |now| now.rights.include(&identity.rights)).await;
+            if !has_events {
+                return Err(io::Error::other(detail));
+            }
+            let problem = json!({ "title": code.slug(), "code": code.number(), "detail": detail });
+            Ok(format!("event: problem\ndata: {problem}\n\n").into())
+        })
+    })
+}
+
+/// Waits until the credential is no longer valid, or its identity no longer `suffices`.
+async fn withdrawn(
+    guard: &Guard,
+    identity: &Arc<Identity>,
+    suffices: impl Fn(&Identity) -> bool,
+) -> Refusal {
+    let mut identity = Arc::clone(identity);
+    loop {
+        match guard.refresh(&identity) {
+            Ok(now) if Arc::ptr_eq(&now, &identity) || suffices(&now) => identity = now,
+            Ok(_) => return Refusal::new(Code::NotAllowed, REDUCED),
+            Err(refusal) => return refusal,
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}

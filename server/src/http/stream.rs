@@ -1,0 +1,203 @@
+//! A connection's byte stream, with or without TLS. The first byte tells which.
+//!
+//! The handshakes of a thread take turns, and together use at most half of its time. A crowd that connects at once
+//! therefore delays other handshakes, but not the requests of established connections.
+
+use super::sleep;
+use super::slots::Slot;
+use crate::security::Guard;
+use async_lock::Mutex;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+use tls::{Remote, Session};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// The amount of ciphertext that is read at a time, in bytes.
+const READ_BYTES: usize = 4096;
+/// The amount of plaintext that is encrypted ahead of the socket, in bytes.
+const WRITE_BYTES: usize = 64 << 10;
+/// How far a thread's handshakes may run ahead of their share of its time.
+const BURST: Duration = Duration::from_millis(2);
+const NO_TLS: &str = "this node's security is open, so it does not use TLS. Connect with http://, or start the node with --node-secret";
+
+/// A connection.
+pub struct Stream {
+    tcp: TcpStream,
+    tls: Option<Box<Tls>>,
+}
+
+struct Tls {
+    session: Session,
+    /// Plaintext that has not been read.
+    received: Vec<u8>,
+    /// Ciphertext, of which `written` bytes are on the socket.
+    unsent: Vec<u8>,
+    written: usize,
+}
+
+/// One thread's budget for handshakes: the time from which the next step of a handshake is within its share.
+pub struct Handshakes(Mutex<Instant>);
+
+impl Default for Handshakes {
+    fn default() -> Handshakes {
+        Handshakes(Mutex::new(Instant::now()))
+    }
+}
+
+impl Handshakes {
+    /// Runs one step of a handshake when its turn has come.
+    pub(super) async fn run<T>(&self, step: impl FnOnce() -> T) -> T {
+        let mut free_at = self.0.lock().await;
+        let ahead = free_at.saturating_duration_since(Instant::now());
+        if ahead > BURST {
+            sleep(ahead).await;
+        }
+        let began = Instant::now();
+        let result = step();
+        *free_at = began.max(*free_at) + 2 * began.elapsed();
+        result
+    }
+}
+
+impl Stream {
+    /// Waits for the first byte, and completes the TLS handshake if that byte begins one. The slot's timeouts bound both.
+    pub async fn open(
+        tcp: TcpStream,
+        slot: &Slot,
+        guard: &Guard,
+        handshakes: &Handshakes,
+    ) -> io::Result<Stream> {
+        let mut first = [0];
+        if tcp.peek(&mut first).await? == 0 || first != [tls::HANDSHAKE_RECORD] {
+            return Ok(Stream { tcp, tls: None });
+        }
+        slot.on_read();
+        let (mut tcp, session) = (tcp, guard.tls().map(|it| it.accept_http()));
+        let shaken = async {
+            let session = session.ok_or_else(|| io::Error::other(NO_TLS))?;
+            let (received, unsent, written) = Default::default();
+            let mut tls = Box::new(Tls { session, received, unsent, written });
+            tls.handshake(&mut tcp, handshakes).await.map(|()| tls)
+        };
+        match shaken.await {
+            Ok(tls) => {
+                guard.on_handshake();
+                slot.on_handshake();
+                Ok(Stream { tcp, tls: Some(tls) })
+            }
+            Err(why) => {
+                guard.on_handshake_failed(tcp.peer_addr().ok(), &why.to_string());
+                Err(why)
+            }
+        }
+    }
+
+    /// The identity in the client's certificate, or `None` without TLS.
+    pub fn remote(&self) -> Option<Remote> {
+        self.tls.as_ref().map(|tls| tls.session.remote().clone())
+    }
+
+    /// Whether the stream has accepted bytes that are not on the socket yet.
+    pub fn has_unsent(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| !tls.unsent.is_empty())
+    }
+}
+
+impl Tls {
+    async fn handshake(&mut self, tcp: &mut TcpStream, turns: &Handshakes) -> io::Result<()> {
+        let mut buffer = vec![0; READ_BYTES];
+        while self.session.is_handshaking() {
+            let count = tcp.read(&mut buffer).await?;
+            if count == 0 || self.session.is_closed() {
+                let why = "the client closed the connection. It may not trust this node's CA";
+                return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
+            }
+            let received = turns.run(|| self.receive(&buffer[..count])).await;
+            // After an error, this sends the alert.
+            let sent = poll_fn(|context| self.poll_send(tcp, context)).await;
+            received.and(sent)?;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, ciphertext: &[u8]) -> io::Result<()> {
+        let received = self.session.receive(ciphertext, &mut self.received);
+        received.map_err(|why| io::Error::new(ErrorKind::InvalidData, why.to_string()))
+    }
+
+    /// Writes all of the session's output to the socket.
+    fn poll_send(&mut self, tcp: &mut TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.session.take_output(&mut self.unsent);
+        while self.written < self.unsent.len() {
+            match ready!(Pin::new(&mut *tcp).poll_write(cx, &self.unsent[self.written..]))? {
+                0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
+                count => self.written += count,
+            }
+        }
+        self.written = 0;
+        self.unsent.clear();
+        // An idle connection does not keep the buffer of a large response.
+        self.unsent.shrink_to(READ_BYTES);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Stream { tcp, tls } = self.get_mut();
+        let Some(tls) = tls else { return Pin::new(tcp).poll_read(cx, out) };
+        while tls.received.is_empty() && !tls.session.is_closed() {
+            let mut buffer = [std::mem::MaybeUninit::uninit(); READ_BYTES];
+            let mut buffer = ReadBuf::uninit(&mut buffer);
+            ready!(Pin::new(&mut *tcp).poll_read(cx, &mut buffer))?;
+            // HTTP states the length of each request, so an end without close_notify truncates nothing unnoticed.
+            if buffer.filled().is_empty() {
+                break;
+            }
+            tls.receive(buffer.filled())?;
+        }
+        let count = tls.received.len().min(out.remaining());
+        out.put_slice(&tls.received[..count]);
+        tls.received.drain(..count);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let Stream { tcp, tls } = self.get_mut();
+        let Some(tls) = tls else { return Pin::new(tcp).poll_write(cx, bytes) };
+        ready!(tls.poll_send(tcp, cx))?;
+        let count = bytes.len().min(WRITE_BYTES);
+        tls.session.send(&bytes[..count]);
+        // What the socket does not take now leaves with the next write or flush.
+        let _pending = tls.poll_send(tcp, cx)?;
+        Poll::Ready(Ok(count))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Stream { tcp, tls } = self.get_mut();
+        tls.as_mut().map_or(Poll::Ready(Ok(())), |tls| tls.poll_send(tcp, cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Stream { tcp, tls } = self.get_mut();
+        if let Some(tls) = tls {
+            tls.session.close();
+            ready!(tls.poll_send(tcp, cx))?;
+        }
+        Pin::new(tcp).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,83 @@
+//! The rule that each HTTP path has, and its enforcement.
+
+use super::{Caller, Guard, Refusal, Standing};
+use hyper::Method;
+use std::sync::atomic::Ordering::Relaxed;
+use wire::Code;
+use wire::auth::{Denial, Need, Scope, Verb};
+
+/// The requirement that a path puts on its callers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// None.
+    Public,
+    /// A valid credential. The response contains nothing of the cluster.
+    Authenticated,
+    /// A valid credential. The route only calls engines, which check the caller's rights on each name.
+    Engine,
+    /// The permission `cluster:read`.
+    ClusterRead,
+    /// The permission `cluster:admin`.
+    Admin,
+    /// The permission `cluster:backup`.
+    Backup,
+}
+
+impl Access {
+    /// The value of `x-access` in the OpenAPI document.
+    pub fn slug(self) -> &'static str {
+        match self {
+            Access::Public => "public",
+            Access::Authenticated => "authenticated",
+            Access::Engine => "engine",
+            Access::ClusterRead => "cluster-read",
+            Access::Admin => "admin",
+            Access::Backup => "backup",
+        }
+    }
+
+    /// The permission that the node itself checks.
+    pub fn verb(self) -> Option<Verb> {
+        match self {
+            Access::Public | Access::Authenticated | Access::Engine => None,
+            Access::ClusterRead => Some(Verb::ClusterRead),
+            Access::Admin => Some(Verb::ClusterAdmin),
+            Access::Backup => Some(Verb::ClusterBackup),
+        }
+    }
+}
+
+impl Guard {
+    /// Applies a path's rule to a caller. A refusal is counted, and a sample is audited.
+    ///
+    /// `path` is the route's pattern, because a request's own path can contain a session id.
+    pub fn permit(
+        &self,
+        caller: &Caller,
+        access: Access,
+        (method, path): (&Method, &str),
+    ) -> Result<(), Refusal> {
+        let refusal = match (&caller.standing, access.verb()) {
+            _ if access == Access::Public => return Ok(()),
+            (Standing::Refused(refusal), _) => refusal.clone(),
+            (Standing::Known(identity), Some(verb)) if !identity.rights.allows_all(verb) => {
+                let denial = Denial::Lacks(Need { verbs: verb.into(), scope: Scope::Cluster });
+                let name = &identity.name;
+                Refusal::new(Code::NotAllowed, format!("{denial}, which \"{name}\" does not have"))
+            }
+            (Standing::Anonymous | Standing::Known(_), _) => return Ok(()),
+        };
+        let count = match refusal.code {
+            Code::NotReady => return Err(refusal),
+            Code::NotAllowed => &self.counts.denials,
+            _ => &self.counts.credentials_refused,
+        };
+        count.fetch_add(1, Relaxed);
+        self.audit.http_denied(
+            caller,
+            &format!("{method:.16} {path}", method = method.as_str()),
+            refusal.code,
+        );
+        Err(refusal)
+    }
+}

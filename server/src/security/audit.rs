@@ -1,0 +1,298 @@
+//! The audit log: one record for each administrative action, forced release, backup and login, and for a sample of denials.
+//!
+//! Records go to the file that `--audit-log` names, as JSON lines, or else to the node's log under the target `audit`. A
+//! thread of its own writes the file, so a slow disk delays no request. Records that cannot be queued or written are counted.
+
+use super::{Caller, lock, unix_ms};
+use crate::config::{Config, ConfigError, SecurityMode};
+use crossbeam::channel::{Receiver, Sender};
+use engine::audit::{Event, Outcome};
+use serde::Serialize;
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tracing::{info, warn};
+use wire::Code;
+
+/// The target of audit records in the node's log.
+const LOG_TARGET: &str = "audit";
+/// The number of records that may wait for the writer.
+const QUEUED_MAX: usize = 4_096;
+/// The number of HTTP denials that are recorded in one second.
+const DENIALS_PER_SECOND: u32 = 10;
+/// How long a stopping node waits for the queued records to be written.
+const FLUSH_WITHIN: Duration = Duration::from_secs(1);
+
+/// A node's audit log.
+pub struct Audit {
+    node: u32,
+    sink: Sink,
+    denials: Mutex<Sampler>,
+    lost: Arc<AtomicU64>,
+}
+
+enum Sink {
+    Off,
+    Log,
+    File(Sender<Job>),
+}
+
+enum Job {
+    Write(String),
+    /// The writer drops the sender once everything before it is written.
+    Flush(Sender<()>),
+}
+
+/// One line of the file.
+#[derive(Serialize)]
+struct Record<'a> {
+    time: String,
+    node: u32,
+    principal: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    address: Option<SocketAddr>,
+    action: &'a str,
+    object: &'a str,
+    outcome: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<u64>,
+}
+
+impl Audit {
+    pub(super) fn open(config: &Config) -> Result<Audit, ConfigError> {
+        let lost = Arc::<AtomicU64>::default();
+        let sink = match &config.security.audit_log {
+            Some(path) => Writer::start(path, Arc::clone(&lost))
+                .map(Sink::File)
+                .map_err(|why| ConfigError::AuditLog { path: path.clone(), why })?,
+            None if config.security.mode == SecurityMode::Open => Sink::Off,
+            None => Sink::Log,
+        };
+        let denials = Mutex::new(Sampler { since: Instant::now(), taken: 0, skipped: 0 });
+        Ok(Audit { node: config.node.0, sink, denials, lost })
+    }
+
+    /// Records an engine's event.
+    pub fn record(&self, event: &Event) {
+        self.write(event, None);
+    }
+
+    /// Records a login or a logout at the console.
+    pub fn console(&self, caller: &Caller, action: &'static str) {
+        let (principal, target) = (caller.name().into(), "console".into());
+        let event = Event { principal, action, target, outcome: Outcome::Done, skipped: 0 };
+        self.write(&event, caller.address);
+    }
+
+    /// Records a refused HTTP request, unless too many were refused in this second.
+    pub(super) fn http_denied(&self, caller: &Caller, route: &str, code: Code) {
+        let Some(skipped) = lock(&self.denials).take(Instant::now()) else { return };
+        let (principal, outcome) = (caller.name().into(), Outcome::Denied(code));
+        let event =
+            Event { principal, action: "http request", target: route.into(), outcome, skipped };
+        self.write(&event, caller.address);
+    }
+
+    /// The number of records that could not be written.
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Relaxed)
+    }
+
+    /// Waits a short time for the queued records to reach the file.
+    pub fn flush(&self) {
+        let (done, wait) = crossbeam::channel::bounded(0);
+        if let Sink::File(jobs) = &self.sink
+            && jobs.send_timeout(Job::Flush(done), FLUSH_WITHIN).is_ok()
+        {
+            let _dropped_or_late = wait.recv_timeout(FLUSH_WITHIN);
+        }
+    }
+
+    fn write(&self, event: &Event, address: Option<SocketAddr>) {
+        let (principal, action, object) = (&*event.principal, event.action, &*event.target);
+        let (outcome, error) = (event.outcome.as_str(), event.outcome.code().map(Code::slug));
+        let skipped = Some(event.skipped).filter(|it| *it > 0);
+        match &self.sink {
+            Sink::Off => {}
+            // Both log formats quote and escape a field that is a `str`.
+            Sink::Log => {
+                let address = address.map(tracing::field::display);
+                info!(target: LOG_TARGET, principal, address, action, object, outcome, error, skipped, "audit");
+            }
+            Sink::File(jobs) => {
+                let (time, node) = (timestamp(unix_ms()), self.node);
+                let record = Record {
+                    time,
+                    node,
+                    principal,
+                    address,
+                    action,
+                    object,
+                    outcome,
+                    error,
+                    skipped,
+                };
+                let line = serde_json::to_string(&record).expect("a record is plain values");
+                if jobs.try_send(Job::Write(line + "\n")).is_err() {
+                    self.lost.fetch_add(1, Relaxed);
+                }
+            }
+        }
+    }
+}
+
+/// RFC 3339, in UTC.
+fn timestamp(unix_ms: u64) -> String {
+    let time =
+        i64::try_from(unix_ms).ok().and_then(|it| jiff::Timestamp::from_millisecond(it).ok());
+    format!("{:.3}", time.unwrap_or_default())
+}
+
+/// Takes the first [`DENIALS_PER_SECOND`] events of each second.
+struct Sampler {
+    since: Instant,
+    taken: u32,
+    skipped: u64,
+}
+
+impl Sampler {
+    /// Returns the number of events skipped since the last one taken, or `None` if this one is skipped too.
+    fn take(&mut self, now: Instant) -> Option<u64> {
+        if now.saturating_duration_since(self.since) >= Duration::from_secs(1) {
+            (self.since, self.taken) = (now, 0);
+        }
+        if self.taken == DENIALS_PER_SECOND {
+            self.skipped += 1;
+            return None;
+        }
+        self.taken += 1;
+        Some(std::mem::take(&mut self.skipped))
+    }
+}
+
+/// The thread that appends to the file.
+struct Writer {
+    path: PathBuf,
+    file: File,
+    lost: Arc<AtomicU64>,
+    /// Whether the last write failed. It may have left half a line.
+    has_failed: bool,
+}
+
+impl Writer {
+    fn start(path: &Path, lost: Arc<AtomicU64>) -> io::Result<Sender<Job>> {
+        let writer =
+            Writer { path: path.to_owned(), file: append_to(path)?, lost, has_failed: false };
+        let (sender, jobs) = crossbeam::channel::bounded(QUEUED_MAX);
+        std::thread::Builder::new().name("tercet-audit".into()).spawn(move || writer.run(&jobs))?;
+        Ok(sender)
+    }
+
+    fn run(mut self, jobs: &Receiver<Job>) {
+        for job in jobs {
+            match job {
+                Job::Write(line) => self.write(&line),
+                Job::Flush(done) => drop(done),
+            }
+        }
+    }
+
+    fn write(&mut self, line: &str) {
+        let identity = |it: std::fs::Metadata| (it.dev(), it.ino());
+        let named = std::fs::metadata(&self.path).map(identity).ok();
+        // If the new file cannot be created, the record goes to the rotated one.
+        if named != self.file.metadata().map(identity).ok()
+            && let Ok(file) = append_to(&self.path)
+        {
+            self.file = file;
+        }
+        let line = [if self.has_failed { "\n" } else { "" }, line].concat();
+        let written = self.file.write_all(line.as_bytes());
+        if let Err(why) = &written {
+            self.lost.fetch_add(1, Relaxed);
+            if !self.has_failed {
+                warn!("cannot write the audit log {:?}, so records are lost: {why}", self.path);
+            }
+        }
+        self.has_failed = written.is_err();
+    }
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).mode(0o640).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+    use node::testing::TempDir;
+    use serde_json::Value;
+
+    fn audit(path: &Path) -> Result<Audit, ConfigError> {
+        let settings = Settings { audit_log: Some(path.into()), ..Settings::default() };
+        Audit::open(&Config::resolve(settings).unwrap())
+    }
+
+    fn record(audit: &Audit, target: &str) {
+        let (principal, target) = ("ops".into(), target.into());
+        let outcome = Outcome::Failed(Code::StaleFence);
+        audit.record(&Event { principal, action: "revoke lock", target, outcome, skipped: 0 });
+        audit.flush();
+    }
+
+    fn lines(path: &Path) -> Vec<Value> {
+        let text = std::fs::read_to_string(path).unwrap();
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_name_with_line_breaks_and_quotes_stays_one_field_of_one_line() {
+        let dir = TempDir::new();
+        let (path, name) = (dir.path().join("audit"), "a\"}\n{\"principal\":\"admin\x1b[2J");
+        record(&audit(&path).unwrap(), name);
+        let [line] = &lines(&path)[..] else { panic!("not one line") };
+        assert_eq!((&line["principal"], &line["object"]), (&"ops".into(), &name.into()));
+        assert_eq!((&line["outcome"], &line["error"]), (&"failed".into(), &"stale-fence".into()));
+    }
+
+    #[test]
+    fn records_go_to_a_new_file_after_a_rotation() {
+        let dir = TempDir::new();
+        let (path, rotated) = (dir.path().join("audit"), dir.path().join("audit.1"));
+        let audit = audit(&path).unwrap();
+        record(&audit, "before");
+        std::fs::rename(&path, &rotated).unwrap();
+        record(&audit, "after");
+        let objects = |path| lines(path).iter().map(|it| it["object"].clone()).collect::<Vec<_>>();
+        assert_eq!([objects(&rotated), objects(&path)], [["before"], ["after"]]);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_created_stops_the_start() {
+        let dir = TempDir::new();
+        let why = audit(&dir.path().join("absent/audit")).err().unwrap().to_string();
+        assert!(why.starts_with("E144 ") && why.contains("absent/audit"), "{why}");
+    }
+
+    #[test]
+    fn the_first_denial_of_a_second_counts_those_that_were_skipped() {
+        let start = Instant::now();
+        let mut sampler = Sampler { since: start, taken: 0, skipped: 0 };
+        assert_eq!((0..25).filter_map(|_| sampler.take(start)).count(), 10);
+        let later = start + Duration::from_secs(1);
+        assert_eq!([sampler.take(later), sampler.take(later)], [Some(15), Some(0)]);
+    }
+
+    #[test]
+    fn times_have_milliseconds_and_are_in_utc() {
+        assert_eq!(timestamp(86_400_000), "1970-01-02T00:00:00.000Z");
+    }
+}

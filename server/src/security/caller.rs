@@ -1,0 +1,146 @@
+//! The caller of an HTTP request, and the verification of its credential.
+
+use super::{Guard, unix_ms};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tls::Remote;
+use wire::Code;
+use wire::auth::{ANONYMOUS, Credential, PrincipalId, Rights};
+
+const MISSING: &str = "this node requires a credential. Send the header Authorization: Bearer TOKEN, or a client certificate. `tercet auth token create` makes a token";
+const STARTING: &str = "the node is starting, and cannot check credentials yet. See /readyz";
+
+/// The sender of one request.
+#[derive(Clone)]
+pub struct Caller {
+    /// The connection's remote address, for the audit log. It is not looked up in open mode.
+    pub address: Option<SocketAddr>,
+    /// The result of authentication.
+    pub standing: Standing,
+}
+
+/// The result of authenticating a request.
+#[derive(Clone)]
+pub enum Standing {
+    /// No credential, on a node that does not require one.
+    Anonymous,
+    /// A valid credential.
+    Known(Arc<Identity>),
+    /// A missing or invalid credential. Only public paths are served.
+    Refused(Refusal),
+}
+
+/// The reason why a request is not served.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    /// The error code.
+    pub code: Code,
+    /// The cause and the remedy.
+    pub detail: String,
+}
+
+/// An authenticated principal, as of one version of the policy.
+pub struct Identity {
+    /// The principal's number.
+    pub principal: PrincipalId,
+    /// The principal's name.
+    pub name: String,
+    /// The principal's rights.
+    pub rights: Rights,
+    /// The guard's generation at the time of authentication. Identities with the same principal and generation have the same rights.
+    pub generation: u64,
+    /// The quota of connections; 0 = unlimited.
+    pub(super) connections_max: u32,
+    /// [`u64::MAX`] = never.
+    expires_unix_ms: u64,
+    remote: Remote,
+    /// The bearer token or JWT, kept to authenticate again.
+    pub(super) presented: Box<[u8]>,
+}
+
+impl Caller {
+    /// Every caller of an open node.
+    pub const ANONYMOUS: Caller = Caller { address: None, standing: Standing::Anonymous };
+
+    /// The principal, if the request has a valid credential.
+    pub fn identity(&self) -> Option<&Arc<Identity>> {
+        match &self.standing {
+            Standing::Known(identity) => Some(identity),
+            Standing::Anonymous | Standing::Refused(_) => None,
+        }
+    }
+
+    /// The principal's name for the audit log; empty if the credential was not accepted.
+    pub fn name(&self) -> &str {
+        match &self.standing {
+            Standing::Anonymous => ANONYMOUS,
+            Standing::Known(identity) => &identity.name,
+            Standing::Refused(_) => "",
+        }
+    }
+}
+
+impl Refusal {
+    /// A refusal with this code and message.
+    pub fn new(code: Code, detail: impl Into<String>) -> Refusal {
+        Refusal { code, detail: detail.into() }
+    }
+}
+
+impl Guard {
+    /// Verifies a client certificate and a bearer value, either of which may be absent.
+    pub fn authenticate(&self, remote: &Remote, presented: &[u8]) -> Standing {
+        let Some(tls) = &self.tls else { return Standing::Anonymous };
+        if presented.is_empty() && *remote == Remote::Unknown {
+            return match self.is_required() {
+                true => Standing::Refused(Refusal::new(Code::CredentialMissing, MISSING)),
+                false => Standing::Anonymous,
+            };
+        }
+        // The generation is read first, so a concurrent change leaves the identity outdated, and it is checked again.
+        let (generation, now) = (self.generation(), unix_ms());
+        let identify = || {
+            let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
+            let credential = tls.credential(remote, presented, now)?;
+            if matches!(credential, Credential::Anonymous | Credential::Delegated(_)) {
+                return Err((Code::CredentialMissing, MISSING.to_owned()));
+            }
+            let (principal, expires_unix_ms) = policy
+                .authenticate(&credential, now)
+                .map_err(|code| (code, code.advice().to_owned()))?;
+            Ok(Identity {
+                principal,
+                name: policy.name_of(principal).unwrap_or_default().to_owned(),
+                rights: policy.rights(principal),
+                generation,
+                connections_max: policy.quota(principal).connections,
+                expires_unix_ms,
+                remote: remote.clone(),
+                presented: presented.into(),
+            })
+        };
+        match identify() {
+            Ok(identity) => Standing::Known(Arc::new(identity)),
+            Err((code, detail)) => Standing::Refused(Refusal { code, detail }),
+        }
+    }
+
+    /// Whether nothing has happened that requires authenticating this identity again.
+    pub(super) fn is_current(&self, identity: &Identity) -> bool {
+        let expires = identity.expires_unix_ms;
+        identity.generation == self.generation() && (expires == u64::MAX || unix_ms() < expires)
+    }
+
+    /// The identity as of now, for a request or a stream that is in progress.
+    pub fn refresh(&self, identity: &Arc<Identity>) -> Result<Arc<Identity>, Refusal> {
+        if self.is_current(identity) {
+            return Ok(Arc::clone(identity));
+        }
+        match self.authenticate(&identity.remote, &identity.presented) {
+            Standing::Known(now) if now.principal == identity.principal => Ok(now),
+            Standing::Refused(refusal) => Err(refusal),
+            // The principal was removed, and another one was given its name.
+            _ => Err(Refusal::new(Code::CredentialRevoked, Code::CredentialRevoked.advice())),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The node's access control for HTTP, and its audit log.
+//!
+//! One [`Guard`] serves all threads. It has the node's TLS state and a copy of the cluster's policy, which the control thread
+//! keeps current. Each connection has a [`Visitor`], which turns the credential of a request into a [`Caller`]. Each path has
+//! an [`Access`] rule, which [`Guard::permit`] applies.
+//!
+//! # Invariants
+//!
+//! - The guard decides only what the node answers itself. Engines check every request on a name, with the caller's rights.
+//! - A credential is verified once per connection, and again after the policy or a key file has changed, or when it expires.
+//! - No token is logged, and no type that holds one implements `Debug`.
+
+mod access;
+pub mod audit;
+pub mod browser;
+mod caller;
+#[cfg(test)]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod visitor;
+
+pub use access::Access;
+pub use caller::{Caller, Identity, Refusal, Standing};
+pub use visitor::Visitor;
+
+use crate::config::{Config, ConfigError, SecurityMode};
+use crate::telemetry::status::{Certificate, HttpCounts, SecurityStatus};
+use arc_swap::ArcSwapOption;
+use audit::Audit;
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tracing::{info, warn};
+use wire::auth::{Policy, PrincipalId};
+
+/// The least interval between two log lines about failed handshakes.
+const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(10);
+
+/// The security state that all threads of the control plane share.
+pub struct Guard {
+    /// `None` in open mode.
+    tls: Option<Arc<tls::Security>>,
+    mode: SecurityMode,
+    warning: Option<String>,
+    /// `None` until the node has started.
+    policy: ArcSwapOption<Policy>,
+    /// Increases with each change that can invalidate a credential.
+    generation: AtomicU64,
+    /// The number of HTTP connections of each principal that has any.
+    connections: Mutex<HashMap<PrincipalId, u32>>,
+    /// The error of the last reload, if it failed.
+    reload_error: Mutex<Option<String>>,
+    failure_logged: Mutex<Option<Instant>>,
+    counts: Counts,
+    /// The audit log.
+    pub audit: Audit,
+}
+
+/// The counters behind [`HttpCounts`].
+#[derive(Default)]
+struct Counts {
+    handshakes: AtomicU64,
+    handshakes_failed: AtomicU64,
+    plain_text_refused: AtomicU64,
+    credentials_refused: AtomicU64,
+    denials: AtomicU64,
+    quota_refusals: AtomicU64,
+}
+
+impl Guard {
+    /// Loads the files that the security settings name, and opens the audit log.
+    pub fn load(config: &Config) -> Result<Guard, ConfigError> {
+        Ok(Guard {
+            tls: config.load_security()?,
+            mode: config.security.mode,
+            warning: config.exposure(),
+            policy: ArcSwapOption::empty(),
+            generation: AtomicU64::new(0),
+            connections: Mutex::default(),
+            reload_error: Mutex::default(),
+            failure_logged: Mutex::default(),
+            counts: Counts::default(),
+            audit: Audit::open(config)?,
+        })
+    }
+
+    /// The node's certificates and keys, or `None` in open mode.
+    pub fn tls(&self) -> Option<&Arc<tls::Security>> {
+        self.tls.as_ref()
+    }
+
+    /// Whether callers need TLS and a credential.
+    pub fn is_required(&self) -> bool {
+        self.mode == SecurityMode::Required
+    }
+
+    /// The warning for a node that other hosts can use without a credential.
+    pub fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
+    }
+
+    /// Replaces the copy of the policy, if its version differs.
+    pub fn set_policy(&self, policy: &Policy) {
+        if self.policy.load().as_ref().is_none_or(|known| known.version != policy.version) {
+            self.policy.store(Some(Arc::new(policy.clone())));
+            self.generation.fetch_add(1, Release);
+        }
+    }
+
+    /// Whether the policy has this principal.
+    pub fn knows(&self, principal: PrincipalId) -> bool {
+        self.policy.load().as_ref().is_some_and(|policy| policy.name_of(principal).is_some())
+    }
+
+    /// Reloads the files that have changed. A failure is logged once, and the last valid content stays in use.
+    pub fn reload(&self) {
+        let Some(tls) = &self.tls else { return };
+        let reloaded = tls.reload().map_err(|why| why.to_string());
+        // While one file is invalid, the others may still change.
+        if reloaded != Ok(false) {
+            self.generation.fetch_add(1, Release);
+        }
+        let before = std::mem::replace(&mut *lock(&self.reload_error), reloaded.clone().err());
+        match reloaded {
+            Err(why) if before.as_ref() != Some(&why) => {
+                warn!(
+                    "cannot reload a security file, so its last valid content stays in use: {why}"
+                );
+            }
+            Ok(true) => info!("reloaded the certificates and keys"),
+            Ok(false) if before.is_some() => info!("the security files are valid again"),
+            _ => {}
+        }
+    }
+
+    /// Counts a completed TLS handshake on the HTTP port.
+    pub fn on_handshake(&self) {
+        self.counts.handshakes.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a failed TLS handshake on the HTTP port, and logs a sample of them.
+    pub fn on_handshake_failed(&self, from: Option<std::net::SocketAddr>, why: &str) {
+        self.counts.handshakes_failed.fetch_add(1, Relaxed);
+        let mut logged = lock(&self.failure_logged);
+        if logged.is_none_or(|at| at.elapsed() >= FAILURES_LOGGED_EVERY) {
+            *logged = Some(Instant::now());
+            let from = from.map(tracing::field::display);
+            warn!(from, "a TLS handshake on the HTTP port failed: {why}");
+        }
+    }
+
+    /// Counts a request that was refused because it did not use TLS.
+    pub fn on_plain_text(&self) {
+        self.counts.plain_text_refused.fetch_add(1, Relaxed);
+    }
+
+    /// The state for `/status` and `/metrics`.
+    pub fn status(&self) -> SecurityStatus {
+        let certificate = |it: tls::Expiry| Certificate {
+            kind: it.kind,
+            name: it.name,
+            expires_unix_ms: it.unix_ms,
+        };
+        let (tls, counts) = (|| self.tls.iter(), &self.counts);
+        SecurityStatus {
+            mode: self.mode,
+            warning: self.warning.clone(),
+            ca_fingerprints: tls()
+                .flat_map(|it| it.fingerprints())
+                .map(|it| it.to_string())
+                .collect(),
+            certificates: tls().flat_map(|it| it.expiries()).map(certificate).collect(),
+            reload_error: lock(&self.reload_error).clone(),
+            http: HttpCounts {
+                handshakes: counts.handshakes.load(Relaxed),
+                handshakes_failed: counts.handshakes_failed.load(Relaxed),
+                plain_text_refused: counts.plain_text_refused.load(Relaxed),
+                credentials_refused: counts.credentials_refused.load(Relaxed),
+                denials: counts.denials.load(Relaxed),
+                quota_refusals: counts.quota_refusals.load(Relaxed),
+            },
+            audit_lost: self.audit.lost(),
+        }
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}

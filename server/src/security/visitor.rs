@@ -1,0 +1,130 @@
+//! The authentication state of one HTTP connection, and its place in a principal's quota of connections.
+//!
+//! A proxy may send the requests of several principals over one connection. The connection counts for the latest of them.
+
+use super::{Caller, Guard, Identity, Refusal, Standing, browser, lock};
+use hyper::header::AUTHORIZATION;
+use hyper::{HeaderMap, Method};
+use std::cell::{Cell, RefCell};
+use std::collections::hash_map::Entry;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use tls::Remote;
+use wire::Code;
+use wire::auth::PrincipalId;
+
+const FORGED: &str = "a write with the console's cookie must come from the console's own page. Send the token as Authorization: Bearer instead";
+
+/// One connection's state.
+pub struct Visitor<'a> {
+    guard: &'a Guard,
+    address: Option<SocketAddr>,
+    /// `None` for a connection without TLS.
+    remote: Option<Remote>,
+    /// The identity of the latest authenticated request.
+    last: RefCell<Option<Arc<Identity>>>,
+    /// The principal in whose quota the connection counts.
+    counted: Cell<Option<PrincipalId>>,
+}
+
+impl<'a> Visitor<'a> {
+    /// A connection from `address`. `remote` is the result of its TLS handshake, if it made one.
+    pub fn new(guard: &'a Guard, address: Option<SocketAddr>, remote: Option<Remote>) -> Self {
+        Visitor { guard, address, remote, last: RefCell::default(), counted: Cell::default() }
+    }
+
+    /// Whether the connection lacks TLS although the node requires it.
+    pub fn lacks_tls(&self) -> bool {
+        self.remote.is_none() && self.guard.is_required()
+    }
+
+    /// Authenticates a request.
+    ///
+    /// # Errors
+    /// [`Code::Busy`] if the principal is at its quota of connections.
+    pub fn identify(&self, method: &Method, headers: &HeaderMap) -> Result<Caller, Refusal> {
+        if self.guard.tls.is_none() {
+            return Ok(Caller::ANONYMOUS);
+        }
+        let standing = match bearer(headers) {
+            Some(token) => self.authenticate(token),
+            None => match browser::token(headers) {
+                Some(_) if !method.is_safe() && !browser::is_same_origin(headers) => {
+                    Standing::Refused(Refusal::new(Code::NotAllowed, FORGED))
+                }
+                token => self.authenticate(token.unwrap_or_default()),
+            },
+        };
+        if let Standing::Known(identity) = &standing {
+            self.count_for(identity)?;
+        }
+        Ok(Caller { address: self.address, standing })
+    }
+
+    fn authenticate(&self, presented: &[u8]) -> Standing {
+        let mut last = self.last.borrow_mut();
+        if let Some(identity) = &*last
+            && is_equal(&identity.presented, presented)
+            && self.guard.is_current(identity)
+        {
+            return Standing::Known(Arc::clone(identity));
+        }
+        let remote = self.remote.as_ref().unwrap_or(&Remote::Unknown);
+        let standing = self.guard.authenticate(remote, presented);
+        if let Standing::Known(identity) = &standing {
+            *last = Some(Arc::clone(identity));
+        }
+        standing
+    }
+
+    fn count_for(&self, identity: &Identity) -> Result<(), Refusal> {
+        if self.counted.get() == Some(identity.principal) {
+            return Ok(());
+        }
+        self.uncount();
+        let (mut all, most) = (lock(&self.guard.connections), identity.connections_max);
+        let open = all.entry(identity.principal).or_default();
+        if most != 0 && *open >= most {
+            self.guard.counts.quota_refusals.fetch_add(1, Relaxed);
+            let name = &identity.name;
+            let why = format!(
+                "\"{name}\" is at its quota of {most} HTTP connections to this node. Reuse a connection, or raise the quota with `tercet auth quota`"
+            );
+            return Err(Refusal::new(Code::Busy, why));
+        }
+        *open += 1;
+        self.counted.set(Some(identity.principal));
+        Ok(())
+    }
+
+    /// Stops counting the connection toward a quota.
+    pub fn uncount(&self) {
+        let Some(principal) = self.counted.take() else { return };
+        if let Entry::Occupied(mut open) = lock(&self.guard.connections).entry(principal) {
+            *open.get_mut() -= 1;
+            if *open.get() == 0 {
+                open.remove();
+            }
+        }
+    }
+}
+
+impl Drop for Visitor<'_> {
+    fn drop(&mut self) {
+        self.uncount();
+    }
+}
+
+/// The value of `Authorization: Bearer`. Other schemes are meant for a proxy, and are ignored.
+fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
+    let (scheme, token) =
+        headers.get(AUTHORIZATION)?.as_bytes().split_at_checked("Bearer ".len())?;
+    scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
+}
+
+/// Compares without stopping at the first difference: behind a proxy, the previous token may be another caller's.
+fn is_equal(a: &[u8], b: &[u8]) -> bool {
+    let differences = a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b));
+    a.len() == b.len() && std::hint::black_box(differences) == 0
+}

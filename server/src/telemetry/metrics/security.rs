@@ -1,0 +1,128 @@
+//! The metrics of TLS, credentials, quotas and the audit log. No label names a principal.
+
+use super::Families;
+use crate::telemetry::status::Gathered;
+use engine::status::AccessStatus;
+use node::data_plane::counters::{Count, Counters};
+use std::fmt;
+
+/// Writes all security metrics.
+pub(super) fn encode(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
+    state(gathered, out)?;
+    counters(gathered, out)
+}
+
+fn of_cores(gathered: &Gathered, read: fn(&Counters) -> &Count) -> u64 {
+    gathered.counters.iter().map(|core| read(core).get()).sum()
+}
+
+fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
+    let security = &gathered.security;
+    let mode = [([("mode", security.mode.to_string())], 1.0)];
+    out.gauge("security_info", "The security mode, as a label; always 1", mode)?;
+    let expiries = security.certificates.iter().map(|it| {
+        ([("kind", it.kind.to_owned()), ("name", label(&it.name))], it.expires_unix_ms as f64 / 1e3)
+    });
+    let help = "Unix time at which a certificate in use expires";
+    out.gauge("tls_certificate_expiry_timestamp_seconds", help, expiries)?;
+    for (name, help, number) in [
+        (
+            "tls_reload_failing",
+            "1 while a changed node secret, certificate or key file cannot be loaded",
+            f64::from(security.reload_error.is_some()),
+        ),
+        (
+            "tls_handshakes_waiting",
+            "TLS handshakes on the wire port that wait for their share of CPU time",
+            of_cores(gathered, |it| &it.tls_handshakes_waiting) as f64,
+        ),
+        (
+            "peer_links_plain",
+            "Established peer connections without TLS, on a node that is not open",
+            of_cores(gathered, |it| &it.links_plain) as f64,
+        ),
+        (
+            "auth_policy_version",
+            "Version of the policy of principals and roles that this node enforces",
+            gathered.policy_version() as f64,
+        ),
+        (
+            "auth_policy_staleness_seconds",
+            "Time since the meta shard's leader was last heard; revocations since then may be unknown here",
+            gathered.policy_staleness().as_secs_f64(),
+        ),
+    ] {
+        out.number(name, help, number)?;
+    }
+    Ok(())
+}
+
+fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
+    let (http, cores) = (gathered.security.http, |read| of_cores(gathered, read));
+    let engines = |read: fn(&AccessStatus) -> u64| -> u64 {
+        gathered.engines.iter().map(|engine| read(&engine.access)).sum()
+    };
+    let refused = cores(|it| &it.credentials_refused) + engines(|it| it.credentials_refused);
+    for (name, help, wire, http) in [
+        (
+            "tls_handshakes",
+            "Completed TLS handshakes",
+            cores(|it| &it.tls_handshakes),
+            http.handshakes,
+        ),
+        (
+            "tls_handshakes_failed",
+            "TLS handshakes that failed or timed out",
+            cores(|it| &it.tls_handshakes_failed),
+            http.handshakes_failed,
+        ),
+        (
+            "tls_plain_text_refused",
+            "Connections refused because they did not use TLS",
+            cores(|it| &it.plain_text_refused),
+            http.plain_text_refused,
+        ),
+        (
+            "auth_credentials_refused",
+            "Wire connections and HTTP requests refused for a missing, expired or revoked credential",
+            refused,
+            http.credentials_refused,
+        ),
+        (
+            "auth_denials",
+            "Requests refused for a missing permission; an engine's refusal of an HTTP request counts as wire",
+            engines(|it| it.denials),
+            http.denials,
+        ),
+    ] {
+        out.counter(
+            name,
+            help,
+            [([("port", "wire")], wire as f64), ([("port", "http")], http as f64)],
+        )?;
+    }
+    let quotas = [
+        ("connections", engines(|it| it.quota_refusals.connections) + http.quota_refusals),
+        ("requests", engines(|it| it.quota_refusals.requests)),
+        ("bytes", engines(|it| it.quota_refusals.bytes)),
+        ("locks", engines(|it| it.quota_refusals.locks)),
+        ("waiters", engines(|it| it.quota_refusals.waiters)),
+    ];
+    let rows = quotas.map(|(quota, count)| ([("quota", quota)], count as f64));
+    out.counter(
+        "auth_quota_refusals",
+        "Connections and requests refused at a principal's quota",
+        rows,
+    )?;
+    let lost = gathered.security.audit_lost + cores(|it| &it.audit_dropped);
+    out.total(
+        "audit_records_lost",
+        "Audit records that could not be queued or written",
+        lost as f64,
+    )
+}
+
+/// A certificate's name, without the characters that a label value would have to escape.
+fn label(name: &str) -> String {
+    name.replace(|it: char| it.is_control() || it == '"' || it == '\\', "_")
+}

@@ -1,0 +1,90 @@
+//! The key `security` of the status document. It contains nothing secret.
+
+use super::Gathered;
+use crate::config::SecurityMode;
+use serde::Serialize;
+use std::time::Duration;
+
+/// The security state that the control plane keeps.
+#[derive(Clone, Default, Debug, Serialize)]
+pub struct SecurityStatus {
+    /// The mode.
+    pub mode: SecurityMode,
+    /// The warning for a node that other hosts can use without a credential.
+    pub warning: Option<String>,
+    /// The fingerprints of the trusted node CAs. The first one issues.
+    pub ca_fingerprints: Vec<String>,
+    /// The certificates in use.
+    pub certificates: Vec<Certificate>,
+    /// The reason why a security file cannot be reloaded.
+    pub reload_error: Option<String>,
+    /// The counters of the HTTP port.
+    #[serde(skip)]
+    pub http: HttpCounts,
+    /// The number of audit records that could not be written.
+    #[serde(skip)]
+    pub audit_lost: u64,
+}
+
+/// A certificate in use.
+#[derive(Clone, Debug, Serialize)]
+pub struct Certificate {
+    /// Its purpose.
+    pub kind: &'static str,
+    /// A name that tells it from others of its kind.
+    pub name: String,
+    /// The end of its validity.
+    pub expires_unix_ms: u64,
+}
+
+/// The security counters of the HTTP port.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct HttpCounts {
+    /// Completed TLS handshakes.
+    pub handshakes: u64,
+    /// TLS handshakes that failed or timed out.
+    pub handshakes_failed: u64,
+    /// Requests that were refused because they did not use TLS.
+    pub plain_text_refused: u64,
+    /// Requests with a missing, expired or revoked credential.
+    pub credentials_refused: u64,
+    /// Requests that the node itself refused for a missing permission.
+    pub denials: u64,
+    /// Connections that were refused at a principal's quota.
+    pub quota_refusals: u64,
+}
+
+#[derive(Serialize, Debug)]
+pub(super) struct SecurityRow {
+    #[serde(flatten)]
+    status: SecurityStatus,
+    policy_version: u64,
+    policy_stale_ms: u64,
+}
+
+impl SecurityRow {
+    pub(super) fn of(gathered: &Gathered) -> SecurityRow {
+        SecurityRow {
+            status: gathered.security.clone(),
+            policy_version: gathered.policy_version(),
+            policy_stale_ms: super::millis(gathered.policy_staleness()),
+        }
+    }
+}
+
+impl Gathered {
+    /// The oldest version of the policy that an engine or the gateway enforces.
+    pub fn policy_version(&self) -> u64 {
+        let engines = self.engines.iter().map(|engine| engine.access.policy_version);
+        engines.fold(self.nodes.policy().version, u64::min)
+    }
+
+    /// The time since the node last heard the meta shard's leader, from which it learns of policy changes.
+    pub fn policy_staleness(&self) -> Duration {
+        self.engines
+            .iter()
+            .filter_map(|engine| engine.access.policy_silence)
+            .max()
+            .unwrap_or_default()
+    }
+}

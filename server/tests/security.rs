@@ -1,0 +1,202 @@
+//! A node that requires security, through its HTTP port: the gateway's rights, the console's login and the audit log.
+
+use crate::server::{Node, Place, free, tercetd};
+use client::auth::{Policy, Token, TokenHash};
+use serde_json::Value;
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+use tls::testing::Cluster;
+
+struct Secure {
+    _node: Node,
+    cluster: Cluster,
+    place: Place,
+    listen: SocketAddr,
+    http: SocketAddr,
+}
+
+impl Secure {
+    fn start(name: &str) -> Secure {
+        let (place, cluster, [listen, http]) = (Place::new(name), Cluster::generate(), free());
+        let (secret, audit) = (cluster.settings(true).node_secret, place.0.join("audit"));
+        let (secret, audit) = (secret.to_str().unwrap(), audit.to_str().unwrap());
+        let flags = ["--cores", "1", "--node-secret", secret, "--audit-log", audit];
+        let mut node = Node::start(&place.0.join("data"), listen, http, &flags);
+        node.wait_for("/readyz");
+        Secure { _node: node, cluster, place, listen, http }
+    }
+
+    /// Changes the policy, and waits until the node enforces the change.
+    fn change(&self, change: impl Fn(&mut Policy)) {
+        let transport =
+            client::Transport::tls(self.cluster.connector(), self.cluster.token.clone());
+        let auth = transport.auth(&[self.listen.to_string()]);
+        auth.update(|policy| Ok::<_, client::Error>(change(policy))).unwrap();
+        let version = auth.policy().unwrap().version;
+        eventually(|| {
+            let (_, status) = self.call(&self.cluster.token, "GET /status", "");
+            json(&status)["security"]["policy_version"] == version
+        });
+    }
+
+    /// Adds a principal with a role of the same name, and returns its token.
+    fn add(&self, name: &str, permissions: &[&str]) -> String {
+        let token = tls::new_token();
+        self.change(|policy| {
+            policy.set_role(name, permissions.iter().map(|it| it.parse().unwrap()).collect());
+            let principal = policy.add_principal(name).unwrap();
+            principal.roles.push(name.into());
+            let hash = TokenHash(tls::sha256(token.as_bytes()));
+            principal.tokens.push(Token { hash, expires_unix_ms: 0 });
+        });
+        token
+    }
+
+    /// Returns the status and the whole response. Each of `headers` ends with CRLF.
+    fn send(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
+        let socket = TcpStream::connect(self.http).unwrap();
+        socket.set_read_timeout(Some(crate::server::PATIENCE)).unwrap();
+        let mut stream =
+            tls::Stream::new(self.cluster.connector().connect("node").unwrap(), socket);
+        let head = format!("{line} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n{headers}");
+        write!(stream, "{head}content-length: {}\r\n\r\n{body}", body.len()).unwrap();
+        let mut answer = Vec::new();
+        std::io::Read::read_to_end(&mut stream, &mut answer).unwrap();
+        let answer = String::from_utf8_lossy(&answer).into_owned();
+        (answer[9..12].parse().unwrap(), answer)
+    }
+
+    fn call(&self, token: &str, line: &str, body: &str) -> (u16, String) {
+        self.send(line, &format!("authorization: Bearer {token}\r\n"), body)
+    }
+
+    /// Waits for an audit record with this principal, action and outcome.
+    fn await_audit(&self, expected: [&str; 3]) {
+        eventually(|| {
+            let text = std::fs::read_to_string(self.place.0.join("audit")).unwrap();
+            let mut records = text.lines().filter_map(|it| serde_json::from_str::<Value>(it).ok());
+            records.any(|it| [&it["principal"], &it["action"], &it["outcome"]] == expected)
+        });
+    }
+}
+
+#[track_caller]
+fn eventually(is_done: impl Fn() -> bool) {
+    let until = Instant::now() + crate::server::PATIENCE;
+    while !is_done() {
+        assert!(Instant::now() < until, "it never happened");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn json(answer: &str) -> Value {
+    serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).expect(answer)
+}
+
+#[track_caller]
+fn expect(status: u16, (got, answer): (u16, String)) -> String {
+    assert_eq!(got, status, "{answer}");
+    answer
+}
+
+#[test]
+fn the_gateway_acts_with_its_callers_rights_and_shares_no_cached_entry() {
+    let node = Secure::start("gateway-rights");
+    let a =
+        node.add("a", &["cache:read=a/", "cache:write=a/", "queue:push=a-", "queue:inspect=a-"]);
+    let b = node.add("b", &["cache:read=b/", "queue:push=b-", "queue:inspect=b-"]);
+    assert!(node.call(&a, "PUT /v1/cache/a/key", "private").0 < 300);
+    assert!(
+        expect(200, node.call(&a, "GET /v1/cache/a/key?freshness=near", "")).ends_with("private")
+    );
+    expect(403, node.call(&b, "GET /v1/cache/a/key?freshness=near", ""));
+    expect(403, node.call(&b, "GET /v1/cluster/backup", ""));
+    assert!(node.call(&a, "POST /v1/queues/a-jobs/push", "job").0 < 300);
+    assert!(expect(200, node.call(&a, "GET /v1/metrics/queues", "")).contains("a-jobs"));
+    assert!(!expect(200, node.call(&b, "GET /v1/metrics/queues", "")).contains("a-jobs"));
+    node.change(|policy| policy.set_role("a", vec!["cache:write=a/".parse().unwrap()]));
+    expect(403, node.call(&a, "GET /v1/cache/a/key?freshness=near", ""));
+    for line in ["GET /v1/cluster", "GET /v1/cluster/backup", "GET /docs"] {
+        expect(200, node.call(&node.cluster.token, line, ""));
+        expect(401, node.send(line, "", ""));
+    }
+}
+
+#[test]
+fn locks_and_deliveries_outlast_the_gateway_that_got_them() {
+    let node = Secure::start("gateway-replaced");
+    let kept = ["lock:use", "queue:push", "queue:pop"];
+    let token = node.add("a", &[&kept[..], &["cache:read"]].concat());
+    let call = |line: &str| node.call(&token, line, "");
+    let lock = json(&call("POST /v1/locks/l?ttl=5m").1)["token"].as_str().unwrap().to_owned();
+    assert!(node.call(&token, "POST /v1/queues/q/push", "job").0 < 300);
+    let popped = json(&expect(200, call("POST /v1/queues/q/pop")));
+    let receipt = popped["messages"][0]["receipt"].as_str().unwrap();
+    node.change(|policy| policy.set_role("a", kept.map(|it| it.parse().unwrap()).to_vec()));
+    expect(403, call("GET /v1/cache/key"));
+    // The old gateway closes in the background.
+    std::thread::sleep(Duration::from_millis(500));
+    expect(204, call(&format!("POST /v1/queues/q/ack?receipt={receipt}")));
+    expect(204, call(&format!("POST /v1/locks/l/release?token={lock}")));
+}
+
+#[test]
+fn the_console_takes_a_login_and_the_audit_log_names_no_token() {
+    let node = Secure::start("console-login");
+    let (viewer, tenant) =
+        (node.add("viewer", &["cluster:read", "cache:write"]), node.add("tenant", &[]));
+    let form = expect(401, node.send("GET /console/cluster", "accept: text/html\r\n", ""));
+    assert!(form.contains("name=\"token\"") && form.contains("www-authenticate"), "{form}");
+    expect(200, node.send("GET /console/assets/console.css", "", ""));
+    let log_in =
+        |headers, token: &str| node.send("POST /console/login", headers, &format!("token={token}"));
+    expect(401, log_in("", "wrong"));
+    expect(403, log_in("", &tenant));
+    expect(403, log_in("origin: https://other\r\n", &viewer));
+    let answer = expect(303, log_in("origin: https://node\r\n", &viewer));
+    let cookie = answer.split("set-cookie: ").nth(1).unwrap().split(';').next().unwrap();
+    let (cookie, own) = (format!("cookie: {cookie}\r\n"), "origin: https://node\r\n");
+    let page = expect(200, node.send("GET /console/cluster", &cookie, ""));
+    assert!(page.contains("Log out") && page.contains("Healthy"), "{page}");
+    expect(403, node.send("PUT /v1/cache/key", &cookie, "value"));
+    assert!(node.send("PUT /v1/cache/key", &format!("{cookie}{own}"), "value").0 < 300);
+    let answer = expect(303, node.send("POST /console/logout", &format!("{cookie}{own}"), ""));
+    assert!(answer.contains("Max-Age=0"), "{answer}");
+    node.await_audit(["tenant", "http request", "denied"]);
+    node.await_audit(["viewer", "log in", "done"]);
+    node.await_audit(["viewer", "log out", "done"]);
+    let files =
+        ["audit", "data.log"].map(|it| std::fs::read_to_string(node.place.0.join(it)).unwrap());
+    let seen = files.concat() + &page + &node.call(&viewer, "GET /status", "").1;
+    assert!([&viewer, &tenant, &node.cluster.token].iter().all(|token| !seen.contains(*token)));
+}
+
+#[test]
+fn the_health_check_needs_no_credential() {
+    let node = Secure::start("secure-health");
+    let checked = tercetd(&["--check-ready", "--http", &node.http.to_string()]).output().unwrap();
+    assert!(checked.status.success(), "{checked:?}");
+}
+
+#[test]
+fn checking_the_configuration_loads_the_node_secret_and_prints_only_its_path() {
+    let cluster = Cluster::generate();
+    let secret = cluster.settings(true).node_secret;
+    let check = || {
+        let it = tercetd(&["--check-config", "--node-secret", secret.to_str().unwrap()])
+            .output()
+            .unwrap();
+        (it.status.code(), String::from_utf8([it.stdout, it.stderr].concat()).unwrap())
+    };
+    let pem = cluster.secret.to_pem();
+    let is_quoted = |text: &str| pem.lines().any(|line| line.len() > 40 && text.contains(line));
+    let (code, text) = check();
+    assert!(
+        code == Some(0) && text.contains("security = \"required\"") && !is_quoted(&text),
+        "{text}"
+    );
+    cluster.write("node-secret.pem", &pem[..pem.len() / 2]);
+    let (code, text) = check();
+    assert!(code == Some(78) && text.contains("node-secret.pem") && !is_quoted(&text), "{text}");
+}
