@@ -5,8 +5,11 @@
 //! the exit statuses.
 
 mod args;
+mod auth;
 mod cache;
 mod cluster;
+mod files;
+mod init;
 mod supervisor;
 mod lock;
 mod manual;
@@ -27,19 +30,26 @@ fn main() -> ExitCode {
         // A warning that cannot be printed stops no command.
         let _unread = output.note(&format!("tercet: warning: {warning}"));
     }
-    let done = match args.command {
-        Command::Status(status) => status::status(&args.common, &status, &output),
-        Command::Top(top) => top::top(&args.common, top, &output),
-        Command::Lock(lock) => lock::lock(&args.common, lock, &output),
-        Command::Queue(queue) => queue::queue(&args.common, *queue, &output),
-        Command::Cluster(cluster) => cluster::cluster(&args.common, &cluster, &output),
-        Command::Cache(cache) => cache::cache(&args.common, cache, &output),
+    run(args, &output).unwrap_or_else(|failure| output.failure(&failure))
+}
+
+fn run(Args { mut common, command, .. }: Args, output: &Output) -> Done {
+    common.check_no_token().map_err(Failure::Usage)?;
+    if command.uses_servers() {
+        common.resolve().map_err(Failure::Usage)?;
+    }
+    match command {
+        Command::Status(status) => status::status(&common, &status, output),
+        Command::Top(top) => top::top(&common, top, output),
+        Command::Lock(lock) => lock::lock(&common, lock, output),
+        Command::Queue(queue) => queue::queue(&common, *queue, output),
+        Command::Cluster(cluster) => cluster::cluster(&common, &cluster, output),
+        Command::Cache(cache) => cache::cache(&common, cache, output),
+        Command::Init(init) => init::init(&common, &init, output),
+        Command::Auth(auth) => auth::auth(&common, &auth, output),
+        Command::Provision(step) => init::provision(&common, &step, output),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { dir } => manual::pages(&dir),
-    };
-    match done {
-        Ok(code) => code,
-        Err(failure) => output.failure(&failure),
     }
 }
 

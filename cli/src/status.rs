@@ -4,10 +4,10 @@ use crate::Done;
 use crate::args::{Common, Status};
 use crate::cluster::table::{self, show_phi, state_name};
 use crate::output::{Failure, Output, exit};
-use client::admin::{self, Change, Watch};
-use client::survey::{Group, View, look, messages_lost, statuses};
+use client::admin::Change;
+use client::survey::{Group, View, messages_lost, statuses};
 use client::words::ranges;
-use client::{Node, Placement, Probe};
+use client::{Node, Placement, Probe, Transport};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -25,7 +25,7 @@ const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     if let Some(url) = &status.http {
-        let body = fetch_within(url, common.deadline)
+        let body = fetch_within(url, &common.transport, common.deadline)
             .map_err(|why| Failure::Other(exit::UNAVAILABLE, format!("{url}: {why}")))?;
         let document: Value = serde_json::from_str(&body).map_err(|why| {
             Failure::Other(exit::FAILED, format!("{url} did not return valid JSON: {why}"))
@@ -37,8 +37,8 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     if status.watch {
         return watch(common, output);
     }
-    let topology = admin::topology(&common.servers)?;
-    let probes = look(&topology.nodes);
+    let topology = common.transport.topology(&common.servers)?;
+    let probes = common.transport.probe_all(&topology.nodes);
     let view = View::new(&topology, &probes);
     let document = document(&topology.nodes, &view, &probes);
     output.result(&document, &table(&topology.nodes, &view, &probes, status, output))?;
@@ -48,7 +48,7 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
 /// Tells what changes, until interrupted.
 fn watch(common: &Common, output: &Output) -> Done {
     let begun = Instant::now();
-    let mut watch = Watch::new(common.servers.clone());
+    let mut watch = common.transport.watch(common.servers.clone());
     let mut lost = false;
     // Whoever is not reached at first is named wrongly, most likely.
     let mut changes = watch.next(WATCH_LOOK)?;
@@ -129,26 +129,28 @@ fn told(change: &Change) -> String {
 
 fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, client::Error>]) -> Value {
     let statuses = statuses(probes);
-    let node = |((node, probe), status): ((&Node, &Result<Probe, client::Error>), _)| {
-        let seen = view.node(node.id);
-        let mut row = json!({
-            "id": node.id,
-            "address": node.address,
-            "engines": node.engines,
-            "up": probe.is_ok(),
-            "phi": seen.and_then(|seen| seen.phi),
-            "peer_round_trip_us": seen.and_then(|seen| seen.round_trip_us),
-            "leads": led_by(node.id, view),
-        });
-        match probe {
-            Ok(probe) => {
-                row["round_trip_us"] = json!(probe.round_trip.as_secs_f64() * 1e6);
-                row["status"] = json!(status);
+    let node =
+        |((node, probe), status): ((&Node, &Result<Probe, client::Error>), &Option<Value>)| {
+            let seen = view.node(node.id);
+            let mut row = json!({
+                "id": node.id,
+                "address": node.address,
+                "engines": node.engines,
+                "up": probe.is_ok(),
+                "phi": seen.and_then(|seen| seen.phi),
+                "peer_round_trip_us": seen.and_then(|seen| seen.round_trip_us),
+                "leads": led_by(node.id, view),
+            });
+            match probe {
+                Ok(probe) => {
+                    row["round_trip_us"] = json!(probe.round_trip.as_secs_f64() * 1e6);
+                    row["security"] = json!(status.as_ref().map(security_mode));
+                    row["status"] = json!(status);
+                }
+                Err(error) => row["error"] = json!(error.to_string()),
             }
-            Err(error) => row["error"] = json!(error.to_string()),
-        }
-        row
-    };
+            row
+        };
     let lost = messages_lost(&statuses);
     let shard = |group: &Group| {
         let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
@@ -179,10 +181,12 @@ fn table(
 ) -> String {
     let mut out = format!("cluster {}, {} shards\n", view.cluster, view.groups.len() - 1);
     let width = nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
-    let head = "state  phi     peer rtt  client rtt  engines  leads shards";
+    let head = "state  phi     peer rtt  client rtt  engines  security  leads shards";
     let _ = writeln!(out, "node  {:<width$}  {head}", "address");
     let ms = |us: Option<f64>| us.map_or(String::from("-"), |us| format!("{:.2} ms", us / 1e3));
-    for (node, probe) in nodes.iter().zip(probes) {
+    let statuses = statuses(probes);
+    for ((node, probe), status) in nodes.iter().zip(probes).zip(&statuses) {
+        let security = status.as_ref().map_or("-", security_mode).readable();
         let state = match probe {
             Ok(_) => output.paint("up   ", 32),
             Err(_) => output.paint("down ", 31),
@@ -195,14 +199,19 @@ fn table(
         let (id, address, engines) = (node.id, &node.address, node.engines);
         let _ = writeln!(
             out,
-            "{id:<4}  {address:<width$}  {state}  {phi:<4}  {between:>10}  {here:>10}  {engines:>7}  {leads}"
+            "{id:<4}  {address:<width$}  {state}  {phi:<4}  {between:>10}  {here:>10}  {engines:>7}  {security:<8}  {leads}"
         );
     }
-    for (node, status) in nodes.iter().zip(statuses(probes)) {
+    for (node, status) in nodes.iter().zip(&statuses) {
+        let Some(status) = status else { continue };
         // io_uring is the normal case. `--json` has the backend of every node.
-        if let Some(status) = status.filter(|status| status["io"] == "epoll") {
+        if status["io"] == "epoll" {
             let why = status["io_why"].as_str().unwrap_or_default().readable();
             let _ = writeln!(out, "node {} uses epoll: {why}", node.id);
+        }
+        if let Some(warning) = status["security"]["warning"].as_str() {
+            let text = format!("warning: node {}: {}", node.id, warning.readable());
+            let _ = writeln!(out, "{}", output.paint(&text, 33));
         }
     }
     out.push_str(&table::troubles(view, output));
@@ -220,6 +229,11 @@ fn table(
     }
     out.truncate(out.trim_end().len());
     out
+}
+
+/// A node's security mode. A release without security reports none.
+fn security_mode(status: &Value) -> &str {
+    status["security"]["mode"].as_str().unwrap_or("open")
 }
 
 /// A line for each shard that can't read a page of messages, and for each that has lost messages.
@@ -242,30 +256,42 @@ fn led_by(node: u32, view: &View) -> Vec<u32> {
 }
 
 /// Runs [`fetch`] on another thread, so that the deadline also covers name resolution and connecting.
-fn fetch_within(url: &str, deadline: Duration) -> Result<String, String> {
+fn fetch_within(url: &str, transport: &Transport, deadline: Duration) -> Result<String, String> {
     let (url, (sender, receiver)) = (url.to_owned(), std::sync::mpsc::sync_channel(1));
-    std::thread::spawn(move || sender.send(fetch(&url)));
+    let transport = transport.clone();
+    std::thread::spawn(move || sender.send(fetch(&url, &transport)));
     let late =
         |_| format!("no response within {deadline:?}. Check the address, or raise --deadline");
     receiver.recv_timeout(deadline).map_err(late)?
 }
 
-/// Fetches /status from a node's HTTP address: one plain GET, the connection closed after it.
-fn fetch(url: &str) -> Result<String, String> {
-    let rest = match url.split_once("://") {
-        Some(("http", rest)) => rest,
-        Some(_) => return Err(String::from("unsupported URL scheme. Use http://host:port")),
-        None => url,
+/// Fetches /status from a node's HTTP address with one GET. The token is sent only over TLS.
+fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
+    let no_ca = "https needs the cluster's CA. Pass a connection string as --servers @FILE";
+    let (secure, rest) = match url.split_once("://") {
+        Some(("http", rest)) => (None, rest),
+        Some(("https", rest)) => (Some(transport.tls_parts().ok_or(no_ca)?), rest),
+        Some(_) => return Err(String::from("unsupported URL scheme. Use http:// or https://")),
+        None => (transport.tls_parts(), url),
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let path = if path.is_empty() { "status" } else { path };
     let host = wire::text::address(host, wire::text::HTTP_PORT)?;
-    let mut stream = TcpStream::connect(&host).map_err(|e| e.to_string())?;
-    let request =
-        format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n\r\n");
-    stream.write_all(request.as_bytes()).map_err(|e| e.to_string())?;
-    let mut answer = Vec::new();
-    stream.take(STATUS_BYTES_MAX).read_to_end(&mut answer).map_err(|e| e.to_string())?;
+    let socket = TcpStream::connect(&host).map_err(|e| e.to_string())?;
+    let mut head = format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n");
+    let answer = match secure {
+        None => exchange(socket, head),
+        Some((connector, token)) => {
+            if !token.is_empty() {
+                let _ =
+                    write!(head, "Authorization: Bearer {}\r\n", String::from_utf8_lossy(&token));
+            }
+            let name = wire::text::Address::parse(&host)?.host();
+            let session = connector.connect(name).map_err(|e| e.to_string())?;
+            exchange(tls::Stream::new(session, socket), head)
+        }
+    };
+    let answer = answer.map_err(|e| e.to_string())?;
     let answer = String::from_utf8_lossy(&answer);
     let (head, body) = answer.split_once("\r\n\r\n").ok_or("the response is not HTTP")?;
     let line = head.lines().next().unwrap_or_default();
@@ -278,4 +304,13 @@ fn fetch(url: &str) -> Result<String, String> {
                 .map_or_else(|| format!("unexpected response: {line}"), String::from))
         }
     }
+}
+
+/// Sends a request without a body, and reads until the server closes the connection.
+fn exchange(mut stream: impl Read + Write, head: String) -> std::io::Result<Vec<u8>> {
+    stream.write_all((head + "\r\n").as_bytes())?;
+    stream.flush()?;
+    let mut answer = Vec::new();
+    stream.take(STATUS_BYTES_MAX).read_to_end(&mut answer)?;
+    Ok(answer)
 }

@@ -4,9 +4,14 @@
 #[path = "../../client/src/tests/fake.rs"]
 #[allow(dead_code)]
 mod fake;
+mod auth;
+mod deploy;
+mod encryption;
+mod init;
 mod input;
 mod locks;
 mod run;
 mod rotation;
+mod servers;
 mod tool;
 mod top;

@@ -11,25 +11,30 @@ use wire::Code;
 use wire::message::BackupBegin;
 
 /// How the backups of the fake's cluster begin.
-const OURS: &str = "tercet-07070707070707070707070707070707";
+pub const OURS: &str = "tercet-07070707070707070707070707070707";
 
 /// A directory of the test's own.
-struct Dir(PathBuf);
+pub struct Dir(pub PathBuf);
 
 impl Dir {
-    fn new(test: &str) -> Dir {
+    pub fn new(test: &str) -> Dir {
         let name = format!("series-{test}-{}", std::process::id());
         let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
         fs::create_dir_all(&dir).unwrap();
         Dir(dir)
     }
 
+    /// The path of a file in the directory.
+    pub fn path(&self, name: &str) -> String {
+        self.0.join(name).to_str().unwrap().into()
+    }
+
     /// Puts a file there that was written long ago.
-    fn plant(&self, name: &str) {
+    pub fn plant(&self, name: &str) {
         File::create(self.0.join(name)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     }
 
-    fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.0).unwrap();
         let mut names =
             Vec::from_iter(entries.map(|it| it.unwrap().file_name().into_string().unwrap()));

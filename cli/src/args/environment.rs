@@ -1,6 +1,6 @@
 //! Reads the command line together with the variables `TERCET_*`.
 
-use super::{Args, Command, Lock, grace_max};
+use super::{Args, Command, Lock, Source, grace_max};
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
@@ -20,8 +20,11 @@ impl Args {
         let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         args.warnings.extend(cut_grace(&args.command, &matches));
         args.warnings.extend(cut_note(&args.command));
-        let lists = args.common.servers.iter();
-        args.common.servers = lists.flat_map(|list| items(list)).map(String::from).collect();
+        args.common.source = match matches.value_source("servers") {
+            Some(ValueSource::CommandLine) => Source::CommandLine,
+            Some(ValueSource::EnvVariable) => Source::Environment,
+            _ => Source::Default,
+        };
         args
     }
 }

@@ -2,18 +2,22 @@
 //!
 //! Every command, flag and value of a release stays valid. One that has a standard name is an alias of that name.
 
+pub mod auth;
 mod cache;
 mod environment;
+pub mod init;
 pub mod queue;
+mod servers;
 mod top;
 pub mod topic;
 
 pub use cache::{Cache, EVICTIONS, Namespace, PolicyChange, Rounds, SHARINGS};
+pub use servers::Source;
 pub use top::Top;
 
 use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use client::words::duration;
-use client::{Client, Config};
+use client::{Client, Config, ConnectionString, Transport};
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -58,22 +62,44 @@ pub struct Args {
 #[derive(Group, Debug)]
 #[command(next_help_heading = "Global options")]
 pub struct Common {
-    /// Addresses of one or more nodes, separated by commas or whitespace; the default port is 7400
-    #[arg(long, short, global = true, env = "TERCET_SERVERS", value_parser = servers)]
-    #[arg(default_value = "127.0.0.1:7400", value_name = "HOST:PORT")]
-    pub servers: Vec<String>,
+    /// Node addresses, a connection string, or @FILE for a file that contains either
+    ///
+    /// Addresses are separated by commas or whitespace; the default port is 7400. A connection
+    /// string is tercets://TOKEN@HOST:PORT,...?ca=FINGERPRINT. One that contains a token is accepted
+    /// only from a file or the environment, because other users can read a command line.
+    #[arg(id = "servers", long = "servers", short = 's', global = true, value_name = "HOST:PORT")]
+    #[arg(env = "TERCET_SERVERS", hide_env_values = true, default_value = "127.0.0.1:7400")]
+    given: Vec<servers::Given>,
     /// Print results and errors as JSON
     #[arg(long, global = true)]
     pub json: bool,
     /// Timeout for each lock, queue or cache request, in addition to any --wait time
     #[arg(long, global = true, env = "TERCET_DEADLINE", default_value = "5s", value_parser = duration)]
     pub deadline: Duration,
+    /// The origin of `--servers`.
+    #[arg(skip)]
+    pub source: Source,
+    /// The parsed `--servers`. [`Common::resolve`] sets this field and the next two.
+    #[arg(skip)]
+    pub connection: Option<ConnectionString>,
+    /// The nodes' addresses.
+    #[arg(skip)]
+    pub servers: Vec<String>,
+    /// The TLS settings and credentials for any node of the cluster.
+    #[arg(skip)]
+    pub transport: Transport,
 }
 
 impl Common {
     /// Client configuration with the given session TTL.
     pub fn config(&self, ttl: Duration) -> Config {
-        Config::new(self.servers.clone()).deadline(self.deadline).session_ttl(ttl).name("tercet")
+        let config = Config::new(self.servers.clone()).transport(self.transport.clone());
+        config.deadline(self.deadline).session_ttl(ttl).name("tercet")
+    }
+
+    /// Access to the cluster's principals and roles.
+    pub fn auth(&self) -> client::auth::Auth {
+        self.transport.auth(&self.servers)
     }
 
     /// Connects with a session TTL of 10 seconds.
@@ -101,6 +127,15 @@ pub enum Command {
     /// commands request a change and wait for it to complete. If one is interrupted, run it again.
     #[command(subcommand)]
     Cluster(Cluster),
+    Init(init::Init),
+    /// Manage principals, roles, tokens and quotas, and explain permissions
+    ///
+    /// Except for `whoami` and for `can` about the caller, these commands need cluster:admin.
+    #[command(subcommand)]
+    Auth(auth::Auth),
+    /// Set-up steps for Docker Compose
+    #[command(subcommand, hide = true)]
+    Provision(init::Provision),
     /// Print a shell completion script
     #[command(after_help = "Example:\n  source <(tercet completions bash)")]
     Completions {
@@ -113,6 +148,20 @@ pub enum Command {
         /// Output directory; created if it does not exist
         dir: PathBuf,
     },
+}
+
+impl Command {
+    /// Whether the command needs `--servers` resolved. The others work even if its file is missing.
+    pub fn uses_servers(&self) -> bool {
+        !matches!(
+            self,
+            Command::Init(_)
+                | Command::Completions { .. }
+                | Command::Man { .. }
+                | Command::Lock(Lock::Supervise { .. })
+                | Command::Cluster(Cluster::Backup { verify: true, .. })
+        )
+    }
 }
 
 /// Show the nodes, their reachability, and the shards that each one leads
@@ -142,6 +191,9 @@ pub struct Status {
     #[arg(long, conflicts_with_all = ["http", "shards"])]
     pub watch: bool,
     /// Print the /status document of the node at this HTTP address instead
+    ///
+    /// An https URL uses the CA and the credentials of --servers. If --servers uses TLS, https is
+    /// the default scheme.
     #[arg(long, value_name = "URL")]
     pub http: Option<String>,
 }
@@ -492,6 +544,8 @@ pub enum Cluster {
     ///
     /// With --keep, PATH is a directory and each backup gets a timestamped name. Older backups of
     /// the same cluster are deleted once the new one is complete.
+    ///
+    /// With --encrypt-to, the backup is an age file, and no plain text is written to disk.
     #[command(after_help = "Examples:\n  tercet cluster backup /backups/tercet-$(date +%F)\n  \
         tercet cluster backup --verify /backups/tercet-2026-01-31\n  \
         tercet cluster backup /backups --keep 24 --every 1h")]
@@ -502,6 +556,12 @@ pub enum Cluster {
         /// Verify the backup at PATH (- for standard input) instead of taking one; needs no cluster
         #[arg(long, conflicts_with = "keep")]
         verify: bool,
+        /// Encrypt the backup to this age public key (age1...); may be repeated
+        #[arg(long, value_name = "RECIPIENT", conflicts_with = "verify")]
+        encrypt_to: Vec<String>,
+        /// File with the age secret key that decrypts the backup for --verify; may be repeated
+        #[arg(long, value_name = "FILE", requires = "verify", conflicts_with_all = ["keep", "encrypt_to"])]
+        identity: Vec<PathBuf>,
         /// Keep the newest N backups of this cluster in the directory PATH
         #[arg(long, value_name = "N")]
         keep: Option<NonZeroUsize>,
@@ -543,15 +603,6 @@ fn session(text: &str) -> Result<Session, String> {
 
 fn address(text: &str) -> Result<String, String> {
     wire::text::address(text, wire::text::PORT)
-}
-
-/// One `--servers`: a list, which [`Args::of_process`] splits at its commas.
-fn servers(text: &str) -> Result<String, String> {
-    let addresses = wire::text::addresses(text)?;
-    match addresses.is_empty() {
-        true => Err(String::from("the list is empty. Name at least one node as HOST:PORT")),
-        false => Ok(addresses.join(",")),
-    }
 }
 
 /// The longest grace time of a command under a lock with this time to live.

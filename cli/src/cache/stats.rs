@@ -6,8 +6,8 @@ use crate::Done;
 use crate::args::{Common, Rounds};
 use crate::output::{Failure, Output, exit, name};
 use client::namespaces::Namespace;
-use client::survey::{look, statuses};
-use client::{Client, Node};
+use client::survey::statuses;
+use client::{Client, Node, Transport};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -38,8 +38,8 @@ type Replicas = BTreeMap<(u64, u32), Value>;
 
 /// Shows the cache of each shard that is led.
 pub fn stats(common: &Common, output: &Output) -> Done {
-    let topology = client::admin::topology(&common.servers)?;
-    let replicas = replicas(&topology.nodes);
+    let topology = common.transport.topology(&common.servers)?;
+    let replicas = replicas(&common.transport, &topology.nodes);
     let row = |(shard, leader)| {
         let mut row = json!({ "shard": shard });
         for column in TABLES.concat() {
@@ -87,7 +87,7 @@ impl Sample {
     fn take(client: &Client) -> Result<Sample, Failure> {
         // The rest is shown also without a shard's leader, and below feature level 11.
         let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
-        let (at, replicas) = (Instant::now(), replicas(&client.topology().0));
+        let (at, replicas) = (Instant::now(), replicas(&client.transport(), &client.topology().0));
         if replicas.is_empty() {
             return Err(Failure::Other(exit::UNAVAILABLE, String::from("no node answers")));
         }
@@ -121,9 +121,9 @@ impl Sample {
     }
 }
 
-fn replicas(nodes: &[Node]) -> Replicas {
+fn replicas(transport: &Transport, nodes: &[Node]) -> Replicas {
     let mut replicas = Replicas::new();
-    for (node, status) in nodes.iter().zip(statuses(&look(nodes))) {
+    for (node, status) in nodes.iter().zip(statuses(&transport.probe_all(nodes))) {
         for group in status.iter().filter_map(|status| status["groups"].as_array()).flatten() {
             replicas.extend(group["shard"].as_u64().map(|shard| ((shard, node.id), group.clone())));
         }

@@ -2,7 +2,7 @@
 
 use super::{Candidate, Outcome, Tool, candidate, known};
 use crate::output::{Failure, exit};
-use client::admin::{self, Joins, Met, Present};
+use client::admin::{Joins, Met, Present};
 use client::survey::{self, Group};
 use client::words::ranges;
 use serde_json::json;
@@ -26,7 +26,7 @@ impl Tool<'_> {
                 "node {id} is drained. Finish with: tercet cluster remove-node {id}"
             ));
         }
-        let candidate = candidate(address, &self.topology()?)?;
+        let candidate = candidate(self.transport, address, &self.topology()?)?;
         if candidate.node != id {
             return refuse(format!("node {} is at {address}, not node {id}", candidate.node));
         }
@@ -72,7 +72,7 @@ impl Tool<'_> {
         let mut others = self.topology()?.nodes;
         others.retain(|node| node.id != candidate.node);
         let mut misses = Vec::new();
-        for (node, met) in others.iter().zip(admin::reach(&others, address)) {
+        for (node, met) in others.iter().zip(self.transport.reach(&others, address)) {
             let id = node.id;
             match met {
                 Ok(Met::Node(met)) if candidate.is(&met) => {}

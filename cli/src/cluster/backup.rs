@@ -1,15 +1,18 @@
 //! `tercet cluster backup`.
 
 use super::Outcome;
+use super::encryption::{self, Encrypted};
 use crate::Done;
+use crate::args::Common;
 use crate::output::{Failure, Output, exit, hex};
+use age::x25519::Recipient;
 use client::backup::{self, Progress, Summary};
 use serde_json::json;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -25,22 +28,70 @@ impl From<backup::Failure> for Failure {
     }
 }
 
-pub fn take(
-    servers: &[String],
-    file: &Path,
-    timeout: Duration,
-    output: &Output,
-) -> Result<Outcome, Failure> {
-    let begun = Instant::now();
-    let mut told: Option<Instant> = None;
-    let taken = backup::take(servers, file, timeout, &mut |progress| {
-        if told.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
-            told = Some(Instant::now());
-            output.progress(&line(progress));
+/// The source and the format of a backup.
+pub struct Job<'a> {
+    pub common: &'a Common,
+    /// The keys to encrypt to; empty for a plain backup.
+    pub recipients: Vec<Recipient>,
+    pub timeout: Duration,
+}
+
+impl Job<'_> {
+    /// Writes the backup to a file or a pipe.
+    pub fn take(&self, file: &Path, output: &Output) -> Result<Outcome, Failure> {
+        let (begun, Common { servers, transport, .. }) = (Instant::now(), self.common);
+        let mut told: Option<Instant> = None;
+        let mut tell = |text: String| {
+            if told.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
+                told = Some(Instant::now());
+                output.progress(&text);
+            }
+        };
+        let taken = match self.encrypted() {
+            Some(encrypted) => encrypted.take(file, &mut |bytes| tell(mebibytes(bytes))),
+            None => transport
+                .take_backup(servers, file, self.timeout, &mut |progress| tell(line(progress)))
+                .map_err(Failure::from),
+        };
+        output.progress("");
+        Ok(self.outcome(file, &taken?, begun))
+    }
+
+    /// Writes the backup to the standard output, and the summary to the standard error.
+    pub fn print(&self, path: &Path, output: &Output) -> Done {
+        if io::stdout().is_terminal() {
+            let why = "cannot write a binary backup to a terminal. Redirect standard output, or specify a file";
+            return Err(Failure::Usage(why.into()));
         }
-    });
-    output.progress("");
-    Ok(taken_outcome(file, &taken?, begun))
+        let Common { servers, transport, .. } = self.common;
+        let (begun, mut out) = (Instant::now(), standard_output()?);
+        let taken = match self.encrypted() {
+            Some(encrypted) => encrypted.write(&mut out, &mut |_| {})?,
+            None => transport.stream_backup(servers, &mut |it| out.write_all(it), self.timeout)?,
+        };
+        output.settle()?;
+        let outcome = self.outcome(path, &taken, begun);
+        match output.json {
+            true => output.report(&outcome.document),
+            false => output.note(&outcome.text)?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn encrypted(&self) -> Option<Encrypted<'_>> {
+        let Job { common, recipients, timeout } = self;
+        (!recipients.is_empty()).then_some(Encrypted { common, recipients, timeout: *timeout })
+    }
+
+    fn outcome(&self, file: &Path, taken: &Summary, begun: Instant) -> Outcome {
+        let (seconds, encrypted) = (begun.elapsed().as_secs_f64(), !self.recipients.is_empty());
+        let mut outcome = outcome(file, taken, "contains");
+        outcome.document["seconds"] = json!(seconds);
+        outcome.document["encrypted"] = json!(encrypted);
+        let how = if encrypted { "taken and encrypted" } else { "taken" };
+        outcome.text = format!("{}, {how} in {seconds:.1} s", outcome.text);
+        outcome
+    }
 }
 
 /// Whether a path is `-`, which stands for the standard output or input.
@@ -60,33 +111,9 @@ fn standard_output() -> io::Result<File> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
 
-/// Writes the backup to the standard output, and the summary to the standard error.
-pub fn print(servers: &[String], path: &Path, timeout: Duration, output: &Output) -> Done {
-    if io::stdout().is_terminal() {
-        let why = "cannot write a binary backup to a terminal. Redirect standard output, or specify a file";
-        return Err(Failure::Usage(why.into()));
-    }
-    let (begun, mut out) = (Instant::now(), standard_output()?);
-    let taken = backup::stream(servers, &mut |bytes| out.write_all(bytes), timeout)?;
-    output.settle()?;
-    let outcome = taken_outcome(path, &taken, begun);
-    match output.json {
-        true => output.report(&outcome.document),
-        false => output.note(&outcome.text)?,
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn taken_outcome(file: &Path, taken: &Summary, begun: Instant) -> Outcome {
-    let seconds = begun.elapsed().as_secs_f64();
-    let mut outcome = outcome(file, taken, "contains");
-    outcome.document["seconds"] = json!(seconds);
-    outcome.text = format!("{}, taken in {seconds:.1} s", outcome.text);
-    outcome
-}
-
-pub fn verify(file: &Path) -> Result<Outcome, Failure> {
-    let summary = backup::verify(if is_dash(file) { Path::new("/dev/stdin") } else { file })?;
+pub fn verify(file: &Path, identities: &[PathBuf]) -> Result<Outcome, Failure> {
+    let path = if is_dash(file) { Path::new("/dev/stdin") } else { file };
+    let summary = encryption::verify(path, identities)?;
     let mut outcome = outcome(file, &summary, "is complete and contains");
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let age = now.saturating_sub(Duration::from_micros(summary.head.taken_us)).as_secs();

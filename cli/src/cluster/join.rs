@@ -3,7 +3,7 @@
 use super::{Candidate, Tool};
 use crate::output::{Failure, exit};
 use client::admin::Topology;
-use client::survey::{look, statuses};
+use client::survey::statuses;
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
 /// The most nodes that `--peers` may name.
@@ -34,7 +34,9 @@ impl Tool<'_> {
         joiner: u32,
         address: &str,
     ) -> Result<(), Failure> {
-        for (node, status) in members.nodes.iter().zip(statuses(&look(&members.nodes))) {
+        for (node, status) in
+            members.nodes.iter().zip(statuses(&self.transport.probe_all(&members.nodes)))
+        {
             let peers = status.as_ref().and_then(|status| status["config"]["peers"].as_str());
             if node.id == joiner || peers.is_none_or(|peers| peers.contains(',')) {
                 continue;

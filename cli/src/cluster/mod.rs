@@ -3,10 +3,11 @@
 //! The cluster does the work: once a node is registered or drained, each shard's leader moves its own replicas. The tool only requests
 //! the change and polls for its completion. An interrupted change therefore continues, and repeating the command resumes the wait.
 //!
-//! `join` and `addresses` validate a node before it is added or moved, `backup` and `rotation` write backups, and `table` prints the status.
+//! `join` and `addresses` validate a node before it is added or moved, `backup`, `encryption` and `rotation` write backups, and `table` prints the status.
 
 mod addresses;
 mod backup;
+mod encryption;
 mod join;
 mod rotation;
 pub mod table;
@@ -14,10 +15,10 @@ pub mod table;
 use crate::Done;
 use crate::args::{Cluster, Common};
 use crate::output::{Failure, Output, exit, hex};
-use client::admin::{self, Joiner, Joins, Present, Topology};
-use client::survey::{self, Group, State, View, Vote, look};
+use client::admin::{Joiner, Joins, Present, Topology};
+use client::survey::{self, Group, State, View, Vote};
 use client::words::ranges;
-use client::{Code, Error};
+use client::{Code, Error, Transport};
 use rotation::Rotation;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -37,6 +38,7 @@ const TRANSFER_MAX: Duration = Duration::from_secs(5);
 pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
     let mut tool = Tool {
         output,
+        transport: &common.transport,
         servers: common.servers.clone(),
         learnt: common.servers.clone(),
         cluster: None,
@@ -54,19 +56,21 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         }
         Cluster::MoveNode { node, address, timeout } => tool.relocate(*node, address, *timeout)?,
         Cluster::TransferLeader { group, node } => tool.transfer(*group, *node)?,
-        Cluster::Backup { path, verify: true, .. } => backup::verify(path)?,
-        Cluster::Backup { path, keep: None, timeout, .. } if backup::is_standard_output(path) => {
-            return backup::print(&common.servers, path, *timeout, output);
-        }
-        Cluster::Backup { path, keep: None, timeout, .. } => {
-            backup::take(&common.servers, path, *timeout, output)?
-        }
-        Cluster::Backup { path, keep: Some(keep), every, timeout, .. } => {
-            let rotation = Rotation::open(path, *keep)?;
-            let take = || rotation.take(&common.servers, *timeout, output);
-            match every {
-                Some(period) => return rotation.repeat(*period, take, output),
-                None => take()?,
+        Cluster::Backup { path, verify: true, identity, .. } => backup::verify(path, identity)?,
+        Cluster::Backup { path, keep, every, timeout, encrypt_to, .. } => {
+            let recipients = encryption::recipients(encrypt_to)?;
+            let job = backup::Job { common, recipients, timeout: *timeout };
+            match keep {
+                None if backup::is_standard_output(path) => return job.print(path, output),
+                None => job.take(path, output)?,
+                Some(keep) => {
+                    let rotation = Rotation::open(path, *keep)?;
+                    let take = || rotation.take(&job, output);
+                    match every {
+                        Some(period) => return rotation.repeat(*period, take, output),
+                        None => take()?,
+                    }
+                }
             }
         }
     };
@@ -95,6 +99,7 @@ struct Outcome {
 
 struct Tool<'a> {
     output: &'a Output,
+    transport: &'a Transport,
     /// The addresses that were given, and those that were learnt.
     servers: Vec<String>,
     /// Every address that was ever in `servers`. One that was dropped answers for another cluster, and gets no command.
@@ -117,8 +122,8 @@ struct Candidate {
 impl Tool<'_> {
     fn topology(&mut self) -> Result<Topology, Error> {
         let topology = match self.cluster {
-            None => admin::topology(&self.servers)?,
-            Some(cluster) => admin::topology_of(cluster, &mut self.servers)?,
+            None => self.transport.topology(&self.servers)?,
+            Some(cluster) => self.transport.topology_of(cluster, &mut self.servers)?,
         };
         self.cluster = Some(topology.cluster);
         for node in &topology.nodes {
@@ -132,7 +137,7 @@ impl Tool<'_> {
 
     fn view(&mut self) -> Result<View, Error> {
         let topology = self.topology()?;
-        Ok(View::new(&topology, &look(&topology.nodes)))
+        Ok(View::new(&topology, &self.transport.probe_all(&topology.nodes)))
     }
 
     fn status(&mut self) -> Done {
@@ -144,7 +149,7 @@ impl Tool<'_> {
     fn add(&mut self, address: &str, wait: Wait) -> Result<Outcome, Failure> {
         able(&self.view()?)?;
         let topology = self.topology()?;
-        let candidate = candidate(address, &topology)?;
+        let candidate = candidate(self.transport, address, &topology)?;
         join::check_id(&candidate, &topology)?;
         let id = candidate.node;
         let known = topology.nodes.iter().find(|node| node.id == id);
@@ -165,7 +170,7 @@ impl Tool<'_> {
         self.check_reach(candidate, address)?;
         let Candidate { node, incarnation, engines, .. } = *candidate;
         let joiner = Joiner { node, incarnation, engines, address };
-        let added = admin::node_add(&self.servers, &joiner, joins).map_err(|error| match error {
+        let added = self.transport.node_add(&self.servers, &joiner, joins).map_err(|error| match error {
             Error::Refused { code: Code::NodeKnown, subject, node: from, text, detail } => {
                 let advice = format!(
                     "{text}. If its data directory was lost: tercet cluster replace-node {node} {}",
@@ -253,7 +258,7 @@ impl Tool<'_> {
         known(&view, id)?;
         able(&view)?;
         self.warn_of_fewer(&view, id)?;
-        self.explained(admin::node_drain(&self.servers, id))?;
+        self.explained(self.transport.node_drain(&self.servers, id))?;
         let Wait::AtMost(timeout) = wait else {
             return Ok(Outcome {
                 document: json!({ "node": id, "drained": true, "removed": false }),
@@ -284,7 +289,7 @@ impl Tool<'_> {
                 }
             },
         )?;
-        self.explained(admin::node_forget(&self.servers, id))?;
+        self.explained(self.transport.node_forget(&self.servers, id))?;
         Ok(Outcome {
             document: json!({ "node": id, "drained": true, "removed": true }),
             text: format!("node {id} is removed: stop it, and do not use its data directory again"),
@@ -316,7 +321,7 @@ impl Tool<'_> {
         known(&view, id)?;
         able(&view)?;
         let topology = self.topology()?;
-        let candidate = candidate(address, &topology)?;
+        let candidate = candidate(self.transport, address, &topology)?;
         if candidate.node != id {
             let new = candidate.node;
             self.output
@@ -343,7 +348,7 @@ impl Tool<'_> {
             )));
         };
         let from = before.leader;
-        admin::leader_move(&self.servers, group, id)?;
+        self.transport.leader_move(&self.servers, group, id)?;
         let what = format!("the transfer of group {group} to node {id} was requested");
         self.watch(
             &what,
@@ -407,10 +412,14 @@ impl Tool<'_> {
 }
 
 /// Asks the node at `address` who it is. It may just be starting, or be about to adopt the cluster's `engines`.
-fn await_present(address: &str, engines: Option<u32>) -> Result<Present, Error> {
+fn await_present(
+    transport: &Transport,
+    address: &str,
+    engines: Option<u32>,
+) -> Result<Present, Error> {
     let since = Instant::now();
     loop {
-        let answer = admin::present(address);
+        let answer = transport.identify(address);
         let is_early = match &answer {
             Ok(it) => it.cluster.is_none() && engines.is_some_and(|engines| engines != it.engines),
             Err(error) => matches!(error, Error::Connect { .. }),
@@ -423,7 +432,11 @@ fn await_present(address: &str, engines: Option<u32>) -> Result<Present, Error> 
 }
 
 /// Asks the node at `address` who it is, and whether it can belong to this cluster.
-fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
+fn candidate(
+    transport: &Transport,
+    address: &str,
+    topology: &Topology,
+) -> Result<Candidate, Failure> {
     let fail = |text: String| Err(Failure::Other(exit::FAILED, text));
     let silent = |error| {
         let text = format!(
@@ -433,7 +446,7 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
         Failure::Other(exit::UNAVAILABLE, text)
     };
     let engines = topology.nodes.first().map(|first| first.engines);
-    let present = await_present(address, engines).map_err(silent)?;
+    let present = await_present(transport, address, engines).map_err(silent)?;
     let node = present.node;
     if let Some(other) = present.cluster.filter(|cluster| *cluster != topology.cluster) {
         let (other, ours) = (hex(&other), hex(&topology.cluster));
@@ -450,7 +463,7 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
     }
     let incarnation = match present.incarnation {
         Some(incarnation) => incarnation,
-        None => match told_incarnation(address)? {
+        None => match told_incarnation(transport, address)? {
             Some(incarnation) => incarnation,
             None => return fail(format!("{address} did not report its status. Try again")),
         },
@@ -460,8 +473,8 @@ fn candidate(address: &str, topology: &Topology) -> Result<Candidate, Failure> {
 }
 
 /// The incarnation that a node of a cluster tells in its status.
-fn told_incarnation(address: &str) -> Result<Option<[u8; 16]>, Failure> {
-    let status = client::probe(address)?.status;
+fn told_incarnation(transport: &Transport, address: &str) -> Result<Option<[u8; 16]>, Failure> {
+    let status = transport.probe(address)?.status;
     let status: Option<Value> = status.and_then(|status| serde_json::from_str(&status).ok());
     let told = status.as_ref().and_then(|status| status["incarnation"].as_str());
     Ok(told.and_then(|told| u128::from_str_radix(told, 16).ok()).map(u128::to_be_bytes))

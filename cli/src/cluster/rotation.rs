@@ -1,6 +1,7 @@
 //! `tercet cluster backup DIR --keep N --every PERIOD`: periodic backups, of which the newest N are retained.
 //!
-//! A backup is named `tercet-CLUSTER-20261225T181403.250Z.backup`, so names sort by time.
+//! A backup is named `tercet-CLUSTER-20261225T181403.250Z.backup`, so names sort by time. An encrypted one also ends in `.age`, and
+//! belongs to the same series.
 //!
 //! # Invariants
 //! - Nothing is deleted before a new backup is complete, and the new backup is never deleted, even if the clock went backwards.
@@ -9,8 +10,8 @@
 
 use super::{Outcome, backup};
 use crate::Done;
-use crate::output::{Failure, Output, exit, hex};
-use client::admin;
+use crate::files::failed;
+use crate::output::{Failure, Output, hex};
 use jiff::Timestamp;
 use serde_json::json;
 use std::num::NonZeroUsize;
@@ -22,6 +23,8 @@ use std::{fs, io};
 const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
 /// What that looks like, with a 0 for each digit, and the end of the name.
 const ENDING: &str = "00000000T000000.000Z.backup";
+/// The further suffix of an encrypted backup.
+const ENCRYPTED: &str = ".age";
 /// How soon a backup that failed is tried again, unless the period is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// An unfinished file that nobody wrote to for so long is of a backup that was killed.
@@ -45,15 +48,12 @@ impl<'a> Rotation<'a> {
     }
 
     /// Takes a backup, then removes those that are too many.
-    pub fn take(
-        &self,
-        servers: &[String],
-        timeout: Duration,
-        output: &Output,
-    ) -> Result<Outcome, Failure> {
-        let prefix = format!("tercet-{}-", hex(&admin::topology(servers)?.cluster));
+    pub fn take(&self, job: &backup::Job<'_>, output: &Output) -> Result<Outcome, Failure> {
+        let cluster = job.common.transport.topology(&job.common.servers)?.cluster;
+        let prefix = format!("tercet-{}-", hex(&cluster));
         let name = name_now(&prefix);
-        let mut outcome = backup::take(servers, &self.dir.join(&name), timeout, output)?;
+        let suffix = if job.recipients.is_empty() { "" } else { ENCRYPTED };
+        let mut outcome = job.take(&self.dir.join(format!("{name}{suffix}")), output)?;
         let removed = self.surplus(&prefix, &name)?;
         for file in &removed {
             match fs::remove_file(file) {
@@ -103,9 +103,13 @@ impl<'a> Rotation<'a> {
         let mut names = self.names()?;
         // What was begun meanwhile is of another run, which would remove this one in turn.
         let meanwhile = new.to_string()..=name_now(prefix);
-        names.retain(|name| name.starts_with(prefix) && name != new && !meanwhile.contains(name));
+        names.retain(|name| {
+            let plain = plain_name(name);
+            name.starts_with(prefix) && plain != new && !meanwhile.contains(&plain.to_owned())
+        });
         names.sort_unstable();
-        let whole = names.iter().filter(|name| is_whole(name) && name.len() == new.len());
+        let whole =
+            names.iter().filter(|name| is_whole(name) && plain_name(name).len() == new.len());
         let abandoned = names.iter().filter(|name| {
             let is_partial = name.get(..new.len()).is_some_and(is_whole) && name.ends_with(".tmp");
             is_partial && self.age(name).is_some_and(|age| age > ABANDONED_AFTER)
@@ -135,9 +139,9 @@ fn name_now(prefix: &str) -> String {
 
 /// Whether a name ends as that of a series' backup does.
 fn is_whole(name: &str) -> bool {
-    name.replace(|c: char| c.is_ascii_digit(), "0").ends_with(ENDING)
+    plain_name(name).replace(|c: char| c.is_ascii_digit(), "0").ends_with(ENDING)
 }
 
-fn failed(path: &Path, why: &io::Error) -> Failure {
-    Failure::Other(exit::FAILED, format!("{}: {why}", path.display()))
+fn plain_name(name: &str) -> &str {
+    name.strip_suffix(ENCRYPTED).unwrap_or(name)
 }

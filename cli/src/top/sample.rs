@@ -2,10 +2,10 @@
 
 use crate::args::Common;
 use crate::lock::history;
-use client::admin::{self, Topology};
+use client::admin::Topology;
 use client::locks::Busy;
 use client::namespaces::Namespace;
-use client::survey::{State, View, look, statuses};
+use client::survey::{State, View, statuses};
 use client::topic::Stats;
 use client::{Client, Code, Error};
 use serde_json::Value;
@@ -45,17 +45,19 @@ pub struct Sampler {
 
 impl Sampler {
     pub fn connect(common: &Common) -> Result<Sampler, Error> {
-        Ok(Sampler { topology: admin::topology(&common.servers)?, client: common.connect()? })
+        let topology = common.transport.topology(&common.servers)?;
+        Ok(Sampler { topology, client: common.connect()? })
     }
 
     pub fn take(&mut self) -> Sample {
+        let transport = self.client.transport();
         let mut addresses: Vec<_> =
             self.topology.nodes.iter().map(|it| it.address.clone()).collect();
         // Where nobody answers, the nodes of before are shown as down.
-        if let Ok(topology) = admin::topology_of(self.topology.cluster, &mut addresses) {
+        if let Ok(topology) = transport.topology_of(self.topology.cluster, &mut addresses) {
             self.topology = topology;
         }
-        let (at, probes) = (Instant::now(), look(&self.topology.nodes));
+        let (at, probes) = (Instant::now(), transport.probe_all(&self.topology.nodes));
         let view = View::new(&self.topology, &probes);
         let told = self.topology.nodes.iter().zip(statuses(&probes));
         let statuses = told.filter_map(|(node, status)| Some((node.id, status?))).collect();

@@ -1,0 +1,94 @@
+//! `tercet auth can`: a decision and its reason. The decision comes from the same [`wire::auth::Rights`] that nodes use.
+
+use super::{Shown, edit};
+use crate::output::{self, Failure};
+use serde_json::json;
+use wire::auth::{ADMIN, ANONYMOUS, Permission, Policy, Principal, PrincipalId, Verb};
+use wire::text::Readable;
+
+/// Decides whether `principal` may do `verb` on `name`. An empty name means all names.
+pub fn explain(
+    policy: &Policy,
+    principal: &str,
+    verb: Verb,
+    name: &[u8],
+) -> Result<(bool, Shown), Failure> {
+    let (id, why) = match principal {
+        ADMIN => (PrincipalId::ADMIN, String::from("the built-in administrator may do everything")),
+        ANONYMOUS => (
+            PrincipalId::ANONYMOUS,
+            String::from(
+                "a client without a credential may do everything except read or change the policy, but a node that requires security refuses it",
+            ),
+        ),
+        _ => edit::find(policy, principal).map(|it| (it.id, reason(policy, it, verb, name)))?,
+    };
+    let allowed = policy.rights(id).allows(verb, name);
+    let object = match name {
+        [] if verb.takes_prefix() => String::from(" on all names"),
+        [] => String::new(),
+        name => format!(" on \"{}\"", name.readable()),
+    };
+    let text = match allowed {
+        true => format!("yes: {principal} has {verb}{object}, because {why}"),
+        false => format!("no: {principal} lacks {verb}{object}, because {why}"),
+    };
+    let document = json!({
+        "principal": principal,
+        "verb": verb.slug(),
+        "name": (!name.is_empty()).then(|| output::name(name)),
+        "allowed": allowed,
+        "why": why,
+    });
+    Ok((allowed, (document, text)))
+}
+
+/// Names the permission that decides, or else the nearest ones.
+fn reason(policy: &Policy, principal: &Principal, verb: Verb, name: &[u8]) -> String {
+    let those = |matches: &dyn Fn(&Permission) -> bool| {
+        let grants = policy.grants(principal).filter(|(_, permission)| matches(permission));
+        let each =
+            grants.map(|(role, permission)| format!("role {} allows {permission}", role.name));
+        each.collect::<Vec<_>>().join(", ")
+    };
+    let deciding = those(&|it| it.allows(verb, name));
+    let same_verb = those(&|it| it.verb == verb);
+    let same_name = those(&|it| it.verb.takes_prefix() && it.allows(it.verb, name));
+    if !deciding.is_empty() {
+        deciding
+    } else if !same_verb.is_empty() {
+        format!("no prefix matches: {same_verb}")
+    } else if !same_name.is_empty() && verb.takes_prefix() {
+        format!("only other verbs apply: {same_name}")
+    } else if principal.roles.is_empty() {
+        String::from("it has no role")
+    } else {
+        format!("none of its roles ({}) has this verb", principal.roles.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decision_names_the_permission_that_made_it_or_the_nearest_one() {
+        let mut policy = Policy::default();
+        let allow = vec![Permission::new(Verb::LockUse, "a/")];
+        edit::add_principal(&mut policy, "app", &[], allow).unwrap();
+        edit::add_principal(&mut policy, "new", &[], vec![]).unwrap();
+        for (principal, verb, name, allowed, says) in [
+            ("app", Verb::LockUse, "a/1", true, "because role app allows lock:use=a/"),
+            ("app", Verb::LockUse, "b/1", false, "no prefix matches: role app allows lock:use=a/"),
+            ("app", Verb::LockUse, "", false, "on all names"),
+            ("app", Verb::LockForce, "a/1", false, "only other verbs apply"),
+            ("app", Verb::ClusterRead, "", false, "none of its roles (app)"),
+            ("new", Verb::LockUse, "a/1", false, "it has no role"),
+            ("admin", Verb::ClusterBackup, "", true, "built-in"),
+        ] {
+            let (decision, (_, text)) = explain(&policy, principal, verb, name.as_bytes()).unwrap();
+            assert!(decision == allowed && text.contains(says), "{text}");
+        }
+        assert!(explain(&policy, "nobody", Verb::LockUse, b"a").is_err());
+    }
+}

@@ -1,0 +1,154 @@
+//! `tercet auth`: principals, roles, tokens and quotas.
+//!
+//! The cluster's policy is one document. A command reads it, applies a function from `edit`, and writes it back with
+//! compare-and-set. `show` formats it, `explain` answers `can`, and `tokens` handles the only secret that the tool prints.
+
+mod edit;
+mod explain;
+mod show;
+mod tokens;
+
+use crate::Done;
+use crate::args::Common;
+use crate::args::auth::{Auth, Permissions, Principal, Quota, Role};
+use crate::output::{Failure, Output, exit};
+use serde_json::{Value, json};
+use std::os::unix::ffi::OsStrExt;
+use std::process::ExitCode;
+use wire::auth::{Permission, Policy, Verb};
+
+/// A result as JSON and as text.
+type Shown = (Value, String);
+
+pub fn auth(common: &Common, command: &Auth, output: &Output) -> Done {
+    match command {
+        Auth::Whoami => {
+            let who = common.auth().who()?;
+            print(show::identity(&who.policy, who.principal), output)
+        }
+        Auth::Can { principal, verb, name } => {
+            can(common, principal, *verb, name.as_ref().map(|it| it.as_bytes()), output)
+        }
+        Auth::Principal(command) => principal(common, command, output),
+        Auth::Role(command) => role(common, command, output),
+        Auth::Token(command) => tokens::token(common, command, output),
+        Auth::Quota(command) => quota(common, command, output),
+    }
+}
+
+fn can(common: &Common, principal: &str, verb: Verb, name: Option<&[u8]>, output: &Output) -> Done {
+    if name.is_some() && !verb.takes_prefix() {
+        return Err(Failure::Usage(format!("{verb} applies to the whole cluster. Omit the name")));
+    }
+    let who = common.auth().who()?;
+    // A principal may see its own roles without being an administrator.
+    let policy = match who.policy.name_of(who.principal) == Some(principal) {
+        true => who.policy,
+        false => common.auth().policy()?,
+    };
+    let (allowed, shown) = explain::explain(&policy, principal, verb, name.unwrap_or_default())?;
+    print(shown, output)?;
+    Ok(ExitCode::from(if allowed { 0 } else { exit::FAILED }))
+}
+
+fn principal(common: &Common, command: &Principal, output: &Output) -> Done {
+    let shown = match command {
+        Principal::Add { name, role, allow } => {
+            let policy = change(common, |it| edit::add_principal(it, name, role, flatten(allow)))?;
+            let (document, text) = show::principal(&policy, edit::find(&policy, name)?);
+            let word = wire::text::shell_word(name.as_bytes());
+            (
+                document,
+                format!("added {text}\ncreate a token with: tercet auth token create {word}"),
+            )
+        }
+        Principal::Set { name, role } => {
+            let policy = change(common, |it| edit::set_roles(it, name, role))?;
+            show::principal(&policy, edit::find(&policy, name)?)
+        }
+        Principal::List => {
+            let policy = common.auth().policy()?;
+            let rows = policy.principals.iter().map(|it| show::principal_row(&policy, it));
+            return list(
+                rows.collect(),
+                "there are no principals except the built-in admin",
+                output,
+            );
+        }
+        Principal::Show { name } => {
+            let policy = common.auth().policy()?;
+            show::principal(&policy, edit::find(&policy, name)?)
+        }
+        Principal::Remove { name } => {
+            change(common, |it| edit::remove_principal(it, name))?;
+            (json!({ "principal": name, "removed": true }), format!("removed principal {name}"))
+        }
+    };
+    print(shown, output)
+}
+
+fn role(common: &Common, command: &Role, output: &Output) -> Done {
+    let shown = match command {
+        Role::Set { name, allow } => {
+            let policy = change(common, |policy| {
+                policy.set_role(name, flatten(allow));
+                Ok(())
+            })?;
+            show::role(&policy, policy.role(name).expect("the role was just set"))
+        }
+        Role::List => {
+            let policy = common.auth().policy()?;
+            let rows = policy.roles.iter().map(|it| show::role(&policy, it));
+            return list(rows.collect(), "there are no roles", output);
+        }
+        Role::Remove { name } => {
+            change(common, |it| edit::remove_role(it, name))?;
+            (json!({ "role": name, "removed": true }), format!("removed role {name}"))
+        }
+    };
+    print(shown, output)
+}
+
+fn quota(common: &Common, limits: &Quota, output: &Output) -> Done {
+    let Quota { principal, connections, requests, bytes, locks, waiters } = limits;
+    let is_change = bytes.is_some() || [connections, requests, locks, waiters] != [&None; 4];
+    let policy = match is_change {
+        true => change(common, |it| edit::set_quota(it, limits))?,
+        false => common.auth().policy()?,
+    };
+    let (document, text) = show::quota(edit::find(&policy, principal)?.quota);
+    print(
+        (json!({ "principal": principal, "quota": document }), format!("{principal}: {text}")),
+        output,
+    )
+}
+
+/// Changes the cluster's policy, and returns the result. `edit` runs again after a concurrent change.
+fn change(
+    common: &Common,
+    edit: impl Fn(&mut Policy) -> Result<(), Failure>,
+) -> Result<Policy, Failure> {
+    common.auth().update(|policy: &mut Policy| {
+        edit(policy)?;
+        policy.validate().map_err(edit::refused)?;
+        Ok(policy.clone())
+    })
+}
+
+/// The permissions of all `--allow` options, without duplicates.
+fn flatten(allow: &[Permissions]) -> Vec<Permission> {
+    edit::distinct(allow.iter().flat_map(|it| &it.0))
+}
+
+fn print((document, text): Shown, output: &Output) -> Done {
+    output.result(&document, &text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn list(rows: Vec<Shown>, none: &str, output: &Output) -> Done {
+    if rows.is_empty() {
+        output.note(none)?;
+    }
+    output.rows(rows.into_iter())?;
+    Ok(ExitCode::SUCCESS)
+}

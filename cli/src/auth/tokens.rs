@@ -1,0 +1,95 @@
+//! `tercet auth token`. The tool generates a token, and the cluster receives only its hash.
+
+use super::{change, edit, list, print, show};
+use crate::Done;
+use crate::args::Common;
+use crate::args::auth::Token as Command;
+use crate::output::{Failure, Output};
+use serde_json::json;
+use std::process::ExitCode;
+use std::time::Duration;
+use wire::auth::{PrincipalId, Token, TokenHash};
+
+pub fn token(common: &Common, command: &Command, output: &Output) -> Done {
+    match command {
+        Command::Create { principal, expires } => create(common, principal, *expires, output),
+        Command::List { principal } => {
+            let policy = common.auth().policy()?;
+            let principals = match principal {
+                Some(name) => std::slice::from_ref(edit::find(&policy, name)?),
+                None => &policy.principals,
+            };
+            let rows = principals.iter().flat_map(|principal| {
+                principal.tokens.iter().map(|token| show::token(&principal.name, token))
+            });
+            list(rows.collect(), "there are no tokens", output)
+        }
+        Command::Revoke { id, .. } => {
+            let id = match id {
+                Some(id) => revoke(common, id)?,
+                None => revoke_initial(common)?,
+            };
+            print((json!({ "id": id, "revoked": true }), format!("revoked token {id}")), output)
+        }
+    }
+}
+
+fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: &Output) -> Done {
+    let Some(connection) = common.connection.clone().filter(|it| it.is_tls()) else {
+        let why = "creating a token needs an administrator's connection string. Pass --servers @admin.tercet";
+        return Err(Failure::Usage(why.into()));
+    };
+    let secret = tls::new_token();
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let expires_unix_ms = lifetime.map_or(0, |it| show::unix_ms().saturating_add(millis(it)));
+    let token = Token { hash: hash(&secret), expires_unix_ms };
+    change(common, |policy| {
+        let tokens = &mut edit::find_mut(policy, principal)?.tokens;
+        // An earlier attempt may have been applied although its reply was lost.
+        if !tokens.contains(&token) {
+            tokens.push(token);
+        }
+        Ok(())
+    })?;
+    let (mut document, _) = show::token(principal, &token);
+    let connection = connection.with_token(secret.clone()).reveal();
+    document["token"] = json!(secret);
+    document["connection_string"] = json!(connection);
+    if let Err(failure) = output.result(&document, &connection).and_then(|()| output.settle()) {
+        let id = token.hash.to_string();
+        let rest = match revoke(common, &id) {
+            Ok(_) => String::from("The token was revoked"),
+            Err(_) => format!("Revoke the token with: tercet auth token revoke {id}"),
+        };
+        return Err(Failure::Other(failure.status(), format!("{failure}. {rest}")));
+    }
+    let (id, expiry) = (token.hash, show::expiry(&token));
+    output.note(&format!("token {id} of {principal} {expiry}. It cannot be shown again"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn revoke(common: &Common, id: &str) -> Result<String, Failure> {
+    // The value is not repeated, because it may be the token itself.
+    if id.len() != 12 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        let why = "a token ID has 12 hexadecimal digits. See `tercet auth token list`";
+        return Err(Failure::Usage(why.into()));
+    }
+    change(common, |policy| edit::revoke(policy, id))?;
+    Ok(id.to_ascii_lowercase())
+}
+
+/// The policy stores the token's full hash, which only its holder can compute.
+fn revoke_initial(common: &Common) -> Result<String, Failure> {
+    let is_admin = common.auth().who()?.principal == PrincipalId::ADMIN;
+    let Some(secret) = common.connection.as_ref().and_then(|it| it.token()).filter(|_| is_admin)
+    else {
+        let why = "--initial needs the connection string from `tercet init`. If that is lost, run `tercet init --reset-admin`";
+        return Err(Failure::Usage(why.into()));
+    };
+    change(common, |policy| edit::revoke_initial(policy, hash(secret)))?;
+    Ok(hash(secret).to_string())
+}
+
+fn hash(token: &str) -> TokenHash {
+    TokenHash(tls::sha256(token.as_bytes()))
+}

@@ -1,0 +1,172 @@
+//! Backups in the [age](https://age-encryption.org/v1) format. Plain text exists only in memory.
+//!
+//! The writer has no key to read its file back, so it checks the plain text on its way into the cipher.
+
+use crate::args::Common;
+use crate::files::{self, PRIVATE, Staged, failed};
+use crate::output::{Failure, exit};
+use age::x25519::Recipient;
+use age::{Decryptor, Encryptor, Identity, IdentityFile};
+use client::backup::{self, Head, Summary};
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use wire::backup::{BackupError, Parser, Part};
+
+/// The start of every binary age file.
+const MAGIC: &[u8] = b"age-encryption.org/";
+/// The number of times that a backup to a file is started. A cipher stream cannot be rewound after a leader change.
+const TRIES_MAX: u32 = 3;
+
+/// Parses the values of `--encrypt-to`. An error does not repeat the value, which may be a secret key by mistake.
+pub fn recipients(texts: &[String]) -> Result<Vec<Recipient>, Failure> {
+    let why = "--encrypt-to needs an age public key, which starts with age1. `age-keygen -y FILE` prints it";
+    texts.iter().map(|text| text.trim().parse().map_err(|_| Failure::Usage(why.into()))).collect()
+}
+
+/// An encrypted backup that is about to be taken.
+pub struct Encrypted<'a> {
+    pub common: &'a Common,
+    pub recipients: &'a [Recipient],
+    pub timeout: Duration,
+}
+
+impl Encrypted<'_> {
+    /// Writes the backup to a pipe or device, or to a file that replaces `path` when it is complete.
+    pub fn take(&self, path: &Path, progress: &mut dyn FnMut(u64)) -> Result<Summary, Failure> {
+        let failed = |why| failed(path, &why);
+        if path.metadata().is_ok_and(|it| !it.is_file()) {
+            let mut out = open_in_place(path, self.timeout).map_err(failed)?;
+            return self.write(&mut out, progress);
+        }
+        let mut tries = 1;
+        loop {
+            let mut staged = Staged::new(&files::followed(path), PRIVATE).map_err(failed)?;
+            match self.attempt(&mut staged, progress) {
+                Ok(summary) => return staged.replace().map(|()| summary).map_err(failed),
+                // An error without a number is not the file's: a shard has to be read again.
+                Err(backup::Failure::Stream(why)) if why.raw_os_error().is_some() => {
+                    return Err(failed(why));
+                }
+                Err(backup::Failure::Stream(_)) if tries < TRIES_MAX => tries += 1,
+                Err(failure) => return Err(failure.into()),
+            }
+        }
+    }
+
+    /// Writes the backup to a stream.
+    pub fn write(
+        &self,
+        out: &mut dyn Write,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Summary, Failure> {
+        Ok(self.attempt(out, progress)?)
+    }
+
+    fn attempt(
+        &self,
+        out: &mut dyn Write,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Summary, backup::Failure> {
+        let recipients = self.recipients.iter().map(|it| it as &dyn age::Recipient);
+        let encryptor =
+            Encryptor::with_recipients(recipients).expect("there is an X25519 recipient");
+        let mut cipher = encryptor.wrap_output(out).map_err(backup::Failure::Stream)?;
+        let mut checker = Checker::default();
+        let put = &mut |bytes: &[u8]| {
+            checker.feed(bytes).map_err(|why| io::Error::other(why.to_string()))?;
+            progress(checker.bytes);
+            cipher.write_all(bytes)
+        };
+        self.common.transport.stream_backup(&self.common.servers, put, self.timeout)?;
+        let summary = checker.finish().map_err(|why| io::Error::other(why.to_string()));
+        summary.and_then(|it| cipher.finish().map(|_| it)).map_err(backup::Failure::Stream)
+    }
+}
+
+/// Opens a pipe or a character device. It waits up to `timeout` for a pipe's reader.
+fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
+    let kind = path.metadata()?.file_type();
+    if !kind.is_fifo() && !kind.is_char_device() {
+        let why = "it is a directory, a socket or a block device. Name a file or a pipe";
+        return Err(io::Error::other(why));
+    }
+    let (path, (sender, receiver)) = (path.to_owned(), std::sync::mpsc::sync_channel(1));
+    std::thread::spawn(move || sender.send(File::options().write(true).open(path)));
+    let late = |_| io::Error::other("nobody reads this pipe. Start its reader");
+    receiver.recv_timeout(timeout).map_err(late)?
+}
+
+/// Reads a whole backup and checks its integrity. It must be encrypted if, and only if, there are identity files.
+pub fn verify(path: &Path, identity_files: &[PathBuf]) -> Result<Summary, Failure> {
+    let refused = |why: String| Failure::Other(exit::FAILED, format!("{}: {why}", path.display()));
+    let identities = identities(identity_files)?;
+    let mut file = File::open(path).map_err(|why| failed(path, &why))?;
+    let mut start = Vec::new();
+    let read = (&mut file).take(MAGIC.len() as u64).read_to_end(&mut start);
+    read.map_err(|why| failed(path, &why))?;
+    let input = BufReader::new(start.as_slice().chain(file));
+    match (start == MAGIC, identity_files.is_empty()) {
+        (false, true) => check(input, path),
+        (false, false) => Err(refused("the file is not encrypted. Omit --identity".into())),
+        (true, true) => {
+            Err(refused("the backup is encrypted. Pass its key as --identity FILE".into()))
+        }
+        (true, false) => {
+            let identities = identities.iter().map(|it| it.as_ref() as &dyn Identity);
+            let plain = Decryptor::new_buffered(input).and_then(|it| it.decrypt(identities));
+            check(plain.map_err(|why| refused(format!("cannot decrypt the backup: {why}")))?, path)
+        }
+    }
+}
+
+fn identities(files: &[PathBuf]) -> Result<Vec<Box<dyn Identity>>, Failure> {
+    let mut identities: Vec<Box<dyn Identity>> = Vec::new();
+    for path in files {
+        let file = File::open(path).and_then(|it| IdentityFile::from_buffer(BufReader::new(it)));
+        let read = file.map_err(|why| failed(path, &why))?.into_identities();
+        for identity in read.map_err(|why| failed(path, &io::Error::other(why.to_string())))? {
+            identities.push(identity);
+        }
+    }
+    Ok(identities)
+}
+
+fn check(mut input: impl Read, path: &Path) -> Result<Summary, Failure> {
+    let damaged = |why| Failure::from(backup::Failure::Damaged { file: path.into(), why });
+    let (mut checker, mut piece) = (Checker::default(), vec![0; 1 << 20]);
+    loop {
+        match input.read(&mut piece) {
+            Ok(0) => return checker.finish().map_err(damaged),
+            Ok(count) => checker.feed(&piece[..count]).map_err(damaged)?,
+            Err(why) if why.kind() == io::ErrorKind::Interrupted => {}
+            Err(why) => return Err(failed(path, &why)),
+        }
+    }
+}
+
+/// Checks a backup's plain text, piece by piece.
+#[derive(Default)]
+struct Checker {
+    parser: Parser,
+    head: Option<Head>,
+    bytes: u64,
+}
+
+impl Checker {
+    fn feed(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
+        self.bytes += bytes.len() as u64;
+        self.parser.feed(bytes, &mut |part| {
+            if let Part::Head(head) = part {
+                self.head = Some(head);
+            }
+        })
+    }
+
+    fn finish(self) -> Result<Summary, BackupError> {
+        self.parser.finish()?;
+        Ok(Summary { head: self.head.expect("a complete backup has a head"), bytes: self.bytes })
+    }
+}

@@ -1,0 +1,98 @@
+//! `tercet provision`: the set-up steps of `docker/compose.yaml`, which run at every `docker compose up`.
+
+use super::Directory;
+use crate::Done;
+use crate::args::Common;
+use crate::args::init::{Mode, Nodes, Provision};
+use crate::files::{self, PUBLIC, failed};
+use crate::output::{Failure, Output, exit};
+use serde_json::json;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::process::ExitCode;
+use wire::auth::{Permission, Policy, Token, TokenHash, Verb};
+
+/// The mode of secrets. Compose runs the nodes and Prometheus as different users of one group.
+const GROUP: u32 = 0o640;
+/// The name of Prometheus' principal and role.
+const SCRAPER: &str = "prometheus";
+
+pub fn provision(common: &Common, command: &Provision, output: &Output) -> Done {
+    let (secure, text) = match command {
+        Provision::Nodes(nodes) => (self::nodes(common, nodes)?, "the nodes have a node secret"),
+        Provision::Scraper { dir } => (scraper(common, dir)?, "Prometheus has a token"),
+    };
+    let open = "the cluster stays open. See docs/operate/security.md to turn security on";
+    output.result(&json!({ "secure": secure }), if secure { text } else { open })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes the files that the nodes, the tool and Prometheus start with. Returns whether they use TLS.
+fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
+    let path = std::path::absolute(&nodes.dir)?;
+    let dir = Directory::create(&path)?;
+    let has_secret = dir.secret.try_exists().map_err(|why| failed(&dir.secret, &why))?;
+    let secure = match nodes.security {
+        Some(mode) => mode != Mode::Open,
+        None => has_secret || !has_data(nodes)?,
+    };
+    if secure && !has_secret {
+        dir.generate(&common.servers, GROUP)?;
+    }
+    let read = |path: &Path| fs::read_to_string(path).map_err(|why| failed(path, &why));
+    let (mut settings, ca) = (read(&nodes.defaults)?, nodes.scraper_dir.join("ca.pem"));
+    let servers = if secure {
+        // A JSON string is also a TOML string.
+        settings += &format!("\nnode-secret = {}\n", json!(dir.secret.to_string_lossy()));
+        files::replace(&ca, &read(&dir.ca)?, PUBLIC)?;
+        read(&dir.admin)?
+    } else {
+        match fs::remove_file(&ca) {
+            Err(why) if why.kind() != ErrorKind::NotFound => return Err(failed(&ca, &why)),
+            _ => common.servers.join(","),
+        }
+    };
+    files::replace(&path.join("servers"), &servers, GROUP)?;
+    files::replace(&path.join("defaults.toml"), &settings, PUBLIC)?;
+    Ok(secure)
+}
+
+fn has_data(nodes: &Nodes) -> Result<bool, Failure> {
+    for dir in &nodes.data_dir {
+        for entry in fs::read_dir(dir).map_err(|why| failed(dir, &why))? {
+            if entry.map_err(|why| failed(dir, &why))?.file_name() != "lost+found" {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Makes the token in `dir` valid for reading metrics. Returns false for an open cluster.
+fn scraper(common: &Common, dir: &Path) -> Result<bool, Failure> {
+    if !common.transport.is_tls() {
+        return Ok(false);
+    }
+    let path = dir.join("token");
+    let token = fs::read_to_string(&path).unwrap_or_else(|_| tls::new_token());
+    files::replace(&path, &token, GROUP)?;
+    let token = Token { hash: TokenHash(tls::sha256(token.trim().as_bytes())), expires_unix_ms: 0 };
+    common.auth().update(|policy: &mut Policy| {
+        add_scraper(policy, token).map_err(|why| Failure::Other(exit::FAILED, why))
+    })?;
+    Ok(true)
+}
+
+fn add_scraper(policy: &mut Policy, token: Token) -> Result<(), String> {
+    if policy.named(SCRAPER).is_none() {
+        let verbs = [Verb::ClusterRead, Verb::QueueInspect];
+        policy.set_role(SCRAPER, verbs.map(|verb| Permission::new(verb, "")).into());
+        policy.add_principal(SCRAPER)?.roles.push(SCRAPER.into());
+    }
+    let tokens = &mut policy.named_mut(SCRAPER).expect("it exists or was just added").tokens;
+    if !tokens.contains(&token) {
+        tokens.push(token);
+    }
+    Ok(())
+}
