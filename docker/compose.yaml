@@ -4,6 +4,11 @@
 #   docker compose --profile monitoring up -d     # and Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000
 #   docker compose --profile full up -d           # and six nodes more, which join while the cluster serves
 #
+# New volumes get TLS and tokens; volumes from a release without security stay open (docs/operate/security.md). This copies
+# the administrator's connection string:
+#
+#   docker cp "$(docker compose ps -q tercet1)":/var/lib/tercet-security/admin.tercet .
+#
 # Node N has HTTP at 127.0.0.1:748N. A client that begins at 127.0.0.1:740N is told where everything is, and goes on to the
 # nodes' own addresses. So these are numbers, which a Linux machine reaches too. (Where Docker runs inside a virtual machine,
 # use HTTP, or run clients in this network.) Settings: tercet.toml and .env.example.
@@ -20,12 +25,17 @@ x-node: &node
   image: &image ${TERCET_IMAGE:-tercet:latest}
   restart: unless-stopped
   stop_grace_period: 20s
+  depends_on: { init: { condition: service_completed_successfully } }
 
 x-file: &file ${TERCET_TOML:-./tercet.toml}:/etc/tercet/tercet.toml:ro
+x-security: &security security:/var/lib/tercet-security:ro
 
 # A name without a value is handed on if the shell or .env sets it.
 x-environment: &environment
   TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,2=${TERCET_NET:-172.31.74}.12:7400,3=${TERCET_NET:-172.31.74}.13:7400
+  # The service `init` writes both files. The second is for `docker compose exec tercet1 tercet ...`.
+  TERCET_DEFAULTS: /var/lib/tercet-security/defaults.toml
+  TERCET_SERVERS: &servers "@/var/lib/tercet-security/servers"
 # make docs: settings
   TERCET_ENGINES:
   TERCET_SHARDS:
@@ -59,13 +69,38 @@ x-add: &add
   profiles: [full]
   entrypoint: [tercet, cluster, add-node, --no-wait]
   environment:
-    TERCET_SERVERS: ${TERCET_NET:-172.31.74}.11:7400,${TERCET_NET:-172.31.74}.12:7400,${TERCET_NET:-172.31.74}.13:7400
+    TERCET_SERVERS: *servers
+  volumes: [*security]
   # The cluster or the node may not be there yet.
   restart: on-failure:20
   healthcheck: { disable: true }
   networks: [tercet]
 
 services:
+  # Creates the node secret and the admin token if the data volumes are empty, or if TERCET_SECURITY asks for security.
+  init:
+    <<: *hardened
+    image: *image
+    entrypoint: [tercet, provision, nodes]
+    command:
+      - --dir=/var/lib/tercet-security
+      - --scraper-dir=/var/lib/tercet-scraper
+      - --defaults=/usr/share/tercet/defaults.toml
+      - --data-dir=/data/1
+      - --data-dir=/data/2
+      - --data-dir=/data/3
+    environment:
+      TERCET_SERVERS: ${TERCET_NET:-172.31.74}.11:7400,${TERCET_NET:-172.31.74}.12:7400,${TERCET_NET:-172.31.74}.13:7400
+      TERCET_SECURITY:
+    volumes:
+      - security:/var/lib/tercet-security
+      - scraper:/var/lib/tercet-scraper
+      - tercet1:/data/1:ro
+      - tercet2:/data/2:ro
+      - tercet3:/data/3:ro
+    healthcheck: { disable: true }
+    network_mode: none
+
   tercet1:
     <<: *node
     build:
@@ -77,7 +112,7 @@ services:
       TERCET_NODE: 1
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.11:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7401:7400", "${TERCET_PUBLISH:-127.0.0.1}:7481:7480"]
-    volumes: ["tercet1:/var/lib/tercet", *file]
+    volumes: ["tercet1:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.11" } }
   tercet2:
     <<: *node
@@ -86,7 +121,7 @@ services:
       TERCET_NODE: 2
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.12:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7402:7400", "${TERCET_PUBLISH:-127.0.0.1}:7482:7480"]
-    volumes: ["tercet2:/var/lib/tercet", *file]
+    volumes: ["tercet2:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.12" } }
   tercet3:
     <<: *node
@@ -95,7 +130,7 @@ services:
       TERCET_NODE: 3
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.13:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7403:7400", "${TERCET_PUBLISH:-127.0.0.1}:7483:7480"]
-    volumes: ["tercet3:/var/lib/tercet", *file]
+    volumes: ["tercet3:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.13" } }
 
   # All processes of a user share what may be locked, also across containers: so each of these is another user.
@@ -109,7 +144,7 @@ services:
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.14:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,4=${TERCET_NET:-172.31.74}.14:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7404:7400", "${TERCET_PUBLISH:-127.0.0.1}:7484:7480"]
-    volumes: ["tercet4:/var/lib/tercet", *file]
+    volumes: ["tercet4:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.14", aliases: [tercet-full] } }
   tercet5:
     <<: *node
@@ -121,7 +156,7 @@ services:
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.15:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,5=${TERCET_NET:-172.31.74}.15:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7405:7400", "${TERCET_PUBLISH:-127.0.0.1}:7485:7480"]
-    volumes: ["tercet5:/var/lib/tercet", *file]
+    volumes: ["tercet5:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.15", aliases: [tercet-full] } }
   tercet6:
     <<: *node
@@ -133,7 +168,7 @@ services:
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.16:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,6=${TERCET_NET:-172.31.74}.16:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7406:7400", "${TERCET_PUBLISH:-127.0.0.1}:7486:7480"]
-    volumes: ["tercet6:/var/lib/tercet", *file]
+    volumes: ["tercet6:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.16", aliases: [tercet-full] } }
   tercet7:
     <<: *node
@@ -145,7 +180,7 @@ services:
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.17:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,7=${TERCET_NET:-172.31.74}.17:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7407:7400", "${TERCET_PUBLISH:-127.0.0.1}:7487:7480"]
-    volumes: ["tercet7:/var/lib/tercet", *file]
+    volumes: ["tercet7:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.17", aliases: [tercet-full] } }
   tercet8:
     <<: *node
@@ -157,7 +192,7 @@ services:
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.18:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,8=${TERCET_NET:-172.31.74}.18:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7408:7400", "${TERCET_PUBLISH:-127.0.0.1}:7488:7480"]
-    volumes: ["tercet8:/var/lib/tercet", *file]
+    volumes: ["tercet8:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.18", aliases: [tercet-full] } }
   tercet9:
     <<: *node
@@ -169,7 +204,7 @@ services:
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.19:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,9=${TERCET_NET:-172.31.74}.19:7400
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:7409:7400", "${TERCET_PUBLISH:-127.0.0.1}:7489:7480"]
-    volumes: ["tercet9:/var/lib/tercet", *file]
+    volumes: ["tercet9:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.19", aliases: [tercet-full] } }
 
   add4: { <<: *add, depends_on: [tercet4], command: ["${TERCET_NET:-172.31.74}.14:7400"] }
@@ -179,13 +214,34 @@ services:
   add8: { <<: *add, depends_on: [tercet8], command: ["${TERCET_NET:-172.31.74}.18:7400"] }
   add9: { <<: *add, depends_on: [tercet9], command: ["${TERCET_NET:-172.31.74}.19:7400"] }
 
+  # Gives Prometheus a token that can only read metrics, and ends. It does nothing in an open cluster.
+  scraper-token:
+    <<: *add
+    profiles: [monitoring]
+    depends_on: [tercet1]
+    entrypoint: [tercet, provision, scraper, --dir=/var/lib/tercet-scraper]
+    volumes: [*security, "scraper:/var/lib/tercet-scraper"]
   prometheus:
     <<: *hardened
     profiles: [monitoring]
     image: ${PROMETHEUS_IMAGE:-prom/prometheus:v2.53.0}
     restart: unless-stopped
+    depends_on: { init: { condition: service_completed_successfully } }
+    # Only a cluster with a node secret has a ca.pem.
+    entrypoint:
+      - /bin/sh
+      - -c
+      - |
+        config=/etc/prometheus/prometheus.yml
+        [ ! -e /var/lib/tercet-scraper/ca.pem ] || config=/etc/prometheus-tls.yml
+        exec /bin/prometheus --config.file=$$config --storage.tsdb.path=/prometheus
+    group_add: ["10001"]
     ports: ["${TERCET_PUBLISH:-127.0.0.1}:9090:9090"]
-    volumes: ["./monitoring:/etc/prometheus:ro", "prometheus:/prometheus"]
+    volumes:
+      - ./monitoring:/etc/prometheus:ro
+      - ./prometheus-tls.yml:/etc/prometheus-tls.yml:ro
+      - scraper:/var/lib/tercet-scraper:ro
+      - prometheus:/prometheus
     networks: [tercet]
   grafana:
     <<: *hardened
@@ -218,5 +274,7 @@ volumes:
   tercet7:
   tercet8:
   tercet9:
+  security:
+  scraper:
   prometheus:
   grafana:

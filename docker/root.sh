@@ -7,6 +7,8 @@ umask 022
 mkdir -p "$root"/{usr/bin,etc/tercet} "$2/data/tercet"
 # Its group may write too: nodes on one machine are better run as different users, see compose.yaml.
 chmod 775 "$2/data/tercet"
+# Mount points of compose.yaml's volumes for the node secret and for Prometheus' token.
+mkdir -p -m 750 "$2"/data/tercet-{security,scraper}
 for program in tercetd tercet; do
     strip --strip-debug -o "$root/usr/bin/$program" "$programs/$program"
     for library in $(ldd "$programs/$program" | grep -o '/[^ ]*'); do

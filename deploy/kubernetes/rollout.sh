@@ -49,6 +49,12 @@ evict() {
 END
 }
 
+# A replacement pod cannot start without this ConfigMap.
+if security=$(kube get configmap tercet-security --ignore-not-found -o name 2>/dev/null) && [ -z "$security" ]; then
+    echo "rollout.sh: the ConfigMap tercet-security is missing. Run install.sh first; it leaves an open cluster open" >&2
+    exit 1
+fi
+
 progressed=$SECONDS reported=
 while true; do
     if choose; then

@@ -1,6 +1,6 @@
 # Three nodes, for Kubernetes 1.31 or newer. See docs/operate/deploy.md.
 #
-#   kubectl apply -k deploy/kubernetes
+#   deploy/kubernetes/install.sh        # creates the ConfigMap and Secret tercet-security, then applies this file
 #   deploy/kubernetes/rollout.sh        # after every later change
 
 # Gives each pod its name, for nodes and clients alike.
@@ -94,6 +94,9 @@ spec:
         - name: tercet
           image: tercet:latest
           imagePullPolicy: IfNotPresent
+          # The security mode, from install.sh. No pod starts without it, so a new cluster is never open by accident.
+          envFrom:
+            - configMapRef: { name: tercet-security }
           env:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
@@ -133,9 +136,13 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/tercet }
             - { name: settings, mountPath: /etc/tercet, readOnly: true }
+            - { name: security, mountPath: /etc/tercet-security, readOnly: true }
       volumes:
         - name: settings
           configMap: { name: tercet }
+        # An open cluster has none. 288 is the mode 0440.
+        - name: security
+          secret: { secretName: tercet-security, optional: true, defaultMode: 288 }
   volumeClaimTemplates:
     - metadata:
         name: data
