@@ -48,7 +48,7 @@ impl Layout {
     pub(crate) fn of(seed: u64, shape: Shape) -> Layout {
         let mut chance = Random::new(seed ^ 0x6c61_796f_7574_0000);
         let engines = match (shape, seed % SEVERAL_TWO_IN) {
-            (Shape::Drawn, 2) => 2,
+            (Shape::Drawn | Shape::Auth, 2) => 2,
             // Such a seed is slow, and differs little for a gateway.
             (Shape::Gateways, 2) if seed % 3 == 2 => 2,
             (Shape::Drawn, 4) => chance.u32(2..=ENGINES_MAX),

@@ -26,6 +26,8 @@ pub enum Shape {
     Steady,
     /// Drawn from the seed, with gateways and their callers in place of the clients.
     Gateways,
+    /// Drawn from the seed, with an administrator and tenants that have permissions and quotas in place of the clients.
+    Auth,
 }
 
 impl Options {
@@ -38,6 +40,11 @@ impl Options {
     /// The same times, with gateways.
     pub fn gateways(seed: u64) -> Options {
         Options { shape: Shape::Gateways, ..Options::small(seed) }
+    }
+
+    /// 6 s of faults, with principals.
+    pub fn auth(seed: u64) -> Options {
+        Options { faulty: Duration::from_secs(6), shape: Shape::Auth, ..Options::small(seed) }
     }
 
     /// The options of `make sim-speed`: 60 s of faults.

@@ -23,6 +23,16 @@ fn seeds_with_gateways_run_clean_and_reach_every_cell() {
 }
 
 #[test]
+fn seeds_with_principals_run_clean_and_reach_every_cell() {
+    let mut cells = Coverage::default();
+    for seed in 0..30 {
+        let report = sim::run(Options::auth(seed));
+        cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
+    }
+    assert_eq!(cells.missing(Shape::Auth), [""; 0]);
+}
+
+#[test]
 fn seeds_that_failed_once_run_clean() {
     let small = [247, 437, 562, 916, 1380, 1427, 1474, 1552, 1963, 4750, 6247, 7798];
     for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027]) {
@@ -32,7 +42,8 @@ fn seeds_that_failed_once_run_clean() {
 
 #[test]
 fn one_seed_gives_one_trace() {
-    for options in [3, 17, 42].map(Options::small).into_iter().chain([Options::gateways(3)]) {
+    let others = [Options::gateways(3), Options::auth(3)];
+    for options in [3, 17, 42].map(Options::small).into_iter().chain(others) {
         let trace = |_| sim::run(options).map(|r| (r.trace, r.events)).ok();
         assert_eq!(trace(1), trace(2), "{options:?}");
         assert!(trace(1).is_some(), "{options:?} passes");

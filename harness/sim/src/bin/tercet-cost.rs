@@ -12,6 +12,7 @@ use engine::time::{Duration, Time};
 use engine::timing::{Observed, Traced};
 use std::ops::Range;
 use std::process::Command;
+use wire::auth::{Credential, Permission, Policy, Quota, Token, TokenHash, Verb};
 use wire::header::PROTOCOL_MAX;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::*;
@@ -39,6 +40,9 @@ struct Args {
     /// Warms up, and then turns on the instrumentation of a callgrind that was started with `--instr-atstart=no`.
     #[arg(long)]
     late_start: bool,
+    /// Runs the operations as a principal with permissions on 5 prefixes, and with quotas that it does not reach.
+    #[arg(long)]
+    principal: bool,
 }
 
 /// The size of the state that the operations run on.
@@ -99,6 +103,24 @@ const GROUPS_MESSAGES: u32 = 8;
 const TICKS_MAX: u32 = 1_000;
 const SEGMENT_BYTES: u64 = 64 << 20;
 const PAYLOAD: [u8; 128] = [7; 128];
+/// The permissions of `--principal`.
+const PERMISSIONS: [(Verb, &str); 7] = [
+    (Verb::LockUse, "held/"),
+    (Verb::LockUse, "lines/"),
+    (Verb::LockUse, "locks/"),
+    (Verb::QueuePush, "queue/"),
+    (Verb::QueuePop, "queue/"),
+    (Verb::CacheRead, "cache/"),
+    (Verb::CacheWrite, "cache/"),
+];
+/// Its quota, which has every limit set.
+const QUOTA: Quota = Quota {
+    connections: 1_000_000,
+    requests_per_second: 100_000_000,
+    bytes_per_second: 100_000_000_000,
+    locks: 100_000_000,
+    waiters: 1_000_000,
+};
 
 struct Node {
     engine: Engine,
@@ -111,8 +133,10 @@ struct Node {
 }
 
 fn main() {
-    let Args { operation, batch, rounds, size, late_start } = Args::parse();
+    let Args { operation, batch, rounds, size, late_start, principal } = Args::parse();
     let mut node = Node::new(size);
+    let credential = principal.then(|| node.add_principal());
+    node.connect(credential.as_ref());
     node.fill(size.keys, Node::put);
     node.fill(size.locks, |node, number| node.acquire(number, &name("held", number)));
     if let Operation::Line | Operation::WatchedLine = operation {
@@ -219,16 +243,42 @@ impl Node {
             levels.min() == Some(Level::NEWEST),
             "operations are counted as this build does them"
         );
-        for client in 0..size.connections {
-            let number = client * DEPTH;
-            node.on(Input::Opened { conn: node.conn(number), request: 0, version: PROTOCOL_MAX });
-            let open = SessionOpen { session: session(client), ttl_ms: 600_000 };
-            for shard in 0..size.shards {
-                node.send_to(shard, number, SessionOpen::KIND, |b| open.encode(b));
-            }
-            node.answers();
-        }
         node
+    }
+
+    /// Writes a policy with one restricted principal, and returns its credential.
+    fn add_principal(&mut self) -> Credential {
+        let (mut policy, hash) = (Policy::default(), TokenHash([2; 32]));
+        let permissions = PERMISSIONS.map(|(verb, prefix)| Permission::new(verb, prefix));
+        policy.set_role("worker", permissions.into());
+        let principal = policy.add_principal("worker").expect("the name is valid");
+        principal.roles.push("worker".into());
+        principal.tokens.push(Token { hash, expires_unix_ms: 0 });
+        principal.quota = QUOTA;
+        let (conn, credential) = (self.conn(0), &Credential::Initial(TokenHash([1; 32])));
+        self.on(Input::OpenedAs { conn, request: 0, version: PROTOCOL_MAX, credential });
+        let write = AuthWrite { policy: &policy.to_bytes() };
+        self.send_to(0, 1, AuthWrite::KIND, |b| write.encode(b));
+        assert_eq!(self.answers().len(), 2, "the hello and the write are answered");
+        self.on(Input::Closed { conn });
+        Credential::Token(hash)
+    }
+
+    /// Opens each client's connection, and its session in every shard.
+    fn connect(&mut self, credential: Option<&Credential>) {
+        for client in 0..self.size.connections {
+            let number = client * DEPTH;
+            let (conn, request, version) = (self.conn(number), 0, PROTOCOL_MAX);
+            self.on(match credential {
+                Some(credential) => Input::OpenedAs { conn, request, version, credential },
+                None => Input::Opened { conn, request, version },
+            });
+            let open = SessionOpen { session: session(client), ttl_ms: 600_000 };
+            for shard in 0..self.size.shards {
+                self.send_to(shard, number, SessionOpen::KIND, |b| open.encode(b));
+            }
+            self.answers();
+        }
     }
 
     /// Sends a request to the shard of `name`.

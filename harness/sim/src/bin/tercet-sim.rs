@@ -1,7 +1,7 @@
 //! `tercet-sim`: runs simulated clusters by seed. See `--help`.
 
 use clap::Parser;
-use simulator::{self as sim, Coverage, Failure, Options, Report, Shape};
+use simulator::{self as sim, Coverage, Failure, Options, Report};
 use std::cell::Cell;
 use std::io::Write;
 use std::num::NonZeroUsize;
@@ -48,6 +48,9 @@ struct Args {
     /// Simulate gateways and their callers in place of the ordinary clients.
     #[arg(long, conflicts_with_all = ["topics", "speed"])]
     gateways: bool,
+    /// Simulate an administrator and tenants with permissions and quotas in place of the ordinary clients.
+    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways"])]
+    auth: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -55,10 +58,22 @@ struct Args {
     #[cfg(tercet_mutants)]
     #[arg(long)]
     mutant: Option<String>,
-    /// Enable each planted bug in a process of its own, and print a table of the results.
+    /// Enable each planted bug in a process of its own, and print a table of the results. With `--auth`: only those of access control.
     #[cfg(tercet_mutants)]
     #[arg(long, conflicts_with_all = ["mutant", "seed"])]
     mutants: bool,
+}
+
+impl Args {
+    fn options(&self, seed: u64) -> Options {
+        let options = match self {
+            Args { speed: true, .. } => Options::steady(seed),
+            Args { gateways: true, .. } => Options::gateways(seed),
+            Args { auth: true, .. } => Options::auth(seed),
+            _ => Options::small(seed),
+        };
+        Options { clocks_off_millionths: self.clocks_off, ..options }
+    }
 }
 
 /// The number of seeds from which a run must reach every cell of the coverage table.
@@ -108,7 +123,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     #[cfg(tercet_mutants)]
     if args.mutants {
-        return mutants::all(args.from, args.count);
+        return mutants::all(args.from, args.count, args.auth);
     }
     #[cfg(tercet_mutants)]
     let stops = match &args.mutant {
@@ -128,7 +143,7 @@ fn main() -> ExitCode {
         simulated / began.elapsed().as_secs_f64(),
         simulated / on_cpu.as_secs_f64()
     );
-    let shape = if args.gateways { Shape::Gateways } else { Shape::Drawn };
+    let shape = args.options(0).shape;
     if args.cells {
         cells.table(shape).iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
     }
@@ -150,11 +165,6 @@ fn run(args: &Args, stops: bool) -> Totals {
     let seeds = (first..)
         .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
         .take(count as usize);
-    let options = match (args.speed, args.gateways) {
-        (true, _) => Options::steady,
-        (_, true) => Options::gateways,
-        _ => Options::small,
-    };
     let shared = Mutex::new((seeds, Totals::default()));
     let lock = || shared.lock().expect("a panic ends the process");
     let next = || {
@@ -164,8 +174,7 @@ fn run(args: &Args, stops: bool) -> Totals {
     let work = || {
         while let Some(seed) = next() {
             SEED.set(Some(seed));
-            let result =
-                sim::run(Options { clocks_off_millionths: args.clocks_off, ..options(seed) });
+            let result = sim::run(args.options(seed));
             lock().1.add(seed, result);
         }
         lock().1.on_cpu += on_cpu();
@@ -275,10 +284,16 @@ mod mutants {
         Mutant::WaitInLongSession,
     ];
 
+    /// Whether only a run with principals reaches the bug of this name.
+    fn needs_auth(name: &str) -> bool {
+        name.starts_with("Auth") || name.starts_with("Quota")
+    }
+
     /// Runs all of them, one on each core, and says which were not caught.
-    pub fn all(from: u64, count: u64) -> ExitCode {
+    pub fn all(from: u64, count: u64, only_auth: bool) -> ExitCode {
         println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
         let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
+        let bugs = bugs.filter(|(_, name, _)| !only_auth || needs_auth(name));
         let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
         let next = || bugs.lock().expect("nobody fails with it").next();
         let (tell, told) = mpsc::channel();
@@ -307,6 +322,7 @@ mod mutants {
         let run = Command::new(program)
             .args(["--mutant", name, "--from", &from, "--count", &count, "--jobs", "1"])
             .args(OF_GATEWAYS.contains(&bug).then_some("--gateways"))
+            .args(needs_auth(name).then_some("--auth"))
             .output()
             .expect("this program starts again");
         let seeds = String::from_utf8_lossy(&run.stdout);

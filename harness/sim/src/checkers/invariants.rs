@@ -11,6 +11,7 @@
 //!
 //! The checks are cheap, because they inspect only what changed in the iteration.
 
+use super::auth::AuthChecker;
 use super::deadlocks::Deadlocks;
 use super::gateways::GatewayChecker;
 use super::heartbeats::Heartbeats;
@@ -21,7 +22,7 @@ use crate::model::{Id, Model};
 use crc32c::crc32c;
 use engine::effects::Effects;
 use engine::engine::Engine;
-use engine::ids::{GroupId, Incarnation, Index, NodeId, Term};
+use engine::ids::{ConnId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::raft::Configuration;
 use engine::shard::Shard;
 use engine::time::{Duration, Elapsed, Time};
@@ -93,6 +94,8 @@ pub(crate) struct Invariants {
     pub(crate) circles: Deadlocks,
     /// In a run with gateways, it gets the committed entries in place of the models.
     pub(crate) gateways: Option<Rc<RefCell<GatewayChecker>>>,
+    /// The same in a run with principals.
+    pub(crate) auth: Option<AuthChecker>,
     scratch: Vec<u8>,
 }
 
@@ -131,6 +134,7 @@ impl Invariants {
             mail: Mail::default(),
             circles: Deadlocks::default(),
             gateways: None,
+            auth: None,
             scratch: Vec::new(),
         }
     }
@@ -149,6 +153,20 @@ impl Invariants {
         }
         if let Some((shard, sequence)) = call {
             self.models[shard as usize].sent.entry((session, sequence)).or_insert(now);
+        }
+    }
+
+    /// An engine is about to get a client's request. The times are the world's and the node's.
+    pub(crate) fn on_request(
+        &mut self,
+        (world, now): (Time, Time),
+        (at, engine): (EngineId, &Engine),
+        conn: ConnId,
+        frame: &wire::frames::Frame<'_>,
+    ) {
+        // Only the heartbeats of a session's owner must renew it.
+        if self.auth.as_mut().is_none_or(|it| it.on_request(world, (at, engine), conn, frame)) {
+            self.signs.on_request(now, at.node, engine, frame);
         }
     }
 
@@ -256,7 +274,9 @@ impl Invariants {
             }
             self.on_watches(at, node, shard)?;
             self.signs.on_turn(node, shard)?;
-            if now.applied > before.applied && is_compared(shard, self.gateways.is_some()) {
+            if now.applied > before.applied
+                && is_compared(shard, self.gateways.is_some() || self.auth.is_some())
+            {
                 self.on_state(at, shard)?;
             }
         }
@@ -431,10 +451,20 @@ impl Invariants {
 
     /// The model does what is committed, as soon as anybody knows that it is.
     fn on_entries(&mut self, at: GroupId, shard: &Shard, time: Time) -> Result<(), String> {
+        if let Some(auth) = &mut self.auth {
+            for next in (auth.index(at).next().0..=shard.raft().commit().0).map(Index) {
+                let entry = shard.raft().log().entry(next);
+                let entry = entry.ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
+                let checked = auth.on_entry(time, at, &entry);
+                let checked = checked.and_then(|()| self.mail.on_entry(at, &entry));
+                checked.map_err(|why| format!("group {at}, {next}: {why}"))?;
+            }
+            return Ok(());
+        }
         let Some(number) = at.shard() else { return Ok(()) };
         let (log, model) = (shard.raft().log(), &mut self.models[number as usize]);
         let mut gateways = self.gateways.as_ref().map(|it| it.borrow_mut());
-        let applied = gateways.as_ref().map_or(model.index, |it| it.index(number));
+        let applied = gateways.as_ref().map_or(model.index, |it| it.shadows.index(number));
         for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
@@ -467,7 +497,10 @@ impl Invariants {
             self.models[number as usize].compare_shadow(shard, &self.scratch[state_at..])?;
         }
         if let Some(gateways) = &self.gateways {
-            gateways.borrow().compare(shard, &self.scratch[state_at..])?;
+            gateways.borrow().shadows.compare(shard, &self.scratch[state_at..])?;
+        }
+        if let Some(auth) = &self.auth {
+            auth.shadows().compare(shard, &self.scratch[state_at..])?;
         }
         let (index, hash) = (shard.applied(), crc32c(&self.scratch));
         if *self.states.entry((at, index)).or_insert(hash) != hash {
@@ -506,10 +539,10 @@ impl Invariants {
 }
 
 /// Whether states are compared here. Equal states say the same.
-fn is_compared(shard: &Shard, has_gateways: bool) -> bool {
+fn is_compared(shard: &Shard, has_shadows: bool) -> bool {
     let holds = shard.state().status();
     let rows = holds.messages_ready + holds.messages_in_flight + holds.messages_delayed;
     let every = STATES_EVERY * (1 + rows / ROWS_HALVE).next_power_of_two();
     // Idempotency records and the gateways' reply windows make a state large.
-    shard.applied().0.is_multiple_of(if has_gateways { 2 * every } else { every })
+    shard.applied().0.is_multiple_of(if has_shadows { 2 * every } else { every })
 }

@@ -2,8 +2,10 @@
 //!
 //! [`invariants`] runs after each loop iteration of an engine, and feeds the reference model and the [`deadlocks`], [`heartbeats`]
 //! and [`outbox`] checkers. [`staging`] and [`timings`] also run during the simulation. [`history`] runs at its end, and uses
-//! [`linearizability`] with [`specs`]. In a run with gateways, [`gateways`] replaces the reference model.
+//! [`linearizability`] with [`specs`]. In a run with gateways or principals, [`gateways`] or [`auth`] replaces the reference model
+//! with [`shadows`].
 
+pub(crate) mod auth;
 pub(crate) mod deadlocks;
 pub(crate) mod gateways;
 pub(crate) mod heartbeats;
@@ -11,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod invariants;
 pub(crate) mod linearizability;
 pub(crate) mod outbox;
+pub(crate) mod shadows;
 pub(crate) mod specs;
 pub(crate) mod staging;
 pub(crate) mod timings;

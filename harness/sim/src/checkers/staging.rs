@@ -131,6 +131,7 @@ fn entries_behind(shard: &Shard, last: Index) -> Vec<CallId> {
         let (session, sequence) = match (request.call(), &request) {
             (Some(call), _) => (call.session, call.sequence),
             (None, Request::Session(SessionRequest::SessionOpen(it))) => (it.session, 0),
+            (None, Request::Session(SessionRequest::SessionOpenFor(it))) => (it.session, 0),
             (None, Request::Session(SessionRequest::SessionClose(it))) => (it.session, 0),
             (None, _) => ([0; 16], 0),
         };

@@ -1,8 +1,9 @@
 //! The simulated clients. Each has a session and a few concurrent calls, and records what it observes.
 //!
 //! This file runs the set of clients, [`driver`] is one client, and [`generator`] chooses its calls. Most other files add one
-//! feature to a client. [`topics`] and [`gateways`] have the separate clients of those workloads.
+//! feature to a client. [`topics`], [`gateways`] and [`auth`] have the separate clients of those workloads.
 
+pub(crate) mod auth;
 pub(crate) mod cancellation;
 pub(crate) mod connections;
 pub(crate) mod driver;

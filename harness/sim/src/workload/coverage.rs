@@ -2,6 +2,7 @@
 //!
 //! A cell that no seed reaches is a gap in what the simulator verifies, and fails a long run.
 
+use super::auth::needs_permission;
 use super::calls::{Claim, Did, Expect, Left, Saw, Second};
 use crate::Shape;
 use std::collections::BTreeMap;
@@ -172,6 +173,33 @@ const GATEWAYS: &[(&str, &[&str])] = &[
     ("settle", &["done", "failed"]),
 ];
 
+/// The same for a run with principals. Each kind of request that needs a permission must also have been denied.
+const AUTH: &[(&str, &[&str])] = &[
+    ("policy write", &["done", "version-mismatch"]),
+    ("policy", &["restored at a start", "outdated at an engine that is cut off"]),
+    ("hello", &["accepted", "credential-revoked", "credential-expired", "refused at the quota"]),
+    ("open connection", &["credential-revoked", "credential-expired", "closed with fewer rights"]),
+    ("holder's lock", &["released", "released after a rotation", "freed by its session's TTL"]),
+    ("another's session opened", &["denied"]),
+    ("another's session closed", &["denied"]),
+    ("another's session used", &["denied"]),
+    ("another's session named as an owner", &["denied"]),
+    ("another's session renewed", &["denied"]),
+    ("another's delivery acknowledged", &["denied"]),
+    ("shared idempotency key", &["own result"]),
+    ("LockList", &["shows a permitted name"]),
+    ("LockJournal", &["shows a permitted name"]),
+    ("QueueList", &["shows a permitted name"]),
+    ("CacheList", &["shows a permitted name"]),
+    ("CacheWatch", &["shows a permitted name"]),
+    ("CacheNamespaces", &["shows a permitted name"]),
+    ("quota of requests", &["busy"]),
+    ("quota of bytes", &["busy"]),
+    ("quota of locks", &["reached", "busy"]),
+    ("quota of waiters", &["busy"]),
+    ("release", &["done at the quota"]),
+];
+
 impl Coverage {
     /// Counts an answer.
     pub fn count(&mut self, did: &Did, saw: Saw, left: Left) {
@@ -244,15 +272,21 @@ impl Coverage {
 
     /// How often each cell was reached, including those that runs of this shape should have reached.
     pub fn table(&self, shape: Shape) -> Vec<(String, u64)> {
-        let (all, fuzzed) =
-            if shape == Shape::Gateways { (GATEWAYS, &[][..]) } else { (ALL, FACTS) };
+        let (all, fuzzed, guarded) = match shape {
+            Shape::Gateways => (GATEWAYS, &[][..], &[][..]),
+            Shape::Auth => (AUTH, &[][..], FACTS),
+            Shape::Drawn | Shape::Steady => (ALL, FACTS, &[][..]),
+        };
+        let guarded = guarded.iter().filter(|facts| needs_permission(facts));
+        let denied = guarded.map(|facts| format!("forbidden {} -> denied", facts.message.name));
         let all = all.iter().flat_map(|(asked, outcomes)| {
             outcomes.iter().map(move |outcome| format!("{asked} -> {outcome}"))
         });
         let drawn = fuzzed.iter().flat_map(|facts| {
             ["right", "wrong"].map(|how| format!("drawn {} -> {how}", facts.message.name))
         });
-        let mut table: BTreeMap<String, u64> = all.chain(drawn).map(|cell| (cell, 0)).collect();
+        let mut table: BTreeMap<String, u64> =
+            all.chain(drawn).chain(denied).map(|cell| (cell, 0)).collect();
         table.extend(self.0.iter().map(|(cell, times)| (cell.clone(), *times)));
         table.into_iter().collect()
     }

@@ -1,5 +1,6 @@
 //! The workload's vocabulary, shared by the clients that issue calls and by the model and checkers that verify them.
 
+pub(crate) mod auth;
 pub(crate) mod calls;
 pub(crate) mod coverage;
 pub(crate) mod gateways;

@@ -41,6 +41,7 @@ impl World {
         self.clients.forget_connections(self.now, node);
         self.disconnect_band(node);
         self.disconnect_gateways(node);
+        self.disconnect_tenants(node);
         let soon = self.now + Duration::from_micros(1);
         for (client, at) in (0u32..).zip(&mut self.client_at) {
             *at = soon.max(self.clients.wake_at(client)).min(*at);

@@ -195,6 +195,7 @@ impl World {
             self.watch.circles.on_calm(passed).map_err(Failure::Liveness)?;
         }
         self.check_gateway_waits()?;
+        self.check_policy_spread()?;
         self.none_is_late()
     }
 
@@ -224,7 +225,7 @@ impl World {
     /// 2. Node 3 is cut off. Node 1 hears node 2 and answers, but nothing is committed before it has the others.
     ///
     /// And a follower whose journal is full takes nothing before a snapshot has freed some of it.
-    fn is_able(&self, group: GroupId) -> bool {
+    pub(super) fn is_able(&self, group: GroupId) -> bool {
         let Some(members) = self.watch.members(group) else { return false };
         let runs = |id: u32| self.now >= self.seat(self.layout.seat(id, group)).paused_until;
         let meet =

@@ -6,6 +6,7 @@ use engine::effects::News;
 use engine::ids::{ConnId, GroupId, Incarnation, Index, Position};
 use engine::raft::MemberChange;
 use engine::time::Time;
+use wire::auth::Credential;
 
 /// Something that happens at a moment.
 pub(super) enum Event {
@@ -65,6 +66,8 @@ pub(super) enum Event {
     Letters,
     /// One of those who work on topics looks what there is to do.
     TopicClient { id: u32 },
+    /// The administrator and the tenants take a step.
+    Tenants,
     /// A page's file is saved or removed.
     PageWritten { seat: EngineId, life: u64 },
     /// A page's file was read.
@@ -74,6 +77,7 @@ pub(super) enum Event {
 /// Something in a node's inbox.
 pub(super) enum Incoming {
     Opened(ConnId),
+    OpenedAs { conn: ConnId, request: u64, credential: Credential },
     Closed(ConnId),
     Request(ConnId, Vec<u8>),
     Peer(u32, Vec<u8>),

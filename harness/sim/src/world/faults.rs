@@ -121,7 +121,7 @@ impl Temper {
             },
             Shape::Drawn if options.seed % BUSY_ONE_IN == BUSY_ONE_IN - 1 => drawn.busy(),
             Shape::Drawn => drawn,
-            Shape::Gateways => drawn.with_gateways(seeds),
+            Shape::Gateways | Shape::Auth => drawn.without_clients(seeds),
             // So that clients find an able cluster most of the time, and as many calls are made as are promised.
             Shape::Steady => Temper {
                 sync_micros_max: drawn.sync_micros_max.min(5_000),
@@ -156,7 +156,7 @@ impl Temper {
     }
 
     /// There are no ordinary clients, members seldom change, and the cache evicts nothing. Long waits and polls need some calm, which 2 seeds of 3 have.
-    fn with_gateways(self, seeds: &mut Random) -> Temper {
+    fn without_clients(self, seeds: &mut Random) -> Temper {
         let load = Load { clients: 0, ..self.load };
         let members_change = self.members_change && seeds.u32(..4) == 0;
         let temper = Temper { load, members_change, lines_bytes_max: ROOM_ENOUGH, ..self };

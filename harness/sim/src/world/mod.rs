@@ -7,6 +7,7 @@
 //! refactoring must preserve both.
 
 mod actors;
+mod auth;
 mod clients;
 mod convergence;
 mod disk;
@@ -30,6 +31,7 @@ use crate::Options;
 use crate::checkers::invariants::Invariants;
 use crate::checkers::staging::Staging;
 use crate::clients::Clients;
+use crate::clients::auth::Tenants;
 use crate::clients::gateways::Gateways;
 use crate::clients::topics::TopicClients;
 use crate::clock::Clock;
@@ -126,6 +128,7 @@ struct World {
     gateways: Option<Gateways>,
     /// The time at which the gateways next have work.
     gateways_at: Time,
+    tenants: Option<Tenants>,
     paging: pages::Paging,
     outages: outages::Outages,
     /// Decides who writes mail to whom.
@@ -219,6 +222,7 @@ impl World {
             band: TopicClients::new(&options),
             gateways: None,
             gateways_at: Time::MAX,
+            tenants: None,
             paging: pages::Paging::new(&options),
             outages: outages::Outages::new(options.seed),
             letters: World::letters_of(options.seed),

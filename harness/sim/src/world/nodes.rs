@@ -12,8 +12,9 @@ use super::events::{Event, Incoming};
 use super::faults::HEARTBEAT;
 use crate::Failure;
 use crate::checkers::heartbeats::Heartbeats;
-use crate::checkers::invariants::Did;
+use crate::checkers::invariants::{Did, Invariants};
 use crate::checkers::timings;
+use crate::clients::auth::links::TENANT_CONNECTIONS;
 use crate::layout::{CLUSTER, EngineId, FOUNDERS};
 use engine::effects::{Effects, News, Note};
 use engine::engine::{Engine, EngineConfig, Founder, Input, OpenError};
@@ -78,10 +79,11 @@ impl World {
         let effects = seat.effects.as_deref_mut().expect("it is there between turns");
         self.outages.tell_wall_clock((self.now, now), at, engine, effects);
         for incoming in seat.inbox.drain(..) {
+            observe_connection(&mut self.watch, self.now, (at, engine), &incoming);
             match &incoming {
                 Incoming::Request(conn, bytes) => {
                     let frame = whole(bytes, FRAME_BYTES_MAX);
-                    self.watch.signs.on_request(now, id, engine, &frame);
+                    self.watch.on_request((self.now, now), (at, engine), *conn, &frame);
                     self.reader.on_request(at, *conn, &frame);
                     let (header, body) = (frame.header, frame.body);
                     engine.on(now, Input::Frame { conn: *conn, header, body }, effects);
@@ -141,6 +143,9 @@ impl World {
         let node = &mut self.nodes[at.node as usize];
         let engine = node.seats[at.engine as usize].engine.as_mut().expect("it had a turn");
         let did = self.watch.on_turn(self.now, &self.clocks, at, engine)?;
+        if let Some(auth) = &mut self.watch.auth {
+            auth.on_turn((self.now, self.outages.unix_ms(self.now, at.node)), at, engine)?;
+        }
         self.watch.on_mail(at.node, engine)?;
         self.watch.circles.on_turn(self.now, &mut self.watch.models)?;
         self.stages.on_turn((at.node, node.life), engine)?;
@@ -166,40 +171,13 @@ impl World {
             sent = std::mem::replace(&mut sent, Ok(())).and(all);
         });
         sent.map_err(Failure::Safety)?;
-        let mut vouched = Ok(());
+        let mut answered = Ok(());
         effects.clients.drain(|index, bytes| {
-            self.stages.on_answers(index, bytes);
-            if let Some(engine) = self.engine(at) {
-                let all = Heartbeats::on_answers(id, engine, bytes);
-                vouched = std::mem::replace(&mut vouched, Ok(())).and(all);
-            }
-            if index == READER {
-                let now = self.clocks[id as usize].read(self.now);
-                keep_last_words(bytes);
-                match self.reader.on_sent((at, life), now, bytes) {
-                    Ok(Some(to)) => self.send_to_reader(std::mem::take(bytes), to),
-                    Ok(None) => {}
-                    Err(why) => vouched = std::mem::replace(&mut vouched, Ok(())).and(Err(why)),
-                }
-            } else if index == FUZZER {
-                let said = self.fuzzer.on_sent((at, life), bytes);
-                vouched = std::mem::replace(&mut vouched, Ok(())).and(said);
-            } else if index == MISDIRECTED {
-                let all = self.misdirected.on_answers(at, self.layout, bytes);
-                vouched = std::mem::replace(&mut vouched, Ok(())).and(all);
-            } else if let Some(generation) = self.connected(index, at) {
-                let bytes = bytes.clone();
-                let takes = self.delay();
-                self.plan(takes, Event::Reply { client: index, generation, bytes });
-            } else if index == BACKER
-                && let Some(generation) = self.backups.connected(at, life)
-            {
-                let bytes = std::mem::take(bytes);
-                let takes = self.delay();
-                self.plan(takes, Event::BackedUp { generation, bytes });
-            }
+            let all = self.send_answers((at, life), index, bytes);
+            answered = std::mem::replace(&mut answered, Ok(())).and(all);
         });
-        vouched.map_err(Failure::Safety)?;
+        answered.map_err(Failure::Safety)?;
+        self.close_connections(at, &mut effects).map_err(Failure::Safety)?;
         self.stages.on_answered(id).map_err(Failure::Safety)?;
         for slot in effects.segments.drain(..) {
             self.seat_mut(at).disk.begin_segment(slot);
@@ -224,6 +202,43 @@ impl World {
         let outdated = effects.outdated.take();
         self.seat_mut(at).effects = Some(effects);
         if outdated.is_some() { self.leave_behind(id) } else { self.check_levels(id) }
+    }
+
+    /// Checks an engine's output on a client connection, and sends it to the actor that has this index.
+    fn send_answers(
+        &mut self,
+        (at, life): (EngineId, u64),
+        index: u32,
+        bytes: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        self.stages.on_answers(index, bytes);
+        if let Some(engine) = self.engine(at) {
+            Heartbeats::on_answers(at.node, engine, bytes)?;
+        }
+        if index == READER {
+            let now = self.clocks[at.node as usize].read(self.now);
+            keep_last_words(bytes);
+            if let Some(to) = self.reader.on_sent((at, life), now, bytes)? {
+                self.send_to_reader(std::mem::take(bytes), to);
+            }
+        } else if index == FUZZER {
+            self.fuzzer.on_sent((at, life), bytes)?;
+        } else if index == MISDIRECTED {
+            self.misdirected.on_answers(at, self.layout, bytes)?;
+        } else if TENANT_CONNECTIONS.contains(&index) {
+            self.on_tenant_bytes(at, index, bytes)?;
+        } else if let Some(generation) = self.connected(index, at) {
+            let bytes = bytes.clone();
+            let takes = self.delay();
+            self.plan(takes, Event::Reply { client: index, generation, bytes });
+        } else if index == BACKER
+            && let Some(generation) = self.backups.connected(at, life)
+        {
+            let bytes = std::mem::take(bytes);
+            let takes = self.delay();
+            self.plan(takes, Event::BackedUp { generation, bytes });
+        }
+        Ok(())
     }
 
     /// What an engine has for its own node.
@@ -364,6 +379,9 @@ impl World {
         for (at, engine) in seats.iter().zip(engines) {
             let watched = self.watch.on_start(self.now, &self.clocks, *at, &engine);
             watched.map_err(Failure::Safety)?;
+            if let Some(auth) = &mut self.watch.auth {
+                auth.on_start(*at, &engine).map_err(Failure::Safety)?;
+            }
             self.seat_mut(*at).engine = Some(engine);
         }
         // What clients sent to a node that was down went nowhere.
@@ -522,10 +540,29 @@ impl World {
     }
 }
 
+/// Shows the start or the end of a connection to the checker of principals, before the engine learns of it.
+fn observe_connection(
+    watch: &mut Invariants,
+    now: Time,
+    (at, engine): (EngineId, &Engine),
+    incoming: &Incoming,
+) {
+    match (incoming, &mut watch.auth) {
+        (Incoming::OpenedAs { conn, request, credential }, Some(auth)) => {
+            auth.on_opened(now, (at, engine), (*conn, *request), credential);
+        }
+        (Incoming::Closed(conn), Some(auth)) => auth.on_closed(now, at, *conn),
+        _ => {}
+    }
+}
+
 /// What the engine takes as it is.
 fn input_of(incoming: &Incoming) -> Input<'_> {
     match *incoming {
         Incoming::Opened(conn) => Input::Opened { conn, request: 0, version: PROTOCOL_MAX },
+        Incoming::OpenedAs { conn, request, ref credential } => {
+            Input::OpenedAs { conn, request, version: PROTOCOL_MAX, credential }
+        }
         Incoming::Closed(conn) => Input::Closed { conn },
         Incoming::PeerUp(node) => Input::PeerUp { peer: NodeId(node + 1) },
         Incoming::PeerDown(node) => Input::PeerDown { peer: NodeId(node + 1) },

@@ -62,6 +62,12 @@ impl Outages {
         self.engines.entry((at.node, at.engine)).or_default()
     }
 
+    /// A node's wall clock at a moment of the world.
+    pub(super) fn unix_ms(&self, world: Time, node: u32) -> u64 {
+        let jumped = if node == self.wrong.0 { self.wrong.1 } else { 0 };
+        FIRST_UNIX_MS + world.0 / 1_000_000 + u64::from(node) * SKEW_MS + jumped
+    }
+
     /// Gives an engine its node's wall clock, if that is due. `now` is the world's time, then the node's.
     pub(super) fn tell_wall_clock(
         &mut self,
@@ -73,10 +79,7 @@ impl Outages {
         let kept = self.kept(at);
         if world.0 >= kept.wall_clock_at {
             kept.wall_clock_at = (world + WALL_CLOCK_EVERY).0;
-            let jumped = if at.node == self.wrong.0 { self.wrong.1 } else { 0 };
-            let unix_ms =
-                FIRST_UNIX_MS + world.0 / 1_000_000 + u64::from(at.node) * SKEW_MS + jumped;
-            engine.on(now, Input::Calendar { unix_ms }, effects);
+            engine.on(now, Input::Calendar { unix_ms: self.unix_ms(world, at.node) }, effects);
         }
     }
 

@@ -46,11 +46,14 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.fuzzer.answered.iter().for_each(|(kind, how)| cells.drawn(kind, how));
     let judges = world.watch.models.iter().filter_map(|model| model.judge.as_ref());
     judges.flat_map(|judge| &judge.cells).for_each(|(what, how)| cells.add(what, how));
-    let requests = world.judge_gateways(&mut cells)?;
+    let requests = world.judge_gateways(&mut cells)? + world.judge_tenants(&mut cells)?;
     world.compare_states()?;
-    world.check_empty()?;
-    // These take long, and gateways have no part in them.
-    if options.shape != Shape::Gateways {
+    // Tenants leave their locks and messages behind.
+    if options.shape != Shape::Auth {
+        world.check_empty()?;
+    }
+    // These take long, and gateways and principals have no part in them.
+    if !matches!(options.shape, Shape::Gateways | Shape::Auth) {
         world.check_memory()?;
         world.check_outage()?;
     }
@@ -90,6 +93,9 @@ impl World {
         }
         if shape == Shape::Gateways {
             self.plan_gateways();
+        }
+        if shape == Shape::Auth {
+            self.plan_tenants();
         }
         let has_topics = topics::are_used(&self.options);
         if has_topics {

@@ -124,6 +124,7 @@ impl World {
             Event::Stray => self.stray(),
             Event::Letters => self.write_letters(),
             Event::TopicClient { id } => self.on_hand(id),
+            Event::Tenants => self.step_tenants()?,
             Event::PageWritten { seat, life } => self.on_page_written(seat, life),
             Event::PageRead { seat, life, group, page } => self.read_page(seat, life, group, page),
         }

@@ -43,8 +43,8 @@ impl Build {
 fn is_upgraded(&Options { seed, shape, .. }: &Options) -> bool {
     // Where members change, one that comes late may be left behind rightly.
     let is_drawn = seed % UPGRADED_ONE_IN == 2 && seed % super::faults::MEMBERS_CHANGE_ONE_IN != 1;
-    // Gateways need the newest level.
-    is_drawn && shape != Shape::Gateways
+    // Gateways and principals need the newest level.
+    is_drawn && !matches!(shape, Shape::Gateways | Shape::Auth)
 }
 
 impl World {

@@ -6,34 +6,24 @@
 
 pub(crate) mod locks;
 
+use super::shadows::Shadows;
 use crate::workload::coverage::Coverage;
 use engine::entry::{Entry, kind};
-use engine::ids::Index;
 use engine::machine::{Machine, MachineConfig, View};
-use engine::shard::Shard;
 use engine::time::Time;
 use locks::LockChecker;
 use std::collections::BTreeMap;
 use wire::queues::Receipt;
 
-/// The number of entries between two snapshot round trips of a shadow.
-const ROUND_TRIP_EVERY: u64 = 64;
-
 /// Everything that gateways and their callers have reported, and the shadows.
 pub(crate) struct GatewayChecker {
-    config: MachineConfig,
-    shadows: Vec<Shadow>,
+    pub(crate) shadows: Shadows,
     pub(crate) locks: LockChecker,
     /// The first answer to each keyed write, by the counters that it increments.
     writes: BTreeMap<Vec<u8>, Option<u64>>,
     /// By shard, message and delivery number.
     deliveries: BTreeMap<(u32, u64, u32), Delivery>,
     pub(crate) cells: Coverage,
-}
-
-struct Shadow {
-    machine: Machine,
-    index: Index,
 }
 
 /// A delivery that a caller received.
@@ -48,15 +38,8 @@ pub(crate) struct Delivery {
 
 impl GatewayChecker {
     pub(crate) fn new(config: MachineConfig, shards: u32, locks: LockChecker) -> GatewayChecker {
-        let shadow = |_| Shadow { machine: Machine::new(config), index: Index::ZERO };
         let (writes, deliveries, cells) = Default::default();
-        let shadows = (0..shards).map(shadow).collect();
-        GatewayChecker { config, shadows, locks, writes, deliveries, cells }
-    }
-
-    /// The index of the last entry that a shard's shadow has applied.
-    pub(crate) fn index(&self, shard: u32) -> Index {
-        self.shadows[shard as usize].index
+        GatewayChecker { shadows: Shadows::new(config, shards), locks, writes, deliveries, cells }
     }
 
     /// Applies a shard's next committed entry.
@@ -66,32 +49,11 @@ impl GatewayChecker {
         shard: u32,
         entry: &Entry<'_>,
     ) -> Result<(), String> {
-        let Shadow { machine, index } = &mut self.shadows[shard as usize];
-        let mut wakes = Vec::new();
-        machine.apply(entry.header.time, entry.header.kind, entry.payload, &mut wakes);
-        *index = entry.header.index;
+        let (_, wakes) = self.shadows.apply(shard, entry)?;
         if entry.header.kind == kind::DEADLOCK && !wakes.is_empty() {
             self.cells.add("cross-shard deadlock", "broken");
         }
-        if index.0.is_multiple_of(ROUND_TRIP_EVERY) {
-            machine.verify();
-            let bytes = snapshot(machine);
-            let restored = Machine::restore(self.config, &bytes).map_err(|why| why.to_string())?;
-            restored.verify();
-            hold!(snapshot(&restored) == bytes, "a restored snapshot has another state");
-        }
-        self.locks.on_state(now, shard, machine, &mut self.cells)
-    }
-
-    /// Compares a replica, whose snapshot is `state`, with the shadow if both are at the same index.
-    pub(crate) fn compare(&self, replica: &Shard, state: &[u8]) -> Result<(), String> {
-        let (group, index) = (replica.group(), replica.applied());
-        replica.state().verify();
-        let shadow = group.shard().map(|shard| &self.shadows[shard as usize]);
-        let shadow = shadow.filter(|shadow| shadow.index == index);
-        let is_equal = shadow.is_none_or(|shadow| snapshot(&shadow.machine) == state);
-        hold!(is_equal, "group {group}: a state at {index} differs from the log's");
-        Ok(())
+        self.locks.on_state(now, shard, &self.shadows.machines()[shard as usize], &mut self.cells)
     }
 
     /// Notes an attempt at a keyed write that increments a counter which nothing else writes, and its answer if it got one.
@@ -118,13 +80,13 @@ impl GatewayChecker {
 
     /// The number of messages in all queues.
     pub(crate) fn messages(&self) -> u64 {
-        let all = self.shadows.iter().map(|shadow| shadow.machine.status());
+        let all = self.shadows.machines().iter().map(Machine::status);
         all.map(|it| it.messages_ready + it.messages_in_flight + it.messages_delayed).sum()
     }
 
     /// Describes what a shard still has of leases, locks, waiters and messages, if anything.
     pub(crate) fn leftovers(&self) -> Option<String> {
-        self.shadows.iter().enumerate().find_map(|(shard, Shadow { machine, .. })| {
+        self.shadows.machines().iter().enumerate().find_map(|(shard, machine)| {
             let (it, leases) = (machine.status(), machine.leases() as u64);
             let left =
                 [leases, it.locks, it.lock_waiters, it.messages_ready + it.messages_in_flight];
@@ -137,8 +99,8 @@ impl GatewayChecker {
     pub(crate) fn judge(&self) -> Result<(), String> {
         self.locks.judge()?;
         for (counter, answer) in &self.writes {
-            let shard = wire::name::shard(counter, self.shadows.len() as u32);
-            let machine = &self.shadows[shard as usize].machine;
+            let shard = wire::name::shard(counter, self.shadows.machines().len() as u32);
+            let machine = &self.shadows.machines()[shard as usize];
             let times = match machine.get(counter, machine.clock()) {
                 View::Line { value, .. } => value,
                 _ => b"0",
@@ -160,10 +122,4 @@ impl GatewayChecker {
         }
         Ok(())
     }
-}
-
-fn snapshot(machine: &Machine) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    machine.snapshot(&mut bytes);
-    bytes
 }

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use wire::catalog::Row;
 use wire::limits::{FRAME_BYTES_MAX, NAME_BYTES_MAX};
 use wire::message::{
-    BackupBegin, CacheBatch, CacheConfigure, CacheDelete, CacheRead, DetailedError, Error, FACTS,
-    Hello, LockAcquireFor, LockGuarded, LockHandOver, LockTake, LockWatch, PushesRead,
-    TopologyPush, Watch, Welcome,
+    AuthRead, AuthWrite, BackupBegin, CacheBatch, CacheConfigure, CacheDelete, CacheRead,
+    DetailedError, Error, FACTS, Hello, LockAcquireFor, LockGuarded, LockHandOver, LockTake,
+    LockWatch, PushesRead, SessionOpenFor, TopologyPush, Watch, Welcome,
 };
 use wire::random::Random;
 use wire::request::{Draw, Facts, Family};
@@ -61,6 +61,8 @@ enum Expected {
 struct Asked {
     facts: Option<&'static Facts>,
     expected: Expected,
+    /// It is well formed and names the right shard, although its kind may be refused.
+    is_valid: bool,
     /// It was sent again since: then only the later one may be answered.
     is_replaced: bool,
     /// It has a deadline.
@@ -145,8 +147,8 @@ impl Fuzzer {
     /// What a request is to be answered with.
     fn expect(header: &Header, body: &[u8], shards: u32) -> Asked {
         let facts = Request::facts_of(header.kind);
-        let (expected, call) = match Request::decode(header.kind, body) {
-            Err(code) => (Expected::Refusal(code), None),
+        let (expected, call, is_valid) = match Request::decode(header.kind, body) {
+            Err(code) => (Expected::Refusal(code), None, false),
             Ok(request) => {
                 let right = request.name().map(|name| wire::name::shard(name, shards));
                 let of_shard = matches!(
@@ -158,15 +160,18 @@ impl Fuzzer {
                 let expected = match header.kind {
                     // A connection is greeted once.
                     Hello::KIND => Expected::Refusal(Code::UnknownKind),
+                    // Only a leader makes the first, and the others need a credential.
+                    SessionOpenFor::KIND => Expected::Refusal(Code::BadMessage),
+                    AuthRead::KIND | AuthWrite::KIND => Expected::Refusal(Code::CredentialMissing),
                     _ if of_shard && is_wrong => Expected::Refusal(Code::WrongShard),
                     _ => Expected::Answer,
                 };
-                (expected, request.call())
+                (expected, request.call(), expected != Expected::Refusal(Code::WrongShard))
             }
         };
         let (is_replaced, is_cut, subscribes) = (false, false, false);
         let hurries = header.deadline_ms > 0;
-        Asked { facts, expected, is_replaced, hurries, is_cut, subscribes, call }
+        Asked { facts, expected, is_valid, is_replaced, hurries, is_cut, subscribes, call }
     }
 
     /// Whether everything was answered that is still to be answered.
@@ -222,9 +227,7 @@ impl Fuzzer {
                 ));
             }
             if let Some(facts) = asked.facts {
-                let is_hello = asked.expected == Expected::Refusal(Code::UnknownKind);
-                let right = asked.expected == Expected::Answer || is_hello;
-                let how = if right { "right" } else { "wrong" };
+                let how = if asked.is_valid { "right" } else { "wrong" };
                 self.answered.push((facts.message.name, how));
                 if facts.kind() == Watch::KIND && code.is_none() {
                     self.asked.insert(request, Asked { subscribes: true, ..asked });

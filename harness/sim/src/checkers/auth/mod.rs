@@ -1,0 +1,251 @@
+//! Checks a run with principals, at the boundary of each engine and in the committed logs.
+//!
+//! An engine decides with the last policy that it has learned, so a decision is checked against every version that the engine had
+//! during that loop iteration: the [`Window`]. The versions come from [`policies`], and their meaning from [`rules`].
+//!
+//! | file | checks |
+//! |---|---|
+//! | [`connections`] | hellos, closes, and the time that a revocation takes |
+//! | [`requests`] | replies: permissions, listings, session ownership and [`quotas`] |
+//! | [`ledger`] | committed entries: their senders, the life of sessions and grants, and the quota of locks |
+//! | this file | renewals, and the policy that each engine has |
+
+mod connections;
+mod ledger;
+mod policies;
+mod quotas;
+mod requests;
+mod rules;
+
+use super::shadows::Shadows;
+use crate::layout::EngineId;
+use crate::workload::auth::{Id, Names};
+use crate::workload::coverage::Coverage;
+use connections::Connection;
+use engine::engine::Engine;
+use engine::entry::{Entry, kind};
+use engine::ids::{ConnId, GroupId, Index, Term};
+use engine::machine::MachineConfig;
+use engine::shard::Shard;
+use engine::time::{Duration, Time};
+use ledger::Ledger;
+use policies::{Policies, Window};
+use quotas::Rates;
+use requests::Asked;
+use std::collections::BTreeMap;
+use wire::auth::PrincipalId;
+use wire::limits::FRAME_BYTES_MAX;
+
+/// The longest that an engine takes to learn a committed policy from a reachable leader, which repeats it every second.
+const SPREADS_WITHIN: Duration = Duration::from_millis(2_500);
+/// The greatest age of an engine's wall clock reading, in milliseconds.
+const CLOCK_BEHIND_MS: u64 = 1_001;
+/// The greatest lead of a reading that an engine continues with its own clock, in milliseconds.
+const CLOCK_AHEAD_MS: u64 = 60;
+
+/// The checker of a run with principals.
+pub(crate) struct AuthChecker {
+    names: Names,
+    policies: Policies,
+    ledger: Ledger,
+    engines: BTreeMap<EngineId, Observed>,
+    pub(crate) cells: Coverage,
+}
+
+/// The observations of one engine since its start.
+struct Observed {
+    /// The window of its current or last iteration.
+    window: Window,
+    /// By index.
+    connections: BTreeMap<u32, Connection>,
+    /// The unanswered requests, by request id.
+    asked: BTreeMap<u64, Asked>,
+    /// The ids of the requests of this iteration.
+    arrived: Vec<u64>,
+    rates: BTreeMap<PrincipalId, Rates>,
+    /// The last time at which each principal named each session.
+    signs: BTreeMap<(Id, PrincipalId), Time>,
+    /// The last time at which it proposed a renewal, by shard and session.
+    renewals: BTreeMap<(u32, Id), Time>,
+    /// The last entry that was searched for renewals.
+    searched: BTreeMap<GroupId, (Term, Index)>,
+    /// A committed version that it lacks, and since when it could have learned it.
+    lacks: Option<(u64, Time)>,
+}
+
+/// The state that the checks of one engine work on.
+struct Scope<'c> {
+    now: Time,
+    engine: &'c mut Observed,
+    names: &'c Names,
+    policies: &'c mut Policies,
+    ledger: &'c mut Ledger,
+    cells: &'c mut Coverage,
+}
+
+impl AuthChecker {
+    pub(crate) fn new(config: MachineConfig, shards: u32) -> AuthChecker {
+        AuthChecker {
+            names: Names::new(shards),
+            policies: Policies::new(),
+            ledger: Ledger::new(Shadows::new(config, shards)),
+            engines: BTreeMap::new(),
+            cells: Coverage::default(),
+        }
+    }
+
+    pub(crate) fn shadows(&self) -> &Shadows {
+        &self.ledger.shadows
+    }
+
+    fn scope(&mut self, now: Time, at: EngineId) -> Scope<'_> {
+        let AuthChecker { names, policies, ledger, engines, cells } = self;
+        let engine = engines.get_mut(&at).expect("the engine has started");
+        Scope { now, engine, names, policies, ledger, cells }
+    }
+
+    /// An engine has started with the policy in its manifest or its snapshot.
+    pub(crate) fn on_start(&mut self, at: EngineId, engine: &Engine) -> Result<(), String> {
+        let policy = engine.nodes().policy();
+        self.policies.verify(policy, "the policy of a restarted engine")?;
+        if policy.version > 0 {
+            self.cells.add("policy", "restored at a start");
+        }
+        let observed = Observed {
+            window: Window { versions: policy.version..=policy.version, unix_ms: 0..=0 },
+            connections: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            arrived: Vec::new(),
+            rates: BTreeMap::new(),
+            signs: BTreeMap::new(),
+            renewals: BTreeMap::new(),
+            searched: BTreeMap::new(),
+            lacks: None,
+        };
+        self.engines.insert(at, observed);
+        Ok(())
+    }
+
+    /// The index of the last entry of a group that was checked.
+    pub(crate) fn index(&self, group: GroupId) -> Index {
+        group.shard().map_or(self.policies.index, |shard| self.ledger.shadows.index(shard))
+    }
+
+    /// Checks a group's next committed entry.
+    pub(crate) fn on_entry(
+        &mut self,
+        now: Time,
+        group: GroupId,
+        entry: &Entry<'_>,
+    ) -> Result<(), String> {
+        match group.shard() {
+            Some(shard) => self.ledger.on_entry(now, (shard, entry), &self.names, &mut self.cells),
+            None => self.policies.on_entry(entry),
+        }
+    }
+
+    /// An iteration has ended, and its committed entries were checked. Its replies follow.
+    pub(crate) fn on_turn(
+        &mut self,
+        (now, unix_ms): (Time, u64),
+        at: EngineId,
+        engine: &Engine,
+    ) -> Result<(), String> {
+        let mut scope = self.scope(now, at);
+        let (before, policy) = (*scope.engine.window.versions.end(), engine.nodes().policy());
+        hold!(policy.version >= before, "an engine goes back from version {before} of the policy");
+        if policy.version > before {
+            scope.policies.verify(policy, "the policy of an engine")?;
+        }
+        let unix_ms = unix_ms - CLOCK_BEHIND_MS..=unix_ms + CLOCK_AHEAD_MS;
+        scope.engine.window = Window { versions: before..=policy.version, unix_ms };
+        scope.identify_connections();
+        scope.weigh_requests();
+        engine.shards().iter().try_for_each(|shard| scope.check_renewals(shard))
+    }
+
+    /// Checks the bytes that an engine sends on a tenant's connection.
+    pub(crate) fn on_output(
+        &mut self,
+        now: Time,
+        (at, index): (EngineId, u32),
+        mut bytes: &[u8],
+    ) -> Result<(), String> {
+        let mut scope = self.scope(now, at);
+        while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
+            bytes = &bytes[frame.used..];
+            if !scope.on_connection_frame(index, &frame)? {
+                scope.on_reply(index, &frame)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// An iteration's replies were sent, and the engine asks for these closes.
+    pub(crate) fn on_answered(
+        &mut self,
+        now: Time,
+        at: EngineId,
+        closes: &[ConnId],
+    ) -> Result<(), String> {
+        let mut scope = self.scope(now, at);
+        scope.charge_admitted()?;
+        closes.iter().try_for_each(|conn| scope.on_close(*conn))?;
+        scope.check_open_connections()
+    }
+
+    /// Checks that an engine learns each policy in time while it can reach the meta shard's leader.
+    pub(crate) fn check_spread(
+        &mut self,
+        now: Time,
+        at: EngineId,
+        is_reachable: bool,
+    ) -> Result<(), String> {
+        let Scope { engine, policies, cells, .. } = self.scope(now, at);
+        let (has, latest) = (*engine.window.versions.end(), policies.latest());
+        if !is_reachable && has < latest && !engine.connections.is_empty() {
+            cells.add("policy", "outdated at an engine that is cut off");
+        }
+        let lacks = engine.lacks.filter(|(version, _)| has < *version);
+        engine.lacks = lacks.or((has < latest).then_some((latest, now))).filter(|_| is_reachable);
+        if let Some((version, since)) = engine.lacks {
+            let (node, late) = (at.node + 1, now.since(since));
+            hold!(late <= SPREADS_WITHIN, "node {node} lacks policy {version} after {late:?}");
+        }
+        Ok(())
+    }
+
+    /// Checks that an engine of the converged cluster has the last committed policy.
+    pub(crate) fn judge(&self, engine: &Engine) -> Result<(), String> {
+        let (has, latest) = (engine.nodes().policy().version, self.policies.latest());
+        hold!(has == latest, "an engine ends with policy {has} of {latest}");
+        Ok(())
+    }
+}
+
+impl Scope<'_> {
+    /// Checks that a leader proposes a renewal only if the session's owner has sent something since the previous one.
+    fn check_renewals(&mut self, replica: &Shard) -> Result<(), String> {
+        let (raft, group) = (replica.raft(), replica.group());
+        let Some(shard) = group.shard().filter(|_| raft.is_leader()) else { return Ok(()) };
+        let (term, last) = (raft.term(), raft.last_index());
+        let searched = self.engine.searched.insert(group, (term, last));
+        let searched = searched.filter(|it| it.0 == term).map_or(Index::ZERO, |it| it.1);
+        let new = (searched.0 + 1..=last.0).rev().map(Index);
+        let new = new.take_while(|index| raft.log().term_at(*index) == Some(term));
+        let entries = new.filter_map(|index| raft.log().entry(index));
+        for entry in entries.filter(|entry| entry.header.kind == kind::RENEW) {
+            for session in entry.payload.as_chunks::<16>().0 {
+                let previous = self.engine.renewals.insert((shard, *session), self.now);
+                let Some(owner) = self.ledger.owner(shard, *session) else { continue };
+                let sign = self.engine.signs.get(&(*session, owner));
+                hold!(
+                    sign.is_some_and(|sign| Some(*sign) >= previous),
+                    "group {group}: a session is renewed without a request of its principal {}",
+                    owner.0
+                );
+            }
+        }
+        Ok(())
+    }
+}

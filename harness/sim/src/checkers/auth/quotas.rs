@@ -1,0 +1,120 @@
+//! The model of rate quotas. Two token buckets bracket the engine's: one is never emptier, and the other never fuller.
+
+use engine::time::Time;
+use wire::auth::Quota;
+use wire::message::{CacheAnnounce, CacheFollow, CacheWriteBack, LockHandOver, OwnerRenew};
+use wire::request::{Facts, Family};
+
+/// The allowance for a node's clock rate, which may be 5 % off.
+const DRIFT: f64 = 0.06;
+/// The allowance for an engine that refills its buckets in steps, in seconds.
+const STEP: f64 = 0.02;
+
+/// Whether a request draws on the reserve that keeps sessions alive and releases resources, instead of the quota.
+pub(super) fn is_reserved(facts: &Facts) -> bool {
+    let renewals = [OwnerRenew::KIND, CacheFollow::KIND, CacheWriteBack::KIND, CacheAnnounce::KIND];
+    facts.gives_back
+        || facts.kind() == LockHandOver::KIND
+        || facts.family == Family::Connection
+        || renewals.contains(&facts.kind())
+}
+
+/// One rate of one principal at one engine. The burst is one second's worth.
+#[derive(Default)]
+struct Meter {
+    /// Per second; 0 = unlimited.
+    rate: f64,
+    /// The most that can be left. Only admitted requests are charged.
+    most: f64,
+    /// The least that can be left. Everything is charged.
+    least: f64,
+}
+
+impl Meter {
+    fn advance(&mut self, seconds: f64) {
+        let rate = self.rate;
+        self.most = (self.most + seconds * rate * (1.0 + DRIFT)).min(rate);
+        self.least = (self.least + seconds * rate * (1.0 - DRIFT)).min(rate);
+    }
+
+    /// Charges an admitted request. False if the earlier ones had used up the quota.
+    fn admit(&mut self, amount: f64) -> bool {
+        let had_room = self.most + self.rate * STEP >= 0.0;
+        self.most -= amount;
+        self.rate == 0.0 || had_room
+    }
+
+    fn may_be_empty(&self) -> bool {
+        self.rate > 0.0 && self.least <= self.rate * STEP
+    }
+}
+
+/// The rates of one principal at one engine.
+pub(super) struct Rates {
+    at: Time,
+    quota: Quota,
+    requests: Meter,
+    bytes: Meter,
+}
+
+impl Rates {
+    pub(super) fn new(at: Time) -> Rates {
+        Rates { at, quota: Quota::default(), requests: Meter::default(), bytes: Meter::default() }
+    }
+
+    /// Refills the buckets up to now, and then applies a quota. A new quota starts with full buckets.
+    pub(super) fn advance(&mut self, now: Time, quota: Quota) {
+        let seconds = now.since(std::mem::replace(&mut self.at, now)).as_secs_f64();
+        let rates = [f64::from(quota.requests_per_second), quota.bytes_per_second as f64];
+        for (meter, rate) in [&mut self.requests, &mut self.bytes].into_iter().zip(rates) {
+            meter.advance(seconds);
+            if quota != self.quota {
+                *meter = Meter { rate, most: rate, least: rate };
+            }
+        }
+        self.quota = quota;
+    }
+
+    /// The quota has changed and changed back, which refills the buckets if the engine saw both versions.
+    pub(super) fn on_possible_refill(&mut self) {
+        (self.requests.most, self.bytes.most) = (self.requests.rate, self.bytes.rate);
+    }
+
+    /// Notes traffic that the engine may have charged.
+    pub(super) fn on_traffic(&mut self, requests: u32, bytes: usize) {
+        // An empty bucket refuses requests, so it owes at most one.
+        self.requests.least = (self.requests.least - f64::from(requests)).max(-1.0);
+        self.bytes.least -= bytes as f64;
+    }
+
+    /// Checks that a request which the engine admitted was within the quota.
+    pub(super) fn on_admitted(&mut self, bytes: usize) -> Result<(), String> {
+        hold!(self.requests.admit(1.0), "exceeds {} requests a second", self.requests.rate);
+        hold!(self.bytes.admit(bytes as f64), "exceeds {} bytes a second", self.bytes.rate);
+        Ok(())
+    }
+
+    /// The rate that may be used up, if there is one.
+    pub(super) fn exhausted(&self) -> Option<&'static str> {
+        let requests = self.requests.may_be_empty().then_some("requests");
+        requests.or(self.bytes.may_be_empty().then_some("bytes"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_beyond_one_second_is_caught_and_a_pause_restores_the_quota() {
+        let (quota, mut rates) =
+            (Quota { requests_per_second: 10, ..Quota::default() }, Rates::new(Time(0)));
+        rates.advance(Time(0), quota);
+        let admitted = (0..20).take_while(|_| rates.on_admitted(100).is_ok()).count();
+        assert_eq!(admitted, 11);
+        rates.on_traffic(12, 1_200);
+        assert_eq!(rates.exhausted(), Some("requests"));
+        rates.advance(Time(3_000_000_000), quota);
+        assert_eq!((rates.exhausted(), rates.on_admitted(100)), (None, Ok(())));
+    }
+}

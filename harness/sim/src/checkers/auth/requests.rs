@@ -1,0 +1,355 @@
+//! Checks each reply against the caller's permissions, sessions and quotas.
+
+use super::ledger::Sending;
+use super::quotas::{Rates, is_reserved};
+use super::rules::{Subject, contains, names_shown};
+use super::{AuthChecker, Scope};
+use crate::layout::EngineId;
+use crate::workload::auth::{Id, ONCE, own_session, sessions_of};
+use engine::engine::Engine;
+use engine::ids::{ConnId, GroupId};
+use engine::level::Level;
+use engine::time::Time;
+use std::ops::Range;
+use wire::auth::{Policy, PrincipalId, Quota};
+use wire::frames::Frame;
+use wire::message::*;
+use wire::{Code, HEADER_BYTES, Header, Request};
+
+/// The errors that say that a request was not permitted.
+const DENIALS: [Code; 2] = [Code::NotAllowed, Code::CredentialMissing];
+/// The errors that may precede the check of permissions, and reveal nothing about a name.
+const NEUTRAL: [Code; 5] =
+    [Code::Busy, Code::NotLeader, Code::Unavailable, Code::LevelTooLow, Code::BadMessage];
+/// The principal of a connection that has no valid credential.
+const NOBODY: PrincipalId = PrincipalId(u32::MAX);
+
+/// An error reply.
+#[derive(Clone, Copy)]
+pub(super) struct Refusal {
+    pub(super) code: Code,
+    is_quota: bool,
+}
+
+/// The error in a frame, if it is one.
+pub(super) fn refusal_of(frame: &Frame<'_>) -> Result<Option<Refusal>, String> {
+    let error = match frame.header.kind {
+        Error::KIND => Error::decode(frame.body).map(DetailedError::from),
+        DetailedError::KIND => DetailedError::decode(frame.body),
+        _ => return Ok(None),
+    };
+    let error = error.map_err(|why| why.to_string())?;
+    let code = Code::from_number(error.code).ok_or("an unknown error code")?;
+    Ok(Some(Refusal { code, is_quota: code == Code::Busy && contains(error.text, b"quota") }))
+}
+
+/// A request that an engine has received.
+pub(super) struct Asked {
+    conn: ConnId,
+    header: Header,
+    body: Vec<u8>,
+    arrived: Time,
+    has_owners: bool,
+    /// The last acknowledged version of the policy when it arrived.
+    acknowledged: u64,
+    /// The rest is filled in at the end of the iteration.
+    principal: PrincipalId,
+    first_version: u64,
+    may_be_allowed: bool,
+    /// The shards in which it named a session that was another principal's.
+    foreign: Vec<(u32, Id)>,
+    is_contested: bool,
+    /// The rate quota that may have been used up.
+    exhausted: Option<&'static str>,
+}
+
+impl Asked {
+    fn request(&self) -> Request<'_> {
+        Request::read(self.header.kind, &self.body).expect("tenants send valid requests")
+    }
+}
+
+impl AuthChecker {
+    /// An engine is about to get a tenant's request. Returns whether it certainly comes from the owner of its session.
+    pub(crate) fn on_request(
+        &mut self,
+        now: Time,
+        (at, engine): (EngineId, &Engine),
+        conn: ConnId,
+        frame: &Frame<'_>,
+    ) -> bool {
+        let scope = self.scope(now, at);
+        let connection = scope.engine.connections.get(&conn.index);
+        let Some(connection) = connection.filter(|_| engine.is_connected(conn)) else {
+            return false;
+        };
+        let group = GroupId::of_shard(frame.header.shard);
+        let replica = engine.shards().iter().find(|it| it.group() == group);
+        let level = Request::facts_of(SessionOpenFor::KIND).map(|facts| Level(facts.level));
+        let asked = Asked {
+            conn,
+            header: frame.header,
+            body: frame.body.to_vec(),
+            arrived: now,
+            has_owners: replica.map(|it| it.state().level()) >= level,
+            acknowledged: scope.policies.acknowledged,
+            principal: connection.principal.unwrap_or(NOBODY),
+            first_version: 0,
+            may_be_allowed: false,
+            foreign: Vec::new(),
+            is_contested: false,
+            exhausted: None,
+        };
+        let is_own = |(session, principal)| {
+            (0..scope.names.shards()).all(|it| !scope.ledger.is_contested(it, session, principal))
+        };
+        let is_own = own_session(&asked.request()).zip(connection.principal).is_some_and(is_own);
+        scope.engine.arrived.push(frame.header.request);
+        scope.engine.asked.insert(frame.header.request, asked);
+        is_own
+    }
+}
+
+impl Scope<'_> {
+    /// Decides by the model what may become of this iteration's requests.
+    pub(super) fn weigh_requests(&mut self) {
+        let (first, last) = self.engine.window.versions.clone().into_inner();
+        for (id, rates) in self.engine.rates.iter_mut().filter(|_| first < last) {
+            let quota = self.policies.subject(last, *id).quota();
+            rates.advance(self.now, quota);
+            if self.policies.subjects(first..=last, *id).any(|it| it.quota() != quota) {
+                rates.on_possible_refill();
+            }
+        }
+        for id in self.engine.arrived.clone() {
+            let mut asked = self.engine.asked.remove(&id).expect("it has just arrived");
+            let connection = self.engine.connections.get(&asked.conn.index);
+            asked.principal = connection.and_then(|it| it.principal).unwrap_or(asked.principal);
+            self.weigh(&mut asked);
+            self.engine.asked.insert(id, asked);
+        }
+    }
+
+    /// The shards that a request concerns.
+    fn shards_of(&self, asked: &Asked) -> Range<u32> {
+        let Header { kind, shard, .. } = asked.header;
+        if kind == Heartbeat::KIND { 0..self.names.shards() } else { shard..shard + 1 }
+    }
+
+    fn weigh(&mut self, asked: &mut Asked) {
+        let (principal, shard) = (asked.principal, asked.header.shard);
+        let request = Request::read(asked.header.kind, &asked.body).expect("it is valid");
+        let versions = self.engine.window.versions.clone();
+        let subjects = || self.policies.subjects(versions.clone(), principal);
+        asked.first_version = *versions.start();
+        asked.may_be_allowed = subjects().any(|it| it.allows(&request));
+        let locks = subjects().map(|it| it.quota().locks);
+        let locks_max = locks.map(|it| if it == 0 { u32::MAX } else { it }).fold(0, u32::max);
+        let (may_be_allowed, has_owners) = (asked.may_be_allowed, asked.has_owners);
+        let sending = Sending { principal, may_be_allowed, locks_max, has_owners };
+        self.ledger.on_request(shard, &request, sending);
+        let shards = self.shards_of(asked);
+        for session in sessions_of(&request) {
+            self.engine.signs.insert((session, principal), self.now);
+            let foreign =
+                shards.clone().filter(|it| self.ledger.is_foreign(*it, session, principal));
+            asked.foreign.extend(foreign.map(|shard| (shard, session)));
+            asked.is_contested |=
+                shards.clone().any(|it| self.ledger.is_contested(it, session, principal));
+        }
+        let rates = self.engine.rates.entry(principal).or_insert_with(|| Rates::new(self.now));
+        rates.advance(self.now, self.policies.subject(*versions.end(), principal).quota());
+        rates.on_traffic(1, HEADER_BYTES + asked.body.len());
+        asked.exhausted = rates.exhausted();
+    }
+
+    /// Checks the rates of the requests that this iteration has admitted, and has not answered yet.
+    pub(super) fn charge_admitted(&mut self) -> Result<(), String> {
+        for id in std::mem::take(&mut self.engine.arrived) {
+            if let Some(asked) = self.engine.asked.remove(&id) {
+                self.charge(&asked)?;
+                self.engine.asked.insert(id, asked);
+            }
+        }
+        Ok(())
+    }
+
+    fn charge(&mut self, asked: &Asked) -> Result<(), String> {
+        let (first, last) = self.engine.window.versions.clone().into_inner();
+        // The quota may have changed in the middle of this iteration.
+        if is_reserved(asked.request().facts()) || first < last {
+            return Ok(());
+        }
+        let rates = self.engine.rates.get_mut(&asked.principal).expect("it was weighed");
+        let charged = rates.on_admitted(asked.body.len());
+        charged.map_err(|why| format!("principal {} {why}", asked.principal.0))
+    }
+
+    /// Checks the reply to a request.
+    pub(super) fn on_reply(&mut self, index: u32, frame: &Frame<'_>) -> Result<(), String> {
+        let principal = self.engine.connections.get(&index).and_then(|it| it.principal);
+        if let Some(rates) = principal.and_then(|it| self.engine.rates.get_mut(&it)) {
+            rates.on_traffic(0, frame.used);
+        }
+        let Some(asked) = self.engine.asked.remove(&frame.header.request) else { return Ok(()) };
+        let (request, refusal) = (asked.request(), refusal_of(frame)?);
+        let checked = match refusal {
+            Some(Refusal { is_quota: true, .. }) => self.check_quota_refusal(&asked),
+            Some(Refusal { code, .. }) if DENIALS.contains(&code) => self.check_denial(&asked),
+            Some(Refusal { code, .. }) if NEUTRAL.contains(&code) => Ok(()),
+            _ => self.check_served(&asked, frame, refusal.is_none()),
+        };
+        let (principal, answer) =
+            (asked.principal.0, refusal.map_or("a reply", |it| it.code.slug()));
+        checked
+            .map_err(|why| format!("\"{request}\" of principal {principal} gets {answer}: {why}"))
+    }
+
+    /// Whether the caller meets a condition under some version that the engine has had since the request arrived.
+    fn ever(&self, asked: &Asked, test: impl Fn(Subject<'_>) -> bool) -> bool {
+        let versions = asked.first_version..=*self.engine.window.versions.end();
+        self.policies.subjects(versions, asked.principal).any(test)
+    }
+
+    fn check_denial(&mut self, asked: &Asked) -> Result<(), String> {
+        let (request, shard) = (asked.request(), asked.header.shard);
+        if self.ever(asked, |it| !it.allows(&request)) {
+            self.cells.add(&format!("forbidden {}", request.facts().message.name), "denied");
+            return Ok(());
+        }
+        if self.ledger.recipient(shard, &request).is_some() {
+            self.cells.add("another's delivery acknowledged", "denied");
+            return Ok(());
+        }
+        let is_contested = |id: &Id| {
+            self.shards_of(asked).any(|shard| self.ledger.is_contested(shard, *id, asked.principal))
+        };
+        let is_contested = asked.is_contested || sessions_of(&request).iter().any(is_contested);
+        hold!(is_contested, "every policy allowed it");
+        let how = match (asked.header.kind, asked.foreign.first()) {
+            (Heartbeat::KIND, _) => "renewed",
+            (SessionOpen::KIND, _) => "opened",
+            (SessionClose::KIND, _) => "closed",
+            (_, Some((_, id))) if own_session(&request) != Some(*id) => "named as an owner",
+            _ => "used",
+        };
+        self.cells.add(&format!("another's session {how}"), "denied");
+        Ok(())
+    }
+
+    fn check_quota_refusal(&mut self, asked: &Asked) -> Result<(), String> {
+        let request = asked.request();
+        let facts = request.facts();
+        hold!(!facts.gives_back && facts.kind() != Heartbeat::KIND, "no quota may refuse it");
+        let rates = &self.engine.rates[&asked.principal];
+        let (first, last) = self.engine.window.versions.clone().into_inner();
+        let limits = |limit: fn(Quota) -> u32| self.ever(asked, |it| limit(it.quota()) > 0);
+        let quota = match asked.exhausted.or(rates.exhausted()) {
+            _ if first < last && self.ever(asked, |it| it.quota() != Default::default()) => {
+                return Ok(());
+            }
+            Some(rate) => rate,
+            None if request.wait_ms() > 0 && limits(|it| it.waiters) => "waiters",
+            None if facts.grants && limits(|it| it.locks) => "locks",
+            None => return Err("its principal is within its quota".into()),
+        };
+        self.cells.add(&format!("quota of {quota}"), "busy");
+        Ok(())
+    }
+
+    /// Checks a request that got past the access checks. It may have failed for another reason.
+    fn check_served(
+        &mut self,
+        asked: &Asked,
+        reply: &Frame<'_>,
+        has_succeeded: bool,
+    ) -> Result<(), String> {
+        let request = asked.request();
+        hold!(asked.may_be_allowed, "no policy allowed it");
+        if asked.arrived == self.now {
+            self.charge(asked)?;
+        }
+        let shown = names_shown((&request, asked.header.shard), reply.body, self.names);
+        for name in shown.iter().filter(|name| !contains(&asked.body, name)) {
+            let is_visible = self.ever(asked, |it| it.sees(&request, name));
+            hold!(is_visible, "it shows \"{}\"", name.escape_ascii());
+            self.cells.add(request.facts().message.name, "shows a permitted name");
+        }
+        if !has_succeeded {
+            return Ok(());
+        }
+        if asked.exhausted.is_some() && request.facts().gives_back {
+            self.cells.add("release", "done at the quota");
+        }
+        let mut foreign = asked.foreign.clone();
+        foreign.retain(|(shard, id)| self.ledger.is_foreign(*shard, *id, asked.principal));
+        if let Request::Connection(ConnectionRequest::Heartbeat(it)) = request {
+            return self.check_alive((it.session, asked.arrived), &foreign, reply.body);
+        }
+        hold!(foreign.is_empty(), "it names another principal's session");
+        let (shard, caller) = (asked.header.shard, asked.principal);
+        let recipient = self.ledger.recipient(shard, &request);
+        let is_foreign = recipient.is_some_and(|id| self.ledger.is_foreign(shard, id, caller));
+        hold!(!is_foreign, "it ends a delivery to another principal");
+        self.check_result(asked, reply.body).map_err(|why| why.to_string())
+    }
+
+    fn check_alive(
+        &mut self,
+        (session, heard): (Id, Time),
+        foreign: &[(u32, Id)],
+        reply: &[u8],
+    ) -> Result<(), String> {
+        let alive = Alive::decode(reply).map_err(|why| why.to_string())?;
+        for shard in alive.shards.as_chunks().0.iter().copied().map(u32::from_le_bytes) {
+            hold!(!foreign.contains(&(shard, session)), "it confirms another principal's session");
+            self.ledger.on_alive(shard, session, heard);
+        }
+        Ok(())
+    }
+
+    /// Checks the results that depend on the principal or on the policy.
+    fn check_result(
+        &mut self,
+        asked: &Asked,
+        reply: &[u8],
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let wrong = |what: &str| Err(what.into());
+        match asked.request() {
+            Request::Admin(AdminRequest::AuthWrite(it)) => {
+                self.policies.on_written(it.policy, Done::decode(reply)?.token)?;
+            }
+            Request::Admin(AdminRequest::AuthRead(_)) => {
+                let policy = Policy::decode(AuthPolicy::decode(reply)?.policy)?;
+                self.policies.verify(&policy, "the reply")?;
+                if policy.version < asked.acknowledged {
+                    return wrong("it lacks an acknowledged write");
+                }
+            }
+            Request::Admin(AdminRequest::AuthWho(_)) => {
+                let who = AuthIdentity::decode(reply)?;
+                let shown = Policy::decode(who.policy)?.principals;
+                let is_private =
+                    shown.iter().all(|it| it.id == asked.principal && it.tokens.is_empty());
+                if who.principal != asked.principal.0 || !is_private {
+                    return wrong("it shows another principal, or a token");
+                }
+            }
+            Request::Queue(QueueRequest::QueuePop(it)) => {
+                let delivery = Delivery::decode(reply)?;
+                self.ledger.on_delivery(asked.header.shard, it.call.session, &delivery);
+            }
+            Request::Cache(CacheRequest::CacheOnce(it)) if contains(it.name, ONCE.as_bytes()) => {
+                if self.ledger.owner(asked.header.shard, it.call.session).is_none() {
+                    return Ok(());
+                }
+                if Done::decode(reply)?.token != u64::from(asked.principal.0) {
+                    return wrong("it has the result of another principal's write");
+                }
+                self.cells.add("shared idempotency key", "own result");
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

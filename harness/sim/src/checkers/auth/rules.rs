@@ -1,0 +1,202 @@
+//! The model of authentication and permissions. It reads a [`Policy`] as plain data, and calls none of its methods.
+
+use crate::workload::auth::{HELD, LEAVES, Names, TENANTS, needs_permission};
+use wire::auth::{Credential, Policy, Principal, PrincipalId, Quota, Verb};
+use wire::message::*;
+use wire::queues::PolicyAction;
+use wire::request::Family;
+use wire::{Kind, Request};
+
+const ANY_LOCK: &[Verb] = &[Verb::LockUse, Verb::LockInspect, Verb::LockForce];
+const INSPECT_LOCK: &[Verb] = &[Verb::LockInspect, Verb::LockForce];
+const USE_QUEUE: &[Verb] = &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage];
+const ANY_QUEUE: &[Verb] =
+    &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage, Verb::QueueInspect];
+const ANY_CACHE: &[Verb] = &[Verb::CacheRead, Verb::CacheWrite, Verb::CacheManage];
+
+/// The principal of a credential and the time at which the credential expires, if the policy knows it.
+pub(super) fn identify(policy: &Policy, credential: &Credential) -> Option<(PrincipalId, u64)> {
+    let mut principals = policy.principals.iter();
+    match credential {
+        Credential::Anonymous => Some((PrincipalId::ANONYMOUS, u64::MAX)),
+        Credential::Initial(_) => Some((PrincipalId::ADMIN, u64::MAX)),
+        Credential::Delegated(id) => principals.any(|it| it.id == *id).then_some((*id, u64::MAX)),
+        Credential::Named { name, expires_unix_ms } => {
+            principals.find(|it| it.name == *name).map(|it| (it.id, *expires_unix_ms))
+        }
+        Credential::Token(hash) => principals.find_map(|principal| {
+            let expires = principal.tokens.iter().find(|it| it.hash == *hash)?.expires_unix_ms;
+            Some((principal.id, if expires > 0 { expires } else { u64::MAX }))
+        }),
+    }
+}
+
+/// A principal under one version of the policy. Only the built-in administrator has `cluster:admin` in this workload.
+#[derive(Clone, Copy)]
+pub(super) struct Subject<'p> {
+    pub(super) policy: &'p Policy,
+    pub(super) id: PrincipalId,
+}
+
+impl<'p> Subject<'p> {
+    fn principal(self) -> Option<&'p Principal> {
+        self.policy.principals.iter().find(|it| it.id == self.id)
+    }
+
+    pub(super) fn quota(self) -> Quota {
+        self.principal().map(|it| it.quota).unwrap_or_default()
+    }
+
+    fn permissions(self) -> impl Iterator<Item = (Verb, &'p [u8])> {
+        let held = self.principal().map_or(&[][..], |it| &it.roles);
+        let roles = self.policy.roles.iter().filter(|role| held.contains(&role.name));
+        roles.flat_map(|role| &role.permissions).map(|it| (it.verb, &it.prefix[..]))
+    }
+
+    fn has(self, verbs: &[Verb], fits: impl Fn(&[u8]) -> bool) -> bool {
+        self.id <= PrincipalId::ADMIN
+            || self.permissions().any(|(verb, prefix)| verbs.contains(&verb) && fits(prefix))
+    }
+
+    fn may(self, verbs: &[Verb], name: &[u8]) -> bool {
+        self.has(verbs, |prefix| name.starts_with(prefix))
+    }
+
+    fn may_some_under(self, verbs: &[Verb], asked: &[u8]) -> bool {
+        self.has(verbs, |prefix| prefix.iter().zip(asked).all(|(a, b)| a == b))
+    }
+
+    /// Whether this subject lacks a permission that `earlier` has.
+    pub(super) fn has_less_than(self, earlier: Subject<'_>) -> bool {
+        earlier.permissions().any(|(verb, prefix)| !self.may(&[verb], prefix))
+    }
+
+    /// Whether the subject may make a request, apart from the sessions that it names.
+    pub(super) fn allows(self, request: &Request<'_>) -> bool {
+        use {CacheRequest as C, LockRequest as L, QueueRequest as Q};
+        let (kind, verbs) = (request.facts().kind(), verbs_of(request));
+        let name = request.name().unwrap_or_default();
+        let encloses = |kind: u16, body| {
+            Request::read(Kind(kind), body).is_ok_and(|inner| self.allows(&inner))
+        };
+        match *request {
+            _ if kind == SessionOpenFor::KIND => false,
+            _ if [AuthRead::KIND, AuthWrite::KIND].contains(&kind) => self.id == PrincipalId::ADMIN,
+            Request::Cache(C::CacheOnce(it)) => encloses(it.kind, it.request),
+            Request::Cache(C::CacheBatch(it)) => {
+                wire::batch::read(it.writes).all(|write| write.is_ok_and(|it| self.allows(&it)))
+            }
+            _ if verbs.is_empty() => true,
+            Request::Lock(L::LockGuarded(LockGuarded { kind, request, .. })) => {
+                self.may(verbs, name) && encloses(kind, request)
+            }
+            Request::Lock(L::LockAcquireAs(it)) => {
+                self.may(verbs, name) && encloses(LockAcquireFor::KIND.0, it.request)
+            }
+            Request::Queue(Q::QueueReceiveAs(it)) => {
+                self.may(verbs, name) && encloses(QueueReceive::KIND.0, it.request)
+            }
+            Request::Queue(Q::QueueSettleAs(it)) => {
+                self.may(verbs, name) && encloses(QueueSettle::KIND.0, it.request)
+            }
+            Request::Queue(Q::QueueSchedule(it)) => {
+                self.may(verbs, name) && (it.when.is_empty() || self.may(&[Verb::QueuePush], name))
+            }
+            Request::Cache(C::CacheRead(it)) => {
+                let more = wire::cache::read_keys(it.more).unwrap_or_default();
+                self.may(verbs, name) && more.iter().all(|key| self.may(verbs, key))
+            }
+            Request::Lock(L::LockJournal(LockJournal { told: HistoryReport::Lock, lock })) => {
+                self.may(verbs, lock)
+            }
+            Request::Lock(L::LockList(LockList { prefix, .. }))
+            | Request::Queue(Q::QueueList(QueueList { prefix, .. }))
+            | Request::Cache(C::CacheList(CacheList { prefix, .. }))
+            | Request::Cache(C::CacheWatch(CacheWatch { prefix, .. })) => {
+                self.may_some_under(verbs, prefix)
+            }
+            Request::Queue(Q::QueueQuota(QueueQuota { namespace, .. }))
+            | Request::Cache(C::CacheConfigure(CacheConfigure { namespace, .. }))
+            | Request::Cache(C::CacheSetPolicy(CacheSetPolicy { namespace, .. })) => {
+                self.may(verbs, &[namespace, b"/"].concat())
+            }
+            _ if name.is_empty() => self.may_some_under(verbs, b""),
+            _ => self.may(verbs, name),
+        }
+    }
+
+    /// Whether the reply to a request may show a name, or a namespace if the request lists those.
+    pub(super) fn sees(self, request: &Request<'_>, name: &[u8]) -> bool {
+        match request.facts().family {
+            _ if lists_namespaces(request) => {
+                self.may_some_under(ANY_CACHE, &[name, b"/"].concat())
+            }
+            _ if request.facts().reads => self.may(verbs_of(request), name),
+            Family::Lock => self.may(ANY_LOCK, name),
+            _ => false,
+        }
+    }
+}
+
+fn lists_namespaces(request: &Request<'_>) -> bool {
+    request.facts().answer == CachePolicies::KIND
+}
+
+/// The verbs of which a request needs one; none = it needs no permission.
+fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
+    let facts = request.facts();
+    match (facts.family, facts.kind()) {
+        _ if !needs_permission(facts) => &[],
+        (_, LockValue::KIND | LockShow::KIND | LockListOwned::KIND) => ANY_LOCK,
+        (_, LockList::KIND | LockJournal::KIND) => INSPECT_LOCK,
+        (_, LockTake::KIND) => &[Verb::LockForce],
+        (Family::Lock, _) => &[Verb::LockUse],
+        (_, QueuePush::KIND | QueueSend::KIND | QueueSendKeyed::KIND) => &[Verb::QueuePush],
+        (_, QueueShow::KIND | QueueList::KIND) => ANY_QUEUE,
+        (_, QueuePeek::KIND) => &[Verb::QueuePop, Verb::QueueManage],
+        (_, QueueConfigure::KIND) if only_opens(request) => USE_QUEUE,
+        (_, QueueConfigure::KIND | QueueChange::KIND | QueueSchedule::KIND | QueueQuota::KIND) => {
+            &[Verb::QueueManage]
+        }
+        (Family::Queue, _) => &[Verb::QueuePop],
+        (_, CacheCheck::KIND) => &[Verb::CacheRead, Verb::CacheWrite],
+        (_, CacheShow::KIND) => &[Verb::CacheRead, Verb::CacheManage],
+        (_, CacheConfigure::KIND | CacheSetPolicy::KIND) => &[Verb::CacheManage],
+        (_, CacheFollow::KIND | CacheAnnounce::KIND) => ANY_CACHE,
+        _ if lists_namespaces(request) => ANY_CACHE,
+        (Family::Cache, _) if facts.reads => &[Verb::CacheRead],
+        (Family::Cache, _) => &[Verb::CacheWrite],
+        (_, Status::KIND) => &[Verb::ClusterRead],
+        (_, BackupBegin::KIND | BackupRead::KIND) => &[Verb::ClusterBackup],
+        _ => &[Verb::ClusterAdmin],
+    }
+}
+
+fn only_opens(request: &Request<'_>) -> bool {
+    matches!(request, Request::Queue(QueueRequest::QueueConfigure(it)) if it.how == PolicyAction::Open)
+}
+
+/// The names of the workload that occur in a reply. Searching the bytes finds a name in any row, detail or text.
+pub(super) fn names_shown(
+    (request, shard): (&Request<'_>, u32),
+    reply: &[u8],
+    names: &Names,
+) -> Vec<Vec<u8>> {
+    if lists_namespaces(request) {
+        let row = |tenant: &str| [&(tenant.len() as u16).to_le_bytes(), tenant.as_bytes()].concat();
+        let listed = TENANTS.into_iter().filter(|tenant| contains(reply, &row(tenant)));
+        return listed.map(Vec::from).collect();
+    }
+    // A near cache is told about the keys that it has read, whatever its rights are by then.
+    if request.facts().kind() == CacheFollow::KIND || !contains(reply, b"}/") {
+        return Vec::new();
+    }
+    let leaves = || LEAVES.into_iter().chain([HELD]);
+    let all = TENANTS.into_iter().flat_map(|it| leaves().map(move |leaf| (it, leaf)));
+    let all = all.map(|(tenant, leaf)| names.name(tenant, shard, leaf));
+    all.filter(|name| contains(reply, name)).collect()
+}
+
+pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}

@@ -1,0 +1,174 @@
+//! The administrator, which reads the policy, changes it and writes it back, again and again.
+
+use super::Shared;
+use super::links::Line;
+use crate::workload::auth::{GREEDY, GREEN, INTRUDER, RED, TENANTS};
+use engine::ids::GroupId;
+use engine::time::Time;
+use wire::auth::{Credential, Permission, Policy, Principal, Quota, Token, TokenHash, Verb};
+use wire::message::{AuthPolicy, AuthRead, AuthWrite};
+use wire::{Code, Request};
+
+/// The administrator's number among the actors.
+pub(super) const ACTOR: usize = 0;
+const CREDENTIAL: Credential = Credential::Initial(TokenHash([0xad; 32]));
+/// The role that gives the intruder rights on the names of others.
+const GUEST: &str = "guest";
+const FAMILIES: [[Verb; 3]; 3] = [
+    [Verb::LockUse, Verb::LockInspect, Verb::LockForce],
+    [Verb::QueuePush, Verb::QueuePop, Verb::QueueManage],
+    [Verb::CacheRead, Verb::CacheWrite, Verb::CacheManage],
+];
+/// A quota that a well-behaved tenant does not reach.
+const AMPLE: Quota =
+    Quota { connections: 0, requests_per_second: 500, bytes_per_second: 0, locks: 0, waiters: 0 };
+
+pub(super) struct Admin {
+    read_at: Time,
+    change_at: Time,
+}
+
+impl Admin {
+    pub(super) fn new() -> Admin {
+        Admin { read_at: Time(0), change_at: Time(0) }
+    }
+
+    pub(super) fn step(&mut self, shared: &mut Shared) {
+        for answer in shared.links.take_answers(ACTOR) {
+            match (answer.kind, answer.result) {
+                (AuthRead::KIND, Ok(body)) => self.on_policy(shared, &body),
+                (AuthWrite::KIND, Ok(_)) => {
+                    shared.cells.add("policy write", "done");
+                    self.read_at = Time(0);
+                }
+                (AuthWrite::KIND, Err(Some(Code::VersionMismatch))) => {
+                    shared.cells.add("policy write", "version-mismatch");
+                }
+                _ => {}
+            }
+        }
+        if shared.around.now >= self.read_at {
+            self.read_at = shared.soon(40..120);
+            send(shared, AuthRead { reserved: 0 }.into());
+        }
+    }
+
+    fn on_policy(&mut self, shared: &mut Shared, body: &[u8]) {
+        let policy = AuthPolicy::decode(body).and_then(|it| Policy::decode(it.policy));
+        let policy = policy.expect("the checker has read it");
+        if shared.around.now >= self.change_at {
+            self.change_at = shared.soon(if policy.version == 0 { 20..40 } else { 30..200 });
+            // Two different writes race for the same version.
+            for _ in 0..1 + u32::from(shared.one_in(4)) {
+                let policy = &changed(shared, policy.clone()).to_bytes();
+                send(shared, AuthWrite { policy }.into());
+            }
+        }
+        if policy.version > shared.policy.version {
+            shared.policy = policy;
+        }
+    }
+}
+
+fn send(shared: &mut Shared, request: Request<'_>) {
+    if let Some(to) = shared.leader(GroupId::META.0) {
+        shared.links.send((Line { actor: ACTOR, to, nth: 0 }, &CREDENTIAL), 0, &request);
+    }
+}
+
+/// Makes one random change. Then it creates the missing principals, and replaces some tokens that are no longer valid.
+fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
+    let tenant = [RED, RED, INTRUDER, GREEDY][shared.chance.usize(..4)];
+    match shared.chance.u32(..16) {
+        _ if policy.version == 0 => policy.set_role(GUEST, Vec::new()),
+        0..=2 => policy.set_role(GUEST, guest_permissions(shared)),
+        3..=5 => {
+            let is_narrow = shared.one_in(if tenant == INTRUDER { 2 } else { 6 });
+            let lacks = shared.chance.choice(&FAMILIES).filter(|_| is_narrow);
+            policy.set_role(tenant, own_permissions(tenant, lacks));
+        }
+        6 if tenant == INTRUDER => policy.principals.retain(|it| it.name != INTRUDER),
+        change => {
+            if let Some(principal) = policy.named_mut(tenant) {
+                change_principal(shared, principal, change);
+            }
+        }
+    }
+    for tenant in TENANTS {
+        let is_new = policy.named(tenant).is_none();
+        if is_new {
+            policy.set_role(tenant, own_permissions(tenant, None));
+            let principal = policy.add_principal(tenant).expect("the name is free");
+            principal.roles.push(tenant.into());
+            principal.roles.extend((tenant == INTRUDER).then(|| GUEST.into()));
+            principal.quota = quota(shared, tenant);
+        }
+        let principal = policy.named_mut(tenant).expect("it was added");
+        let now = shared.around.unix_ms;
+        let has_token =
+            principal.tokens.last().is_some_and(|it| !(1..now).contains(&it.expires_unix_ms));
+        if tenant != GREEN && !has_token && (is_new || shared.one_in(3)) {
+            principal.tokens.push(new_token(shared));
+        }
+    }
+    // This makes every write distinct.
+    policy.set_role("stamp", vec![Permission::new(Verb::CacheRead, shared.chance.id())]);
+    policy
+}
+
+fn change_principal(shared: &mut Shared, principal: &mut Principal, change: u32) {
+    let tokens = &mut principal.tokens;
+    match change {
+        6..=7 => principal.quota = quota(shared, &principal.name),
+        8 => tokens.clear(),
+        9..=10 => {
+            let expires = shared.around.unix_ms + shared.chance.u64(100..1_500);
+            tokens.iter_mut().for_each(|token| token.expires_unix_ms = expires);
+        }
+        // A rotation adds a token, and a later change revokes the earlier ones.
+        _ if tokens.len() > 1 => drop(tokens.drain(..tokens.len() - 1)),
+        _ => tokens.push(new_token(shared)),
+    }
+}
+
+fn new_token(shared: &mut Shared) -> Token {
+    Token { hash: TokenHash([0; 32].map(|_| shared.chance.u8(..))), expires_unix_ms: 0 }
+}
+
+fn own_permissions(tenant: &str, lacks: Option<&[Verb; 3]>) -> Vec<Permission> {
+    let verbs = FAMILIES.iter().filter(|family| Some(*family) != lacks).flatten();
+    verbs.map(|verb| Permission::new(*verb, format!("{tenant}/"))).collect()
+}
+
+/// A few rights on the names of others. None of them allows taking a holder's lock away.
+fn guest_permissions(shared: &mut Shared) -> Vec<Permission> {
+    let mut permissions = Vec::new();
+    let verbs = FAMILIES.into_iter().flatten().chain([Verb::QueueInspect]);
+    for verb in verbs.filter(|verb| *verb != Verb::LockForce) {
+        let prefix = match shared.chance.u32(..12) {
+            0 => Vec::new(),
+            1 => format!("{RED}/").into_bytes(),
+            2 => format!("{GREEN}/").into_bytes(),
+            3 => shared.names.name(RED, 0, "a"),
+            _ => continue,
+        };
+        permissions.push(Permission::new(verb, prefix));
+    }
+    permissions.extend(shared.one_in(3).then(|| Permission::new(Verb::ClusterRead, "")));
+    permissions
+}
+
+fn quota(shared: &mut Shared, tenant: &str) -> Quota {
+    let mut one_of = |values: [u32; 3]| values[shared.chance.usize(..3)];
+    match tenant {
+        GREEDY => Quota {
+            connections: one_of([2, 2, 3]),
+            requests_per_second: one_of([40, 80, 0]),
+            bytes_per_second: one_of([0, 0, 20_000]).into(),
+            locks: one_of([2, 3, 5]),
+            waiters: one_of([0, 1, 2]),
+        },
+        INTRUDER => Quota { requests_per_second: one_of([0, 0, 100]), ..Quota::default() },
+        _ => AMPLE,
+    }
+}

@@ -1,0 +1,169 @@
+//! The part that all tenants have in common: a credential, and a session that is open in every shard.
+
+use super::links::{Answer, Line};
+use super::{Leak, Shared};
+use crate::workload::auth::{HOLDER_MARK, INTRUDER, Id};
+use engine::time::Time;
+use std::collections::BTreeSet;
+use wire::auth::Credential;
+use wire::limits::SESSION_TTL_MS_MIN;
+use wire::message::{Heartbeat, Hello, SessionOpen};
+use wire::{Call, Code, Request};
+
+/// The way in which a tenant authenticates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Identity {
+    Token,
+    /// A short-lived client certificate.
+    Certificate,
+    /// A gateway that acts for the tenant.
+    Gateway,
+}
+
+/// A tenant's process.
+pub(super) struct Caller {
+    pub(super) actor: usize,
+    pub(super) tenant: &'static str,
+    pub(super) identity: Identity,
+    pub(super) credential: Option<Credential>,
+    /// The time at which it next fetches its credential.
+    refresh_at: Time,
+    /// All zero = none.
+    pub(super) session: Id,
+    /// Whether its sessions are marked as a holder's.
+    pub(super) is_holder: bool,
+    /// The shards that have confirmed the session.
+    opened: BTreeSet<u32>,
+    heartbeat_at: Time,
+    /// The id of the last request that was sent in an earlier session.
+    earlier: u64,
+}
+
+impl Caller {
+    pub(super) fn new(actor: usize, tenant: &'static str, identity: Identity) -> Caller {
+        Caller {
+            actor,
+            tenant,
+            identity,
+            credential: None,
+            refresh_at: Time(0),
+            session: [0; 16],
+            is_holder: false,
+            opened: BTreeSet::new(),
+            heartbeat_at: Time(0),
+            earlier: 0,
+        }
+    }
+
+    /// Keeps the credential and the session alive. Returns the answers to the requests of the current session.
+    pub(super) fn step(&mut self, shared: &mut Shared) -> Vec<Answer> {
+        let mut answers = shared.links.take_answers(self.actor);
+        for answer in &answers {
+            self.on_answer(shared, answer);
+        }
+        if shared.around.now >= self.refresh_at {
+            self.refresh_at = shared.soon(100..600);
+            self.refresh(shared);
+        }
+        if self.credential.is_some() && shared.around.now >= self.heartbeat_at {
+            self.keep_session(shared);
+        }
+        answers.retain(|answer| answer.request > self.earlier);
+        answers
+    }
+
+    fn on_answer(&mut self, shared: &mut Shared, answer: &Answer) {
+        match (answer.kind, &answer.result) {
+            (Hello::KIND, Err(Some(code))) if *code != Code::Busy => {
+                self.refresh_at = self.refresh_at.min(shared.soon(20..60));
+                self.credential.take_if(|_| self.identity == Identity::Certificate);
+            }
+            _ if answer.request <= self.earlier => {}
+            // The intruder's errors are mostly about the sessions of others.
+            (SessionOpen::KIND, Ok(_)) => drop(self.opened.insert(answer.shard)),
+            (_, Err(Some(Code::SessionUnknown))) if self.tenant == INTRUDER => {}
+            (SessionOpen::KIND, Err(Some(Code::NotAllowed))) if self.tenant == INTRUDER => {}
+            (_, Err(Some(Code::SessionUnknown)))
+            | (SessionOpen::KIND, Err(Some(Code::NotAllowed))) => {
+                self.abandon_session(shared);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes the tenant's newest credential. A revoked one is kept until there is another.
+    fn refresh(&mut self, shared: &mut Shared) {
+        let expires_unix_ms = shared.around.unix_ms + shared.chance.u64(1_000..4_000);
+        let Some(principal) = shared.policy.named(self.tenant) else { return };
+        let newest = match self.identity {
+            Identity::Token => principal.tokens.last().map(|token| Credential::Token(token.hash)),
+            Identity::Gateway => Some(Credential::Delegated(principal.id)),
+            Identity::Certificate if self.credential.is_some() => None,
+            Identity::Certificate => {
+                Some(Credential::Named { name: self.tenant.into(), expires_unix_ms })
+            }
+        };
+        self.credential = newest.or(self.credential.take());
+    }
+
+    fn keep_session(&mut self, shared: &mut Shared) {
+        if self.session == [0; 16] {
+            self.session = self.new_id(shared);
+            if self.tenant != INTRUDER {
+                shared
+                    .leaks
+                    .insert(self.actor, Leak { session: self.session, sequence: 1, fence: 1 });
+            }
+        }
+        let (session, shards) = (self.session, shared.names.shards());
+        for shard in 0..shards {
+            match self.is_open(shard) {
+                true => self.send(shared, shard, Heartbeat { session }),
+                false => {
+                    self.send(shared, shard, SessionOpen { session, ttl_ms: SESSION_TTL_MS_MIN })
+                }
+            };
+        }
+        let is_complete = self.opened.len() as u32 == shards;
+        self.heartbeat_at = shared.soon(if is_complete { 120..250 } else { 30..80 });
+    }
+
+    /// A new id for a session or a lease.
+    pub(super) fn new_id(&self, shared: &mut Shared) -> Id {
+        let mut id = shared.chance.id();
+        id[15] = if self.is_holder { HOLDER_MARK } else { !HOLDER_MARK };
+        id
+    }
+
+    /// Stops renewing the session, like a process that has crashed. The next step opens another.
+    pub(super) fn abandon_session(&mut self, shared: &Shared) {
+        (self.session, self.earlier, self.heartbeat_at) = ([0; 16], shared.links.requests, Time(0));
+        self.opened.clear();
+    }
+
+    pub(super) fn is_open(&self, shard: u32) -> bool {
+        self.opened.contains(&shard)
+    }
+
+    /// The identity of a new call. Earlier calls may still wait.
+    pub(super) fn call(&self, shared: &mut Shared) -> Call {
+        shared.sequence += 1;
+        let sequence = shared.sequence;
+        Call {
+            session: self.session,
+            sequence,
+            answered_below: sequence.saturating_sub(200).max(1),
+        }
+    }
+
+    /// Sends a request to a leader of a shard. Returns its id if it was sent.
+    pub(super) fn send<'a>(
+        &self,
+        shared: &mut Shared,
+        shard: u32,
+        request: impl Into<Request<'a>>,
+    ) -> Option<u64> {
+        let line = Line { actor: self.actor, to: shared.leader(shard + 1)?, nth: 0 };
+        shared.links.send((line, self.credential.as_ref()?), shard, &request.into())
+    }
+}

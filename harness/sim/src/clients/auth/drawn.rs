@@ -1,0 +1,133 @@
+//! Generates a request of any kind from its declaration, with valid enclosed requests that may touch other tenants' names.
+
+use crate::workload::auth::{HELD, INTRUDER, Id, LEAVES, Names, body_of};
+use wire::message::*;
+use wire::queues::{Draft, Receipt, Row};
+use wire::random::Random;
+use wire::request::Draw;
+use wire::{Call, Kind, Request};
+
+/// The longest time in a request beyond the shortest that is valid, in milliseconds.
+const MILLIS_MAX: u64 = 300;
+/// The writes that a lock can guard. A batch can contain them too.
+const GUARDED: [Kind; 4] = [CachePut::KIND, CacheDelete::KIND, QueuePush::KIND, QueueAck::KIND];
+const BATCHED: [Kind; 5] =
+    [CachePut::KIND, CacheCheck::KIND, QueuePush::KIND, QueueSend::KIND, LockGuarded::KIND];
+const KEYED: [Kind; 4] = [CachePut::KIND, CacheAppend::KIND, CacheBatch::KIND, LockGuarded::KIND];
+
+/// The values that a request is made of.
+pub(super) struct Recipe<'a> {
+    pub(super) shard: u32,
+    pub(super) call: Call,
+    /// The tenants whose names it may use. Its own are used more often.
+    pub(super) tenants: &'a [&'static str],
+    pub(super) own: &'static str,
+    pub(super) agent: Id,
+    /// The session or lease that it names beside its own.
+    pub(super) owner: Id,
+    pub(super) fence: u64,
+}
+
+impl Recipe<'_> {
+    /// Returns the body of a request, which is usually valid.
+    pub(super) fn draw(&self, kind: Kind, names: &Names, chance: &mut Random) -> Vec<u8> {
+        let name = self.name(names, chance);
+        self.draw_for(&name, kind, names, chance)
+    }
+
+    fn tenant(&self, chance: &mut Random) -> &'static str {
+        chance.choice(self.tenants).copied().filter(|_| chance.u32(..3) > 0).unwrap_or(self.own)
+    }
+
+    fn name(&self, names: &Names, chance: &mut Random) -> Vec<u8> {
+        let is_held = self.own == INTRUDER && chance.u32(..3) == 0;
+        let leaf = if is_held { HELD } else { LEAVES[chance.usize(..LEAVES.len())] };
+        names.name(self.tenant(chance), self.shard, leaf)
+    }
+
+    fn draw_for(&self, name: &[u8], kind: Kind, names: &Names, chance: &mut Random) -> Vec<u8> {
+        let mut one_of = |kinds: &[Kind]| kinds[chance.usize(..kinds.len())];
+        let inner = match kind {
+            LockGuarded::KIND => one_of(&GUARDED),
+            CacheOnce::KIND => one_of(&KEYED),
+            CacheBatch::KIND => one_of(&BATCHED),
+            LockAcquireAs::KIND => LockAcquireFor::KIND,
+            QueueReceiveAs::KIND => QueueReceive::KIND,
+            QueueSettleAs::KIND => QueueSettle::KIND,
+            _ => Kind(0),
+        };
+        let (other, mut rows) = (self.name(names, chance), Vec::new());
+        match kind {
+            CacheBatch::KIND => {
+                let put = self.draw_for(name, CachePut::KIND, names, chance);
+                wire::batch::put(CachePut::KIND, &put, &mut rows);
+                wire::batch::put(inner, &self.draw_for(&other, inner, names, chance), &mut rows);
+            }
+            // The enclosed request of the other kinds should have the same name, and sometimes does not.
+            _ if inner != Kind(0) => {
+                let differs = kind == LockGuarded::KIND || chance.u32(..4) == 0;
+                rows = self.draw_for(if differs { &other } else { name }, inner, names, chance);
+            }
+            CacheRead::KIND => wire::cache::put_key(&mut rows, &other),
+            QueueSettle::KIND => Receipt { id: 1, number: 1 }.write(&mut rows),
+            _ => Draft::of(b"m").write(&mut rows),
+        }
+        let mut fields = Fields { recipe: self, chance, kind, inner, name, rows: &rows };
+        body_of(Request::draw(kind, &mut fields).expect("the kind is a request's"))
+    }
+}
+
+/// The source of one request's fields.
+struct Fields<'a, 'r> {
+    recipe: &'r Recipe<'r>,
+    chance: &'r mut Random,
+    kind: Kind,
+    /// The kind of the enclosed request.
+    inner: Kind,
+    name: &'a [u8],
+    /// The enclosed request, or the request's rows.
+    rows: &'a [u8],
+}
+
+impl<'a> Draw<'a> for Fields<'a, '_> {
+    fn call(&mut self) -> Call {
+        self.recipe.call
+    }
+
+    fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64 {
+        match field {
+            "kind" => self.inner.0.into(),
+            "fence" if self.chance.bool() => self.recipe.fence,
+            "cursor" if self.kind == CacheWatch::KIND => self.chance.u64(..=1),
+            "id" | "fence" | "cursor" | "owner" | "at_least" | "bytes_max" => min,
+            "hold_min_ms" | "permits" | "weight" | "reserved" => min,
+            "rows_max" => max,
+            _ if field.ends_with("_ms") => self.chance.u64(min..=max.min(min + MILLIS_MAX)),
+            _ => self.chance.u64(min..=max.min(min.saturating_add(5))),
+        }
+    }
+
+    fn id(&mut self, field: &'static str) -> Id {
+        match field {
+            "agent" => self.recipe.agent,
+            "session" if self.chance.bool() => self.recipe.call.session,
+            "session" | "owner" | "from" => self.recipe.owner,
+            _ => self.chance.id(),
+        }
+    }
+
+    fn bytes(&mut self, field: &'static str) -> &'a [u8] {
+        let namespace = wire::name::namespace(self.name);
+        match field {
+            "key" | "prefix" if self.kind == QueueSendKeyed::KIND => b"k",
+            "name" | "key" => self.name,
+            "lock" | "prefix" | "when" if self.chance.bool() => b"",
+            "lock" => self.name,
+            "prefix" => &self.name[..namespace.len() + self.chance.usize(..2)],
+            "namespace" => namespace,
+            "request" | "writes" | "more" | "drafts" | "receipts" => self.rows,
+            "group" | "tag" | "zone" | "policy" | "quota" => b"",
+            _ => b"1",
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The tenants' connections. They send frames without a client core, so that they can also send what no client would.
+
+use crate::layout::EngineId;
+use engine::ids::ConnId;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use wire::auth::Credential;
+use wire::limits::FRAME_BYTES_MAX;
+use wire::message::{DetailedError, Error, Hello};
+use wire::{Code, Header, Kind, Request};
+
+/// The connection indexes of tenants. Each engine uses them in turn, so that it reuses its slots.
+pub(crate) const TENANT_CONNECTIONS: Range<u32> = 600..648;
+/// The maximum number of unanswered requests on a connection.
+const UNANSWERED_MAX: usize = 128;
+
+/// An input for an engine.
+pub(crate) enum Output {
+    Open { conn: ConnId, request: u64, credential: Credential },
+    Frame(ConnId, Vec<u8>),
+    Close(ConnId),
+}
+
+/// The result of a request, or of a connection if its kind is [`Hello`].
+pub(super) struct Answer {
+    pub(super) request: u64,
+    pub(super) kind: Kind,
+    pub(super) shard: u32,
+    /// The reply's body, or the error's code; none = the connection ended first.
+    pub(super) result: Result<Vec<u8>, Option<Code>>,
+}
+
+/// One connection of an actor to an engine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Line {
+    pub(super) actor: usize,
+    pub(super) to: EngineId,
+    /// The number of the connection among the actor's to this engine. Its session uses number 0.
+    pub(super) nth: u32,
+}
+
+struct Link {
+    line: Line,
+    conn: ConnId,
+    credential: Credential,
+    /// The kind and the shard of each unanswered request.
+    asked: BTreeMap<u64, (Kind, u32)>,
+    hello: u64,
+}
+
+/// All connections.
+#[derive(Default)]
+pub(crate) struct Links {
+    links: Vec<Link>,
+    /// The number of connections that each engine has had.
+    opened: BTreeMap<EngineId, u32>,
+    /// The last request id. All connections share the numbering.
+    pub(crate) requests: u64,
+    pub(crate) outputs: Vec<(EngineId, Output)>,
+    /// By actor.
+    answers: BTreeMap<usize, Vec<Answer>>,
+}
+
+impl Links {
+    /// Sends a request, on a new connection if the credential has changed. Returns its id, unless the connection is congested.
+    pub(super) fn send(
+        &mut self,
+        (line, credential): (Line, &Credential),
+        shard: u32,
+        request: &Request<'_>,
+    ) -> Option<u64> {
+        if self.links.iter().any(|it| it.line == line && it.credential != *credential) {
+            self.close(line);
+        }
+        let known = self.links.iter().position(|it| it.line == line);
+        let at = known.unwrap_or_else(|| self.open(line, credential));
+        let link = &mut self.links[at];
+        if link.asked.len() >= UNANSWERED_MAX {
+            return None;
+        }
+        self.requests += 1;
+        let (kind, mut frame) = (request.facts().kind(), Vec::new());
+        let header = Header { shard, ..Header::new(kind, self.requests) };
+        wire::frame(&mut frame, &header, |body| request.encode(body));
+        link.asked.insert(self.requests, (kind, shard));
+        self.outputs.push((line.to, Output::Frame(link.conn, frame)));
+        Some(self.requests)
+    }
+
+    fn open(&mut self, line: Line, credential: &Credential) -> usize {
+        let opened = self.opened.entry(line.to).or_default();
+        let is_used =
+            |index| self.links.iter().any(|it| (it.line.to, it.conn.index) == (line.to, index));
+        let conn = loop {
+            *opened += 1;
+            let index = TENANT_CONNECTIONS.start + *opened % TENANT_CONNECTIONS.len() as u32;
+            if !is_used(index) {
+                break ConnId { index, generation: *opened };
+            }
+        };
+        self.requests += 1;
+        let (hello, credential) = (self.requests, credential.clone());
+        let open = Output::Open { conn, request: hello, credential: credential.clone() };
+        self.outputs.push((line.to, open));
+        let asked = BTreeMap::from([(hello, (Hello::KIND, 0))]);
+        self.links.push(Link { line, conn, credential, asked, hello });
+        self.links.len() - 1
+    }
+
+    /// Closes a connection if the engine has answered its hello and all but its waiting requests.
+    pub(super) fn close(&mut self, line: Line) {
+        let waits = |kind| Request::facts_of(kind).is_some_and(|it| it.grants || it.apart);
+        let is_idle = |link: &Link| link.asked.values().all(|(kind, _)| waits(*kind));
+        let link = self.links.iter().find(|it| it.line == line && is_idle(it));
+        if let Some(conn) = link.map(|it| it.conn) {
+            self.outputs.push((line.to, Output::Close(conn)));
+            self.forget(|to, other| (to, other) == (line.to, conn));
+        }
+    }
+
+    /// Forgets the connections that have ended, and fails their requests.
+    pub(crate) fn forget(&mut self, has_ended: impl Fn(EngineId, ConnId) -> bool) {
+        for link in self.links.extract_if(.., |it| has_ended(it.line.to, it.conn)) {
+            let lost =
+                |(request, (kind, shard))| Answer { request, kind, shard, result: Err(None) };
+            self.answers
+                .entry(link.line.actor)
+                .or_default()
+                .extend(link.asked.into_iter().map(lost));
+        }
+    }
+
+    pub(crate) fn on_bytes(&mut self, from: EngineId, index: u32, mut bytes: &[u8]) {
+        let link = self.links.iter_mut().find(|it| (it.line.to, it.conn.index) == (from, index));
+        let Some(link) = link else { return };
+        while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
+            bytes = &bytes[frame.used..];
+            let (request, asked) = match frame.header.request {
+                0 => (link.hello, Some((Hello::KIND, 0))),
+                request => (request, link.asked.remove(&request)),
+            };
+            let Some((kind, shard)) = asked else { continue };
+            let code = match frame.header.kind {
+                Error::KIND => Error::decode(frame.body).ok().map(|it| it.code),
+                DetailedError::KIND => DetailedError::decode(frame.body).ok().map(|it| it.code),
+                _ => None,
+            };
+            let result =
+                code.map_or_else(|| Ok(frame.body.into()), |it| Err(Code::from_number(it)));
+            let answer = Answer { request, kind, shard, result };
+            self.answers.entry(link.line.actor).or_default().push(answer);
+        }
+    }
+
+    pub(super) fn take_answers(&mut self, actor: usize) -> Vec<Answer> {
+        self.answers.remove(&actor).unwrap_or_default()
+    }
+}

@@ -1,0 +1,137 @@
+//! The administrator and the tenants, which replace the ordinary clients in a run with [`Shape::Auth`](crate::Shape::Auth).
+//!
+//! They check nothing themselves: [`crate::checkers::auth`] sees all their requests and replies at the engines.
+
+mod admin;
+mod caller;
+mod drawn;
+mod greedy;
+mod holder;
+pub(crate) mod links;
+mod prober;
+
+use crate::layout::EngineId;
+use crate::workload::auth::{GREEDY, GREEN, INTRUDER, Id, Names, RED};
+use crate::workload::coverage::Coverage;
+use admin::Admin;
+use caller::{Caller, Identity};
+use engine::time::{Duration, Time};
+use greedy::Greedy;
+use holder::Holder;
+use links::Links;
+use prober::Prober;
+use std::collections::BTreeMap;
+use wire::auth::Policy;
+use wire::queues::Receipt;
+use wire::random::Random;
+
+/// The state of the cluster at one step of the actors.
+pub(crate) struct Surroundings {
+    pub(crate) now: Time,
+    /// The wall clock of the first node.
+    pub(crate) unix_ms: u64,
+    /// The engines that believe that they lead, by group. Deposed leaders are among them.
+    pub(crate) leaders: Vec<Vec<EngineId>>,
+    /// The engines that are running.
+    pub(crate) engines: Vec<EngineId>,
+}
+
+/// A session or lease of a well-behaved tenant, whose id the intruder has learned.
+#[derive(Clone, Copy)]
+struct Leak {
+    session: Id,
+    /// The number of its last call.
+    sequence: u64,
+    /// The fencing token of its last grant.
+    fence: u64,
+}
+
+/// The state that all actors use.
+pub(crate) struct Shared {
+    pub(crate) links: Links,
+    pub(crate) cells: Coverage,
+    around: Surroundings,
+    chance: Random,
+    names: Names,
+    /// The last policy that the administrator has read. Tenants get their tokens from it.
+    policy: Policy,
+    /// By actor.
+    leaks: BTreeMap<usize, Leak>,
+    /// The last delivery to a holder, with its tenant and shard.
+    receipt: Option<(&'static str, u32, Receipt)>,
+    /// The last sequence number. All sessions share the numbering, so that a call identifies its sender.
+    sequence: u64,
+}
+
+impl Shared {
+    fn one_in(&mut self, times: u32) -> bool {
+        self.chance.u32(..times) == 0
+    }
+
+    /// A random moment within so many milliseconds from now.
+    fn soon(&mut self, millis: std::ops::Range<u64>) -> Time {
+        self.around.now + Duration::from_millis(self.chance.u64(millis))
+    }
+
+    fn any_shard(&mut self) -> u32 {
+        self.chance.u32(..self.names.shards())
+    }
+
+    fn leader(&mut self, group: u32) -> Option<EngineId> {
+        self.chance.choice(&self.around.leaders[group as usize]).copied()
+    }
+}
+
+/// All actors.
+pub(crate) struct Tenants {
+    pub(crate) shared: Shared,
+    admin: Admin,
+    holders: [Holder; 4],
+    probers: [Prober; 2],
+    greedy: Greedy,
+}
+
+impl Tenants {
+    pub(crate) fn new(seed: u64, shards: u32) -> Tenants {
+        let around =
+            Surroundings { now: Time(0), unix_ms: 0, leaders: Vec::new(), engines: Vec::new() };
+        let shared = Shared {
+            links: Links::default(),
+            cells: Coverage::default(),
+            around,
+            chance: Random::new(seed ^ 0x7465_6e61_6e74_7300),
+            names: Names::new(shards),
+            policy: Policy::default(),
+            leaks: BTreeMap::new(),
+            receipt: None,
+            sequence: 0,
+        };
+        let mut actors = admin::ACTOR + 1..;
+        let mut caller = |tenant, identity| {
+            Caller::new(actors.next().expect("the range is endless"), tenant, identity)
+        };
+        let holders = [
+            (RED, Identity::Token),
+            (RED, Identity::Token),
+            (GREEN, Identity::Certificate),
+            (GREEN, Identity::Gateway),
+        ];
+        Tenants {
+            shared,
+            admin: Admin::new(),
+            holders: holders.map(|(tenant, identity)| Holder::new(caller(tenant, identity))),
+            probers: [RED, INTRUDER].map(|tenant| Prober::new(caller(tenant, Identity::Token))),
+            greedy: Greedy::new(caller(GREEDY, Identity::Token)),
+        }
+    }
+
+    /// Lets each actor read its answers and send its next requests.
+    pub(crate) fn step(&mut self, around: Surroundings) {
+        let shared = &mut self.shared;
+        shared.around = around;
+        self.admin.step(shared);
+        self.holders.iter_mut().for_each(|holder| holder.step(shared));
+        self.probers.iter_mut().for_each(|prober| prober.step(shared));
+        self.greedy.step(shared);
+    }
+}

@@ -1,0 +1,168 @@
+//! A tenant that sends generated requests of every kind. The intruder uses any name and session, and the others only their own.
+
+use super::caller::Caller;
+use super::drawn::Recipe;
+use super::links::Line;
+use super::{Leak, Shared};
+use crate::workload::auth::{HELD, INTRUDER, Id, TENANTS};
+use engine::time::Time;
+use std::collections::VecDeque;
+use wire::auth::{Credential, TokenHash};
+use wire::message::*;
+use wire::queues::Receipt;
+use wire::{Call, Kind, Request};
+
+/// The kinds that are drawn more often, because they enclose other requests, list names or create what is listed.
+const FAVOURED: [Kind; 12] = [
+    CacheBatch::KIND,
+    LockGuarded::KIND,
+    CacheOnce::KIND,
+    LockList::KIND,
+    LockJournal::KIND,
+    CacheList::KIND,
+    CacheWatch::KIND,
+    QueueList::KIND,
+    CachePut::KIND,
+    LockAcquire::KIND,
+    QueuePush::KIND,
+    OwnerRenew::KIND,
+];
+/// The number of the others' sessions that the intruder remembers. Some have been abandoned, or have ended.
+const KNOWN_MAX: usize = 12;
+
+pub(super) struct Prober {
+    caller: Caller,
+    /// The time at which it replaces its session.
+    session_until: Time,
+    /// Newest last.
+    known: VecDeque<Leak>,
+    /// Its earlier credentials.
+    stale: Vec<Credential>,
+    lease: Id,
+}
+
+impl Prober {
+    pub(super) fn new(caller: Caller) -> Prober {
+        let (known, stale) = (VecDeque::new(), vec![Credential::Token(TokenHash([0; 32]))]);
+        Prober { caller, session_until: Time(0), known, stale, lease: [1; 16] }
+    }
+
+    pub(super) fn step(&mut self, shared: &mut Shared) {
+        self.caller.step(shared);
+        let Some(credential) = self.caller.credential.clone() else { return };
+        if shared.around.now >= self.session_until {
+            self.session_until = shared.soon(600..1_500);
+            self.lease = self.caller.new_id(shared);
+            return self.caller.abandon_session(shared);
+        }
+        if self.caller.tenant != INTRUDER {
+            if shared.one_in(2) {
+                self.probe(shared);
+            }
+            return;
+        }
+        if !self.stale.contains(&credential) {
+            self.stale.push(credential);
+        }
+        self.learn_sessions(shared);
+        (0..2).for_each(|_| self.probe(shared));
+        if shared.one_in(4) {
+            self.use_session(shared);
+        }
+        if shared.one_in(6) {
+            self.use_receipt(shared);
+        }
+        if shared.one_in(12) {
+            self.use_other_credential(shared);
+        }
+    }
+
+    /// Learns the others' sessions, and calls in a new one right behind the request that opens it.
+    fn learn_sessions(&mut self, shared: &mut Shared) {
+        for leak in shared.leaks.values().copied().collect::<Vec<_>>() {
+            match self.known.iter_mut().find(|it| it.session == leak.session) {
+                Some(known) => *known = leak,
+                None => {
+                    let call = Call { session: leak.session, ..self.caller.call(shared) };
+                    let shard = shared.any_shard();
+                    self.caller.send(shared, shard, CallCancel { call, waits: leak.sequence });
+                    self.known.push_back(leak);
+                }
+            }
+        }
+        self.known.drain(..self.known.len().saturating_sub(KNOWN_MAX));
+    }
+
+    /// Tries to renew, close or reopen another's session.
+    fn use_session(&self, shared: &mut Shared) {
+        let Some(&Leak { session, .. }) = shared.chance.choice(&self.known) else { return };
+        let shard = shared.any_shard();
+        match shared.chance.u32(..8) {
+            0 => self.caller.send(shared, shard, SessionClose { session }),
+            1 => self.caller.send(shared, shard, SessionOpen { session, ttl_ms: 1_000 }),
+            _ => self.caller.send(shared, shard, Heartbeat { session }),
+        };
+    }
+
+    /// Tries to acknowledge a message that another tenant has received.
+    fn use_receipt(&self, shared: &mut Shared) {
+        if let Some((tenant, shard, Receipt { id, number })) = shared.receipt {
+            let (call, name) = (self.caller.call(shared), &shared.names.name(tenant, shard, HELD));
+            self.caller.send(shared, shard, QueueAck { call, id, delivery: number, name });
+        }
+    }
+
+    /// Connects to any engine with an earlier token, an unknown one or none, and asks for the policy.
+    fn use_other_credential(&self, shared: &mut Shared) {
+        let Some(&to) = shared.chance.choice(&shared.around.engines) else { return };
+        let credential = match shared.chance.choice(&self.stale) {
+            Some(stale) if shared.chance.bool() => stale,
+            _ => &Credential::Anonymous,
+        };
+        let policy = &shared.policy.to_bytes();
+        let request: Request<'_> = match shared.chance.u32(..4) {
+            0 => AuthRead { reserved: 0 }.into(),
+            1 => AuthWrite { policy }.into(),
+            2 => SessionOpenFor { session: self.lease, ttl_ms: 1_000, principal: 1 }.into(),
+            _ => AuthWho { reserved: 0 }.into(),
+        };
+        let line = Line { actor: self.caller.actor, to, nth: 1 };
+        shared.links.send((line, credential), 0, &request);
+    }
+
+    /// Sends one generated request.
+    fn probe(&self, shared: &mut Shared) {
+        let kind = match shared.one_in(3) {
+            true => FAVOURED[shared.chance.usize(..FAVOURED.len())],
+            false => FACTS[shared.chance.usize(..FACTS.len())].kind(),
+        };
+        let shard = shared.any_shard();
+        let excluded = [Hello::KIND, Watch::KIND, SessionOpen::KIND, SessionClose::KIND];
+        if !self.caller.is_open(shard) || excluded.contains(&kind) {
+            return;
+        }
+        let leak = shared.chance.choice(&self.known).copied();
+        let mut call = self.caller.call(shared);
+        if let Some(leak) = leak.filter(|_| shared.one_in(8)) {
+            // A repeated sequence number would get the reply that the shard remembers.
+            let sequence = if shared.chance.bool() { leak.sequence } else { call.sequence };
+            call = Call { session: leak.session, sequence, answered_below: sequence };
+        }
+        // A near cache belongs to one principal, as a token does.
+        let Some(Credential::Token(token)) = self.caller.credential else { return };
+        let own = [self.caller.tenant];
+        let recipe = Recipe {
+            shard,
+            call,
+            tenants: if self.caller.tenant == INTRUDER { &TENANTS } else { &own },
+            own: self.caller.tenant,
+            agent: *token.0.first_chunk().expect("a hash is longer than an id"),
+            owner: leak.filter(|_| shared.chance.bool()).map_or(self.lease, |it| it.session),
+            fence: leak.map_or(0, |it| it.fence),
+        };
+        let body = recipe.draw(kind, &shared.names, &mut shared.chance);
+        if let Ok(request) = Request::decode(kind, &body) {
+            self.caller.send(shared, shard, request);
+        }
+    }
+}

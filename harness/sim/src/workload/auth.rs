@@ -1,0 +1,94 @@
+//! The principals and names of the security workload, shared by its actors and its checker.
+//!
+//! Each tenant has a principal, a role and a namespace of the same name.
+
+use wire::Request;
+use wire::message::{AuthWho, ConnectionRequest, LockRequest, QueueRequest, SessionRequest};
+use wire::request::{Facts, Family};
+
+/// A well-behaved tenant that authenticates with tokens.
+pub(crate) const RED: &str = "red";
+/// A well-behaved tenant that authenticates with a certificate, or through a gateway. Its name begins with the intruder's.
+pub(crate) const GREEN: &str = "gray-green";
+/// The tenant that uses the names and sessions of the others.
+pub(crate) const INTRUDER: &str = "gray";
+/// The tenant that exceeds its quotas.
+pub(crate) const GREEDY: &str = "blue";
+pub(crate) const TENANTS: [&str; 4] = [RED, GREEN, INTRUDER, GREEDY];
+
+/// The last part of the name of a lock that only the well-behaved holders may release.
+pub(crate) const HELD: &str = "held";
+/// The last parts of the other names that generated requests use.
+pub(crate) const LEAVES: [&str; 2] = ["a.x", "b.x"];
+/// The start of the last part of a counter that its principal increments once, by its own number.
+pub(crate) const ONCE: &str = "once";
+/// The last byte of the id of a holder's session.
+pub(crate) const HOLDER_MARK: u8 = 0x48;
+
+/// The id of a session or a lease.
+pub(crate) type Id = [u8; 16];
+
+/// Builds names that belong to a chosen shard.
+#[derive(Clone)]
+pub(crate) struct Names {
+    /// A hash tag of each shard.
+    tags: Vec<String>,
+}
+
+impl Names {
+    pub(crate) fn new(shards: u32) -> Names {
+        let tag = |shard| {
+            let mut tags = (0..).map(|nth| format!("{{{nth}}}"));
+            tags.find(|tag| wire::name::shard(tag.as_bytes(), shards) == shard)
+        };
+        Names { tags: (0..shards).filter_map(tag).collect() }
+    }
+
+    pub(crate) fn shards(&self) -> u32 {
+        self.tags.len() as u32
+    }
+
+    pub(crate) fn name(&self, tenant: &str, shard: u32, leaf: &str) -> Vec<u8> {
+        format!("{tenant}/{}/{leaf}", self.tags[shard as usize]).into_bytes()
+    }
+}
+
+/// Whether a kind of request needs a permission.
+pub(crate) fn needs_permission(facts: &Facts) -> bool {
+    !matches!(facts.family, Family::Connection | Family::Session) && facts.kind() != AuthWho::KIND
+}
+
+/// The session in which a request is made, or which it opens, closes or renews.
+pub(crate) fn own_session(request: &Request<'_>) -> Option<Id> {
+    match request {
+        Request::Connection(ConnectionRequest::Heartbeat(it)) => Some(it.session),
+        Request::Session(SessionRequest::SessionOpen(it)) => Some(it.session),
+        Request::Session(SessionRequest::SessionOpenFor(it)) => Some(it.session),
+        Request::Session(SessionRequest::SessionClose(it)) => Some(it.session),
+        Request::Lock(LockRequest::LockWatch(it)) => Some(it.session),
+        _ => request.call().map(|call| call.session),
+    }
+}
+
+/// Every session or lease that a request names.
+pub(crate) fn sessions_of(request: &Request<'_>) -> Vec<Id> {
+    let other = match request {
+        Request::Session(SessionRequest::OwnerRenew(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockResume(it)) => Some(it.from),
+        Request::Lock(LockRequest::LockAcquireAs(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockConvertAs(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockReleaseAs(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockListOwned(it)) => Some(it.owner),
+        Request::Queue(QueueRequest::QueueReceiveAs(it)) => Some(it.owner),
+        Request::Queue(QueueRequest::QueueSettleAs(it)) => Some(it.owner),
+        _ => None,
+    };
+    own_session(request).into_iter().chain(other).collect()
+}
+
+/// Encodes a request's body.
+pub(crate) fn body_of<'a>(request: impl Into<Request<'a>>) -> Vec<u8> {
+    let mut body = Vec::new();
+    request.into().encode(&mut body);
+    body
+}
