@@ -26,7 +26,7 @@ fuzz_target!(|bytes: &[u8]| {
     let piece = 1 << (piece % 13);
     let (mut client, mut hello) = (NODE.peer_connector().connect("node").expect("a name"), vec![]);
     client.take_output(&mut hello);
-    for &[high, low, byte] in bytes.as_chunks().0.iter().take(4) {
+    for &[high, low, byte] in bytes.as_chunks::<3>().0.iter().take(4) {
         let at = usize::from(u16::from_be_bytes([high, low])) % hello.len();
         hello[at] = byte;
     }

@@ -25,8 +25,9 @@ impl TlsClient {
 
     fn send_hello(&mut self, name: &[u8], engine: u32, credentials: &str) {
         let (cluster, client, credentials) = (CLUSTER, [0; 16], credentials.as_bytes());
+        let version_max = wire::header::PROTOCOL_MAX;
         let hello =
-            Hello { cluster, client, engine, version_min: 1, version_max: 1, name, credentials };
+            Hello { cluster, client, engine, version_min: 1, version_max, name, credentials };
         self.send(Hello::KIND, 0, |body| hello.encode(body));
     }
 
@@ -221,6 +222,35 @@ fn a_slow_oversized_or_damaged_stream_ends_only_its_own_connection() {
         wire::message::Topology { known: 0 }.encode(b)
     });
     node.stop();
+}
+
+/// More clients than there are seats for newcomers connect at once, again and again, to the leader of a shard.
+#[test]
+fn a_wave_of_reconnects_makes_progress_and_breaks_no_link() {
+    const WAVES: usize = 10;
+    const CLIENTS: usize = 200;
+    let (mut place, cluster) = (Place::new(3, 1), Cluster::generate());
+    place.seats.newcomers = CLIENTS / 4;
+    place.listeners.iter().for_each(|it| rustix::net::listen(it, 1024).unwrap());
+    let nodes =
+        [1, 2, 3].map(|id| place.start_with(id as usize - 1, 1, Some(cluster.node(id, false))));
+    let (leader, connector) = (wait_for_leader(&place, b"key", &[0, 1, 2]), cluster.connector());
+    wait_until("every link is up", || nodes.iter().all(|it| total(it, |it| &it.links_up) == 2));
+    let mut served = 0;
+    for _ in 0..WAVES {
+        let mut wave = Vec::from_iter(
+            (0..CLIENTS).map(|_| TlsClient::connect(&connector, place.address(leader)).0),
+        );
+        // A client that has lost its seat fails; it would try again.
+        wave.retain_mut(|client| client.flush().is_ok());
+        served += wave.iter_mut().filter_map(|client| client.handshake().ok()).count();
+    }
+    assert!(served >= WAVES * CLIENTS / 8, "only {served} handshakes completed");
+    for node in &nodes {
+        assert_eq!(total(node, |it| &it.links_silent), 0);
+        assert_eq!(total(node, |it| &it.links_up), 2);
+    }
+    nodes.into_iter().for_each(Node::stop);
 }
 
 #[test]

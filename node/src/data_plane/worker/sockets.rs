@@ -341,7 +341,10 @@ impl Worker {
         if thread != self.thread {
             return Ok(Greeting::Elsewhere(thread));
         }
-        let credential = self.credential(index, hello.credentials)?;
+        let credential = self.credential(index, hello.credentials).map_err(|refusal| Refusal {
+            code: refusal.code.for_client(version, Hello::KIND),
+            ..refusal
+        })?;
         let is_operator = matches!(hello.name, b"probe" | b"admin");
         Ok(Greeting::Client { engine: hello.engine, request, version, is_operator, credential })
     }
