@@ -264,7 +264,7 @@ impl Inner {
                 self.connections.close(link);
                 self.core.on_closed(now, link, ConnectionError::Malformed(error));
             }
-            self.connections.on_read(now, read);
+            self.connections.on_read(read);
         }
     }
 

@@ -4,7 +4,7 @@ use super::driver::EventLoop;
 use super::fake::{Act, Fake, refuse};
 use super::{eventually, ms};
 use crate::limits::CREDENTIAL_GRACE;
-use crate::{Code, Config, ConnectionString, Error, Transport};
+use crate::{Code, Config, ConnectionString, Error};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -275,18 +275,13 @@ fn tls_to_a_plain_node_is_explained() {
 }
 
 #[test]
-fn the_fallback_to_plain_text_sends_no_credential() {
-    let (fake, cluster) = (Fake::new(1, 1), Secured::new(1));
-    let transport = Transport::tls_or_plain(cluster.secret.connector(), "token");
-    for (fake, expected) in [(&fake, &b""[..]), (&cluster.fake, b"token")] {
-        let client = Config::new(fake.addresses()).transport(transport.clone()).connect().unwrap();
-        client.cache().put("k", "v").wait().unwrap();
-        transport.probe(&fake.addresses()[0]).unwrap();
-        assert!(fake.memory.lock().unwrap().access.presented.iter().all(|it| it == expected));
-    }
-    let stranger = Secured::new(1);
-    let error = transport.probe(&stranger.fake.addresses()[0]).unwrap_err().to_string();
-    assert!(error.contains("CA"), "a wrong certificate is no reason to fall back: {error}");
+fn a_gateway_supplies_its_own_connector_and_credentials() {
+    let cluster = Secured::new(1);
+    let connector = cluster.secret.node(2, true).peer_connector();
+    let client = Config::new(cluster.fake.addresses()).tls(connector, "principal:7").connect();
+    client.unwrap().cache().put("k", "v").wait().unwrap();
+    assert_eq!(cluster.remotes.lock().unwrap()[0], Remote::Node(2));
+    assert_eq!(cluster.presented()[0], b"principal:7");
 }
 
 #[test]

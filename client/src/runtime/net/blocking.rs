@@ -2,7 +2,7 @@
 
 use super::handshake::{CLOSED, NO_ADDRESS, failed, frame_of, look_up, refusal, welcome};
 use super::secure::Session;
-use super::transport::{Secured, Transport};
+use super::transport::Transport;
 use super::tunnel::{self, Decryptor, Encryptor};
 use crate::core::{ConnectionError, hello};
 use crate::limits::{CONNECT_MAX, SILENCE_MAX, TLS_HANDSHAKE_MAX};
@@ -89,16 +89,11 @@ impl Channel {
         within: Duration,
         first: impl Fn(Option<&[u8]>) -> Vec<u8>,
     ) -> Result<(Channel, Frame), ConnectionError> {
-        if let Some(Secured { session, credentials }) = transport.begin(address).map_err(failed)? {
-            let mut channel = Channel::dial(address, Some(session))?;
-            let frame = channel.exchange(first(Some(&credentials)), within.max(TLS_HANDSHAKE_MAX));
-            let found_no_tls = channel.tls.as_ref().is_some_and(|(_, it)| it.found_no_tls);
-            if !(found_no_tls && transport.allows_plain()) {
-                return Ok((channel, frame?));
-            }
-        }
-        let mut channel = Channel::dial(address, None)?;
-        let frame = channel.exchange(first(None), within)?;
+        let secured = transport.begin(address).map_err(failed)?;
+        let (session, credentials) = secured.map(|it| (it.session, it.credentials)).unzip();
+        let within = if session.is_some() { within.max(TLS_HANDSHAKE_MAX) } else { within };
+        let mut channel = Channel::dial(address, session)?;
+        let frame = channel.exchange(first(credentials.as_deref()), within)?;
         Ok((channel, frame))
     }
 

@@ -15,8 +15,7 @@
 
 use super::handshake;
 use super::inbox::Inbox;
-use super::secure::Session;
-use super::transport::{Secured, Transport};
+use super::transport::Transport;
 use super::tunnel::{self, Decryptor, Encryptor};
 use crate::core::{ConnectionError, Core, LinkId, Moment, ShardRequest};
 use crate::limits::{CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX, TLS_HANDSHAKE_MAX};
@@ -66,8 +65,6 @@ struct Connection {
     decryptor: Option<Box<Decryptor>>,
     /// Whether the TLS session has bytes of its own to send.
     has_tls_output: bool,
-    /// The hello for a second attempt in plain text, if the transport allows one.
-    plain_hello: Option<Vec<u8>>,
     /// `None` while a thread writes.
     outbox: Option<Outbox>,
     /// Whether the socket's send buffer is full.
@@ -196,28 +193,12 @@ impl Connections {
     /// Starts a connection to "host:port", on which `hello` is sent first. With TLS, the hello
     /// carries the transport's credential.
     pub fn open(&mut self, now: Moment, link: LinkId, address: Arc<str>, hello: &Hello<'_>) {
-        match self.transport.begin(&address) {
-            Ok(None) => self.start(now, link, address, handshake::frame_of(hello), None),
-            Ok(Some(Secured { session, credentials })) => {
-                let plain_hello = self.transport.allows_plain().then(|| handshake::frame_of(hello));
-                let hello = handshake::frame_of(&Hello { credentials: &credentials, ..*hello });
-                self.start(now, link, address, hello, Some(session));
-                if let Some(connection) = self.get(link) {
-                    connection.plain_hello = plain_hello;
-                }
-            }
-            Err(why) => self.fail(link, why),
-        }
-    }
-
-    fn start(
-        &mut self,
-        now: Moment,
-        link: LinkId,
-        address: Arc<str>,
-        hello: Vec<u8>,
-        session: Option<Session>,
-    ) {
+        let (session, credentials) = match self.transport.begin(&address) {
+            Ok(secured) => secured.map(|it| (it.session, it.credentials)).unzip(),
+            Err(why) => return self.fail(link, why),
+        };
+        let credentials = credentials.as_deref().unwrap_or_default();
+        let hello = handshake::frame_of(&Hello { credentials, ..*hello });
         let (encryptor, decryptor) = session.map(tunnel::split).unzip();
         let (index, literal) = (link.0.index(), address.parse());
         if self.table.len() <= index {
@@ -232,7 +213,6 @@ impl Connections {
             inbox: Some(Inbox::new()),
             decryptor,
             has_tls_output: false,
-            plain_hello: None,
             outbox: Some(Outbox { bytes: hello, sent: 0, encryptor, is_begun: false }),
             is_blocked: false,
             is_listed: false,
@@ -431,15 +411,10 @@ impl Connections {
     }
 
     /// Takes a read back, after its frames were handled.
-    pub fn on_read(&mut self, now: Moment, read: Read) {
+    pub fn on_read(&mut self, read: Read) {
         let Some(connection) = self.get(read.link) else { return };
         connection.inbox = Some(read.inbox);
         if let Some(decryptor) = read.decryptor {
-            if let Some(hello) = connection.plain_hello.take_if(|_| decryptor.found_no_tls) {
-                let address = Arc::clone(&connection.address);
-                self.close(read.link);
-                return self.start(now, read.link, address, hello, None);
-            }
             let wants_write = decryptor.wants_write;
             connection.has_tls_output |= wants_write;
             connection.decryptor = Some(decryptor);
@@ -520,10 +495,7 @@ impl Connections {
     /// Takes a write back.
     pub fn on_written<A: ShardRequest>(&mut self, write: Write, core: &mut Core<A>) {
         let Write { link, socket, outbox, error } = write;
-        // After a fallback to plain text, the link has another socket.
-        let has_socket =
-            |it: &Connection| it.socket.as_ref().is_some_and(|it| Arc::ptr_eq(it, &socket));
-        let Some(connection) = self.get(link).filter(|it| has_socket(it)) else { return };
+        let Some(connection) = self.get(link) else { return };
         connection.outbox = Some(outbox);
         match error {
             None if connection.has_tls_output => self.list(link),

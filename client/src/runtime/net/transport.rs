@@ -2,6 +2,7 @@
 //!
 //! # Invariants
 //! - A credential is only ever handed out together with a TLS session.
+//! - A transport for TLS never falls back to plain text.
 
 use super::secure::{Dialer, Files, Session};
 use std::fmt;
@@ -35,7 +36,6 @@ pub struct Transport(Option<Arc<Secure>>);
 struct Secure {
     dialer: Dialer,
     token: Token,
-    allows_plain: bool,
 }
 
 /// The credential in a hello. It is empty for a client certificate or an anonymous client.
@@ -59,18 +59,10 @@ impl Transport {
     /// Returns a transport for TLS that presents `credentials`, such as a token, in each hello.
     #[cfg(feature = "tls")]
     pub fn tls(connector: tls::Connector, credentials: impl Into<Vec<u8>>) -> Transport {
-        Transport::secure(Dialer::fixed(connector), Token::fixed(credentials.into()), false)
+        Transport::secure(Dialer::fixed(connector), Token::fixed(credentials.into()))
     }
 
-    /// Like [`Transport::tls`], but a node that does not speak TLS is reached in plain text and
-    /// without the credentials. It is for a gateway while its cluster is being switched to TLS. It
-    /// gives no protection against an attacker who can change network traffic.
-    #[cfg(feature = "tls")]
-    pub fn tls_or_plain(connector: tls::Connector, credentials: impl Into<Vec<u8>>) -> Transport {
-        Transport::secure(Dialer::fixed(connector), Token::fixed(credentials.into()), true)
-    }
-
-    /// Returns whether connections begin with TLS.
+    /// Returns whether connections use TLS.
     pub fn is_tls(&self) -> bool {
         self.0.is_some()
     }
@@ -89,11 +81,11 @@ impl Transport {
         token: Token,
     ) -> Result<Transport, String> {
         check_size(&token.current())?;
-        Dialer::load(fingerprints, files).map(|dialer| Transport::secure(dialer, token, false))
+        Dialer::load(fingerprints, files).map(|dialer| Transport::secure(dialer, token))
     }
 
-    fn secure(dialer: Dialer, token: Token, allows_plain: bool) -> Transport {
-        Transport(Some(Arc::new(Secure { dialer, token, allows_plain })))
+    fn secure(dialer: Dialer, token: Token) -> Transport {
+        Transport(Some(Arc::new(Secure { dialer, token })))
     }
 
     /// Begins a TLS session with "host:port". Returns `None` for plain text.
@@ -101,11 +93,6 @@ impl Transport {
         let Some(secure) = &self.0 else { return Ok(None) };
         let session = secure.dialer.connect(address)?;
         Ok(Some(Secured { session, credentials: secure.token.current() }))
-    }
-
-    /// Returns whether a node that does not speak TLS is dialled again in plain text.
-    pub(crate) fn allows_plain(&self) -> bool {
-        self.0.as_ref().is_some_and(|secure| secure.allows_plain)
     }
 }
 

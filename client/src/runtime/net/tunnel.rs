@@ -25,8 +25,6 @@ pub(crate) struct Decryptor {
     pub plaintext: Vec<u8>,
     /// Whether the last read gave the session something to send, such as the end of the handshake.
     pub wants_write: bool,
-    /// Whether the last read failed in the way that a node without TLS causes.
-    pub found_no_tls: bool,
 }
 
 pub(crate) fn split(session: Session) -> (Encryptor, Box<Decryptor>) {
@@ -36,7 +34,6 @@ pub(crate) fn split(session: Session) -> (Encryptor, Box<Decryptor>) {
         ciphertext: vec![0; READ_BYTES].into(),
         plaintext: Vec::new(),
         wants_write: false,
-        found_no_tls: false,
     };
     (Encryptor(session), Box::new(decryptor))
 }
@@ -81,8 +78,7 @@ impl Decryptor {
     }
 
     /// Explains the end of the connection.
-    fn lost(&mut self, error: io::Error) -> io::Error {
-        self.found_no_tls = !lock(&self.session).has_answered;
-        if self.found_no_tls { io::Error::other(NO_TLS) } else { error }
+    fn lost(&self, error: io::Error) -> io::Error {
+        if lock(&self.session).has_answered { error } else { io::Error::other(NO_TLS) }
     }
 }
