@@ -118,6 +118,7 @@ MESSAGES = {
     "SessionClose": (0x11, "session:id"),
     "CallCancel": (0x12, CALL + "waits:u64"),
     "OwnerRenew": (0x13, CALL + "owner:id"),
+    "SessionOpenFor": (0x1A, "session:id ttl_ms:u32 principal:u32"),
     "LockAcquire": (0x20, CALL + "wait_ms:u32 lease_ms:u32 mode:u8 name:bytes"),
     "LockRelease": (0x21, CALL + "fence:u64 name:bytes"),
     "LockAcquireIn": (
@@ -207,6 +208,9 @@ MESSAGES = {
     "LeaderMove": (0x53, "group:u32 node:u32"),
     "BackupBegin": (0x60, "backup:id group:u32"),
     "BackupRead": (0x61, "backup:id group:u32 offset:u64"),
+    "AuthRead": (0x54, "reserved:u32"),
+    "AuthWrite": (0x55, "policy:bytes"),
+    "AuthWho": (0x56, "reserved:u32"),
     "Welcome": (
         0x81,
         "cluster:id node:u32 engine:u32 engines:u32 shards:u32 epoch:u64 credit_frames:u32 credit_bytes:u32 version:u8",
@@ -240,6 +244,8 @@ MESSAGES = {
         0xF2,
         "version:u64 left_ms:u64 owned_ms:u64 agent:u64 waited_ms:u64 closed_ms:u64 copies:u32 restless:u8 sharing:u8",
     ),
+    "AuthPolicy": (0xD4, "policy:bytes"),
+    "AuthIdentity": (0xD6, "principal:u32 expires_unix_ms:u64 name:bytes policy:bytes"),
     "TopologyPush": (0x86, "cursor:u64 epoch:u64 shards:u32 whole:u8 nodes:bytes placement:bytes"),
 }
 NAMES = {kind: name for name, (kind, _) in MESSAGES.items()}
