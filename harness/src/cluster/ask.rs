@@ -104,18 +104,32 @@ impl Ask {
         wait_max: Duration,
     ) -> Result<(Ask, Welcome), AskError> {
         let mut ask = Ask::without_hello(address, credentials, wait_max)?;
+        let welcome = ask.greet(credentials, engine, client, wire::header::VERSION)?;
+        Ok((ask, welcome))
+    }
+
+    /// Says hello in at most this protocol version. With version 1 the node sends only the error codes of that version.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn greet(
+        &mut self,
+        credentials: &Credentials,
+        engine: u32,
+        client: [u8; 16],
+        version_max: u8,
+    ) -> Result<Welcome, AskError> {
         let hello = Hello {
             cluster: [0; 16],
             client,
             engine,
             version_min: wire::header::VERSION,
-            version_max: wire::header::VERSION,
+            version_max,
             name: b"tercet-bench",
             credentials: credentials.token().as_bytes(),
         };
-        let welcome = ask.call(Hello::KIND, 0, |out| hello.encode(out))?;
-        let welcome = ask.decoded(Welcome::KIND, &welcome, Welcome::decode)?;
-        Ok((ask, welcome))
+        let welcome = self.call(Hello::KIND, 0, |out| hello.encode(out))?;
+        self.decoded(Welcome::KIND, &welcome, Welcome::decode)
     }
 
     /// Connects, with TLS if `credentials` have it, and sends nothing.
@@ -218,10 +232,11 @@ impl Ask {
             if let Some(frame) = split {
                 let (header, body, used) = (frame.header, frame.body.to_vec(), frame.used);
                 self.buffer.drain(..used);
-                if header.kind != message::Error::KIND {
-                    return Ok((header, body));
-                }
-                let error = message::Error::decode(&body);
+                let error = match header.kind {
+                    message::Error::KIND => message::Error::decode(&body).map(Into::into),
+                    message::DetailedError::KIND => message::DetailedError::decode(&body),
+                    _ => return Ok((header, body)),
+                };
                 let error = error.map_err(|e| self.nonsense(e.to_string()))?;
                 let text = String::from_utf8_lossy(error.text).into_owned();
                 let code = Code::from_number(error.code);

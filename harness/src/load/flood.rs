@@ -38,28 +38,36 @@ pub fn run(
     rate: u32,
     stop: &AtomicBool,
 ) -> Result<Flood, AskError> {
-    let silent =
-        AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
-    let topology = topology(servers).ok_or(silent)?;
-    let (mut ask, _) = leader(&topology, &servers.credentials, 0, [0; 16])?;
-    ask.wait_at_most(ANSWER_MAX)?;
-    let mut names = Names::new(topology.shards);
-    let key = names.add_in(&format!("{prefix}flood"), 0);
-    let get = CacheGet { key: names.get(key) };
     let (mut flood, since) = (Flood::default(), Instant::now());
     while !stop.load(Ordering::Relaxed) {
-        let due = (since.elapsed().as_secs_f64() * f64::from(rate)) as u64;
-        let burst = due.saturating_sub(flood.served + flood.refused).min(BURST_MAX);
-        for _ in 0..ask.tell_all(0, (0..burst).map(|_| get.into()))? {
-            match ask.hear() {
-                Ok(_) | Err(AskError::Refused { code: Some(Code::KeyUnknown), .. }) => {
-                    flood.served += 1
+        let silent =
+            AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
+        let topology = topology(servers).ok_or(silent)?;
+        let (mut ask, _) = leader(&topology, &servers.credentials, 0, [0; 16])?;
+        ask.wait_at_most(ANSWER_MAX)?;
+        let mut names = Names::new(topology.shards);
+        let key = names.add_in(&format!("{prefix}flood"), 0);
+        let mut has_moved = false;
+        while !has_moved && !stop.load(Ordering::Relaxed) {
+            let due = (since.elapsed().as_secs_f64() * f64::from(rate)) as u64;
+            let burst = due.saturating_sub(flood.served + flood.refused).min(BURST_MAX);
+            let gets = (0..burst).map(|_| CacheGet { key: names.get(key) }.into());
+            for _ in 0..ask.tell_all(0, gets)? {
+                match ask.hear() {
+                    Ok(_) | Err(AskError::Refused { code: Some(Code::KeyUnknown), .. }) => {
+                        flood.served += 1
+                    }
+                    Err(AskError::Refused { code: Some(Code::Busy), .. }) => flood.refused += 1,
+                    // Leadership moves in a cluster's first seconds.
+                    Err(AskError::Refused {
+                        code: Some(Code::NotLeader | Code::Unavailable),
+                        ..
+                    }) => has_moved = true,
+                    Err(other) => return Err(other),
                 }
-                Err(AskError::Refused { code: Some(Code::Busy), .. }) => flood.refused += 1,
-                Err(other) => return Err(other),
             }
+            sleep(BURST_EVERY);
         }
-        sleep(BURST_EVERY);
     }
     Ok(Flood { seconds: since.elapsed().as_secs_f64(), ..flood })
 }

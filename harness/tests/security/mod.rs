@@ -25,7 +25,6 @@ fn a_secure_cluster_enforces_its_policy() {
         let secure = &Secure::start("security", 3, &["--audit-log", "{dir}/audit.jsonl"]);
         std::thread::scope(|scope| {
             scope.spawn(|| tokens::are_rotated_and_revoked(secure));
-            scope.spawn(|| quotas::limit_only_their_tenant(secure));
             scope.spawn(|| console::has_a_login(secure));
             scope.spawn(|| audit::records_what_matters(secure));
         });

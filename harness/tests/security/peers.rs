@@ -68,10 +68,7 @@ fn no_peer_frame_is_answered_without_a_node_certificate(secure: &Secure) {
     target.set_nonblocking(true).expect("it is open");
     assert!(target.accept().is_err(), "the node followed a `Reach` without a credential");
     // Only a gateway may act for a principal.
-    assert_eq!(
-        secure.refusal(&secure.admin().with_token("principal:1")),
-        Some(Code::CredentialRevoked)
-    );
+    assert_eq!(secure.refusal(&secure.admin().with_token("principal:1")), Some(Code::NotAllowed));
 }
 
 fn a_certificate_must_be_the_clusters_and_for_the_senders_id(secure: &Secure) {

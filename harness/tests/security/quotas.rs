@@ -1,38 +1,36 @@
 //! Each kind of quota refuses its tenant with `busy`, and nobody else.
 
-use super::secure::{PATIENCE, Secure, code_of, everything_under, until};
+use super::secure::{Secure, code_of, everything_under, until, within};
 use harness::cluster::Credentials;
 use harness::cluster::ask::Ask;
 use harness::load::flood;
-use harness::load::router::{leader, topology};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use wire::auth::Quota;
 use wire::message::{CacheGet, LockAcquire, LockMode, SessionOpen};
 use wire::{Call, Code};
 
-pub fn limit_only_their_tenant(secure: &Secure) {
-    connections(secure);
-    requests(secure);
-    bytes(secure);
-    locks(secure);
-    waiters(secure);
+#[test]
+fn a_quota_limits_only_its_tenant() {
+    within(|| {
+        let secure = Secure::start("security-quotas", 1, &[]);
+        for check in [connections, requests, bytes, locks, waiters] {
+            check(&secure);
+        }
+    });
 }
 
 fn tenant(secure: &Secure, name: &str, quota: Quota) -> Credentials {
     secure.principal(name, &everything_under("quota/"), quota)
 }
 
-/// Connects to the leader of the only shard. Unlike the library, the connection does not retry after `busy`.
-fn to_leader(secure: &Secure, credentials: &Credentials) -> Ask {
-    let topology = topology(&secure.cluster.servers()).expect("a node answers");
-    let (ask, _) = leader(&topology, credentials, 0, [0; 16]).expect("the leader answers");
-    ask.wait_at_most(PATIENCE).expect("the socket is open");
-    ask
+/// Opens a connection that, unlike the library, does not retry after `busy`.
+fn connect(secure: &Secure, credentials: &Credentials) -> Ask {
+    secure.hello(1, credentials).expect("the token is valid")
 }
 
 fn with_session(secure: &Secure, credentials: &Credentials, session: [u8; 16]) -> Ask {
-    let (mut ask, open) = (to_leader(secure, credentials), SessionOpen { session, ttl_ms: 60_000 });
+    let (mut ask, open) = (connect(secure, credentials), SessionOpen { session, ttl_ms: 60_000 });
     ask.call(SessionOpen::KIND, 0, |out| open.encode(out)).expect("the session is opened");
     ask
 }
@@ -88,7 +86,7 @@ fn bytes(secure: &Secure) {
     let get = |ask: &mut Ask| {
         code_of(ask.call(CacheGet::KIND, 0, |out| CacheGet { key: b"quota/large" }.encode(out)))
     };
-    let (mut limited, mut other) = (to_leader(secure, &limited), to_leader(secure, secure.admin()));
+    let (mut limited, mut other) = (connect(secure, &limited), connect(secure, secure.admin()));
     assert_eq!([get(&mut limited), get(&mut limited)], [None, Some(Code::Busy)]);
     assert_eq!([get(&mut other), get(&mut other)], [None, None]);
 }

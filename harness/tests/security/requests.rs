@@ -11,6 +11,7 @@ use std::net::TcpListener;
 use wire::auth::{Permission, Quota, Verb};
 use wire::catalog::{self, Message, Value};
 use wire::message::{CachePut, SessionOpen};
+use wire::queues::{Draft, Row};
 use wire::{Code, batch};
 
 /// Who may make a request.
@@ -77,13 +78,18 @@ impl Examples {
         let mut write = |field: &str, value: Value<'_>| match value {
             Value::U8(number) => fixed.push(number),
             Value::U16(number) => fixed.extend(number.to_le_bytes()),
-            Value::U32(_) if ["wait_ms", "group"].contains(&field) => fixed.extend([0; 4]),
+            Value::U32(_) if ["wait_ms", "group", "engine"].contains(&field) => {
+                fixed.extend([0; 4])
+            }
+            Value::U32(_) if field == "engines" => fixed.extend(1u32.to_le_bytes()),
             Value::U32(number) => fixed.extend(number.to_le_bytes()),
+            Value::U64(_) if field == "offset" => fixed.extend([0; 8]),
             Value::U64(number) => fixed.extend(number.to_le_bytes()),
             Value::Id(_) if field == "session" && is_call => fixed.extend(self.caller),
             Value::Id(_) if ["session", "owner", "agent", "from"].contains(&field) => {
                 fixed.extend(self.named)
             }
+            Value::Id(_) if field == "cluster" => fixed.extend([0; 16]),
             Value::Id(id) => fixed.extend(id),
             Value::Bytes(bytes) => {
                 let bytes = self.bytes(message.name, field).unwrap_or_else(|| bytes.to_vec());
@@ -106,7 +112,10 @@ impl Examples {
         let enclosed =
             |name| self.body(catalog::all().find(|it| it.name == name).expect("it is declared"));
         Some(match (message, field) {
-            ("QueueSendKeyed", "prefix" | "key") => Vec::new(),
+            ("QueueSendKeyed", "prefix" | "key") => return None,
+            ("QueueSendKeyed", "drafts") => {
+                Draft { dedup: b"order-7/0", ..Draft::of(b"hello") }.to_bytes()
+            }
             (_, "name" | "key" | "lock") => b"a/{name}".into(),
             (_, "prefix") => b"a/".into(),
             (_, "namespace") => b"a".into(),
@@ -205,23 +214,32 @@ impl Trials {
             [("of another tenant", other, true), ("without rights", powerless, false)]
         {
             let (mut ask, own) = self.session(&credentials);
-            let named = if expected == Owner { owned } else { own };
+            let named = if expected == Owner { owned } else { self.session(&credentials).1 };
             let caller = if message.name == "CallCancel" { owned } else { own };
             let code = send(&mut ask, self.body(message, caller, named));
             let is_allowed =
                 expected == Anyone || (has_some_name && matches!(expected, Filtered(_)));
             let refusal = if expected == Nobody { Code::BadMessage } else { Code::NotAllowed };
-            expect(who, code, if is_allowed { is_admitted(code) } else { code == Some(refusal) });
+            expect(
+                who,
+                code,
+                if is_allowed { is_admitted(message, code) } else { code == Some(refusal) },
+            );
         }
-        let code = send(&mut as_right, self.body(message, owned, owned));
-        expect("with the right token", code, is_admitted(code) != (expected == Nobody));
+        let caller = self.session(&right).1;
+        let code = send(&mut as_right, self.body(message, caller, owned));
+        expect("with the right token", code, is_admitted(message, code) != (expected == Nobody));
         found
     }
 }
 
 /// Whether a request got past the checks of its form and its rights. It may still fail: the example's lock is not held.
-fn is_admitted(code: Option<Code>) -> bool {
+fn is_admitted(message: &Message, code: Option<Code>) -> bool {
     use Code::*;
+    // The example names a subscription that does not exist.
+    if message.name == "PushesRead" {
+        return code == Some(BadMessage);
+    }
     !matches!(
         code,
         Some(

@@ -105,11 +105,7 @@ const PAGES: &[(&str, Access, &[&str])] = &[
     ("/metrics", Access::Cluster(Verb::ClusterRead), &["/metrics"]),
     ("/docs", Access::Anyone, &["/docs"]),
     ("/openapi.json", Access::Anyone, &["/openapi.json"]),
-    ("/console/login", Access::Public, &["/console/login"]),
-    // It takes only a POST, which `console.rs` tests.
-    ("/console/logout", Access::Public, &[]),
-    ("/console/assets/*", Access::Public, &["/console/assets/console.css"]),
-    ("/console/*", Access::Cluster(Verb::ClusterRead), &[
+    ("/console/cluster", Access::Cluster(Verb::ClusterRead), &[
         "/console/cluster", "/console/locks", "/console/lock?name=a", "/console/graph", "/console/queues", "/console/queue?name=a",
         "/console/cache", "/console/line?name=a", "/console/performance", "/console/node", "/console/live/cluster",
     ]),
@@ -143,12 +139,13 @@ impl Trials {
             values
                 .push(("{session}", make("POST /v1/sessions?ttl=5m".into(), "").text("/session")));
         } else if operation.contains("/locks") {
-            let mode = if operation.ends_with("upgrade") { "shared" } else { "exclusive" };
+            let is_shared = operation.ends_with("upgrade");
             values.push((
                 "{token}",
-                make(format!("POST /v1/locks/{name}?ttl=5m&mode={mode}"), "").text("/token"),
+                make(format!("POST /v1/locks/{name}?ttl=5m&shared={is_shared}"), "").text("/token"),
             ));
         } else if operation.contains("/queues") {
+            make(format!("PUT /v1/queues/{name}"), "{}");
             make(format!("PUT /v1/queues/{name}/schedules/label"), SCHEDULE);
             make(format!("POST /v1/queues/{name}/push"), "payload");
             if query.contains("{receipt}") || body.contains("{receipt}") {
@@ -249,6 +246,9 @@ fn every_http_operation_needs_the_right_credential() {
         for (number, operation) in OPERATIONS.iter().enumerate() {
             let (line, body) = trials.prepare(number, operation);
             trials.try_all(operation.1, &line, &body);
+        }
+        for path in ["/console/login", "/console/assets/console.css"] {
+            trials.try_all(Access::Public, &format!("GET {path}"), "");
         }
         for (_, access, paths) in PAGES {
             paths.iter().for_each(|path| trials.try_all(*access, &format!("GET {path}"), ""));

@@ -188,7 +188,8 @@ impl Secure {
     /// Connects to a node's client port, and says hello.
     pub fn hello(&self, node: u32, credentials: &Credentials) -> Result<Ask, AskError> {
         let address = self.cluster.addresses()[node as usize - 1];
-        Ask::connect_as(address, credentials, 0, [0; 16], PATIENCE).map(|(ask, _)| ask)
+        let mut ask = Ask::without_hello(address, credentials, PATIENCE)?;
+        ask.greet(credentials, 0, [0; 16], wire::header::PROTOCOL_MAX).map(|_| ask)
     }
 
     /// Returns the code with which node 1 refuses a hello, or `None` if it accepts it.

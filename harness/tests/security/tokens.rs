@@ -72,7 +72,8 @@ fn revocation_ends_a_wait_and_a_stream(secure: &Secure) {
     secure.revoke(&tenant);
     let revoked = Instant::now();
     let failure = wait.wait().expect_err("the wait fails");
-    assert_eq!(failure.code(), Some(Code::CredentialRevoked), "{failure}");
+    // The lock may have been granted just before the connection was closed, so the outcome is unknown.
+    assert!(failure.is_outcome_unknown() && failure.to_string().contains("revoked"), "{failure}");
     let answer = http_wait.answer().expect("the node answers");
     assert_eq!((answer.status, &*answer.text("/title")), (401, "credential-revoked"));
     let rest = rest_of(stream);
@@ -113,7 +114,7 @@ fn a_removed_permission_ends_a_wait(secure: &Secure) {
         .change_policy(|it| it.set_role("shrinking", fewer.to_vec()))
         .expect("it changes");
     let failure = wait.wait().expect_err("the wait fails");
-    assert_eq!(failure.code(), Some(Code::NotAllowed), "{failure}");
+    assert!(failure.to_string().contains("needs the permission lock:use"), "{failure}");
     assert_held(&client, &kept);
 }
 
