@@ -188,6 +188,7 @@ impl Access {
         }
         let id = self.find_or_add(policy, principal);
         let tenant = &mut self.tenants[id.0 as usize];
+        assert!(tenant.principal == principal, "a connection gets its own principal's rights");
         if is_counted(credential) {
             if (1..=tenant.connections).contains(&tenant.quota.connections) {
                 return Err(Code::Busy);
@@ -204,6 +205,11 @@ impl Access {
         *self.by_principal.entry(principal).or_insert_with(|| {
             let tenant = Tenant::new(policy, principal);
             if let Some(id) = self.vacant.pop() {
+                assert!(id != TenantId::ANONYMOUS, "the anonymous tenant is never removed");
+                assert!(
+                    self.tenants[id.0 as usize].connections == 0,
+                    "its connections were closed"
+                );
                 self.tenants[id.0 as usize] = tenant;
                 return id;
             }
@@ -215,7 +221,9 @@ impl Access {
     /// Forgets a closed connection.
     pub(super) fn log_out(&mut self, conn: ConnId) {
         if let Some(login) = self.logins.remove(&conn).filter(|it| is_counted(&it.credential)) {
-            self.tenants[login.tenant.0 as usize].connections -= 1;
+            let tenant = &mut self.tenants[login.tenant.0 as usize];
+            assert!(tenant.connections > 0, "the connection was counted");
+            tenant.connections -= 1;
         }
     }
 
@@ -272,6 +280,8 @@ impl Access {
             self.vacant.extend((!stays).then_some(*id));
             stays
         });
+        let placed = 1 + self.by_principal.len() + self.vacant.len();
+        assert!(placed == self.tenants.len(), "each position is anonymous, in use or vacant");
         lapsed
     }
 

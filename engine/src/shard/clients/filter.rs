@@ -128,6 +128,7 @@ impl Filter<'_> {
 
     fn cycle<'a>(&self, detail: &Detail<'a>) -> Option<Detail<'a>> {
         let Detail::Circle { length, members } = detail else { return None };
+        assert!(members.len() <= usize::from(*length), "a cycle lists at most its members");
         let shown = |member: &Member<'a>| match self.shows(&member.lock) {
             true => member.clone(),
             false => Member { owner: 0, transaction: 0, lock: Cow::Borrowed(&[]) },

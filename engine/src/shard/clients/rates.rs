@@ -109,6 +109,7 @@ impl Rates {
 
     /// Charges a reply of this size.
     pub(super) fn on_reply(&mut self, now: Time, bytes: usize) {
+        assert!(bytes >= wire::HEADER_BYTES, "the reply was sent");
         self.bytes.take(now, bytes as u64);
     }
 }

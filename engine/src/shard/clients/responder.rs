@@ -258,6 +258,7 @@ impl Responder<'_> {
     /// Refuses a connection's credential. `name` is the principal's, if it is known.
     #[cold]
     pub fn refuse_credential(&mut self, to: Caller, name: &str, code: Code) {
+        assert!(to.bytes == 0, "a credential is refused for the connection, not for a request");
         let event = self.event(to, String::new(), Outcome::Denied(code));
         let event = Event { principal: name.readable(), ..event };
         self.conns.access.counts.credentials_refused += 1;

@@ -3,7 +3,7 @@
 //! An administrative request is noted when it arrives at the leader, and reported with the outcome of its reply. Denials are
 //! sampled, because any client can cause them at will: the events and their `skipped` counts add up to all denials.
 
-use super::caller::Caller;
+use super::caller::{Caller, Marks};
 use crate::audit::{Event, Outcome};
 use crate::ids::ConnId;
 use crate::limits::AUDIT_DENIALS_PER_SECOND_MAX;
@@ -26,12 +26,14 @@ pub struct Trail {
 impl Trail {
     /// Notes a request. False if its connection has an unanswered one with the same id, whose outcome it could be mistaken for.
     pub fn begin(&mut self, caller: Caller, event: Event) -> bool {
+        assert!(event.outcome == Outcome::Unknown, "the request has not been answered");
         let key = (caller.conn, caller.request);
         !self.unanswered.contains_key(&key) && self.unanswered.insert(key, event).is_none()
     }
 
     /// Reports a noted request with its reply. One that did nothing and will be sent again is not reported.
     pub fn end(&mut self, caller: Caller, refusal: Option<Code>) {
+        assert!(caller.has(Marks::AUDITED), "another request with the same id must not end it");
         let Some(event) = self.unanswered.remove(&(caller.conn, caller.request)) else { return };
         let outcome = match refusal {
             None => Outcome::Done,

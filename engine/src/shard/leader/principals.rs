@@ -130,6 +130,7 @@ impl Principals {
         sender: &Sender,
         request: &Request<'_>,
     ) -> Result<(), Refusal> {
+        assert!(sender.is_authenticated(), "an anonymous client has no quota");
         let wanted = usage_of(request);
         if wanted == Usage::default() {
             return Ok(());

@@ -297,6 +297,7 @@ impl Services {
 /// Whether a read names another principal's session. It is checked after the read barrier, against the state that it reads.
 #[inline(never)]
 fn reads_foreign(replica: &Replica, step: &Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
+    assert!(matches!(ask.kind, LockWatch::KIND | LockListOwned::KIND), "it names a session");
     let principal = step.shared.conns.tenant_of(caller.conn).principal;
     let session = match ask.kind {
         _ if principal == PrincipalId::ANONYMOUS => return false,

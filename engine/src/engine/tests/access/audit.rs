@@ -24,8 +24,8 @@ fn administration_is_reported_with_its_outcome_and_ordinary_requests_are_not() {
     site.ask(ADMIN, LeaderMove { group: 1, node: 7 });
     site.ask(ADMIN, LeaderMove { group: u32::MAX, node: 7 });
     site.send(ADMIN, BackupBegin { backup: [1; 16], group: 0 });
-    site.node.turn();
-    while site.node.engine.has_work() {
+    for _ in 0..10 {
+        site.node.turn();
         site.node.engine.work(site.node.now, Slice::WHOLE, &mut site.node.effects);
     }
     assert_eq!(
