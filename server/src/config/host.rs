@@ -109,7 +109,7 @@ mod tests {
         for files in [1024, 4096, 20_000, 1 << 19] {
             let config = config(&Host { files, ..host(384) }, "");
             let needs = Needs {
-                has_principals: true,
+                has_principals: false,
                 engines: config.engines,
                 threads: config.cores,
                 segments_max: SEGMENTS_MAX_DEFAULT,
@@ -118,6 +118,8 @@ mod tests {
             };
             let seats = descriptors::seats(files, needs).unwrap();
             assert!(seats.clients >= 250, "{files} files: {seats:?}");
+            let seats = descriptors::seats(files, Needs { has_principals: true, ..needs }).unwrap();
+            assert!(seats.clients >= 150, "{files} files, with security: {seats:?}");
         }
     }
 

@@ -17,8 +17,11 @@ pub struct Feed<T> {
 }
 
 impl<T: 'static> Feed<T> {
-    /// Calls `make`, which sets the pace, until nobody has held the feed for `linger`.
-    pub fn start(linger: Duration, mut make: impl AsyncFnMut() -> T + 'static) -> Rc<Feed<T>> {
+    /// Calls `make`, which sets the pace, until nobody has held the feed for the time that `linger` returns.
+    pub fn start(
+        linger: impl Fn() -> Duration + 'static,
+        mut make: impl AsyncFnMut() -> T + 'static,
+    ) -> Rc<Feed<T>> {
         let (newest, count, made) = Default::default();
         let feed = Rc::new(Feed { newest, count, made });
         let own = Rc::clone(&feed);
@@ -30,7 +33,7 @@ impl<T: 'static> Feed<T> {
                 own.made.notify(usize::MAX);
                 if Rc::strong_count(&own) > 1 {
                     held = Instant::now();
-                } else if held.elapsed() >= linger {
+                } else if held.elapsed() >= linger() {
                     break;
                 }
             }

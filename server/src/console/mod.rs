@@ -54,6 +54,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 use wire::Code;
 
 /// What a page may load and do: what this node serves, and nothing that stands in the page itself.
@@ -191,7 +192,10 @@ fn pulse(console: &Console) -> Result<Rc<Feed<Pulse>>, Problem> {
     let mut pulse = console.pulse.borrow_mut();
     Ok(pulse.upgrade().unwrap_or_else(|| {
         let mut taker = Taker::new(Rc::clone(&console.gateway), facts);
-        let feed = Feed::start(PULSE_LINGER, async move || taker.take().await);
+        let gateway = Rc::clone(&console.gateway);
+        // Otherwise every node would go on refusing, and auditing, the probes of a principal that has lost its rights.
+        let linger = move || if gateway.is_retired() { Duration::ZERO } else { PULSE_LINGER };
+        let feed = Feed::start(linger, async move || taker.take().await);
         *pulse = Rc::downgrade(&feed);
         feed
     }))
@@ -211,12 +215,15 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Painted>>, Problem> {
     let (gateway, settings) = (Rc::clone(&console.gateway), Rc::clone(&console.settings));
     let mut painter = Painter::new(gateway, settings, page.clone());
     let (asks, mut seen) = (page.asks_shards(), 0);
-    let feed = Feed::start(PAGE_LINGER, async move || {
-        let rest = if asks && seen > 0 { PAGE_EVERY } else { Default::default() };
-        future::zip(sleep(rest), pulses.after(&mut seen)).await;
-        let html = painter.paint(&*pulses.newest().await).await.to_string();
-        Painted { event: events::event("sheet", &html), html }
-    });
+    let feed = Feed::start(
+        || PAGE_LINGER,
+        async move || {
+            let rest = if asks && seen > 0 { PAGE_EVERY } else { Default::default() };
+            future::zip(sleep(rest), pulses.after(&mut seen)).await;
+            let html = painter.paint(&*pulses.newest().await).await.to_string();
+            Painted { event: events::event("sheet", &html), html }
+        },
+    );
     pages.insert(page.clone(), Rc::downgrade(&feed));
     Ok(feed)
 }

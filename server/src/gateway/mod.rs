@@ -68,6 +68,7 @@ pub struct Gateway {
     topics: RefCell<HashMap<Vec<u8>, Topic>>,
     /// Whether the cluster is known to be at feature level 15 or above.
     is_upgraded: Cell<bool>,
+    is_retired: Cell<bool>,
 }
 
 struct Link {
@@ -87,6 +88,7 @@ impl Gateway {
             near: OnceCell::new(),
             link: OnceCell::new(),
             is_upgraded: Cell::new(false),
+            is_retired: Cell::new(false),
             topics: RefCell::default(),
         }
     }
@@ -105,6 +107,11 @@ impl Gateway {
     /// The principal for which this gateway acts.
     pub fn principal(&self) -> PrincipalId {
         self.principal
+    }
+
+    /// Whether this gateway gets no new requests, because its principal lost a permission, was removed or was idle.
+    pub fn is_retired(&self) -> bool {
+        self.is_retired.get()
     }
 
     /// The means to call any node with the principal's rights.

@@ -45,6 +45,12 @@ impl<T> Tenant<T> {
     }
 }
 
+impl<T> Drop for Tenant<T> {
+    fn drop(&mut self) {
+        self.gateway.is_retired.set(true);
+    }
+}
+
 impl<T: 'static> Tenants<T> {
     /// `make` creates the state that goes with each gateway.
     pub fn new(

@@ -148,5 +148,3 @@ async fn accept(listener: &Async<TcpListener>, slots: &Slots, mut threads: Threa
 
 #[cfg(test)]
 pub mod tests;
-#[cfg(test)]
-mod tests_tls;

@@ -1,9 +1,8 @@
 //! Tests of TLS, access rules and revocation on the HTTP port.
 
-use super::stream::Handshakes;
-use super::tests::{get, start};
 use super::*;
 use crate::config::{SecurityMode, Settings};
+use crate::http::stream::Handshakes;
 use crate::security::testing::{self, Secured};
 use futures_lite::{StreamExt, stream};
 use hyper::StatusCode;
@@ -129,7 +128,7 @@ fn an_incomplete_handshake_is_closed_in_time_and_delays_nobody() {
     let mut stalled = TcpStream::connect(to).unwrap();
     stalled.write_all(&[tls::HANDSHAKE_RECORD, 3, 1]).unwrap();
     assert!(https(&node, to, "/who", &node.cluster.token).ends_with("caller=admin"));
-    stalled.set_read_timeout(Some(2 * slots::HEAD_WITHIN)).unwrap();
+    stalled.set_read_timeout(Some(2 * HEAD_WITHIN)).unwrap();
     assert_eq!(stalled.read(&mut [0]).unwrap(), 0);
     assert_eq!(node.guard.status().http.handshakes_failed, 1);
 }

@@ -1,3 +1,7 @@
+//! Tests of the HTTP port of an open node, and the fixtures for all tests of the port.
+
+mod secure;
+
 use super::slots::HEAD_WITHIN;
 use super::*;
 use crate::config::{Config, Settings};
@@ -167,11 +171,7 @@ pub fn serving_site(guard: Arc<Guard>) -> Arc<Site> {
     start(None, guard, Handlers { front: Arc::new(|_| Box::new(front)), pages: Box::new(pages) }).1
 }
 
-pub(super) fn start(
-    leader: Option<u32>,
-    guard: Arc<Guard>,
-    handlers: Handlers,
-) -> (SocketAddr, Arc<Site>) {
+fn start(leader: Option<u32>, guard: Arc<Guard>, handlers: Handlers) -> (SocketAddr, Arc<Site>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let port = Port::open(listener, SLOTS, Startup::default(), guard, handlers).unwrap();
@@ -198,7 +198,7 @@ fn exchange(to: SocketAddr, bytes: &[u8]) -> String {
     String::from_utf8(heard).unwrap()
 }
 
-pub(super) fn get(to: SocketAddr, path: &str) -> String {
+fn get(to: SocketAddr, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
     exchange(to, request.as_bytes())
 }
